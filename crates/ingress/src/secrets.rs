@@ -89,8 +89,8 @@ impl Entry {
         match tls::certificate(secret, provider) {
             Ok(certificate) => self.certificate = Some(Arc::new(certificate)),
             Err(e) => {
-                let keeping_previous = self.certificate.is_some();
-                tracing::warn!(secret = %secret.metadata.key(), keeping_previous, "cannot use the Secret's certificate: {e}");
+                let has_old = self.certificate.is_some();
+                tracing::warn!(secret = %secret.metadata.key(), has_old, "cannot use the Secret's certificate: {e}");
             }
         }
     }

@@ -103,7 +103,8 @@ pub(super) fn is_running(address: &impl ToSocketAddrs) -> bool {
 fn check_cluster(own_cluster: &str, other: &Path, other_cluster: &str) -> Result<()> {
     if other_cluster != own_cluster {
         bail!(
-            "{} holds the data of another cluster, {other_cluster} instead of {own_cluster}: compare with another server of this cluster",
+            "{} holds the data of another cluster, {other_cluster} instead of {own_cluster}: \
+             compare with another server of this cluster",
             other.display()
         );
     }

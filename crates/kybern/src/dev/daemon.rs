@@ -235,7 +235,12 @@ async fn supervise(
                 match op {
                     Op::Start | Op::Status => { let _ = reply.send(pid); }
                     Op::Kill => { let _ = child.kill().await; let _ = reply.send(pid); return true; }
-                    Op::Stop => { *should_run = false; terminate_child(child).await; let _ = reply.send(pid); return true; }
+                    Op::Stop => {
+                        *should_run = false;
+                        terminate_child(child).await;
+                        let _ = reply.send(pid);
+                        return true;
+                    }
                 }
             }
         }
