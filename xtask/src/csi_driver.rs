@@ -17,16 +17,16 @@ pub(crate) fn build_image() -> Result<String> {
     build.args(PACKAGES.into_iter().flat_map(|package| ["--package", package]));
     ensure!(build.status().context("cargo")?.success(), "cannot build the CSI driver");
     let programs = [program_path("kybern-csi-example")?, program_path("kybern-csi-sidecars")?];
-    let packed =
+    let output =
         Command::new("crates/csi-example/image.sh").args(programs).output().context("the driver's image.sh")?;
-    ensure!(packed.status.success(), "cannot pack the driver's image: {}", String::from_utf8_lossy(&packed.stderr));
-    Ok(String::from_utf8_lossy(&packed.stdout).trim().to_owned())
+    ensure!(output.status.success(), "cannot pack the driver's image: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Creates a volume through the socket of a running driver, and returns the driver's id for it.
 pub(crate) fn create_volume(socket: &Path, name: &str) -> Result<String> {
     let mut create = Command::new(program_path("kybern-csi-example")?);
-    let created = create.arg("--socket").arg(socket).args(["create-volume", name]).output().context("the driver")?;
-    ensure!(created.status.success(), "cannot create the volume {name}: {}", String::from_utf8_lossy(&created.stderr));
-    Ok(String::from_utf8_lossy(&created.stdout).trim().to_owned())
+    let output = create.arg("--socket").arg(socket).args(["create-volume", name]).output().context("the driver")?;
+    ensure!(output.status.success(), "cannot create the volume {name}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

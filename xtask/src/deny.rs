@@ -43,20 +43,20 @@ const BANNED: &[(&str, &str)] = &[
 /// Every package that is not allowed.
 pub fn check() -> Result<()> {
     let tree = linked_packages()?;
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for (name, licence) in tree.lines().filter_map(|l| l.split_once('|')) {
         let name = name.split(' ').next().unwrap_or_default();
-        if let Some((_, why)) = BANNED.iter().find(|(b, _)| *b == name) {
-            wrong.push(format!("{name} is banned ({why})"));
+        if let Some((_, reason)) = BANNED.iter().find(|(b, _)| *b == name) {
+            problems.push(format!("{name} is banned ({reason})"));
         }
         if !is_allowed_licence(licence.trim_end_matches(" (*)")) {
-            wrong.push(format!("{name} has licence {licence:?}"));
+            problems.push(format!("{name} has licence {licence:?}"));
         }
     }
-    wrong.sort();
-    wrong.dedup();
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("; "));
+    problems.sort();
+    problems.dedup();
+    if !problems.is_empty() {
+        bail!("{}", problems.join("; "));
     }
     Ok(())
 }
@@ -93,7 +93,7 @@ mod tests {
     use super::is_allowed_licence;
 
     #[test]
-    fn expressions_are_read_as_spdx_means_them() {
+    fn spdx_expressions_are_evaluated() {
         for good in [
             "MIT",
             "MIT/Apache-2.0",

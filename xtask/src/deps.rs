@@ -66,8 +66,8 @@ pub fn metadata() -> Result<Value> {
 /// When cargo fails.
 pub fn members() -> Result<Vec<String>> {
     let metadata = metadata()?;
-    let ours = packages(&metadata).filter(|p| p["source"].is_null());
-    Ok(ours.filter_map(|p| Some(p["name"].as_str()?.to_owned())).collect())
+    let workspace_packages = packages(&metadata).filter(|p| p["source"].is_null());
+    Ok(workspace_packages.filter_map(|p| Some(p["name"].as_str()?.to_owned())).collect())
 }
 
 /// Checks every dependency between the workspace's crates.
@@ -78,7 +78,7 @@ pub fn check() -> Result<()> {
     let metadata = metadata()?;
     let members: Vec<&Value> = packages(&metadata).filter(|p| p["source"].is_null()).collect();
     let table: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
-    let wrong: Vec<String> = members
+    let violations: Vec<String> = members
         .iter()
         .filter_map(|p| Some((short_name(p["name"].as_str()?)?, p)))
         .flat_map(|(name, p)| {
@@ -88,8 +88,8 @@ pub fn check() -> Result<()> {
                 .collect::<Vec<_>>()
         })
         .collect();
-    if !wrong.is_empty() {
-        bail!("edges that the crate table does not allow: {}", wrong.join(", "));
+    if !violations.is_empty() {
+        bail!("edges that the crate table does not allow: {}", violations.join(", "));
     }
     Ok(())
 }

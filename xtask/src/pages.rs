@@ -23,21 +23,21 @@ pub fn check() -> Result<()> {
     for entry in std::fs::read_dir("docs").context("docs")? {
         pages.push(entry?.path().display().to_string());
     }
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for page in &pages {
-        check_links(page, &read(page)?, &mut wrong);
+        check_links(page, &read(page)?, &mut problems);
     }
     let readme = read(README)?;
     let unlisted = pages.iter().filter(|page| page.starts_with("docs/") && !readme.contains(&format!("({page})")));
-    wrong.extend(unlisted.map(|page| format!("{README}: has no link to {page}")));
+    problems.extend(unlisted.map(|page| format!("{README}: has no link to {page}")));
     let reference = read(REFERENCE)?;
-    wrong.extend(missing_names(&read(RELEASED)?, &reference).map(|name| format!("{REFERENCE}: lacks {name}")));
+    problems.extend(missing_names(&read(RELEASED)?, &reference).map(|name| format!("{REFERENCE}: lacks {name}")));
     let (page, sources) = (read(TROUBLESHOOTING)?, sources()?);
     let messages = missing_messages(&page, &sources);
-    wrong.extend(messages.map(|text| format!("{TROUBLESHOOTING}: no source file has the message {text:?}")));
-    if !wrong.is_empty() {
-        wrong.sort();
-        bail!("\n  {}", wrong.join("\n  "));
+    problems.extend(messages.map(|text| format!("{TROUBLESHOOTING}: no source file has the message {text:?}")));
+    if !problems.is_empty() {
+        problems.sort();
+        bail!("\n  {}", problems.join("\n  "));
     }
     Ok(())
 }
@@ -63,8 +63,8 @@ fn anchors(text: &str) -> BTreeSet<String> {
         let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         let anchor: String = title.chars().filter(|c| c.is_alphanumeric() || ['-', '_'].contains(c)).collect();
         let numbered = (1..).map(|n| format!("{anchor}-{n}"));
-        let free = std::iter::once(anchor.clone()).chain(numbered).find(|a| !found.contains(a));
-        found.extend(free);
+        let unique = std::iter::once(anchor.clone()).chain(numbered).find(|a| !found.contains(a));
+        found.extend(unique);
     }
     found
 }
@@ -74,25 +74,25 @@ fn links(line: &str) -> impl Iterator<Item = (&str, &str)> {
     line.split("](").skip(1).filter_map(|rest| rest.split_once(')'))
 }
 
-fn check_links(page: &str, text: &str, wrong: &mut Vec<String>) {
+fn check_links(page: &str, text: &str, problems: &mut Vec<String>) {
     let directory = Path::new(page).parent().unwrap_or(Path::new(""));
     for (target, after) in prose(text).flat_map(links).filter(|(target, _)| !target.contains("://")) {
         let (path, anchor) = target.split_once('#').unwrap_or((target, ""));
         let file = if path.is_empty() { Path::new(page).to_owned() } else { directory.join(path) };
         if !file.exists() {
-            wrong.push(format!("{page}: {target} does not exist"));
+            problems.push(format!("{page}: {target} does not exist"));
             continue;
         }
         let content = std::fs::read_to_string(&file).unwrap_or_default();
         if !anchor.is_empty() && !anchors(&content).contains(anchor) {
-            wrong.push(format!("{page}: {target}: there is no such heading"));
+            problems.push(format!("{page}: {target}: there is no such heading"));
         }
         // `[file.rs](...): `a`, `b`` names items of the file.
         let items = after.strip_prefix(": `").map(|items| items.split(['|', ';', '.']).next().unwrap_or_default());
         for item in items.into_iter().flat_map(|items| items.split("`, `")) {
             let item = item.trim().trim_end_matches('`');
             if !content.contains(item) {
-                wrong.push(format!("{page}: {target} has no {item}"));
+                problems.push(format!("{page}: {target} has no {item}"));
             }
         }
     }
@@ -143,16 +143,16 @@ mod tests {
     }
 
     #[test]
-    fn broken_links_are_named() {
+    fn broken_links_are_reported() {
         let directory = std::env::temp_dir().join(format!("kybern-pages-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
         let page = directory.join("a.md").display().to_string();
         std::fs::write(directory.join("b.rs"), "fn known() {}").unwrap();
         std::fs::write(&page, "# Title\n").unwrap();
         let check = |text: &str| {
-            let mut wrong = Vec::new();
-            check_links(&page, text, &mut wrong);
-            wrong.len()
+            let mut problems = Vec::new();
+            check_links(&page, text, &mut problems);
+            problems.len()
         };
         for good in ["[x](https://example.org/#no)", "[x](a.md#title)", "[x](b.rs): `known`", "```\n[x](no)\n```"] {
             assert_eq!(check(good), 0, "{good}");

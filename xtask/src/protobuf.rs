@@ -50,13 +50,13 @@ type Schema<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
 pub(crate) fn generate(sources: &Path, schema: &Path, out: &Path) -> Result<()> {
     let text = std::fs::read_to_string(schema).with_context(|| format!("reading {}", schema.display()))?;
     let schema = parse_schema(&text);
-    let mut found = GoTypes::default();
+    let mut go_types = GoTypes::default();
     for (directory, package) in ROOTS {
-        found.read_directory(&sources.join(directory), package)?;
+        go_types.read_directory(&sources.join(directory), package)?;
     }
     let mut table =
         String::from("# Protobuf field numbers of Kubernetes v1.36; made by `cargo xtask protobuf`, do not edit.\n");
-    for (name, message) in messages(&schema, &found)? {
+    for (name, message) in messages(&schema, &go_types)? {
         writeln!(table, "={name}\n{message}")?;
     }
     std::fs::write(out, table.replace("\n\n", "\n")).with_context(|| format!("writing {}", out.display()))
@@ -96,13 +96,13 @@ impl GoTypes {
         let mut current: Option<(String, Vec<TaggedField>)> = None;
         let mut nullable = false;
         for line in text.lines() {
-            if let Some(declared) = line.strip_prefix("type ") {
-                let mut words = declared.split_whitespace();
+            if let Some(declaration) = line.strip_prefix("type ") {
+                let mut words = declaration.split_whitespace();
                 let name = format!("{package}.{}", words.next().unwrap_or_default());
-                let what = words.next().unwrap_or_default();
-                if std::mem::take(&mut nullable) && what.starts_with("[]") {
+                let underlying_type = words.next().unwrap_or_default();
+                if std::mem::take(&mut nullable) && underlying_type.starts_with("[]") {
                     self.wrappers.insert(name);
-                } else if what == "struct" {
+                } else if underlying_type == "struct" {
                     current = Some((name, Vec::new()));
                 }
             } else if line == "}" {
@@ -119,7 +119,7 @@ impl GoTypes {
 
 /// Parses a struct's line; returns None when it has no protobuf tag.
 fn parse_field(line: &str) -> Result<Option<TaggedField>> {
-    let Some((declared, tags)) = line.trim().split_once('`').filter(|(d, _)| !d.starts_with("//")) else {
+    let Some((declaration, tags)) = line.trim().split_once('`').filter(|(d, _)| !d.starts_with("//")) else {
         return Ok(None);
     };
     let tag = |key: &str| tags.split_once(&format!("{key}:\"")).and_then(|(_, rest)| rest.split('"').next());
@@ -132,7 +132,7 @@ fn parse_field(line: &str) -> Result<Option<TaggedField>> {
     Ok(Some(TaggedField {
         number,
         json: Some(name).filter(|n| !matches!(*n, "-" | "")).map(str::to_owned),
-        go_type: declared.split_whitespace().last().unwrap_or_default().to_owned(),
+        go_type: declaration.split_whitespace().last().unwrap_or_default().to_owned(),
         inline: options == "inline",
         omit_empty: options.contains("omitempty"),
         omit_zero: options.contains("omitzero"),
@@ -140,48 +140,48 @@ fn parse_field(line: &str) -> Result<Option<TaggedField>> {
 }
 
 /// Returns the messages of all definitions, and those that occur only inside them.
-fn messages(schema: &Schema<'_>, found: &GoTypes) -> Result<BTreeMap<String, String>> {
-    let mut done = BTreeMap::new();
+fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, String>> {
+    let mut encoded = BTreeMap::new();
     let mut todo: Vec<(String, &str)> = schema.keys().map(|name| ((*name).to_owned(), *name)).collect();
-    while let Some((name, host)) = todo.pop() {
-        if done.contains_key(&name) {
+    while let Some((name, definition)) = todo.pop() {
+        if encoded.contains_key(&name) {
             continue;
         }
-        if let Some(fields) = found.structs.get(&name) {
+        if let Some(fields) = go_types.structs.get(&name) {
             let package = name.rsplit_once('.').map_or("", |(package, _)| package);
             let mut lines = BTreeMap::new();
             for field in fields {
                 if field.inline {
                     let inner = format!("{package}.{}", field.go_type);
                     lines.insert(field.number, format!(">{inner}"));
-                    todo.push((inner, host));
-                } else if let Some(line) = field_line(field, package, &schema[host], found)? {
+                    todo.push((inner, definition));
+                } else if let Some(line) = field_line(field, package, &schema[definition], go_types)? {
                     lines.insert(field.number, line);
                 }
             }
             let text: Vec<String> = lines.iter().map(|(number, line)| format!(" {number} {line}")).collect();
-            done.insert(name, text.join("\n"));
+            encoded.insert(name, text.join("\n"));
         }
     }
-    Ok(done)
+    Ok(encoded)
 }
 
 /// Returns the part of a field's line after its number; None for fields that the definition does not have.
 fn field_line(
     field: &TaggedField,
     package: &str,
-    host: &BTreeMap<&str, &str>,
-    found: &GoTypes,
+    definition: &BTreeMap<&str, &str>,
+    go_types: &GoTypes,
 ) -> Result<Option<String>> {
     let Some(name) = &field.json else {
         return free_form_field(&field.go_type, package).map(Some);
     };
-    let Some(ty) = host.get(name.as_str()) else {
+    let Some(ty) = definition.get(name.as_str()) else {
         return Ok(None);
     };
     let mut line = name.clone();
     let element = field.go_type.trim_start_matches("map[string]").trim_start_matches('*');
-    if found.wrappers.contains(&format!("{package}.{element}")) {
+    if go_types.wrappers.contains(&format!("{package}.{element}")) {
         line.push_str(" w");
     } else if !field.go_type.starts_with('*') {
         // `omitempty` omits no structs, and these types are structs.

@@ -88,8 +88,8 @@ fn write_definition(text: &mut String, name: &str, schema: &Value) -> Result<()>
     if fields.is_empty() && is_free_form(name) {
         text.push_str(" open");
     }
-    if let Some([only]) = schema["x-kubernetes-group-version-kind"].as_array().map(Vec::as_slice) {
-        let part = |k: &str| only[k].as_str().unwrap_or_default();
+    if let Some([gvk]) = schema["x-kubernetes-group-version-kind"].as_array().map(Vec::as_slice) {
+        let part = |k: &str| gvk[k].as_str().unwrap_or_default();
         write!(text, " gvk:{}/{}/{}", part("group"), part("version"), part("kind"))?;
     }
     text.push('\n');

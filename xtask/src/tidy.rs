@@ -24,13 +24,13 @@ const KIND_PLURALS: &[&str] =
 /// # Errors
 /// Every violation with its position.
 pub fn check() -> Result<()> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for file in sources(&["crates", "xtask/src", "tests"])? {
         let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-        check_file(&file.display().to_string(), &text, &mut wrong);
+        check_file(&file.display().to_string(), &text, &mut violations);
     }
-    if !wrong.is_empty() {
-        bail!("\n  {}", wrong.join("\n  "));
+    if !violations.is_empty() {
+        bail!("\n  {}", violations.join("\n  "));
     }
     Ok(())
 }
@@ -47,10 +47,10 @@ pub fn sources(roots: &[&str]) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn check_file(file: &str, text: &str, wrong: &mut Vec<String>) {
+fn check_file(file: &str, text: &str, violations: &mut Vec<String>) {
     let lines = text.lines().count();
     if lines > MAX_FILE_LINES && !file.contains("/tests/") {
-        wrong.push(format!("{file}: {lines} lines (at most {MAX_FILE_LINES}); cut it along its duties"));
+        violations.push(format!("{file}: {lines} lines (at most {MAX_FILE_LINES}); cut it along its duties"));
     }
     let outside_table = !file.contains("crates/api/src/kinds") && !file.contains("tests") && file.starts_with("crates");
     for (i, line) in text.lines().enumerate() {
@@ -58,24 +58,24 @@ fn check_file(file: &str, text: &str, wrong: &mut Vec<String>) {
         if code.starts_with("//") || file.ends_with("tidy.rs") {
             continue;
         }
-        for (bad, instead) in FORBIDDEN {
-            if code.contains(bad) {
-                wrong.push(format!("{file}:{}: {bad}: {instead}", i + 1));
+        for (forbidden, advice) in FORBIDDEN {
+            if code.contains(forbidden) {
+                violations.push(format!("{file}:{}: {forbidden}: {advice}", i + 1));
             }
         }
         if outside_table && code.contains("=>") && KIND_PLURALS.iter().any(|k| code.starts_with(&format!("\"{k}\""))) {
-            wrong.push(format!("{file}:{}: a kind's name decides here; the kind table should know", i + 1));
+            violations.push(format!("{file}:{}: a kind's name decides here; the kind table should know", i + 1));
         }
     }
 }
 
-fn collect_files(dir: &Path, into: &mut Vec<PathBuf>) -> Result<()> {
+fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     for entry in std::fs::read_dir(dir).with_context(|| dir.display().to_string())? {
         let path = entry?.path();
         if path.is_dir() {
-            collect_files(&path, into)?;
+            collect_files(&path, files)?;
         } else if path.extension().is_some_and(|e| e == "rs") {
-            into.push(path);
+            files.push(path);
         }
     }
     Ok(())
@@ -86,12 +86,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn broken_rules_are_named_with_their_place() {
-        let mut wrong = Vec::new();
-        check_file("crates/x/src/a.rs", "fn f() {\n    todo!()\n}\n", &mut wrong);
-        check_file("crates/x/src/b.rs", "match p {\n    \"deployments\" => 1,\n}\n", &mut wrong);
-        check_file("crates/api/src/kinds/c.rs", "    \"deployments\" => 1,\n", &mut wrong);
-        assert_eq!(wrong.len(), 2, "{wrong:?}");
-        assert!(wrong[0].starts_with("crates/x/src/a.rs:2"));
+    fn violations_are_reported_with_their_location() {
+        let mut violations = Vec::new();
+        check_file("crates/x/src/a.rs", "fn f() {\n    todo!()\n}\n", &mut violations);
+        check_file("crates/x/src/b.rs", "match p {\n    \"deployments\" => 1,\n}\n", &mut violations);
+        check_file("crates/api/src/kinds/c.rs", "    \"deployments\" => 1,\n", &mut violations);
+        assert_eq!(violations.len(), 2, "{violations:?}");
+        assert!(violations[0].starts_with("crates/x/src/a.rs:2"));
     }
 }

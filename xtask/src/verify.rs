@@ -25,10 +25,10 @@ pub fn run(tests: bool) -> Result<()> {
         steps.push(("tests", run_tests));
     }
     for (name, step) in steps {
-        let begun = Instant::now();
+        let start_time = Instant::now();
         println!("==> {name}");
         step().with_context(|| format!("{name} failed"))?;
-        println!("    {name}: {:.1} s", begun.elapsed().as_secs_f64());
+        println!("    {name}: {:.1} s", start_time.elapsed().as_secs_f64());
     }
     Ok(())
 }
@@ -37,21 +37,21 @@ pub fn run(tests: bool) -> Result<()> {
 /// and run hardly slower. Dependencies are built as for the program. Unoptimised frames are larger, so the
 /// stacks are too.
 fn run_tests() -> Result<()> {
-    let ours = deps::members()?;
-    let plain = ours.iter().map(|name| format!("profile.release.package.{name}.opt-level=0"));
-    let settings: Vec<String> = plain.flat_map(|setting| ["--config".to_owned(), setting]).collect();
+    let members = deps::members()?;
+    let unoptimised = members.iter().map(|name| format!("profile.release.package.{name}.opt-level=0"));
+    let settings: Vec<String> = unoptimised.flat_map(|setting| ["--config".to_owned(), setting]).collect();
     let mut args = vec!["test", "--release", "--workspace", "--exclude", "kybern-e2e"];
     args.extend(settings.iter().map(String::as_str));
     // The tests of its commands build the program too. Without this, that unoptimised one would replace the one that
     // end-to-end tests and benchmarks run.
     let program = std::env::current_exe()?.with_file_name("kybern");
-    let kept = program.with_extension("kept");
-    let has_program = std::fs::rename(&program, &kept).is_ok();
-    let tested = cargo(&args, &[("RUST_MIN_STACK", "67108864")]);
+    let backup = program.with_extension("kept");
+    let has_program = std::fs::rename(&program, &backup).is_ok();
+    let result = cargo(&args, &[("RUST_MIN_STACK", "67108864")]);
     if has_program {
-        std::fs::rename(&kept, &program).with_context(|| format!("cannot restore {}", program.display()))?;
+        std::fs::rename(&backup, &program).with_context(|| format!("cannot restore {}", program.display()))?;
     }
-    tested
+    result
 }
 
 /// Formats and applies machine-applicable lint fixes.

@@ -20,38 +20,38 @@ fn run(program: &str, arguments: &[&str]) -> String {
 
 #[test]
 fn dpkg_and_tar_read_the_packages() {
-    let home = std::env::temp_dir().join(format!("kybern-package-{}", std::process::id()));
-    std::fs::create_dir_all(&home).unwrap();
-    let (binary, out, base) = (home.join("program"), home.join("out"), home.join("base.tar.gz"));
+    let dir = std::env::temp_dir().join(format!("kybern-package-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
+    let (binary, out, base) = (dir.join("program"), dir.join("out"), dir.join("base.tar.gz"));
     std::fs::write(&binary, PROGRAM).unwrap();
     std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
     let mut package = Command::new(env!("CARGO_BIN_EXE_xtask"));
     package.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).arg("package");
     // The real lower layer of the image is a Debian tree, which takes a minute.
-    run("tar", &["-C", home.to_str().unwrap(), "-czf", base.to_str().unwrap(), "program"]);
+    run("tar", &["-C", dir.to_str().unwrap(), "-czf", base.to_str().unwrap(), "program"]);
     package.arg("--binary").arg(&binary).arg("--out").arg(&out).arg("--base").arg(&base);
     // The sources may have no git history.
     package.env("SOURCE_DATE_EPOCH", "1700000000");
     assert!(package.status().unwrap().success());
 
-    let found = |start: &str, end: &str| {
+    let find_package = |prefix: &str, suffix: &str| {
         let names = std::fs::read_dir(&out).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let mut names = names.filter(|name| name.starts_with(start) && name.ends_with(end));
+        let mut names = names.filter(|name| name.starts_with(prefix) && name.ends_with(suffix));
         out.join(names.next().expect("a package")).display().to_string()
     };
-    let deb = found("kybern_1.2.3_", ".deb");
+    let deb = find_package("kybern_1.2.3_", ".deb");
     assert_eq!(run("dpkg-deb", &["--field", &deb, "Package", "Version"]), "Package: kybern\nVersion: 1.2.3\n");
-    let listed = run("dpkg-deb", &["--contents", &deb]);
-    assert!(listed.lines().any(|line| line.starts_with("drwx------ root/root") && line.ends_with(" etc/kybern/")));
-    assert!(listed.lines().any(|line| line.starts_with("-rwxr-xr-x root/root") && line.ends_with(" usr/bin/kybern")));
-    let archive = found("kybern-1.2.3-linux-", ".tar.gz");
+    let contents = run("dpkg-deb", &["--contents", &deb]);
+    assert!(contents.lines().any(|line| line.starts_with("drwx------ root/root") && line.ends_with(" etc/kybern/")));
+    assert!(contents.lines().any(|line| line.starts_with("-rwxr-xr-x root/root") && line.ends_with(" usr/bin/kybern")));
+    let archive = find_package("kybern-1.2.3-linux-", ".tar.gz");
     assert!(run("tar", &["-tzf", &archive]).contains("kybern-1.2.3/install.sh\n"));
-    let image = run("tar", &["-tf", &found("kybern-1.2.3-image-", ".tar")]);
+    let image = run("tar", &["-tf", &find_package("kybern-1.2.3-image-", ".tar")]);
     assert!(["index.json", "manifest.json", "oci-layout"].iter().all(|name| image.lines().any(|line| line == *name)));
     assert!(out.join("install.sh").exists());
     let sums = std::fs::read_to_string(out.join("SHA256SUMS")).unwrap();
     let name = Path::new(&deb).file_name().unwrap().to_str().unwrap();
     let sum = run("sha256sum", &[&deb]);
     assert!(sums.contains(&format!("{}  {name}\n", sum.split(' ').next().unwrap())), "{sums}");
-    std::fs::remove_dir_all(home).unwrap();
+    std::fs::remove_dir_all(dir).unwrap();
 }

@@ -17,9 +17,9 @@ pub const OFFSET_VARIABLE: &str = "KYBERN_CLOCK_OFFSET";
 /// # Errors
 /// Fails if the offset is not a duration.
 pub fn cluster_clock() -> Result<SystemClock> {
-    let moves = cfg!(any(debug_assertions, feature = "moved-clock"));
+    let supports_offset = cfg!(any(debug_assertions, feature = "moved-clock"));
     match std::env::var(OFFSET_VARIABLE) {
-        Ok(text) if moves => {
+        Ok(text) if supports_offset => {
             let offset = parse_offset(&text)?;
             tracing::warn!(%offset, "the clock has an offset");
             Ok(SystemClock { offset })
@@ -29,8 +29,8 @@ pub fn cluster_clock() -> Result<SystemClock> {
 }
 
 /// Returns the creation time of a cluster's CAs, which is early enough for both clocks.
-pub fn ca_creation_time(machine: SystemClock, moved: SystemClock) -> Timestamp {
-    machine.now().min(moved.now())
+pub fn ca_creation_time(machine: SystemClock, shifted: SystemClock) -> Timestamp {
+    machine.now().min(shifted.now())
 }
 
 fn parse_offset(text: &str) -> Result<jiff::SignedDuration> {
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offsets_go_both_ways() {
+    fn offset_may_be_positive_or_negative() {
         assert_eq!(parse_offset("2h30m").unwrap().as_secs(), 9000);
         assert_eq!(parse_offset("-45s").unwrap().as_secs(), -45);
         assert!(parse_offset("soon").unwrap_err().to_string().contains("must be a duration"));

@@ -37,20 +37,20 @@ pub fn load(data_dir: &Path) -> Result<Option<ClusterKeys>> {
 
 fn load_with_envelope(data_dir: &Path) -> Result<Option<(ClusterKeys, Option<Envelope>)>> {
     let dir = dir(data_dir);
-    let about = || format!("cannot use the keys in {}", dir.display());
+    let error_context = || format!("cannot use the keys in {}", dir.display());
     let stored = ClusterKeys::load(&dir).map_err(|error| match error {
-        Error::Read { .. } => anyhow!(error).context(about()),
-        damaged => anyhow!(
-            "keys.json in {} is damaged ({damaged}); copy it from another server, or restore a snapshot",
+        Error::Read { .. } => anyhow!(error).context(error_context()),
+        damage => anyhow!(
+            "keys.json in {} is damaged ({damage}); copy it from another server, or restore a snapshot",
             dir.display()
         ),
     });
     Ok(match stored? {
         None => None,
         Some(StoredKeys::Plaintext(keys)) => Some((*keys, None)),
-        Some(StoredKeys::Encrypted(closed)) => {
-            let data_key = kms::decrypt_data_key_blocking(&closed.wrapped_key).with_context(about)?;
-            let (keys, envelope) = closed.decrypt(&data_key).with_context(about)?;
+        Some(StoredKeys::Encrypted(encrypted)) => {
+            let data_key = kms::decrypt_data_key_blocking(&encrypted.wrapped_key).with_context(error_context)?;
+            let (keys, envelope) = encrypted.decrypt(&data_key).with_context(error_context)?;
             Some((keys, Some(envelope)))
         }
     })
@@ -77,8 +77,8 @@ impl KeyStore {
     /// Fails like [`load`].
     pub fn load(data_dir: &Path) -> Result<Self> {
         let (keys, envelope) = load_with_envelope(data_dir)?.unzip();
-        let held = SavedKeys { keys: keys.map(Arc::new), envelope: envelope.flatten() };
-        Ok(Self { dir: dir(data_dir), saved: Mutex::new(held) })
+        let saved = SavedKeys { keys: keys.map(Arc::new), envelope: envelope.flatten() };
+        Ok(Self { dir: dir(data_dir), saved: Mutex::new(saved) })
     }
 
     /// Returns the keys that were saved last.
@@ -91,9 +91,9 @@ impl KeyStore {
     /// # Errors
     /// Fails if the file system returns an error.
     pub fn save(&self, keys: Arc<ClusterKeys>) -> Result<()> {
-        let mut held = self.saved.lock();
-        keys.save(&self.dir, held.envelope.as_ref())?;
-        held.keys = Some(keys);
+        let mut saved = self.saved.lock();
+        keys.save(&self.dir, saved.envelope.as_ref())?;
+        saved.keys = Some(keys);
         Ok(())
     }
 
@@ -108,8 +108,8 @@ impl KeyStore {
     /// Fails if the service or the file system returns an error.
     pub async fn encrypt(&self, kms: &Kms) -> Result<()> {
         let id = kms.key_id().await?;
-        let right = |e: &Envelope| e.wrapped.endpoint == kms.endpoint() && e.wrapped.key_id == id;
-        if self.saved.lock().envelope.as_ref().is_some_and(right) {
+        let is_current = |e: &Envelope| e.wrapped.endpoint == kms.endpoint() && e.wrapped.key_id == id;
+        if self.saved.lock().envelope.as_ref().is_some_and(is_current) {
             return Ok(());
         }
         let envelope = kms.new_envelope().await?;
@@ -130,11 +130,11 @@ impl KeyStore {
     }
 
     fn rewrite(&self, envelope: Option<Envelope>) -> Result<()> {
-        let mut held = self.saved.lock();
-        if let Some(keys) = &held.keys {
+        let mut saved = self.saved.lock();
+        if let Some(keys) = &saved.keys {
             keys.save(&self.dir, envelope.as_ref())?;
         }
-        held.envelope = envelope;
+        saved.envelope = envelope;
         Ok(())
     }
 }
@@ -145,67 +145,67 @@ mod tests {
     use crate::kms::TIMEOUT;
     use crate::kms::testing::FakeKms;
 
-    fn text(data_dir: &Path) -> String {
+    fn read_keys_file(data_dir: &Path) -> String {
         std::fs::read_to_string(dir(data_dir).join("keys.json")).unwrap()
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn keys_on_disk_cannot_be_read_without_the_service() {
-        let home = tempfile::tempdir().unwrap();
-        let founded = load_or_create(home.path(), Timestamp::from_second(1_900_000_000).unwrap()).unwrap();
-        let bundle = founded.to_bundle().unwrap();
-        assert!(text(home.path()).contains("PRIVATE"));
-        let service = FakeKms::start(home.path());
-        let vault = KeyStore::load(home.path()).unwrap();
-        vault.encrypt(&service.kms()).await.unwrap();
-        let closed = text(home.path());
-        assert!(!closed.contains("PRIVATE") && closed.contains("key-1"), "{closed}");
+        let data_dir = tempfile::tempdir().unwrap();
+        let keys = load_or_create(data_dir.path(), Timestamp::from_second(1_900_000_000).unwrap()).unwrap();
+        let bundle = keys.to_bundle().unwrap();
+        assert!(read_keys_file(data_dir.path()).contains("PRIVATE"));
+        let service = FakeKms::start(data_dir.path());
+        let store = KeyStore::load(data_dir.path()).unwrap();
+        store.encrypt(&service.kms()).await.unwrap();
+        let encrypted = read_keys_file(data_dir.path());
+        assert!(!encrypted.contains("PRIVATE") && encrypted.contains("key-1"), "{encrypted}");
         assert_eq!(
-            load(home.path()).unwrap().unwrap().to_bundle().unwrap(),
+            load(data_dir.path()).unwrap().unwrap().to_bundle().unwrap(),
             bundle,
             "commands can still read the keys"
         );
 
-        vault.encrypt(&service.kms()).await.unwrap();
-        assert_eq!(text(home.path()), closed, "the same key is not applied twice");
+        store.encrypt(&service.kms()).await.unwrap();
+        assert_eq!(read_keys_file(data_dir.path()), encrypted, "the same key is not applied twice");
         service.set_key_id("key-2");
-        vault.encrypt(&service.kms()).await.unwrap();
-        assert!(text(home.path()).contains("key-2"), "a new key of the service is used at once");
-        vault.save(vault.keys().unwrap()).unwrap();
-        assert!(!text(home.path()).contains("PRIVATE"), "keys that are saved later are encrypted too");
+        store.encrypt(&service.kms()).await.unwrap();
+        assert!(read_keys_file(data_dir.path()).contains("key-2"), "a new key of the service is used at once");
+        store.save(store.keys().unwrap()).unwrap();
+        assert!(!read_keys_file(data_dir.path()).contains("PRIVATE"), "keys that are saved later are encrypted too");
 
         service.set_health("sealed");
-        let said = format!("{:#}", vault.encrypt(&service.kms()).await.unwrap_err());
-        assert!(said.contains("is not healthy") && said.contains("sealed"), "{said}");
+        let error = format!("{:#}", store.encrypt(&service.kms()).await.unwrap_err());
+        assert!(error.contains("is not healthy") && error.contains("sealed"), "{error}");
         service.stop().await;
-        let said = format!("{:#}", load(home.path()).unwrap_err());
-        assert!(said.contains("cannot decrypt"), "{said}");
-        vault.decrypt().unwrap();
+        let error = format!("{:#}", load(data_dir.path()).unwrap_err());
+        assert!(error.contains("cannot decrypt"), "{error}");
+        store.decrypt().unwrap();
         assert_eq!(
-            load(home.path()).unwrap().unwrap().to_bundle().unwrap(),
+            load(data_dir.path()).unwrap().unwrap().to_bundle().unwrap(),
             bundle,
             "the keys are stored unencrypted again"
         );
     }
 
     #[test]
-    fn errors_of_damaged_keys_have_the_remedy() {
-        let home = tempfile::tempdir().unwrap();
-        load_or_create(home.path(), Timestamp::from_second(1_900_000_000).unwrap()).unwrap();
-        let whole = text(home.path());
-        for damaged in ["", "\0\0\0\0", &whole[..whole.len() / 2]] {
-            std::fs::write(dir(home.path()).join("keys.json"), damaged).unwrap();
-            let said = format!("{:#}", load(home.path()).unwrap_err());
-            for words in ["keys.json", "is damaged", "copy it from another server"] {
-                assert!(said.contains(words), "{words} in {said}");
+    fn error_for_damaged_keys_includes_the_remedy() {
+        let data_dir = tempfile::tempdir().unwrap();
+        load_or_create(data_dir.path(), Timestamp::from_second(1_900_000_000).unwrap()).unwrap();
+        let intact = read_keys_file(data_dir.path());
+        for damaged in ["", "\0\0\0\0", &intact[..intact.len() / 2]] {
+            std::fs::write(dir(data_dir.path()).join("keys.json"), damaged).unwrap();
+            let error = format!("{:#}", load(data_dir.path()).unwrap_err());
+            for expected in ["keys.json", "is damaged", "copy it from another server"] {
+                assert!(error.contains(expected), "{expected} in {error}");
             }
         }
     }
 
     #[tokio::test]
-    async fn a_service_is_a_socket_of_this_machine() {
-        for wrong in ["http://kms.example", "unix://kms", "/run/kms.sock"] {
-            assert!(Kms::new(wrong, TIMEOUT).is_err(), "{wrong}");
+    async fn kms_endpoint_must_be_a_unix_socket() {
+        for endpoint in ["http://kms.example", "unix://kms", "/run/kms.sock"] {
+            assert!(Kms::new(endpoint, TIMEOUT).is_err(), "{endpoint}");
         }
     }
 }

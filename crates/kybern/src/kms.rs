@@ -45,14 +45,18 @@ impl Kms {
     /// # Errors
     /// Fails if the service does not respond or is not healthy.
     pub async fn key_id(&self) -> Result<String> {
-        let answer =
-            self.client.clone().status(StatusRequest {}).await.with_context(|| self.about("does not respond"))?;
-        let status = answer.into_inner();
+        let response = self
+            .client
+            .clone()
+            .status(StatusRequest {})
+            .await
+            .with_context(|| self.error_message("does not respond"))?;
+        let status = response.into_inner();
         if status.healthz != "ok" {
-            bail!("{}: {}", self.about("is not healthy"), status.healthz);
+            bail!("{}: {}", self.error_message("is not healthy"), status.healthz);
         }
         if !VERSIONS.contains(&status.version.as_str()) {
-            bail!("{}: {:?}", self.about("does not support KMS v2"), status.version);
+            bail!("{}: {:?}", self.error_message("does not support KMS v2"), status.version);
         }
         Ok(status.key_id)
     }
@@ -64,13 +68,14 @@ impl Kms {
     pub async fn new_envelope(&self) -> Result<Envelope> {
         let data_key = kybern_authn::seal::random_key()?;
         let request = EncryptRequest { plaintext: data_key.to_vec().into(), uid: SystemIdGenerator.uid() };
-        let answer = self.client.clone().encrypt(request).await.with_context(|| self.about("cannot encrypt"))?;
-        let answer = answer.into_inner();
-        let annotations = answer.annotations.into_iter().map(|(key, value)| (key, STANDARD.encode(value))).collect();
+        let response =
+            self.client.clone().encrypt(request).await.with_context(|| self.error_message("cannot encrypt"))?;
+        let response = response.into_inner();
+        let annotations = response.annotations.into_iter().map(|(key, value)| (key, STANDARD.encode(value))).collect();
         let wrapped = WrappedKey {
             endpoint: self.endpoint.clone(),
-            key_id: answer.key_id,
-            ciphertext: STANDARD.encode(answer.ciphertext),
+            key_id: response.key_id,
+            ciphertext: STANDARD.encode(response.ciphertext),
             annotations,
         };
         Ok(Envelope::new(data_key, wrapped))
@@ -81,20 +86,21 @@ impl Kms {
     /// # Errors
     /// Fails if the service cannot decrypt the key.
     pub async fn decrypt_data_key(&self, wrapped: &WrappedKey) -> Result<Vec<u8>> {
-        let bytes = |text: &String| STANDARD.decode(text).map(bytes::Bytes::from);
-        let annotations = wrapped.annotations.iter().map(|(key, value)| Ok((key.clone(), bytes(value)?)));
+        let decode = |text: &String| STANDARD.decode(text).map(bytes::Bytes::from);
+        let annotations = wrapped.annotations.iter().map(|(key, value)| Ok((key.clone(), decode(value)?)));
         let request = Request::new(DecryptRequest {
-            ciphertext: bytes(&wrapped.ciphertext)?,
+            ciphertext: decode(&wrapped.ciphertext)?,
             uid: SystemIdGenerator.uid(),
             key_id: wrapped.key_id.clone(),
             annotations: annotations.collect::<Result<_, base64::DecodeError>>()?,
         });
-        let answer = self.client.clone().decrypt(request).await.with_context(|| self.about("cannot decrypt"))?;
-        Ok(answer.into_inner().plaintext.to_vec())
+        let response =
+            self.client.clone().decrypt(request).await.with_context(|| self.error_message("cannot decrypt"))?;
+        Ok(response.into_inner().plaintext.to_vec())
     }
 
-    fn about(&self, what: &str) -> String {
-        format!("the key management service at {} {what}", self.endpoint)
+    fn error_message(&self, problem: &str) -> String {
+        format!("the key management service at {} {problem}", self.endpoint)
     }
 }
 
@@ -104,11 +110,11 @@ impl Kms {
 /// Fails if the service cannot decrypt the key.
 pub fn decrypt_data_key_blocking(wrapped: &WrappedKey) -> Result<Vec<u8>> {
     // Use a separate thread, because the current one may belong to a runtime, which must not be blocked.
-    let ask = || {
+    let decrypt = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async { Kms::new(&wrapped.endpoint, TIMEOUT)?.decrypt_data_key(wrapped).await })
     };
-    std::thread::scope(|scope| scope.spawn(ask).join())
+    std::thread::scope(|scope| scope.spawn(decrypt).join())
         .unwrap_or_else(|_| bail!("the request to {} panicked", wrapped.endpoint))
 }
 
@@ -132,7 +138,7 @@ pub mod testing {
     pub struct FakeKms {
         endpoint: String,
         state: Arc<State>,
-        serving: JoinHandle<()>,
+        server: JoinHandle<()>,
     }
 
     struct State {
@@ -149,11 +155,11 @@ pub mod testing {
             let ring = KeyRing::create().unwrap();
             let state = Arc::new(State { ring, key: Mutex::new("key-1".into()), health: Mutex::new("ok".into()) });
             let service = KeyManagementServiceServer::from_arc(state.clone());
-            let serving = tonic::transport::Server::builder().add_service(service);
-            let serving = tokio::spawn(async move {
-                serving.serve_with_incoming(UnixListenerStream::new(listener)).await.unwrap();
+            let server = tonic::transport::Server::builder().add_service(service);
+            let server = tokio::spawn(async move {
+                server.serve_with_incoming(UnixListenerStream::new(listener)).await.unwrap();
             });
-            Self { endpoint: format!("unix://{}", path.display()), state, serving }
+            Self { endpoint: format!("unix://{}", path.display()), state, server }
         }
 
         /// Returns a client for the service.
@@ -173,8 +179,8 @@ pub mod testing {
 
         /// Stops the service.
         pub async fn stop(self) {
-            self.serving.abort();
-            self.serving.await.ok();
+            self.server.abort();
+            self.server.await.ok();
         }
     }
 
@@ -198,8 +204,8 @@ pub mod testing {
             if request.annotations.get("kms.example").is_none_or(|a| a.as_ref() != b"\x00told again") {
                 return Err(Status::invalid_argument("the annotations are not those of the answer"));
             }
-            let opened = self.ring.open(&request.ciphertext, request.key_id.as_bytes());
-            let plaintext = opened.map_err(|e| Status::invalid_argument(e.to_string()))?.into();
+            let decrypted = self.ring.open(&request.ciphertext, request.key_id.as_bytes());
+            let plaintext = decrypted.map_err(|e| Status::invalid_argument(e.to_string()))?.into();
             Ok(Response::new(DecryptResponse { plaintext }))
         }
     }

@@ -30,8 +30,8 @@ impl FromStr for KubeconfigPaths {
         if Path::new(text).is_file() {
             return Ok(Self(vec![text.into()]));
         }
-        let named: Vec<PathBuf> = text.split(':').filter(|f| !f.is_empty()).map(PathBuf::from).collect();
-        Ok(Self(if named.is_empty() { vec![DEFAULT_PATH.into()] } else { named }))
+        let paths: Vec<PathBuf> = text.split(':').filter(|f| !f.is_empty()).map(PathBuf::from).collect();
+        Ok(Self(if paths.is_empty() { vec![DEFAULT_PATH.into()] } else { paths }))
     }
 }
 
@@ -42,7 +42,7 @@ impl KubeconfigPaths {
     /// Fails if no file can be read, or if one is not a kubeconfig.
     pub fn connection(&self) -> Result<HttpConfig> {
         let mut merged: Option<Kubeconfig> = None;
-        for path in self.present() {
+        for path in self.existing_paths() {
             let config = Kubeconfig::load(path).with_context(|| path.display().to_string())?;
             merged = Some(match merged {
                 Some(first) => first.merge(config),
@@ -59,12 +59,12 @@ impl KubeconfigPaths {
 
     /// Returns the file that sets the current context.
     pub fn current(&self) -> &Path {
-        let names_it = |path: &&Path| Kubeconfig::load(path).is_ok_and(|config| !config.current_context.is_empty());
-        self.present().into_iter().find(names_it).unwrap_or(&self.0[0])
+        let sets_context = |path: &&Path| Kubeconfig::load(path).is_ok_and(|config| !config.current_context.is_empty());
+        self.existing_paths().into_iter().find(sets_context).unwrap_or(&self.0[0])
     }
 
     /// Returns the existing files. If there are none, returns the first path for the error message.
-    fn present(&self) -> Vec<&Path> {
+    fn existing_paths(&self) -> Vec<&Path> {
         let found: Vec<&Path> = self.0.iter().map(PathBuf::as_path).filter(|path| path.exists()).collect();
         if found.is_empty() { self.0.iter().take(1).map(PathBuf::as_path).collect() } else { found }
     }
@@ -75,14 +75,14 @@ impl KubeconfigPaths {
 /// # Errors
 /// Fails if the certificate cannot be created or the file cannot be written.
 pub fn create(path: &Path, cluster: &str, server: &str, keys: &ClusterKeys, now: Timestamp) -> Result<()> {
-    let made = pki::Kubeconfig {
+    let kubeconfig = pki::Kubeconfig {
         cluster,
         server,
         ca: &keys.server_ca.certificate_pem(),
         user: "kybern-admin",
         identity: &keys.admin_certificate(now)?,
     };
-    Ok(made.write(path)?)
+    Ok(kubeconfig.write(path)?)
 }
 
 /// Sets the mode of a kubeconfig, which controls whether other users can read it.
@@ -90,8 +90,8 @@ pub fn create(path: &Path, cluster: &str, server: &str, keys: &ClusterKeys, now:
 /// # Errors
 /// Fails if the file system returns an error.
 pub fn set_mode(path: &Path, mode: u32) -> Result<()> {
-    let about = || format!("cannot change the mode of {}", path.display());
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).with_context(about)
+    let error_context = || format!("cannot change the mode of {}", path.display());
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).with_context(error_context)
 }
 
 /// Creates the directory of a kubeconfig if it does not exist, accessible to the users who may read the file.
@@ -100,9 +100,9 @@ pub fn set_mode(path: &Path, mode: u32) -> Result<()> {
 /// Fails if the file system returns an error.
 pub fn make_directory(path: &Path, mode: u32) -> Result<()> {
     let Some(dir) = path.parent() else { return Ok(()) };
-    let open = if mode & 0o077 == 0 { 0o700 } else { 0o755 };
-    let made = std::fs::DirBuilder::new().recursive(true).mode(open).create(dir);
-    made.with_context(|| format!("cannot create {}", dir.display()))
+    let dir_mode = if mode & 0o077 == 0 { 0o700 } else { 0o755 };
+    let result = std::fs::DirBuilder::new().recursive(true).mode(dir_mode).create(dir);
+    result.with_context(|| format!("cannot create {}", dir.display()))
 }
 
 /// Updates the current context of a kubeconfig if it belongs to this cluster: the CAs, and a certificate that has
@@ -134,8 +134,8 @@ pub fn retire_previous(path: &Path, server: &str, keys: &ClusterKeys) -> Result<
     }
     let mut config = read(path)?;
     let Some((_, cluster)) = current_cluster(&mut config) else { return Ok(()) };
-    let Some(believed) = decode(&cluster["certificate-authority-data"]) else { return Ok(()) };
-    if is_server_ca(&believed, keys) {
+    let Some(trusted_cas) = decode(&cluster["certificate-authority-data"]) else { return Ok(()) };
+    if is_server_ca(&trusted_cas, keys) {
         return Ok(());
     }
     if cluster["server"] != server {
@@ -150,8 +150,8 @@ pub fn retire_previous(path: &Path, server: &str, keys: &ClusterKeys) -> Result<
 }
 
 fn read(path: &Path) -> Result<Value> {
-    let about = || format!("cannot read {}", path.display());
-    parse_yaml(&std::fs::read_to_string(path).with_context(about)?).with_context(about)
+    let error_context = || format!("cannot read {}", path.display());
+    parse_yaml(&std::fs::read_to_string(path).with_context(error_context)?).with_context(error_context)
 }
 
 /// Returns the current context and its cluster.
@@ -164,17 +164,18 @@ fn current_cluster(config: &mut Value) -> Option<(Value, &mut Value)> {
 
 /// Returns true if one of these certificates is a server CA of the cluster.
 fn is_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
-    let known = |c: &rustls::pki_types::CertificateDer<'_>| keys.is_current_or_former_server_ca(&pki::fingerprint(c));
-    pki::certificates(pem).is_ok_and(|list| list.iter().any(known))
+    let is_cluster_ca =
+        |c: &rustls::pki_types::CertificateDer<'_>| keys.is_current_or_former_server_ca(&pki::fingerprint(c));
+    pki::certificates(pem).is_ok_and(|list| list.iter().any(is_cluster_ca))
 }
 
 fn update_config(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     let Some((context, cluster)) = current_cluster(config) else { return Ok(false) };
-    let believed = decode(&cluster["certificate-authority-data"]);
-    let Some(believed) = believed.filter(|pem| is_server_ca(pem, keys)) else { return Ok(false) };
-    let present = keys.server_ca.certificate_pem();
-    let mut changed = believed != present;
-    cluster["certificate-authority-data"] = STANDARD.encode(&present).into();
+    let trusted_cas = decode(&cluster["certificate-authority-data"]);
+    let Some(trusted_cas) = trusted_cas.filter(|pem| is_server_ca(pem, keys)) else { return Ok(false) };
+    let current_cas = keys.server_ca.certificate_pem();
+    let mut changed = trusted_cas != current_cas;
+    cluster["certificate-authority-data"] = STANDARD.encode(&current_cas).into();
     let Some(user) = entry(config, "users", &text(&context["user"])) else { return Ok(changed) };
     if let Some(chain) = decode(&user["user"]["client-certificate-data"])
         && needs_renewal(&chain, keys, now)
@@ -190,10 +191,10 @@ fn update_config(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Resu
 /// Returns true if a certificate must be replaced. The last certificate of its chain is the CA that signed it.
 fn needs_renewal(chain: &str, keys: &ClusterKeys, now: Timestamp) -> bool {
     let Ok(list) = pki::certificates(chain) else { return false };
-    let by_issuing = list.last().is_some_and(|ca| ca == keys.client_ca.der());
+    let signed_by_current_ca = list.last().is_some_and(|ca| ca == keys.client_ca.der());
     let validity = list.first().and_then(|leaf| pki::validity(leaf).ok());
     // The clock may have been set back since.
-    !by_issuing || validity.is_some_and(|(from, until)| now < from || renew_at(from, until) <= now)
+    !signed_by_current_ca || validity.is_some_and(|(from, until)| now < from || renew_at(from, until) <= now)
 }
 
 fn entry<'a>(config: &'a mut Value, list: &str, name: &str) -> Option<&'a mut Value> {
@@ -218,11 +219,14 @@ mod tests {
         Timestamp::from_second(1_900_000_000 + seconds).unwrap()
     }
 
-    fn parts(path: &Path) -> (String, String) {
+    fn read_ca_and_client_certificate(path: &Path) -> (String, String) {
         let config = Kubeconfig::load(path).unwrap();
-        let of = |data: &Option<String>| decode(&data.clone().unwrap().into()).unwrap();
+        let decode_field = |data: &Option<String>| decode(&data.clone().unwrap().into()).unwrap();
         let user = &config.users[0].entry.user;
-        (of(&config.clusters[0].entry.cluster.certificate_authority_data), of(&user.client_certificate_data))
+        (
+            decode_field(&config.clusters[0].entry.cluster.certificate_authority_data),
+            decode_field(&user.client_certificate_data),
+        )
     }
 
     #[test]
@@ -231,22 +235,26 @@ mod tests {
         let path = dir.path().join("config");
         let keys = ClusterKeys::create(at(0)).unwrap();
         create(&path, "kybern", "https://10.0.0.1:6443", &keys, at(0)).unwrap();
-        let first = parts(&path);
+        let first = read_ca_and_client_certificate(&path);
         assert!(!renew(&path, &keys, at(YEAR / 2)).unwrap(), "the certificate is still valid long enough");
         assert!(renew(&path, &keys, at(-YEAR / 2)).unwrap(), "the clock was set back");
         assert!(renew(&path, &keys, at(2 * YEAR)).unwrap(), "expired certificates are renewed too");
-        let second = parts(&path);
+        let second = read_ca_and_client_certificate(&path);
         assert!(second.0 == first.0 && second.1 != first.1);
         assert_eq!(Kubeconfig::load(&path).unwrap().clusters[0].entry.cluster.server, "https://10.0.0.1:6443");
         let announced = keys.announce("a", at(2 * YEAR)).unwrap();
         assert!(renew(&path, &announced, at(2 * YEAR)).unwrap());
-        assert_eq!(parts(&path), (announced.server_ca.certificate_pem(), second.1.clone()), "both CAs, the same user");
+        assert_eq!(
+            read_ca_and_client_certificate(&path),
+            (announced.server_ca.certificate_pem(), second.1.clone()),
+            "both CAs, the same user"
+        );
         let switched = announced.switch().unwrap();
         assert!(renew(&path, &switched, at(2 * YEAR)).unwrap());
-        assert_ne!(parts(&path).1, second.1);
+        assert_ne!(read_ca_and_client_certificate(&path).1, second.1);
         let dropped = switched.drop_old().unwrap();
         assert!(renew(&path, &dropped, at(2 * YEAR)).unwrap() && !renew(&path, &dropped, at(2 * YEAR)).unwrap());
-        assert_eq!(parts(&path).0, dropped.server_ca.certificate_pem());
+        assert_eq!(read_ca_and_client_certificate(&path).0, dropped.server_ca.certificate_pem());
         Kubeconfig::load(&path).unwrap().http_config().expect("a usable connection");
     }
 
@@ -256,10 +264,10 @@ mod tests {
         let path = dir.path().join("config");
         let (keys, other) = (ClusterKeys::create(at(0)).unwrap(), ClusterKeys::create(at(0)).unwrap());
         retire_previous(&path, "https://h:1", &keys).expect("there is none");
-        for (owner, address, stays) in [(&keys, "h:1", true), (&other, "elsewhere:1", true), (&other, "h:1", false)] {
+        for (owner, address, is_kept) in [(&keys, "h:1", true), (&other, "elsewhere:1", true), (&other, "h:1", false)] {
             create(&path, "c", &format!("https://{address}"), owner, at(0)).unwrap();
             retire_previous(&path, "https://h:1", &keys).unwrap();
-            assert_eq!(path.exists(), stays, "{address}");
+            assert_eq!(path.exists(), is_kept, "{address}");
         }
         assert!(dir.path().join("config.old").exists());
     }

@@ -42,12 +42,12 @@ fn main() -> ExitCode {
         return code;
     }
     let cli = cli::Cli::parse();
-    let failure = cli.command.failure_code();
+    let failure_code = cli.command.failure_code();
     match commands::run(cli) {
         Ok(code) => code,
         Err(e) => {
             eprintln!("error: {}", format_error(&e));
-            ExitCode::from(failure)
+            ExitCode::from(failure_code)
         }
     }
 }

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn failures_are_one_line() {
+    async fn failures_are_reported_in_one_line() {
         let shell = |script: &str, limit| {
             let mut command = Command::new("/bin/sh");
             command.args(["-c", script]);

@@ -49,19 +49,20 @@ fn clean_mappings(maps: &str) -> Vec<(usize, usize)> {
         if let Some(anonymous) = line.strip_prefix("Anonymous:") {
             found.extend(mapping.take().filter(|_| anonymous.trim() == "0 kB"));
         } else if line.split_whitespace().next().is_some_and(|word| !word.ends_with(':')) {
-            mapping = read_only(line);
+            mapping = parse_read_only_mapping(line);
         }
     }
     found
 }
 
 /// Parses the first line of a mapping. Returns start and length if the mapping belongs to a file and is not writable.
-fn read_only(line: &str) -> Option<(usize, usize)> {
+fn parse_read_only_mapping(line: &str) -> Option<(usize, usize)> {
     let mut words = line.split_whitespace();
-    let (range, rights, inode) = (words.next()?, words.next()?, words.nth(2)?);
+    let (range, permissions, inode) = (words.next()?, words.next()?, words.nth(2)?);
     let (start, end) = range.split_once('-')?;
     let (start, end) = (usize::from_str_radix(start, 16).ok()?, usize::from_str_radix(end, 16).ok()?);
-    (rights.starts_with('r') && !rights.contains('w') && inode != "0").then(|| (start, end.saturating_sub(start)))
+    (permissions.starts_with('r') && !permissions.contains('w') && inode != "0")
+        .then(|| (start, end.saturating_sub(start)))
 }
 
 #[expect(unsafe_code, reason = "there is no safe function to release mapped pages")]
@@ -98,7 +99,7 @@ Anonymous:             0 kB
     }
 
     #[test]
-    fn a_slow_startup_is_released_soon() {
+    fn interval_doubles_up_to_the_maximum() {
         let seconds: Vec<u64> = intervals().take(8).map(|interval| interval.as_secs()).collect();
         assert_eq!(seconds, [5, 10, 20, 40, 80, 160, 300, 300]);
     }

@@ -51,7 +51,8 @@ fn compile(pattern: &str) -> Regex {
 
 /// Removes secrets from a text.
 pub fn redact_text(text: &str) -> String {
-    let remove = |text: String, (pattern, shown): &(Regex, &str)| pattern.replace_all(&text, *shown).into_owned();
+    let remove =
+        |text: String, (pattern, replacement): &(Regex, &str)| pattern.replace_all(&text, *replacement).into_owned();
     PATTERNS.iter().fold(text.to_owned(), remove)
 }
 
@@ -99,17 +100,18 @@ fn redact_arguments(items: &mut [Value]) {
     for item in items {
         let text = item.as_str().unwrap_or_default();
         // `--password` is followed by its value. That of `--password=...` ends with the argument, and may have spaces.
-        let names_next = text.starts_with('-') && SECRET_NAME.is_match(text);
-        let assigned = text.split_once('=').map(|(name, _)| name);
-        let assigned = assigned.filter(|name| !name.contains(char::is_whitespace) && SECRET_NAME.is_match(name));
+        let next_is_secret = text.starts_with('-') && SECRET_NAME.is_match(text);
+        let assigned_name = text.split_once('=').map(|(name, _)| name);
+        let assigned_name =
+            assigned_name.filter(|name| !name.contains(char::is_whitespace) && SECRET_NAME.is_match(name));
         if is_secret {
             *item = HIDDEN.into();
-        } else if let Some(name) = assigned {
+        } else if let Some(name) = assigned_name {
             *item = format!("{name}={HIDDEN}").into();
         } else {
             redact_value(item);
         }
-        is_secret = names_next;
+        is_secret = next_is_secret;
     }
 }
 
@@ -137,7 +139,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn texts_lose_their_secrets_and_nothing_else() {
+    fn only_secrets_are_redacted_from_text() {
         for (text, expected) in [
             ("join with --token K10abcdefabcdef::id.xyzzy now", "join with --token (hidden) now"),
             ("Authorization: Bearer xyzzy\nnext: line", "Authorization: (hidden)\nnext: line"),
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn kubeconfigs_lose_their_keys() {
+    fn private_keys_in_kubeconfigs_are_redacted() {
         let encoded = |label: &str| STANDARD.encode(format!("-----BEGIN {label}-----\nMII"));
         for label in ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "OPENSSH PRIVATE KEY"] {
             assert_eq!(redact_text(&encoded(label)), HIDDEN, "{label}");
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn annotations_lose_secrets_by_name_and_indented_copies() {
+    fn annotations_with_secret_names_or_indented_json_are_redacted() {
         let annotations = json!({"example.com/api-key": "xyzzy", "example.com/checks": "\n [\"xyzzy\"]"});
         let mut object = json!({"metadata": {"annotations": annotations}});
         redact_object(&mut object);
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_lose_their_secrets_and_keep_references() {
+    fn secrets_in_objects_are_redacted_and_references_are_kept() {
         let copy = "{\"env\":[{\"name\":\"A\",\"value\":\"xyzzy\"}]}";
         let annotations =
             json!({"kubectl.kubernetes.io/last-applied-configuration": copy, "packed": "H4sIxyzzy", "note": "a"});
@@ -207,8 +209,8 @@ mod tests {
         redact_object(&mut pod);
         let text = pod.to_string();
         assert!(!text.contains("xyzzy") && !text.contains("managedFields"), "{text}");
-        for kept in ["\"note\":\"a\"", "\"--port\",\"80\"", "{\"name\":\"db\"}", "\"secretName\":\"tls\""] {
-            assert!(text.contains(kept), "{kept} is missing in {text}");
+        for expected in ["\"note\":\"a\"", "\"--port\",\"80\"", "{\"name\":\"db\"}", "\"secretName\":\"tls\""] {
+            assert!(text.contains(expected), "{expected} is missing in {text}");
         }
         let mut secret = json!({"data": {"key": "xyzzy"}, "stringData": {"other": "xyzzy"}});
         redact_object(&mut secret);

@@ -10,7 +10,7 @@ fn kybern(arguments: &[&str]) -> Command {
     command
 }
 
-fn said(output: &Output) -> (String, String) {
+fn stdout_and_stderr(output: &Output) -> (String, String) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (text(&output.stdout), text(&output.stderr))
 }
@@ -25,10 +25,10 @@ fn closed_pipe() -> PipeWriter {
 fn commands_end_quietly_on_a_closed_pipe() {
     for arguments in [&["completion", "bash"][..], &["version"], &["image", "ls", "--help"]] {
         let output = kybern(arguments).stdout(closed_pipe()).output().unwrap();
-        assert_eq!((output.status.code(), said(&output).1), (Some(0), String::new()), "{arguments:?}");
+        assert_eq!((output.status.code(), stdout_and_stderr(&output).1), (Some(0), String::new()), "{arguments:?}");
     }
     let output = kybern(&[]).env("CNI_COMMAND", "VERSION").stdout(closed_pipe()).output().unwrap();
-    assert_eq!((output.status.code(), said(&output).1), (Some(1), String::new()), "the CNI plugin");
+    assert_eq!((output.status.code(), stdout_and_stderr(&output).1), (Some(1), String::new()), "the CNI plugin");
     // An error is written to the same pipe with `2>&1`.
     let failing = ["server", "list", "--kubeconfig", "/nonexistent"];
     let status = kybern(&failing).stdout(closed_pipe()).stderr(closed_pipe()).status().unwrap();
@@ -42,19 +42,19 @@ fn kubectl_gets_every_argument_and_the_kubeconfig_of_the_administrator() {
     std::fs::write(&kubectl, "#!/bin/sh\necho \"$KUBECONFIG: $*\"\n").unwrap();
     std::fs::set_permissions(&kubectl, std::fs::Permissions::from_mode(0o755)).unwrap();
     let arguments = ["kubectl", "get", "pods", "-n", "shop", "--help", "--", "-x"];
-    for (given, used) in [("", "/etc/kybern/kybern.yaml"), ("/tmp/a:/tmp/b", "/tmp/a:/tmp/b")] {
-        let output = kybern(&arguments).env("PATH", dir.path()).env("KUBECONFIG", given).output().unwrap();
-        let expected = format!("{used}: get pods -n shop --help -- -x\n");
-        assert_eq!(said(&output), (expected, String::new()));
+    for (variable, expected_kubeconfig) in [("", "/etc/kybern/kybern.yaml"), ("/tmp/a:/tmp/b", "/tmp/a:/tmp/b")] {
+        let output = kybern(&arguments).env("PATH", dir.path()).env("KUBECONFIG", variable).output().unwrap();
+        let expected = format!("{expected_kubeconfig}: get pods -n shop --help -- -x\n");
+        assert_eq!(stdout_and_stderr(&output), (expected, String::new()));
     }
     let output = kybern(&["kubectl", "version"]).env("PATH", "/nonexistent").output().unwrap();
-    assert!(said(&output).1.contains("kubectl is not installed"), "{output:?}");
+    assert!(stdout_and_stderr(&output).1.contains("kubectl is not installed"), "{output:?}");
 }
 
 #[test]
 fn errors_are_one_line_with_the_remedy() {
-    let home = tempfile::tempdir().unwrap();
-    let data = home.path().to_str().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().to_str().unwrap();
     let cases: [(&[&str], &str); 4] = [
         // The last of several equal flags takes effect, so its value must be in the error.
         (
@@ -70,7 +70,7 @@ fn errors_are_one_line_with_the_remedy() {
     ];
     for (arguments, expected) in cases {
         let output = kybern(arguments).env("KUBECONFIG", "").output().unwrap();
-        let (_, error) = said(&output);
+        let (_, error) = stdout_and_stderr(&output);
         assert!(
             !output.status.success() && error.contains(expected) && error.lines().count() == 1,
             "{arguments:?}: {error}"
@@ -80,12 +80,14 @@ fn errors_are_one_line_with_the_remedy() {
 
 #[test]
 fn the_configuration_is_checked_and_shown_without_secrets() {
-    let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("config.yaml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("config.yaml");
     let run = |command: &str, text: &str| {
         std::fs::write(&path, text).unwrap();
         let file = path.to_str().unwrap();
-        said(&kybern(&["config", command, "server", "--config", file, "--node-ip", "192.0.2.1"]).output().unwrap())
+        stdout_and_stderr(
+            &kybern(&["config", command, "server", "--config", file, "--node-ip", "192.0.2.1"]).output().unwrap(),
+        )
     };
     let (_, error) = run("validate", "token: xyzzy\ncluster-cdir: 10.0.0.0/8\n");
     assert!(error.contains("did you mean `cluster-cidr`?") && error.lines().count() == 1, "{error}");
@@ -97,23 +99,23 @@ fn the_configuration_is_checked_and_shown_without_secrets() {
 }
 
 #[test]
-fn an_empty_kubeconfig_variable_is_none() {
+fn empty_kubeconfig_variable_counts_as_unset() {
     let output = kybern(&["server", "list"]).env("KUBECONFIG", "").output().unwrap();
-    assert!(!said(&output).1.contains("a value is required"), "{output:?}");
+    assert!(!stdout_and_stderr(&output).1.contains("a value is required"), "{output:?}");
 }
 
 #[test]
-fn the_version_names_that_of_kubernetes() {
-    let (version, _) = said(&kybern(&["version"]).output().unwrap());
+fn version_includes_the_kubernetes_version() {
+    let (version, _) = stdout_and_stderr(&kybern(&["version"]).output().unwrap());
     assert!(version.starts_with("kybern ") && version.contains("Kubernetes v1."), "{version}");
 }
 
 #[test]
-fn a_port_in_use_fails_the_check_of_a_server() {
+fn server_check_fails_if_a_port_is_in_use() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
-    let home = tempfile::tempdir().unwrap();
-    let data = home.path().to_str().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().to_str().unwrap();
     let arguments = [
         "check",
         "server",
@@ -127,21 +129,21 @@ fn a_port_in_use_fails_the_check_of_a_server() {
         &port,
     ];
     let output = kybern(&arguments).output().unwrap();
-    let (findings, error) = said(&output);
+    let (findings, error) = stdout_and_stderr(&output);
     let expected = format!("FAIL  port      TCP {port} for the API: used by ");
     let finding = findings.lines().find(|line| line.starts_with(&expected)).unwrap_or_else(|| panic!("{findings}"));
     assert!(finding.contains("choose another port with --https-listen-port"), "{finding}");
     assert!(!output.status.success() && error.contains("checks failed"), "{error}");
-    assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0, "a check changes nothing");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "a check changes nothing");
 }
 
 #[test]
 fn every_command_has_a_man_page() {
-    let home = tempfile::tempdir().unwrap();
-    let output = kybern(&["man", home.path().to_str().unwrap()]).output().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let output = kybern(&["man", dir.path().to_str().unwrap()]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     for (page, expected) in [("kybern.1", "kybern\\-server(1)"), ("kybern-token-create.1", "Create a join token")] {
-        let text = std::fs::read_to_string(home.path().join(page)).unwrap();
+        let text = std::fs::read_to_string(dir.path().join(page)).unwrap();
         assert!(text.contains(expected), "{page}: {text}");
     }
 }

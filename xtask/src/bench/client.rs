@@ -108,22 +108,22 @@ impl Connection {
         self.send.is_closed()
     }
 
-    /// Sends a request and reads the whole response. `kind` is the media type of the body, or with GET the
+    /// Sends a request and reads the whole response. `media_type` is the media type of the body, or with GET the
     /// accepted one.
-    pub(crate) async fn call(&mut self, method: &str, path: &str, kind: &str, body: Bytes) -> Result<Bytes> {
-        Ok(self.send(method, path, kind, body).await?.collect().await?.to_bytes())
+    pub(crate) async fn call(&mut self, method: &str, path: &str, media_type: &str, body: Bytes) -> Result<Bytes> {
+        Ok(self.send(method, path, media_type, body).await?.collect().await?.to_bytes())
     }
 
     /// Returns a document of this media type as it is sent: in gzip, which most clients accept.
-    pub(crate) async fn get_compressed(&mut self, path: &str, kind: &str) -> Result<Bytes> {
-        let headers = [("accept", kind), ("accept-encoding", "gzip")];
+    pub(crate) async fn get_compressed(&mut self, path: &str, media_type: &str) -> Result<Bytes> {
+        let headers = [("accept", media_type), ("accept-encoding", "gzip")];
         Ok(self.exchange("GET", path, &headers, Bytes::new()).await?.collect().await?.to_bytes())
     }
 
     /// Sends a request and returns the response's body as a stream.
-    pub(crate) async fn send(&mut self, method: &str, path: &str, kind: &str, body: Bytes) -> Result<Incoming> {
-        let header = [(if method == "GET" { "accept" } else { "content-type" }, kind)];
-        self.exchange(method, path, if kind.is_empty() { &header[..0] } else { &header[..] }, body).await
+    pub(crate) async fn send(&mut self, method: &str, path: &str, media_type: &str, body: Bytes) -> Result<Incoming> {
+        let header = [(if method == "GET" { "accept" } else { "content-type" }, media_type)];
+        self.exchange(method, path, if media_type.is_empty() { &header[..0] } else { &header[..] }, body).await
     }
 
     async fn exchange(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<Incoming> {
@@ -132,9 +132,9 @@ impl Connection {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let answer = self.send.send_request(request.body(Full::new(body))?).await?;
-        let code = answer.status();
-        let body = answer.into_body();
+        let response = self.send.send_request(request.body(Full::new(body))?).await?;
+        let code = response.status();
+        let body = response.into_body();
         if !code.is_success() {
             let text = body.collect().await?.to_bytes();
             bail!("{method} {path}: {code}: {}", String::from_utf8_lossy(&text[..text.len().min(300)]));
@@ -162,8 +162,8 @@ impl Watch {
     /// Returns the next event; an error when the stream ends.
     pub(crate) async fn next(&mut self) -> Result<serde_json::Value> {
         loop {
-            if let Some(at) = memchr::memchr(b'\n', &self.buffer) {
-                return Ok(serde_json::from_slice(&self.buffer.split_to(at + 1))?);
+            if let Some(newline) = memchr::memchr(b'\n', &self.buffer) {
+                return Ok(serde_json::from_slice(&self.buffer.split_to(newline + 1))?);
             }
             let frame = self.body.frame().await.context("the watch has ended")??;
             self.buffer.extend(frame.into_data().ok());

@@ -25,7 +25,7 @@ impl Cluster {
     }
 
     /// The same, with further arguments of `kybern dev create`.
-    pub(crate) fn create_with(servers: usize, nodes: usize, more: &[&str]) -> Result<Self> {
+    pub(crate) fn create_with(servers: usize, nodes: usize, extra_args: &[&str]) -> Result<Self> {
         let program = program_path("kybern")?;
         let kybern = |args: &[&str]| -> Result<String> {
             let out = Command::new(&program).args(args).args(["--name", NAME]).output().context("kybern")?;
@@ -37,9 +37,9 @@ impl Cluster {
         kybern(&["dev", "delete"])?;
         let (server_count, node_count) = (servers.to_string(), nodes.to_string());
         let create = ["dev", "create", "--servers", &server_count, "--nodes", &node_count];
-        let said = kybern(&[&create[..], more].concat())?;
+        let output = kybern(&[&create[..], extra_args].concat())?;
         for (text, target) in [("all servers ready", "<= 1.5 s"), ("all nodes ready", "")] {
-            let Some(line) = said.lines().find(|l| l.contains(text)) else { continue };
+            let Some(line) = output.lines().find(|l| l.contains(text)) else { continue };
             print_row(&format!("{text} from empty disk"), line.rsplit("after ").next().unwrap_or_default(), target);
         }
         if nodes > 0 {
@@ -47,7 +47,7 @@ impl Cluster {
             kybern(&["image", "import", String::from_utf8_lossy(&image.stdout).trim()])?;
         }
         let kubeconfig = PathBuf::from(kybern(&["dev", "kubeconfig"])?.trim());
-        let servers = (11..11 + servers).map(|i| format!("10.89.{}.{i}", subnet(&said))).collect();
+        let servers = (11..11 + servers).map(|i| format!("10.89.{}.{i}", subnet(&output))).collect();
         Ok(Self { program, kubeconfig, servers })
     }
 
@@ -82,15 +82,15 @@ impl Cluster {
 
     /// Returns the directory with a host's disk, and the one with its sockets and mounts.
     pub(crate) fn directories(host: &str) -> (PathBuf, PathBuf) {
-        let of = |root: &str| PathBuf::from(root).join(NAME).join(host);
-        (of("/var/lib/kybern/dev"), of("/run/kybern"))
+        let host_dir = |root: &str| PathBuf::from(root).join(NAME).join(host);
+        (host_dir("/var/lib/kybern/dev"), host_dir("/run/kybern"))
     }
 
     /// Returns the process ids by host name.
     pub(crate) fn processes(&self) -> Result<Vec<(String, u32)>> {
         let text = self.kybern(&["dev", "list"])?;
-        let mine = text.lines().skip_while(|l| !l.starts_with(NAME)).skip(1).take_while(|l| l.starts_with("  "));
-        Ok(mine
+        let host_lines = text.lines().skip_while(|l| !l.starts_with(NAME)).skip(1).take_while(|l| l.starts_with("  "));
+        Ok(host_lines
             .filter_map(|l| {
                 let mut words = l.split_whitespace();
                 let host = words.next()?.to_owned();
@@ -141,8 +141,8 @@ impl Drop for Hollow {
     }
 }
 
-fn subnet(said: &str) -> String {
-    said.split("10.89.").nth(1).and_then(|t| t.split('.').next()).unwrap_or("0").to_owned()
+fn subnet(output: &str) -> String {
+    output.split("10.89.").nth(1).and_then(|t| t.split('.').next()).unwrap_or("0").to_owned()
 }
 
 impl Drop for Cluster {

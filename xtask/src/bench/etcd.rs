@@ -36,13 +36,13 @@ pub(crate) struct MachineSpeed {
 
 impl MachineSpeed {
     /// Returns a target in requests per second, scaled to the current speed of writes or reads.
-    pub(crate) fn target_rate(scale: f64, quiet: u32) -> String {
-        format!(">= {:.0}/s ({quiet} x {scale:.2})", f64::from(quiet) * scale)
+    pub(crate) fn target_rate(scale: f64, reference: u32) -> String {
+        format!(">= {:.0}/s ({reference} x {scale:.2})", f64::from(reference) * scale)
     }
 
     /// Returns a target in seconds for an operation that consists of writes, scaled to the current speed.
-    pub(crate) fn target_time(self, quiet: u32) -> String {
-        format!("<= {:.1} s ({quiet} / {:.2})", f64::from(quiet) / self.writes, self.writes)
+    pub(crate) fn target_time(self, reference: u32) -> String {
+        format!("<= {:.1} s ({reference} / {:.2})", f64::from(reference) / self.writes, self.writes)
     }
 }
 
@@ -70,7 +70,7 @@ impl Drop for Members {
 }
 
 /// Measures etcd; assumes the speed of the quiet machine when etcd is not available.
-pub(crate) async fn run(length: Duration) -> Result<MachineSpeed> {
+pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
     let program = match program() {
         Ok(program) => program,
         Err(e) => {
@@ -80,25 +80,33 @@ pub(crate) async fn run(length: Duration) -> Result<MachineSpeed> {
     };
     let _members = start(&program, None)?;
     ready(open).await?;
-    let put = rate(length, "Put", |i| message(i, VALUE_SIZE)).await?;
-    let get = rate(length, "Range", |i| message(i % 1_000, 0)).await?;
-    let pace = MachineSpeed { writes: put / REFERENCE_RATES.0, reads: get / REFERENCE_RATES.1 };
-    let beside = |quiet: f64, scale: f64| format!("{scale:.2} x the quiet machine's {quiet:.0}/s");
-    print_row("etcd 3.4: puts of 1 KB (64 clients)", format!("{put:.0}/s"), &beside(REFERENCE_RATES.0, pace.writes));
-    print_row("etcd 3.4: gets of 1 KB (64 clients)", format!("{get:.0}/s"), &beside(REFERENCE_RATES.1, pace.reads));
-    Ok(pace)
+    let put = measure_rate(duration, "Put", |i| message(i, VALUE_SIZE)).await?;
+    let get = measure_rate(duration, "Range", |i| message(i % 1_000, 0)).await?;
+    let speed = MachineSpeed { writes: put / REFERENCE_RATES.0, reads: get / REFERENCE_RATES.1 };
+    let comparison = |reference: f64, scale: f64| format!("{scale:.2} x the quiet machine's {reference:.0}/s");
+    print_row(
+        "etcd 3.4: puts of 1 KB (64 clients)",
+        format!("{put:.0}/s"),
+        &comparison(REFERENCE_RATES.0, speed.writes),
+    );
+    print_row(
+        "etcd 3.4: gets of 1 KB (64 clients)",
+        format!("{get:.0}/s"),
+        &comparison(REFERENCE_RATES.1, speed.reads),
+    );
+    Ok(speed)
 }
 
 /// Returns the installed program, or the one of Debian's package, unpacked next to the build.
 pub(super) fn program() -> Result<PathBuf> {
     let cache = std::env::var("KYBERN_CACHE").context("KYBERN_CACHE is not set: run through deploy/env.sh")?;
-    let place = Path::new(&cache).join("etcd");
-    let unpacked = place.join("usr/bin/etcd");
+    let dir = Path::new(&cache).join("etcd");
+    let unpacked = dir.join("usr/bin/etcd");
     if !unpacked.exists() {
-        std::fs::create_dir_all(&place)?;
+        std::fs::create_dir_all(&dir)?;
         let script = "apt-get download etcd-server && dpkg -x etcd-server_*.deb . && rm -f ./*.deb";
-        let done = Command::new("sh").args(["-c", script]).current_dir(&place).output()?;
-        ensure!(done.status.success(), "Debian's etcd-server can't be had");
+        let output = Command::new("sh").args(["-c", script]).current_dir(&dir).output()?;
+        ensure!(output.status.success(), "Debian's etcd-server can't be had");
     }
     Ok(unpacked)
 }
@@ -111,11 +119,12 @@ pub(super) fn start(program: &Path, certificate: Option<&CertifiedKey<KeyPair>>)
     let tls = certificate.map(|certificate| tls_flags(&directory, certificate)).transpose()?.unwrap_or_default();
     let scheme = if certificate.is_some() { "https" } else { "http" };
     let url = |port: u16| format!("{scheme}://127.0.0.1:{port}");
-    let all: Vec<String> = PORTS.iter().enumerate().map(|(i, (_, peer))| format!("m{i}={}", url(*peer))).collect();
+    let initial_cluster: Vec<String> =
+        PORTS.iter().enumerate().map(|(i, (_, peer))| format!("m{i}={}", url(*peer))).collect();
     let mut members = Members { children: Vec::new(), directory };
     for (i, (client, peer)) in PORTS.into_iter().enumerate() {
         let child = Command::new(program)
-            .args(["--name", &format!("m{i}"), "--initial-cluster", &all.join(",")])
+            .args(["--name", &format!("m{i}"), "--initial-cluster", &initial_cluster.join(",")])
             .args(["--listen-client-urls", &url(client), "--advertise-client-urls", &url(client)])
             .args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)])
             .arg("--data-dir")
@@ -158,10 +167,14 @@ pub(super) fn client_tls(certificate: &CertifiedKey<KeyPair>) -> Result<rustls::
 
 /// Waits until every member accepts writes. `open` opens a connection to a member.
 pub(super) async fn ready(open: impl AsyncFn(usize) -> Result<Connection>) -> Result<()> {
-    let begun = Instant::now();
+    let start_time = Instant::now();
     for member in 0..PORTS.len() {
         while let Err(e) = probe(open(member).await).await {
-            ensure!(begun.elapsed() < READY_TIMEOUT, "etcd is not ready after {} s: {e:#}", READY_TIMEOUT.as_secs());
+            ensure!(
+                start_time.elapsed() < READY_TIMEOUT,
+                "etcd is not ready after {} s: {e:#}",
+                READY_TIMEOUT.as_secs()
+            );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -173,26 +186,26 @@ async fn probe(connection: Result<Connection>) -> Result<()> {
 }
 
 /// Returns the requests per second of all clients together.
-async fn rate(length: Duration, method: &'static str, make: fn(u64) -> Bytes) -> Result<f64> {
+async fn measure_rate(duration: Duration, method: &'static str, build_request: fn(u64) -> Bytes) -> Result<f64> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.store(0, Ordering::Relaxed);
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let clients = (0..CLIENTS).map(|c| {
         tokio::spawn(async move {
             let mut connection = open(c).await?;
-            let mut done = 0u32;
-            while begun.elapsed() < length {
-                call(&mut connection, method, make(NEXT.fetch_add(1, Ordering::Relaxed))).await?;
-                done += 1;
+            let mut count = 0u32;
+            while start_time.elapsed() < duration {
+                call(&mut connection, method, build_request(NEXT.fetch_add(1, Ordering::Relaxed))).await?;
+                count += 1;
             }
-            anyhow::Ok(done)
+            anyhow::Ok(count)
         })
     });
-    let mut all = 0;
-    for done in try_join_all(clients).await? {
-        all += done?;
+    let mut total = 0;
+    for count in try_join_all(clients).await? {
+        total += count?;
     }
-    Ok(f64::from(all) / begun.elapsed().as_secs_f64())
+    Ok(f64::from(total) / start_time.elapsed().as_secs_f64())
 }
 
 pub(super) type Connection = SendRequest<Full<Bytes>>;
@@ -213,18 +226,18 @@ pub(super) async fn call(connection: &mut Connection, method: &str, body: Bytes)
         .header("te", "trailers")
         .body(Full::new(body))?;
     connection.ready().await?;
-    let answer = connection.send_request(request).await?;
-    let early = answer.headers().get("grpc-status").cloned();
-    let late = answer.into_body().collect().await?.trailers().and_then(|t| t.get("grpc-status").cloned());
-    let code = late.or(early).context("an answer without a status")?;
+    let response = connection.send_request(request).await?;
+    let header_status = response.headers().get("grpc-status").cloned();
+    let trailer_status = response.into_body().collect().await?.trailers().and_then(|t| t.get("grpc-status").cloned());
+    let code = trailer_status.or(header_status).context("an answer without a status")?;
     ensure!(code == "0", "etcd refused {method}: status {code:?}");
     Ok(())
 }
 
 /// Encodes a key, and a value unless its size is zero, as the first two fields of a message in its gRPC frame.
-fn message(key: u64, value: usize) -> Bytes {
+fn message(key: u64, value_size: usize) -> Bytes {
     let (key, mut fields) = (format!("/registry/bench/{key:010}"), BytesMut::new());
-    for (tag, bytes) in [(0x0a, key.into_bytes()), (0x12, vec![b'v'; value])] {
+    for (tag, bytes) in [(0x0a, key.into_bytes()), (0x12, vec![b'v'; value_size])] {
         if bytes.is_empty() {
             continue;
         }

@@ -31,16 +31,20 @@ impl Kubernetes {
         let _ = std::fs::remove_dir_all(DIRECTORY);
         std::fs::create_dir_all(DIRECTORY)?;
         let api = ApiClient::of_local_server(write_credentials()?, API_PORT);
-        let mut running = Self { children: Vec::new(), api };
-        running.spawn(etcd, &etcd_flags())?;
-        running.spawn(kube_apiserver, &apiserver_flags())?;
-        let begun = Instant::now();
-        while let Err(error) = running.check_ready().await {
-            let has_ended = running.children.iter_mut().any(|child| !matches!(child.try_wait(), Ok(None)));
-            ensure!(!has_ended && begun.elapsed() < READY_TIMEOUT, "kube-apiserver is not ready: {error:#}\n{}", log());
+        let mut kubernetes = Self { children: Vec::new(), api };
+        kubernetes.spawn(etcd, &etcd_flags())?;
+        kubernetes.spawn(kube_apiserver, &apiserver_flags())?;
+        let start_time = Instant::now();
+        while let Err(error) = kubernetes.check_ready().await {
+            let has_exited = kubernetes.children.iter_mut().any(|child| !matches!(child.try_wait(), Ok(None)));
+            ensure!(
+                !has_exited && start_time.elapsed() < READY_TIMEOUT,
+                "kube-apiserver is not ready: {error:#}\n{}",
+                log()
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        Ok(running)
+        Ok(kubernetes)
     }
 
     /// Returns the process ids.

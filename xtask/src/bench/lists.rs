@@ -20,74 +20,75 @@ const FORMATS: [(&str, &str, &str); 3] = [
 ];
 
 /// Lists all pods repeatedly with one client; returns the size of one list in JSON.
-pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, length: Duration) -> Result<usize> {
-    let carried = tokio::task::spawn_blocking(|| machine_limits::max_deliveries(machine_limits::RECORD, 8)).await??;
-    let mut json = 0;
-    for (name, form, target) in FORMATS {
-        let (rate, bytes, first) = list_repeatedly(api, form, length).await?;
+pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<usize> {
+    let max_records_per_second =
+        tokio::task::spawn_blocking(|| machine_limits::max_deliveries(machine_limits::RECORD, 8)).await??;
+    let mut largest_size = 0;
+    for (name, media_type, target) in FORMATS {
+        let (rate, bytes, first_byte) = list_repeatedly(api, media_type, duration).await?;
         // The time that the machine needs for the bytes alone, and the factor by which the list took longer.
-        let beside = carried * machine_limits::RECORD as f64 / bytes as f64 / rate;
-        let what = format!("lists of all pods as {name} ({:.1} MB), one client", bytes as f64 / 1e6);
-        let besides = format!("{target}; {beside:.1} x copy + encrypt + socket; first byte {first:.1} ms");
-        print_row(&what, format!("{rate:.1}/s"), &besides);
-        json = json.max(bytes);
+        let factor = max_records_per_second * machine_limits::RECORD as f64 / bytes as f64 / rate;
+        let label = format!("lists of all pods as {name} ({:.1} MB), one client", bytes as f64 / 1e6);
+        let details = format!("{target}; {factor:.1} x copy + encrypt + socket; first byte {first_byte:.1} ms");
+        print_row(&label, format!("{rate:.1}/s"), &details);
+        largest_size = largest_size.max(bytes);
     }
     measure_stalled_lists(cluster, api).await?;
-    Ok(json)
+    Ok(largest_size)
 }
 
 /// Returns lists per second, the size of one, and the milliseconds to the first byte.
-async fn list_repeatedly(api: &ApiClient, form: &str, length: Duration) -> Result<(f64, usize, f64)> {
+async fn list_repeatedly(api: &ApiClient, media_type: &str, duration: Duration) -> Result<(f64, usize, f64)> {
     let mut connection = api.connect(0).await?;
-    let (begun, mut n, mut size, mut first) = (Instant::now(), 0u32, 0, Duration::ZERO);
-    while begun.elapsed() < length {
-        let asked = Instant::now();
-        let mut body = connection.send("GET", &format!("{PODS}?limit={LISTED_PODS}"), form, Bytes::new()).await?;
+    let (start_time, mut n, mut size, mut first_byte) = (Instant::now(), 0u32, 0, Duration::ZERO);
+    while start_time.elapsed() < duration {
+        let sent_at = Instant::now();
+        let mut body = connection.send("GET", &format!("{PODS}?limit={LISTED_PODS}"), media_type, Bytes::new()).await?;
         size = 0;
         while let Some(frame) = body.frame().await {
             if size == 0 {
-                first += asked.elapsed();
+                first_byte += sent_at.elapsed();
             }
             size += frame?.data_ref().map_or(0, Bytes::len);
         }
         n += 1;
     }
     let count = f64::from(n.max(1));
-    Ok((count / begun.elapsed().as_secs_f64(), size.max(1), first.as_secs_f64() * 1e3 / count))
+    Ok((count / start_time.elapsed().as_secs_f64(), size.max(1), first_byte.as_secs_f64() * 1e3 / count))
 }
 
 async fn measure_stalled_lists(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let before = process::servers_mb(cluster)?;
-    let mut held = Vec::with_capacity(IN_FLIGHT);
+    let mut stalled_lists = Vec::with_capacity(IN_FLIGHT);
     for _ in 0..IN_FLIGHT {
         let mut connection = api.connect(0).await?;
         let mut body = connection.send("GET", PODS, "", Bytes::new()).await?;
         body.frame().await.transpose()?;
-        held.push((connection, body));
+        stalled_lists.push((connection, body));
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let each = (process::servers_mb(cluster)? - before) / IN_FLIGHT as f64;
-    drop(held);
-    print_row("memory of a list whose client stopped reading", format!("{each:.2} MB"), "<= 2 MB");
+    let mb_per_list = (process::servers_mb(cluster)? - before) / IN_FLIGHT as f64;
+    drop(stalled_lists);
+    print_row("memory of a list whose client stopped reading", format!("{mb_per_list:.2} MB"), "<= 2 MB");
     Ok(())
 }
 
-/// Measures lists that match nothing among `many` pods.
-pub(super) async fn measure_searches(api: &ApiClient, many: usize) -> Result<()> {
+/// Measures lists that match nothing among `pod_count` pods.
+pub(super) async fn measure_searches(api: &ApiClient, pod_count: usize) -> Result<()> {
     let mut connection = api.connect(0).await?;
-    for (what, selector, target) in [
+    for (label, selector, target) in [
         ("by label", "labelSelector=app%3Dnone", "<= 30 ms"),
         ("by an indexed field", "fieldSelector=spec.nodeName%3Dnone", "<= 2 ms"),
     ] {
         let mut times = Vec::with_capacity(SEARCHES);
         for _ in 0..SEARCHES {
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             connection.call("GET", &format!("{PODS}?{selector}"), "", Bytes::new()).await?;
-            times.push(asked.elapsed());
+            times.push(sent_at.elapsed());
         }
         times.sort_unstable();
-        let middle = times[SEARCHES / 2].as_secs_f64() * 1e3;
-        print_row(&format!("nothing found among {many} pods, {what}"), format!("{middle:.1} ms"), target);
+        let median = times[SEARCHES / 2].as_secs_f64() * 1e3;
+        print_row(&format!("nothing found among {pod_count} pods, {label}"), format!("{median:.1} ms"), target);
     }
     Ok(())
 }

@@ -19,23 +19,23 @@ const APPLIES: usize = 1_000;
 pub(super) const PODS: &str = "/api/v1/namespaces/bench/pods";
 
 /// Runs all measurements in order.
-pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, pace: MachineSpeed, length: Duration) -> Result<()> {
+pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed, duration: Duration) -> Result<()> {
     for name in ["bench", "bench-watch"] {
         create_namespace(api, name).await?;
     }
     let created = Arc::new(AtomicUsize::new(0));
-    let [creates, gets, patches] = measure_pods(&cluster.server_pids()?, api, length, &created).await?;
-    creates.print("pod creates (2.9 KB, 64 clients)", &MachineSpeed::target_rate(pace.writes, 5_100));
-    gets.print("pod gets (64 clients)", &MachineSpeed::target_rate(pace.reads, 16_400));
-    patches.print("merge-patches (64 clients)", &MachineSpeed::target_rate(pace.writes, 5_900));
+    let [creates, gets, patches] = measure_pods(&cluster.server_pids()?, api, duration, &created).await?;
+    creates.print("pod creates (2.9 KB, 64 clients)", &MachineSpeed::target_rate(speed.writes, 5_100));
+    gets.print("pod gets (64 clients)", &MachineSpeed::target_rate(speed.reads, 16_400));
+    patches.print("merge-patches (64 clients)", &MachineSpeed::target_rate(speed.writes, 5_900));
     measure_applies(cluster, api).await?;
     create_pods_up_to(api, &created, LISTED_PODS).await?;
-    let bytes = lists::measure_lists(cluster, api, length).await?;
+    let bytes = lists::measure_lists(cluster, api, duration).await?;
     watches::run(cluster, api).await?;
     create_pods_up_to(api, &created, SEARCHED_PODS).await?;
     lists::measure_searches(api, SEARCHED_PODS).await?;
-    let stored = bytes as f64 / 1e6 * (SEARCHED_PODS / LISTED_PODS) as f64;
-    let target = format!("<= {:.0} MB (1.5 x {stored:.0} MB of objects, and 60)", stored * 1.5 + 60.0);
+    let stored_mb = bytes as f64 / 1e6 * (SEARCHED_PODS / LISTED_PODS) as f64;
+    let target = format!("<= {:.0} MB (1.5 x {stored_mb:.0} MB of objects, and 60)", stored_mb * 1.5 + 60.0);
     for (host, pid) in cluster.processes()?.into_iter().filter(|(host, _)| host.starts_with("server")) {
         process::print_process_memory(&format!("{host} with {SEARCHED_PODS} pods"), pid, &target);
     }
@@ -44,14 +44,14 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, pace: MachineSpeed, 
 
 /// Measures the CPU time that a server without replicas needs for a request. Other work on the machine hardly
 /// changes it.
-pub(crate) async fn measure_cpu_time(cluster: &Cluster, api: &ApiClient, length: Duration) -> Result<()> {
+pub(crate) async fn measure_cpu_time(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     create_namespace(api, "bench").await?;
-    let [creates, gets, patches] = measure_pods(&cluster.server_pids()?, api, length, &Arc::default()).await?;
-    for (what, load, target) in
+    let [creates, gets, patches] = measure_pods(&cluster.server_pids()?, api, duration, &Arc::default()).await?;
+    for (label, load, target) in
         [("pod create", creates, "<= 150 us"), ("pod get", gets, "<= 50 us"), ("merge-patch", patches, "<= 150 us")]
     {
         let rate = format!("{target}   at {:.0}/s", load.rate);
-        print_row(&format!("CPU time of a {what}, kernel included"), format!("{:.0} us", load.cpu_time), &rate);
+        print_row(&format!("CPU time of a {label}, kernel included"), format!("{:.0} us", load.cpu_time), &rate);
     }
     Ok(())
 }
@@ -66,23 +66,23 @@ pub(super) async fn create_namespace(api: &ApiClient, name: &str) -> Result<()> 
 pub(super) async fn measure_pods(
     pids: &[u32],
     api: &ApiClient,
-    length: Duration,
+    duration: Duration,
     created: &Arc<AtomicUsize>,
 ) -> Result<[LoadResult; 3]> {
-    let load = Load { clients: CLIENTS, length };
-    let made = created.clone();
+    let load = Load { clients: CLIENTS, duration };
+    let counter = created.clone();
     let create = move |_: usize| {
-        let i = made.fetch_add(1, Ordering::Relaxed);
+        let i = counter.fetch_add(1, Ordering::Relaxed);
         ("POST", PODS.to_owned(), "application/json", pod(i))
     };
     let creates = load.run(pids, api, create).await?;
-    let present = created.load(Ordering::Relaxed).max(1);
-    let get = move |i: usize| ("GET", format!("{PODS}/p{}", i % present), "", Bytes::new());
+    let pod_count = created.load(Ordering::Relaxed).max(1);
+    let get = move |i: usize| ("GET", format!("{PODS}/p{}", i % pod_count), "", Bytes::new());
     let gets = load.run(pids, api, get).await?;
     // The number of pods differs between runs, so no patch repeats an earlier one, which would not be written.
     let patch = move |i: usize| {
-        let patch = format!(r#"{{"metadata":{{"annotations":{{"bench":"{present}-{i}"}}}}}}"#);
-        ("PATCH", format!("{PODS}/p{}", i % present), "application/merge-patch+json", Bytes::from(patch))
+        let patch = format!(r#"{{"metadata":{{"annotations":{{"bench":"{pod_count}-{i}"}}}}}}"#);
+        ("PATCH", format!("{PODS}/p{}", i % pod_count), "application/merge-patch+json", Bytes::from(patch))
     };
     Ok([creates, gets, load.run(pids, api, patch).await?])
 }
@@ -91,10 +91,10 @@ pub(super) async fn measure_pods(
 /// alone, and with the write that every change costs on three servers.
 async fn measure_applies(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let path = "/api/v1/namespaces/bench/configmaps/applied?fieldManager=bench";
-    let written = cpu_per_apply(cluster, api, path).await?;
+    let with_write = cpu_per_apply(cluster, api, path).await?;
     let dry_run = cpu_per_apply(cluster, api, &format!("{path}&dryRun=All")).await?;
     print_row("apply of 100 fields: CPU of all servers, dry run", format!("{dry_run:.2} ms"), "<= 1 ms");
-    print_row("apply of 100 fields: CPU of all servers, written", format!("{written:.2} ms"), "");
+    print_row("apply of 100 fields: CPU of all servers, written", format!("{with_write:.2} ms"), "");
     Ok(())
 }
 
@@ -120,7 +120,7 @@ pub(super) type Call = (&'static str, String, &'static str, Bytes);
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
     pub(super) clients: usize,
-    pub(super) length: Duration,
+    pub(super) duration: Duration,
 }
 
 /// The result of a load.
@@ -135,25 +135,25 @@ pub(super) struct LoadResult {
 }
 
 impl Load {
-    /// Sends the requests that `make` returns for successive numbers. `pids` are the processes that answer them.
-    pub(super) async fn run<F>(self, pids: &[u32], api: &ApiClient, make: F) -> Result<LoadResult>
+    /// Sends the requests that `build_request` returns for successive numbers. `pids` are the processes that answer them.
+    pub(super) async fn run<F>(self, pids: &[u32], api: &ApiClient, build_request: F) -> Result<LoadResult>
     where
         F: Fn(usize) -> Call + Clone + Send + 'static,
     {
         let counter = Arc::new(AtomicUsize::new(0));
         let cpu_seconds = || pids.iter().copied().map(process::cpu_seconds).sum::<f64>();
         let cpu_before = cpu_seconds();
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let clients = (0..self.clients).map(|c| {
-            let (api, make, counter) = (api.clone(), make.clone(), counter.clone());
+            let (api, build_request, counter) = (api.clone(), build_request.clone(), counter.clone());
             tokio::spawn(async move {
                 let mut connection = api.connect(c).await?;
                 let mut times = Vec::new();
-                while begun.elapsed() < self.length {
-                    let (method, path, kind, body) = make(counter.fetch_add(1, Ordering::Relaxed));
-                    let sent = Instant::now();
-                    connection.call(method, &path, kind, body).await?;
-                    times.push(sent.elapsed());
+                while start_time.elapsed() < self.duration {
+                    let (method, path, media_type, body) = build_request(counter.fetch_add(1, Ordering::Relaxed));
+                    let sent_at = Instant::now();
+                    connection.call(method, &path, media_type, body).await?;
+                    times.push(sent_at.elapsed());
                 }
                 anyhow::Ok(times)
             })
@@ -162,7 +162,7 @@ impl Load {
         for t in try_join_all(clients).await? {
             times.extend(t?);
         }
-        let seconds = begun.elapsed().as_secs_f64();
+        let seconds = start_time.elapsed().as_secs_f64();
         let cpu = cpu_seconds() - cpu_before;
         times.sort_unstable();
         let count = times.len().max(1) as f64;
@@ -176,23 +176,23 @@ impl LoadResult {
         self.times.get((self.times.len() as f64 * quantile) as usize).map_or(0.0, |time| time.as_secs_f64() * 1e3)
     }
 
-    fn print(&self, what: &str, target: &str) {
+    fn print(&self, label: &str, target: &str) {
         let ms = |quantile| self.milliseconds(quantile);
         let details =
             format!("p50 {:.1} ms, p99 {:.1} ms, CPU of all servers {:.0} us", ms(0.5), ms(0.99), self.cpu_time);
-        print_row(what, format!("{:.0}/s", self.rate), &format!("{target}   {details}"));
+        print_row(label, format!("{:.0}/s", self.rate), &format!("{target}   {details}"));
     }
 }
 
-/// Creates pods until there are `wanted`.
-pub(super) async fn create_pods_up_to(api: &ApiClient, created: &Arc<AtomicUsize>, wanted: usize) -> Result<()> {
+/// Creates pods until there are `count`.
+pub(super) async fn create_pods_up_to(api: &ApiClient, created: &Arc<AtomicUsize>, count: usize) -> Result<()> {
     let clients = (0..CLIENTS).map(|c| {
         let (api, created) = (api.clone(), created.clone());
         tokio::spawn(async move {
             let mut connection = api.connect(c).await?;
             loop {
                 let i = created.fetch_add(1, Ordering::Relaxed);
-                if i >= wanted {
+                if i >= count {
                     // The number was not used, so it is returned.
                     created.fetch_sub(1, Ordering::Relaxed);
                     return anyhow::Ok(());
@@ -201,8 +201,8 @@ pub(super) async fn create_pods_up_to(api: &ApiClient, created: &Arc<AtomicUsize
             }
         })
     });
-    for done in try_join_all(clients).await? {
-        done?;
+    for result in try_join_all(clients).await? {
+        result?;
     }
     Ok(())
 }

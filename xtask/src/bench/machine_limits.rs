@@ -15,9 +15,9 @@ const DURATION: Duration = Duration::from_millis(600);
 /// Measures all limits.
 pub(crate) async fn run() -> Result<()> {
     tokio::task::spawn_blocking(|| -> Result<()> {
-        sync()?;
-        copy();
-        round_trip()?;
+        measure_sync()?;
+        measure_copy();
+        measure_round_trip()?;
         encrypt()
     })
     .await?
@@ -25,23 +25,23 @@ pub(crate) async fn run() -> Result<()> {
 
 /// Returns the shortest possible time of a replicated write in milliseconds: a sync and a round trip.
 pub(crate) async fn write_time() -> Result<f64> {
-    let measured = tokio::task::spawn_blocking(|| anyhow::Ok(sync()? + round_trip()?));
-    Ok(measured.await??.as_secs_f64() * 1e3)
+    let task = tokio::task::spawn_blocking(|| anyhow::Ok(measure_sync()? + measure_round_trip()?));
+    Ok(task.await??.as_secs_f64() * 1e3)
 }
 
 /// Measures appends of 1 KB with fdatasync, in a file whose blocks are allocated already. Returns the median.
-fn sync() -> Result<Duration> {
+fn measure_sync() -> Result<Duration> {
     let path = std::path::Path::new("/var/lib/kybern/bench-sync");
     std::fs::create_dir_all("/var/lib/kybern")?;
     let file = std::fs::File::create(path)?;
     file.write_all_at(&vec![0; 16 << 20], 0)?;
     file.sync_all()?;
-    let (begun, mut times) = (Instant::now(), Vec::new());
-    while begun.elapsed() < DURATION {
-        let at = Instant::now();
+    let (start_time, mut times) = (Instant::now(), Vec::new());
+    while start_time.elapsed() < DURATION {
+        let write_start = Instant::now();
         file.write_all_at(&[1; 1024], (times.len() as u64 % 16_000) * 1024)?;
         file.sync_data()?;
-        times.push(at.elapsed());
+        times.push(write_start.elapsed());
     }
     std::fs::remove_file(path)?;
     times.sort_unstable();
@@ -51,18 +51,18 @@ fn sync() -> Result<Duration> {
 }
 
 /// Measures copies that are larger than any cache.
-fn copy() {
+fn measure_copy() {
     let (from, mut to) = (vec![1u8; 64 << 20], vec![0u8; 64 << 20]);
-    let (begun, mut bytes) = (Instant::now(), 0usize);
-    while begun.elapsed() < DURATION {
+    let (start_time, mut bytes) = (Instant::now(), 0usize);
+    while start_time.elapsed() < DURATION {
         to.copy_from_slice(std::hint::black_box(&from));
         bytes += std::hint::black_box(&to).len();
     }
-    print_row("memory copy", format!("{:.1} GB/s", bytes as f64 / begun.elapsed().as_secs_f64() / 1e9), "");
+    print_row("memory copy", format!("{:.1} GB/s", bytes as f64 / start_time.elapsed().as_secs_f64() / 1e9), "");
 }
 
 /// Measures the round trip of one byte over loopback TCP. Returns the mean.
-fn round_trip() -> Result<Duration> {
+fn measure_round_trip() -> Result<Duration> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
     let echo = std::thread::spawn(move || -> std::io::Result<()> {
@@ -76,13 +76,13 @@ fn round_trip() -> Result<Duration> {
     });
     let mut s = TcpStream::connect(address)?;
     s.set_nodelay(true)?;
-    let (begun, mut n, mut b) = (Instant::now(), 0u32, [0]);
-    while begun.elapsed() < DURATION {
+    let (start_time, mut n, mut b) = (Instant::now(), 0u32, [0]);
+    while start_time.elapsed() < DURATION {
         s.write_all(&b)?;
         s.read_exact(&mut b)?;
         n += 1;
     }
-    let mean = begun.elapsed() / n.max(1);
+    let mean = start_time.elapsed() / n.max(1);
     drop(s);
     echo.join().map_err(|_| anyhow::anyhow!("echo thread"))??;
     print_row("loopback round trip", format!("{} us", mean.as_micros()), "");
@@ -103,33 +103,33 @@ impl Cipher {
         rustls::crypto::cipher::AeadKey::from([7u8; 32])
     }
     fn encrypter(&self) -> Box<dyn MessageEncrypter> {
-        self.0.aead_alg.encrypter(Self::key(), Iv::copy(&[0; 12]))
+        self.0.aead_alg.encrypter(Self::key(), Iv::measure_copy(&[0; 12]))
     }
     fn decrypter(&self) -> Box<dyn MessageDecrypter> {
-        self.0.aead_alg.decrypter(Self::key(), Iv::copy(&[0; 12]))
+        self.0.aead_alg.decrypter(Self::key(), Iv::measure_copy(&[0; 12]))
     }
 }
 
-fn encrypt_record(sealer: &mut dyn MessageEncrypter, plain: &[u8], sequence: u64) -> Result<Vec<u8>> {
+fn encrypt_record(encrypter: &mut dyn MessageEncrypter, plain: &[u8], sequence: u64) -> Result<Vec<u8>> {
     let message = OutboundPlainMessage {
         typ: rustls::ContentType::ApplicationData,
         version: rustls::ProtocolVersion::TLSv1_3,
         payload: OutboundChunks::Single(plain),
     };
-    Ok(sealer.encrypt(message, sequence)?.encode())
+    Ok(encrypter.encrypt(message, sequence)?.encode())
 }
 
 /// Measures AES-256-GCM on 16 KB records, as in TLS.
 fn encrypt() -> Result<()> {
-    let mut sealer = Cipher::new()?.encrypter();
+    let mut encrypter = Cipher::new()?.encrypter();
     let plain = vec![0u8; RECORD];
-    let (begun, mut bytes, mut sequence) = (Instant::now(), 0usize, 0);
-    while begun.elapsed() < DURATION {
-        std::hint::black_box(encrypt_record(sealer.as_mut(), &plain, sequence)?);
+    let (start_time, mut bytes, mut sequence) = (Instant::now(), 0usize, 0);
+    while start_time.elapsed() < DURATION {
+        std::hint::black_box(encrypt_record(encrypter.as_mut(), &plain, sequence)?);
         sequence += 1;
         bytes += plain.len();
     }
-    let rate = bytes as f64 / begun.elapsed().as_secs_f64() / 1e9;
+    let rate = bytes as f64 / start_time.elapsed().as_secs_f64() / 1e9;
     print_row("TLS record encryption (AES-256-GCM)", format!("{rate:.2} GB/s"), "");
     Ok(())
 }
@@ -146,8 +146,8 @@ pub(crate) fn max_deliveries(frame: usize, events: usize) -> Result<f64> {
     let mut out = TcpStream::connect(listener.local_addr()?)?;
     out.set_nodelay(true)?;
     let (mut incoming, _) = listener.accept()?;
-    let mut opener = cipher.decrypter();
-    let received = std::thread::spawn(move || -> Result<usize> {
+    let mut decrypter = cipher.decrypter();
+    let receiver = std::thread::spawn(move || -> Result<usize> {
         let (mut buffer, mut filled, mut sequence, mut bytes) = (vec![0u8; 256 << 10], 0, 0, 0);
         loop {
             let read = incoming.read(&mut buffer[filled..])?;
@@ -155,40 +155,40 @@ pub(crate) fn max_deliveries(frame: usize, events: usize) -> Result<f64> {
                 return Ok(bytes);
             }
             filled += read;
-            let mut at = 0;
-            while let Some(length) = record(&buffer[at..filled]) {
+            let mut offset = 0;
+            while let Some(length) = complete_record_length(&buffer[offset..filled]) {
                 let (typ, version) = (rustls::ContentType::ApplicationData, rustls::ProtocolVersion::TLSv1_2);
-                let payload = &mut buffer[at + HEADER..at + length];
-                let plain = opener.decrypt(InboundOpaqueMessage::new(typ, version, payload), sequence)?;
+                let payload = &mut buffer[offset + HEADER..offset + length];
+                let plain = decrypter.decrypt(InboundOpaqueMessage::new(typ, version, payload), sequence)?;
                 bytes += plain.payload.len();
                 sequence += 1;
-                at += length;
+                offset += length;
             }
-            buffer.copy_within(at..filled, 0);
-            filled -= at;
+            buffer.copy_within(offset..filled, 0);
+            filled -= offset;
         }
     });
-    let (shared, mut sealer) = (vec![b'x'; size], cipher.encrypter());
-    let (begun, mut sequence) = (Instant::now(), 0);
-    while begun.elapsed() < DURATION {
+    let (shared, mut encrypter) = (vec![b'x'; size], cipher.encrypter());
+    let (start_time, mut sequence) = (Instant::now(), 0);
+    while start_time.elapsed() < DURATION {
         let copy = std::hint::black_box(shared.clone());
         let mut write = Vec::with_capacity(size + 256);
         for plain in copy.chunks(RECORD) {
-            write.extend_from_slice(&encrypt_record(sealer.as_mut(), plain, sequence)?);
+            write.extend_from_slice(&encrypt_record(encrypter.as_mut(), plain, sequence)?);
             sequence += 1;
         }
         out.write_all(&write)?;
     }
     drop(out);
-    let bytes = received.join().map_err(|_| anyhow::anyhow!("receiving thread"))??;
-    Ok(bytes as f64 / frame as f64 / begun.elapsed().as_secs_f64())
+    let bytes = receiver.join().map_err(|_| anyhow::anyhow!("receiving thread"))??;
+    Ok(bytes as f64 / frame as f64 / start_time.elapsed().as_secs_f64())
 }
 
 /// Size of a record's header in bytes.
 const HEADER: usize = 5;
 
 /// Returns the length of the first record, if it is complete.
-fn record(bytes: &[u8]) -> Option<usize> {
+fn complete_record_length(bytes: &[u8]) -> Option<usize> {
     let length = HEADER + usize::from(u16::from_be_bytes([*bytes.get(3)?, *bytes.get(4)?]));
     (bytes.len() >= length).then_some(length)
 }

@@ -31,14 +31,14 @@ use std::time::Duration;
 const RUNS: usize = 5;
 
 /// Prints a row of the report.
-pub(crate) fn print_row(what: &str, value: impl std::fmt::Display, target: &str) {
-    println!("{what:<58} {value:>16}   {target}");
+pub(crate) fn print_row(label: &str, value: impl std::fmt::Display, target: &str) {
+    println!("{label:<58} {value:>16}   {target}");
 }
 
 /// Returns the median; 0 without any values.
-fn median(mut all: Vec<f64>) -> f64 {
-    all.sort_by(f64::total_cmp);
-    all.get(all.len() / 2).copied().unwrap_or_default()
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
 /// Returns the median of a figure that is derived from each run.
@@ -79,23 +79,23 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
 /// When the cluster cannot be created or a request is refused.
 pub fn api(seconds: u64) -> Result<()> {
     let runtime = runtime()?;
-    let length = Duration::from_secs(seconds);
+    let duration = Duration::from_secs(seconds);
     println!("limits of this machine, now");
     runtime.block_on(machine_limits::run())?;
-    let pace = runtime.block_on(etcd::run(length))?;
+    let speed = runtime.block_on(etcd::run(duration))?;
     println!("\nstart and size");
     let cluster = Cluster::create(3, 2)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime.block_on(rollout::measure_first_rollout(&api))?;
     process::print_idle_usage(&cluster)?;
     println!("\nAPI, three servers, TLS, clients on the same cores");
-    runtime.block_on(load::run(&cluster, &api, pace, length))?;
+    runtime.block_on(load::run(&cluster, &api, speed, duration))?;
     process::print_memory(&cluster, "after the load")?;
     drop(cluster);
     println!("\none server without replicas");
     let cluster = Cluster::create(1, 0)?;
     let api = ApiClient::from_cluster(&cluster)?;
-    runtime.block_on(load::measure_cpu_time(&cluster, &api, length))
+    runtime.block_on(load::measure_cpu_time(&cluster, &api, duration))
 }
 
 /// Measures a server and a node: pods one at a time, a hundred at once, their idle cost, and pods with CSI volumes.
@@ -145,11 +145,11 @@ pub fn network() -> Result<()> {
 /// When the cluster cannot be created or a request is refused.
 pub fn scale(nodes: usize, pods: usize) -> Result<()> {
     let runtime = runtime()?;
-    let pace = runtime.block_on(etcd::run(Duration::from_secs(5)))?;
+    let speed = runtime.block_on(etcd::run(Duration::from_secs(5)))?;
     let cluster = Cluster::create(3, 0)?;
     let hollow = cluster.hollow(nodes)?;
     let api = ApiClient::from_cluster(&cluster)?;
-    runtime.block_on(scale::run(&api, pace, nodes, pods))?;
+    runtime.block_on(scale::run(&api, speed, nodes, pods))?;
     process::print_memory(&cluster, "at the end")?;
     process::print_process_memory("simulated nodes", hollow.pid(), "<= 150 MB for 1,000 nodes");
     Ok(())

@@ -21,20 +21,24 @@ const CHANGES: usize = 50;
 
 /// Runs all measurements in order.
 pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
-    let bare = measure_runtime(cluster)?;
+    let runtime_only = measure_runtime(cluster)?;
     println!("\npods on one node (image present), beside its runtime alone");
     for (step, call) in [("sandbox", "RunPodSandbox"), ("create", "CreateContainer"), ("start", "StartContainer")] {
-        print_row(&format!("{call} alone, p50"), format!("{:.0} ms", bare[step]), "");
+        print_row(&format!("{call} alone, p50"), format!("{:.0} ms", runtime_only[step]), "");
     }
     let times = runtime.block_on(start_sequentially(api))?;
-    let (p50, whole) = (quantile(&times, 0.5), bare["whole"]);
+    let (p50, runtime_total) = (quantile(&times, 0.5), runtime_only["whole"]);
     print_row("pod created to Running, one at a time, p50", format!("{p50:.0} ms"), "<= 250 ms");
     print_row("pod created to Running, one at a time, p99", format!("{:.0} ms", quantile(&times, 0.99)), "<= 800 ms");
-    print_row("of that without the runtime, p50", format!("{:.0} ms", p50 - whole), "<= 40 ms");
+    print_row("of that without the runtime, p50", format!("{:.0} ms", p50 - runtime_total), "<= 40 ms");
     let rate = runtime.block_on(start_concurrently(api))?;
-    let share = rate / bare["rate"] * 100.0;
+    let share = rate / runtime_only["rate"] * 100.0;
     print_row(&format!("{CONCURRENT_PODS} pods at once"), format!("{rate:.1}/s"), "");
-    print_row("of the runtime's rate alone", format!("{share:.0} %"), &format!(">= 80 % of {:.1}/s", bare["rate"]));
+    print_row(
+        "of the runtime's rate alone",
+        format!("{share:.0} %"),
+        &format!(">= 80 % of {:.1}/s", runtime_only["rate"]),
+    );
     process::print_idle_usage_of(cluster, |host| (host == NODE).then_some("<= 40 MB, <= 3 %, with 100 pods"))?;
     let times = runtime.block_on(measure_config_map(api))?;
     print_row("ConfigMap changed to file changed, p99", format!("{:.0} ms", quantile(&times, 0.99)), "<= 2,000 ms");
@@ -47,16 +51,16 @@ fn measure_runtime(cluster: &Cluster) -> Result<HashMap<String, f64>> {
     let socket = Cluster::directories(NODE).1.join("containerd.sock").display().to_string();
     let (alone, many) = (SEQUENTIAL_PODS.to_string(), CONCURRENT_PODS.to_string());
     let args = ["--socket", &socket, "--image", "kybern.local/web:1", "--alone", &alone, "--many", &many];
-    let said = cluster.kybern(&[&["bench", "runtime"][..], &args].concat())?;
+    let output = cluster.kybern(&[&["bench", "runtime"][..], &args].concat())?;
     cluster.host("start", NODE)?;
-    Ok(serde_json::from_str(said.trim())?)
+    Ok(serde_json::from_str(output.trim())?)
 }
 
 pub(super) fn quantile(times: &[Duration], q: f64) -> f64 {
     let mut times = times.to_vec();
     times.sort_unstable();
-    let at = ((times.len() as f64 * q) as usize).min(times.len().saturating_sub(1));
-    times.get(at).map_or(0.0, |t| t.as_secs_f64() * 1e3)
+    let index = ((times.len() as f64 * q) as usize).min(times.len().saturating_sub(1));
+    times.get(index).map_or(0.0, |t| t.as_secs_f64() * 1e3)
 }
 
 /// Returns a pod that the watch of [`watch`] includes.
@@ -67,9 +71,9 @@ pub(super) fn pod(name: &str) -> Value {
 }
 
 /// Returns the directory of a created pod's files on the node.
-fn files_of(made: &[u8]) -> Result<PathBuf> {
-    let made: Value = serde_json::from_slice(made)?;
-    let uid = made["metadata"]["uid"].as_str().context("a uid")?;
+fn pod_directory(created: &[u8]) -> Result<PathBuf> {
+    let created: Value = serde_json::from_slice(created)?;
+    let uid = created["metadata"]["uid"].as_str().context("a uid")?;
     Ok(Cluster::directories(NODE).0.join("pods").join(uid))
 }
 
@@ -91,14 +95,14 @@ async fn start_sequentially(api: &ApiClient) -> Result<Vec<Duration>> {
 
 /// Starts a pod and returns the time until it runs. Then deletes it, and waits until the node has removed everything.
 pub(super) async fn start_alone(connection: &mut Connection, events: &mut Watch, pod: &Value) -> Result<Duration> {
-    let begun = Instant::now();
-    let files = files_of(&connection.call("POST", PODS, "application/json", pod.to_string().into()).await?)?;
+    let start_time = Instant::now();
+    let directory = pod_directory(&connection.call("POST", PODS, "application/json", pod.to_string().into()).await?)?;
     while events.next().await?["object"]["status"]["phase"] != "Running" {}
-    let time = begun.elapsed();
+    let time = start_time.elapsed();
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     connection.call("DELETE", &format!("{PODS}/{name}"), "", Vec::new().into()).await?;
     while events.next().await?["type"] != "DELETED" {}
-    while files.exists() {
+    while directory.exists() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(time)
@@ -108,7 +112,7 @@ pub(super) async fn start_alone(connection: &mut Connection, events: &mut Watch,
 async fn start_concurrently(api: &ApiClient) -> Result<f64> {
     let mut events = watch(api).await?;
     let mut connection = api.connect(0).await?;
-    let begun = Instant::now();
+    let start_time = Instant::now();
     for i in 0..CONCURRENT_PODS {
         let pod = pod(&format!("many-{i}")).to_string();
         connection.call("POST", PODS, "application/json", pod.into()).await?;
@@ -120,7 +124,7 @@ async fn start_concurrently(api: &ApiClient) -> Result<f64> {
             running.insert(pod["metadata"]["name"].to_string(), ());
         }
     }
-    Ok(CONCURRENT_PODS as f64 / begun.elapsed().as_secs_f64())
+    Ok(CONCURRENT_PODS as f64 / start_time.elapsed().as_secs_f64())
 }
 
 /// Measures the time from a ConfigMap's change to the changed file in a pod's volume.
@@ -133,24 +137,24 @@ async fn measure_config_map(api: &ApiClient) -> Result<Vec<Duration>> {
     reader["spec"]["volumes"] = json!([{ "name": "v", "configMap": { "name": "bench" } }]);
     reader["spec"]["containers"][0]["volumeMounts"] = json!([{ "name": "v", "mountPath": "/v" }]);
     let mut events = watch(api).await?;
-    let made = connection.call("POST", PODS, "application/json", reader.to_string().into()).await?;
+    let created = connection.call("POST", PODS, "application/json", reader.to_string().into()).await?;
     loop {
         let pod = events.next().await?["object"].take();
         if pod["metadata"]["name"] == "reader" && pod["status"]["phase"] == "Running" {
             break;
         }
     }
-    let file = files_of(&made)?.join("volumes/v/k");
+    let file = pod_directory(&created)?.join("volumes/v/k");
     let mut times = Vec::new();
     for i in 1..=CHANGES {
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let patch = json!({ "data": { "k": i.to_string() } }).to_string();
-        let kind = "application/merge-patch+json";
-        connection.call("PATCH", &format!("{maps}/bench"), kind, patch.into()).await?;
+        let media_type = "application/merge-patch+json";
+        connection.call("PATCH", &format!("{maps}/bench"), media_type, patch.into()).await?;
         while std::fs::read_to_string(&file).ok() != Some(i.to_string()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        times.push(begun.elapsed());
+        times.push(start_time.elapsed());
     }
     Ok(times)
 }

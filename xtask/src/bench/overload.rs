@@ -20,13 +20,13 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const OBJECTS: (usize, usize) = (500, 2_000);
 /// Numbers of clients: a few as a reference, and ten times more than the API has seats for.
 const CLIENT_COUNTS: (usize, usize) = (64, 6_000);
-const LENGTH: Duration = Duration::from_secs(60);
+const OVERLOAD_DURATION: Duration = Duration::from_secs(60);
 
 /// The results of the clients' requests.
 #[derive(Default)]
 struct RequestCounts {
-    answered: AtomicUsize,
-    refused: AtomicUsize,
+    succeeded: AtomicUsize,
+    rejected: AtomicUsize,
 }
 
 /// The longest interval without a renewal for each Lease, and the number of leader changes.
@@ -52,22 +52,26 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     admin.call("POST", bindings, "application/json", binding.to_string().into()).await?;
     let user = create_user(cluster, api)?;
     run_clients(&user, CLIENT_COUNTS.0, Duration::from_secs(5)).await?;
-    let over = Arc::new(AtomicBool::new(false));
+    let is_done = Arc::new(AtomicBool::new(false));
     // Uses its own thread, so that the clients do not delay the watcher.
-    let (watched, told) = (api.clone(), over.clone());
-    let watching = std::thread::spawn(move || {
+    let (watcher_api, watcher_is_done) = (api.clone(), is_done.clone());
+    let watcher = std::thread::spawn(move || {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-            watch_leases(Watch::open(&watched, "/apis/coordination.k8s.io/v1/leases?watch=1").await?, told).await
+            watch_leases(
+                Watch::open(&watcher_api, "/apis/coordination.k8s.io/v1/leases?watch=1").await?,
+                watcher_is_done,
+            )
+            .await
         })
     });
-    run_clients(&user, CLIENT_COUNTS.1, LENGTH).await?;
-    over.store(true, Ordering::Relaxed);
+    run_clients(&user, CLIENT_COUNTS.1, OVERLOAD_DURATION).await?;
+    is_done.store(true, Ordering::Relaxed);
     let leases =
-        tokio::task::spawn_blocking(|| watching.join()).await?.map_err(|_| anyhow!("the watching thread"))??;
+        tokio::task::spawn_blocking(|| watcher.join()).await?.map_err(|_| anyhow!("the watching thread"))??;
     let nodes = leases.longest.iter().filter(|(name, _)| name.starts_with("kube-node-lease/"));
     let longest = nodes.map(|(_, d)| *d).max().unwrap_or_default().as_secs_f64();
-    let what = format!("  a node's Lease without renewal, longest of {NODES}");
-    print_row(&what, format!("{longest:.1} s"), "< 40 s (every 10 s)");
+    let label = format!("  a node's Lease without renewal, longest of {NODES}");
+    print_row(&label, format!("{longest:.1} s"), "< 40 s (every 10 s)");
     print_row("  changes of leader", leases.changes, "0");
     Ok(())
 }
@@ -97,46 +101,46 @@ fn create_user(cluster: &Cluster, api: &ApiClient) -> Result<ApiClient> {
 }
 
 /// Runs clients that repeat a list as soon as they have an answer.
-async fn run_clients(user: &ApiClient, clients: usize, length: Duration) -> Result<()> {
-    let (outcome, begun) = (Arc::new(RequestCounts::default()), Instant::now());
-    let all = (0..clients).map(|c| {
-        let (user, outcome) = (user.clone(), outcome.clone());
+async fn run_clients(user: &ApiClient, clients: usize, duration: Duration) -> Result<()> {
+    let (counts, start_time) = (Arc::new(RequestCounts::default()), Instant::now());
+    let tasks = (0..clients).map(|c| {
+        let (user, counts) = (user.clone(), counts.clone());
         tokio::spawn(async move {
             let mut connection = None;
-            while begun.elapsed() < length {
-                let Some(open) = &mut connection else {
+            while start_time.elapsed() < duration {
+                let Some(open_connection) = &mut connection else {
                     connection = user.connect(c).await.ok();
                     continue;
                 };
                 // Refused clients retry immediately: that is the load.
-                match open.call("GET", MAPS, "", Bytes::new()).await {
-                    Ok(_) => outcome.answered.fetch_add(1, Ordering::Relaxed),
-                    Err(_) => outcome.refused.fetch_add(1, Ordering::Relaxed),
+                match open_connection.call("GET", MAPS, "", Bytes::new()).await {
+                    Ok(_) => counts.succeeded.fetch_add(1, Ordering::Relaxed),
+                    Err(_) => counts.rejected.fetch_add(1, Ordering::Relaxed),
                 };
-                if open.is_closed() {
+                if open_connection.is_closed() {
                     connection = None;
                 }
             }
             anyhow::Ok(())
         })
     });
-    for done in try_join_all(all).await? {
-        done?;
+    for result in try_join_all(tasks).await? {
+        result?;
     }
-    let rate = |n: &AtomicUsize| n.load(Ordering::Relaxed) as f64 / begun.elapsed().as_secs_f64();
-    let refused = format!("{:.0}/s refused", rate(&outcome.refused));
-    print_row(&format!("lists of 1 MB by {clients} clients"), format!("{:.0}/s", rate(&outcome.answered)), &refused);
+    let rate = |n: &AtomicUsize| n.load(Ordering::Relaxed) as f64 / start_time.elapsed().as_secs_f64();
+    let rejected = format!("{:.0}/s refused", rate(&counts.rejected));
+    print_row(&format!("lists of 1 MB by {clients} clients"), format!("{:.0}/s", rate(&counts.succeeded)), &rejected);
     Ok(())
 }
 
-async fn watch_leases(mut watch: Watch, over: Arc<AtomicBool>) -> Result<LeaseStats> {
+async fn watch_leases(mut watch: Watch, is_done: Arc<AtomicBool>) -> Result<LeaseStats> {
     let mut leases = LeaseStats::default();
     // There is an event every second, since so many nodes renew their Leases.
-    while !over.load(Ordering::Relaxed) {
+    while !is_done.load(Ordering::Relaxed) {
         let event = watch.next().await?;
         let lease = &event["object"];
-        let part = |key: &str| lease["metadata"][key].as_str().context("a name");
-        let name = format!("{}/{}", part("namespace")?, part("name")?);
+        let metadata_field = |key: &str| lease["metadata"][key].as_str().context("a name");
+        let name = format!("{}/{}", metadata_field("namespace")?, metadata_field("name")?);
         let now = Instant::now();
         if let Some(before) = leases.last.insert(name.clone(), now) {
             let longest = leases.longest.entry(name.clone()).or_default();
@@ -146,9 +150,9 @@ async fn watch_leases(mut watch: Watch, over: Arc<AtomicBool>) -> Result<LeaseSt
         leases.changes += usize::from(leases.holders.insert(name, holder.clone()).is_some_and(|h| h != holder));
     }
     // Leases without a later renewal were silent until the end.
-    for (name, at) in &leases.last {
+    for (name, renewed_at) in &leases.last {
         let longest = leases.longest.entry(name.clone()).or_default();
-        *longest = (*longest).max(at.elapsed());
+        *longest = (*longest).max(renewed_at.elapsed());
     }
     Ok(leases)
 }

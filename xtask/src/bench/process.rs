@@ -54,16 +54,16 @@ pub(crate) fn written_kb(pid: u32) -> f64 {
 
 /// Returns the CPU seconds that all servers together have used.
 pub(crate) fn servers_cpu(cluster: &Cluster) -> Result<f64> {
-    servers(cluster, cpu_seconds)
+    sum_over_servers(cluster, cpu_seconds)
 }
 
 /// Returns the resident memory of all servers together.
 pub(crate) fn servers_mb(cluster: &Cluster) -> Result<f64> {
-    servers(cluster, rss_mb)
+    sum_over_servers(cluster, rss_mb)
 }
 
-fn servers(cluster: &Cluster, of: fn(u32) -> f64) -> Result<f64> {
-    Ok(cluster.server_pids()?.into_iter().map(of).sum())
+fn sum_over_servers(cluster: &Cluster, measure: fn(u32) -> f64) -> Result<f64> {
+    Ok(cluster.server_pids()?.into_iter().map(measure).sum())
 }
 
 /// Prints the resident memory of each process.
@@ -75,8 +75,8 @@ pub(crate) fn print_memory(cluster: &Cluster, when: &str) -> Result<()> {
 }
 
 /// Prints the resident memory of one process.
-pub(crate) fn print_process_memory(what: &str, pid: u32, target: &str) {
-    print_row(&format!("memory of {what}"), format!("{:.1} MB", rss_mb(pid)), target);
+pub(crate) fn print_process_memory(label: &str, pid: u32, target: &str) {
+    print_row(&format!("memory of {label}"), format!("{:.1} MB", rss_mb(pid)), target);
 }
 
 /// Prints memory and CPU of all hosts while the cluster is idle.

@@ -16,27 +16,27 @@ pub(crate) async fn measure_first_rollout(api: &ApiClient) -> Result<()> {
     let mut pods = Watch::open(api, "/api/v1/namespaces/default/pods?watch=1&labelSelector=app%3Dweb").await?;
     let mut connection = api.connect(0).await?;
     let path = "/apis/apps/v1/namespaces/default/deployments";
-    let begun = Instant::now();
+    let start_time = Instant::now();
     connection.call("POST", path, "application/json", deployment.to_string().into()).await?;
     let (mut running, mut ready) = (HashSet::new(), HashSet::new());
-    let mut all_run = None;
+    let mut time_to_running = None;
     while ready.len() < 3 {
         let pod = pods.next().await?["object"].take();
         let name = pod["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         if pod["status"]["phase"] == "Running" {
             running.insert(name.clone());
         }
-        if all_run.is_none() && running.len() == 3 {
-            all_run = Some(begun.elapsed());
+        if time_to_running.is_none() && running.len() == 3 {
+            time_to_running = Some(start_time.elapsed());
         }
         if is_condition_true(&pod, "Ready") {
             ready.insert(name);
         }
     }
     let seconds = |d: std::time::Duration| format!("{:.2} s", d.as_secs_f64());
-    let to_running = all_run.map(seconds).unwrap_or_default();
+    let to_running = time_to_running.map(seconds).unwrap_or_default();
     print_row("Deployment created to three pods Running (image present)", to_running, "<= 1.5 s");
-    print_row("Deployment created to three pods Ready (probe every 2 s)", seconds(begun.elapsed()), "");
+    print_row("Deployment created to three pods Ready (probe every 2 s)", seconds(start_time.elapsed()), "");
     Ok(())
 }
 

@@ -29,42 +29,42 @@ const CLIENTS: usize = 32;
 const STEADY_LOAD: (u32, usize) = (100, 1_000);
 
 /// Runs all measurements in order.
-pub(crate) async fn run(api: &ApiClient, pace: MachineSpeed, nodes: usize, pods: usize) -> Result<()> {
-    let (room, needed) = (nodes * PODS_PER_NODE, pods + 2 * PODS + STEADY_LOAD.1);
+pub(crate) async fn run(api: &ApiClient, speed: MachineSpeed, nodes: usize, pods: usize) -> Result<()> {
+    let (capacity, needed) = (nodes * PODS_PER_NODE, pods + 2 * PODS + STEADY_LOAD.1);
     ensure!(
-        room >= needed,
-        "{nodes} nodes take {room} pods, and {needed} are needed: use more --nodes or fewer --pods"
+        capacity >= needed,
+        "{nodes} nodes take {capacity} pods, and {needed} are needed: use more --nodes or fewer --pods"
     );
-    let mut first = api.connect(0).await?;
+    let mut connection = api.connect(0).await?;
     let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
-    first.call("POST", "/api/v1/namespaces", "application/json", text(&body)).await?;
-    ready_nodes(api, nodes).await?;
-    let begun = Instant::now();
-    for (i, left) in (0..pods).step_by(PODS_PER_DEPLOYMENT).enumerate() {
-        let size = PODS_PER_DEPLOYMENT.min(pods - left);
+    connection.call("POST", "/api/v1/namespaces", "application/json", to_bytes(&body)).await?;
+    wait_for_ready_nodes(api, nodes).await?;
+    let start_time = Instant::now();
+    for (i, offset) in (0..pods).step_by(PODS_PER_DEPLOYMENT).enumerate() {
+        let size = PODS_PER_DEPLOYMENT.min(pods - offset);
         deploy(api, &format!("fill-{i}"), size, size).await?;
     }
-    let rate = pods as f64 / begun.elapsed().as_secs_f64();
+    let rate = pods as f64 / start_time.elapsed().as_secs_f64();
     print_row(
         &format!("{pods} pods by Deployments of {PODS_PER_DEPLOYMENT}, one after another"),
         format!("{rate:.0}/s"),
         "",
     );
-    measure_single_pods(api, pace).await?;
+    measure_single_pods(api, speed).await?;
     measure_steady_load(api).await?;
-    measure_scale_up(api, pace).await
+    measure_scale_up(api, speed).await
 }
 
-fn text(body: &Value) -> Bytes {
+fn to_bytes(body: &Value) -> Bytes {
     body.to_string().into()
 }
 
 /// Waits until this number of nodes is Ready and schedulable.
-async fn ready_nodes(api: &ApiClient, wanted: usize) -> Result<()> {
-    let begun = Instant::now();
+async fn wait_for_ready_nodes(api: &ApiClient, count: usize) -> Result<()> {
+    let start_time = Instant::now();
     let mut watch = Watch::open(api, "/api/v1/nodes?watch=1").await?;
     let mut ready = std::collections::HashSet::new();
-    while ready.len() < wanted {
+    while ready.len() < count {
         let node = watch.next().await?["object"].take();
         let name = node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let tainted = node["spec"]["taints"].as_array().is_some_and(|t| !t.is_empty());
@@ -72,7 +72,11 @@ async fn ready_nodes(api: &ApiClient, wanted: usize) -> Result<()> {
             ready.insert(name);
         }
     }
-    print_row(&format!("{wanted} nodes registered to Ready"), format!("{:.2} s", begun.elapsed().as_secs_f64()), "");
+    print_row(
+        &format!("{count} nodes registered to Ready"),
+        format!("{:.2} s", start_time.elapsed().as_secs_f64()),
+        "",
+    );
     Ok(())
 }
 
@@ -93,51 +97,51 @@ async fn deploy(api: &ApiClient, name: &str, replicas: usize, ready: usize) -> R
         "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template(name)},
     });
     let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments");
-    connection.call("POST", &path, "application/json", text(&deployment)).await?;
-    until_ready(api, name, ready).await
+    connection.call("POST", &path, "application/json", to_bytes(&deployment)).await?;
+    wait_for_ready_replicas(api, name, ready).await
 }
 
-async fn until_ready(api: &ApiClient, name: &str, wanted: usize) -> Result<()> {
+async fn wait_for_ready_replicas(api: &ApiClient, name: &str, count: usize) -> Result<()> {
     let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments?watch=1&fieldSelector=metadata.name%3D{name}");
     let mut watch = Watch::open(api, &path).await?;
-    while watch.next().await?["object"]["status"]["readyReplicas"].as_u64().unwrap_or_default() < wanted as u64 {}
+    while watch.next().await?["object"]["status"]["readyReplicas"].as_u64().unwrap_or_default() < count as u64 {}
     Ok(())
 }
 
 /// Measures the rollout of a Deployment from zero to its full size, while another client continues to write.
-async fn measure_scale_up(api: &ApiClient, pace: MachineSpeed) -> Result<()> {
+async fn measure_scale_up(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
     deploy(api, "scaled", 0, 0).await?;
-    let over = Arc::new(AtomicBool::new(false));
-    let probe = tokio::spawn(probe(api.clone(), over.clone()));
+    let is_done = Arc::new(AtomicBool::new(false));
+    let probe = tokio::spawn(probe(api.clone(), is_done.clone()));
     let mut connection = api.connect(1).await?;
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/scaled");
     let patch = json!({"spec": {"replicas": PODS}});
-    connection.call("PATCH", &path, "application/merge-patch+json", text(&patch)).await?;
-    until_ready(api, "scaled", PODS).await?;
-    let took = begun.elapsed().as_secs_f64();
-    over.store(true, Ordering::Relaxed);
-    print_row(&format!("Deployment scaled from 0 to {PODS} Ready"), format!("{took:.1} s"), &pace.target_time(15));
+    connection.call("PATCH", &path, "application/merge-patch+json", to_bytes(&patch)).await?;
+    wait_for_ready_replicas(api, "scaled", PODS).await?;
+    let seconds = start_time.elapsed().as_secs_f64();
+    is_done.store(true, Ordering::Relaxed);
+    print_row(&format!("Deployment scaled from 0 to {PODS} Ready"), format!("{seconds:.1} s"), &speed.target_time(15));
     let times = probe.await??;
     print_row("another client's mutating calls meanwhile", quantiles(&times), "p99 <= 100 ms");
     Ok(())
 }
 
 /// Patches an object twenty times per second; returns the duration of each request.
-async fn probe(api: ApiClient, over: Arc<AtomicBool>) -> Result<Vec<Duration>> {
+async fn probe(api: ApiClient, is_done: Arc<AtomicBool>) -> Result<Vec<Duration>> {
     let mut connection = api.connect(2).await?;
     let maps = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "probe"}});
-    connection.call("POST", &maps, "application/json", text(&map)).await?;
+    connection.call("POST", &maps, "application/json", to_bytes(&map)).await?;
     let path = format!("{maps}/probe");
-    let mut pace = tokio::time::interval(Duration::from_millis(50));
+    let mut ticker = tokio::time::interval(Duration::from_millis(50));
     let mut times = Vec::new();
-    while !over.load(Ordering::Relaxed) {
-        pace.tick().await;
+    while !is_done.load(Ordering::Relaxed) {
+        ticker.tick().await;
         let patch = json!({"data": {"n": times.len().to_string()}});
-        let sent = Instant::now();
-        connection.call("PATCH", &path, "application/merge-patch+json", text(&patch)).await?;
-        times.push(sent.elapsed());
+        let sent_at = Instant::now();
+        connection.call("PATCH", &path, "application/merge-patch+json", to_bytes(&patch)).await?;
+        times.push(sent_at.elapsed());
     }
     Ok(times)
 }
@@ -154,7 +158,7 @@ fn pod(name: &str) -> Bytes {
     pod["apiVersion"] = "v1".into();
     pod["kind"] = "Pod".into();
     pod["metadata"]["name"] = name.into();
-    text(&pod)
+    to_bytes(&pod)
 }
 
 fn pods() -> String {
@@ -166,28 +170,28 @@ type PodTimes = HashMap<String, (Instant, Option<Instant>)>;
 
 /// Follows the single pods until `count` of them are bound.
 async fn wait_until_bound(mut watch: Watch, count: usize) -> Result<PodTimes> {
-    let (mut seen, mut bound) = (PodTimes::new(), 0);
+    let (mut pod_times, mut bound) = (PodTimes::new(), 0);
     while bound < count {
         let event = watch.next().await?;
         ensure!(event["type"] != "ERROR", "the watch of pods failed: {event}");
         let name = event["object"]["metadata"]["name"].as_str().context("a name")?.to_owned();
-        let entry = seen.entry(name).or_insert((Instant::now(), None));
+        let entry = pod_times.entry(name).or_insert((Instant::now(), None));
         if entry.1.is_none() && event["object"]["spec"]["nodeName"].is_string() {
             entry.1 = Some(Instant::now());
             bound += 1;
         }
     }
-    Ok(seen)
+    Ok(pod_times)
 }
 
 async fn watch_single(api: &ApiClient) -> Result<Watch> {
     Watch::open(api, &format!("{}?watch=1&labelSelector=app%3Dsingle", pods())).await
 }
 
-async fn measure_single_pods(api: &ApiClient, pace: MachineSpeed) -> Result<()> {
-    let following = tokio::spawn(wait_until_bound(watch_single(api).await?, PODS));
+async fn measure_single_pods(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
+    let watcher = tokio::spawn(wait_until_bound(watch_single(api).await?, PODS));
     let next = Arc::new(AtomicUsize::new(0));
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let clients = (0..CLIENTS).map(|c| {
         let (api, next) = (api.clone(), next.clone());
         tokio::spawn(async move {
@@ -201,32 +205,32 @@ async fn measure_single_pods(api: &ApiClient, pace: MachineSpeed) -> Result<()> 
             }
         })
     });
-    for done in try_join_all(clients).await? {
-        done?;
+    for result in try_join_all(clients).await? {
+        result?;
     }
-    let created = PODS as f64 / begun.elapsed().as_secs_f64();
-    following.await??;
-    let rate = PODS as f64 / begun.elapsed().as_secs_f64();
+    let create_rate = PODS as f64 / start_time.elapsed().as_secs_f64();
+    watcher.await??;
+    let rate = PODS as f64 / start_time.elapsed().as_secs_f64();
     print_row(
         &format!("{PODS} pods created one by one and bound"),
         format!("{rate:.0}/s"),
-        &MachineSpeed::target_rate(pace.writes, 2_000),
+        &MachineSpeed::target_rate(speed.writes, 2_000),
     );
-    print_row("  of these the creates alone", format!("{created:.0}/s"), "");
+    print_row("  of these the creates alone", format!("{create_rate:.0}/s"), "");
     Ok(())
 }
 
 async fn measure_steady_load(api: &ApiClient) -> Result<()> {
     let (rate, count) = STEADY_LOAD;
     let watch = Watch::open(api, &format!("{}?watch=1&labelSelector=app%3Dsingle&resourceVersion=0", pods())).await?;
-    let following = tokio::spawn(wait_until_bound(watch, PODS + count));
-    let mut pace = tokio::time::interval(Duration::from_secs(1) / rate);
+    let watcher = tokio::spawn(wait_until_bound(watch, PODS + count));
+    let mut ticker = tokio::time::interval(Duration::from_secs(1) / rate);
     let mut connection = api.connect(0).await?;
     for i in 0..count {
-        pace.tick().await;
+        ticker.tick().await;
         connection.call("POST", &pods(), "application/json", pod(&format!("steady-{i}"))).await?;
     }
-    let seen = following.await??;
+    let seen = watcher.await??;
     let steady = seen.iter().filter(|(name, _)| name.starts_with("steady-"));
     let times: Vec<Duration> =
         steady.filter_map(|(_, (seen, bound))| Some(bound.as_ref()?.duration_since(*seen))).collect();

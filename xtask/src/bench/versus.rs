@@ -26,12 +26,16 @@ struct System {
     pods: Arc<AtomicUsize>,
 }
 
-/// Runs all measurements in order; `length` is the time that the runs of a load share.
-pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, length: Duration) -> Result<()> {
+/// Runs all measurements in order; `duration` is the time that the runs of a load share.
+pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) -> Result<()> {
     let cluster = Cluster::create(3, 0)?;
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let kubernetes = Kubernetes::start(kube_apiserver, etcd).await?;
-    print_row("kube-apiserver and etcd ready from empty disk", format!("{:.1} s", begun.elapsed().as_secs_f64()), "");
+    print_row(
+        "kube-apiserver and etcd ready from empty disk",
+        format!("{:.1} s", start_time.elapsed().as_secs_f64()),
+        "",
+    );
     let system = |name, api, pids| System { name, api, pids, pods: Arc::default() };
     let systems = [
         system("the servers", ApiClient::from_cluster(&cluster)?, cluster.server_pids()?),
@@ -47,12 +51,12 @@ pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, length: Duration) ->
     for system in &systems {
         load::create_pods_up_to(&system.api, &system.pods, LISTED_PODS).await?;
     }
-    let length = length / RUNS as u32;
-    compare_lists(&systems, length).await?;
+    let duration = duration / RUNS as u32;
+    compare_lists(&systems, duration).await?;
     compare_watches(&systems).await?;
     // The faster system gets more pods from here on.
     print_memory(&systems, "after lists and watches");
-    compare_requests(&systems, length).await
+    compare_requests(&systems, duration).await
 }
 
 /// Creates the service account that admission needs for pods. No controller does this for kube-apiserver.
@@ -62,10 +66,10 @@ async fn create_service_account(api: &ApiClient) -> Result<()> {
     api.connect(0).await?.call("POST", path, "application/json", body.into()).await.map(drop)
 }
 
-async fn compare_lists(systems: &[System; 2], length: Duration) -> Result<()> {
-    let load = Load { clients: LIST_CLIENTS, length };
+async fn compare_lists(systems: &[System; 2], duration: Duration) -> Result<()> {
+    let load = Load { clients: LIST_CLIENTS, duration };
     let list = |_| ("GET", PODS.to_owned(), "application/json", Bytes::new());
-    let runs = in_turns(systems, async |system, _| load.run(&system.pids, &system.api, list).await).await?;
+    let runs = measure_alternately(systems, async |system, _| load.run(&system.pids, &system.api, list).await).await?;
     print_loads(&format!("lists of {LISTED_PODS} pods, {LIST_CLIENTS} clients"), &runs, |result| result);
     Ok(())
 }
@@ -73,25 +77,31 @@ async fn compare_lists(systems: &[System; 2], length: Duration) -> Result<()> {
 /// Compares the events that reach watchers. kube-apiserver disconnects slow watchers, so their share is printed too.
 async fn compare_watches(systems: &[System; 2]) -> Result<()> {
     let runs =
-        in_turns(systems, async |system, run| watches::deliver(&system.api, &format!("run-{run}")).await).await?;
+        measure_alternately(systems, async |system, run| watches::deliver(&system.api, &format!("run-{run}")).await)
+            .await?;
     let (watchers, events) = watches::DELIVERY_LOAD;
-    let [ours, theirs] = medians(&runs, |deliveries| deliveries.events as f64 * 100.0 / (watchers * events) as f64);
-    let details = format!("{ours:.0} % beside {theirs:.0} % of the events arrived");
+    let [kybern, kubernetes] =
+        medians(&runs, |deliveries| deliveries.events as f64 * 100.0 / (watchers * events) as f64);
+    let details = format!("{kybern:.0} % beside {kubernetes:.0} % of the events arrived");
     print_rates(&format!("{events} events to {watchers} watchers"), medians(&runs, |run| run.rate), &details);
     Ok(())
 }
 
-async fn compare_requests(systems: &[System; 2], length: Duration) -> Result<()> {
-    let measure = async |system: &System, _| load::measure_pods(&system.pids, &system.api, length, &system.pods).await;
-    let runs = in_turns(systems, measure).await?;
-    for (i, what) in ["creates", "gets", "merge patches"].into_iter().enumerate() {
-        print_loads(&format!("{what}, 64 clients"), &runs, |results| &results[i]);
+async fn compare_requests(systems: &[System; 2], duration: Duration) -> Result<()> {
+    let measure =
+        async |system: &System, _| load::measure_pods(&system.pids, &system.api, duration, &system.pods).await;
+    let runs = measure_alternately(systems, measure).await?;
+    for (i, label) in ["creates", "gets", "merge patches"].into_iter().enumerate() {
+        print_loads(&format!("{label}, 64 clients"), &runs, |results| &results[i]);
     }
     Ok(())
 }
 
 /// Returns the results of all runs for each system. `measure` gets the number of the run.
-async fn in_turns<R>(systems: &[System; 2], measure: impl AsyncFn(&System, usize) -> Result<R>) -> Result<[Vec<R>; 2]> {
+async fn measure_alternately<R>(
+    systems: &[System; 2],
+    measure: impl AsyncFn(&System, usize) -> Result<R>,
+) -> Result<[Vec<R>; 2]> {
     let mut results = [Vec::new(), Vec::new()];
     for run in 0..RUNS {
         for (system, results) in systems.iter().zip(&mut results) {
@@ -105,15 +115,19 @@ fn medians<R>(runs: &[Vec<R>; 2], figure: impl Fn(&R) -> f64) -> [f64; 2] {
     runs.each_ref().map(|runs| median_of(runs, &figure))
 }
 
-fn print_loads<R>(what: &str, runs: &[Vec<R>; 2], load: impl Fn(&R) -> &LoadResult) {
+fn print_loads<R>(label: &str, runs: &[Vec<R>; 2], load: impl Fn(&R) -> &LoadResult) {
     let [our_cpu, their_cpu] = medians(runs, |run| load(run).cpu_time);
     let [our_p99, their_p99] = medians(runs, |run| load(run).milliseconds(0.99));
     let details = format!("p99 {our_p99:.0} beside {their_p99:.0} ms, CPU {our_cpu:.0} beside {their_cpu:.0} us");
-    print_rates(what, medians(runs, |run| load(run).rate), &details);
+    print_rates(label, medians(runs, |run| load(run).rate), &details);
 }
 
-fn print_rates(what: &str, [ours, theirs]: [f64; 2], details: &str) {
-    print_row(what, format!("{:.1} x", ours / theirs), &format!("{ours:.1}/s beside {theirs:.1}/s, {details}"));
+fn print_rates(label: &str, [kybern, kubernetes]: [f64; 2], details: &str) {
+    print_row(
+        label,
+        format!("{:.1} x", kybern / kubernetes),
+        &format!("{kybern:.1}/s beside {kubernetes:.1}/s, {details}"),
+    );
 }
 
 fn print_memory(systems: &[System; 2], when: &str) {

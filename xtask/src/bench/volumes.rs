@@ -17,7 +17,7 @@ const PAIRS: usize = 20;
 /// Number of volumes of the pod whose memory is measured.
 const VOLUMES: usize = 100;
 /// Interval between two requests while something is awaited.
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time until the agent has returned freed memory.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
@@ -60,7 +60,7 @@ async fn install_driver(connection: &mut Connection) -> Result<()> {
     }
     let node = format!("{STORAGE}/csinodes/{NODE}");
     while !get(connection, &node).await.is_ok_and(|node| node["spec"]["drivers"][0].is_object()) {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ fn pod_with(name: &str, volumes: impl Iterator<Item = Value>) -> Value {
     pod
 }
 
-fn claimed(number: usize) -> Value {
+fn claim_volume(number: usize) -> Value {
     json!({ "persistentVolumeClaim": { "claimName": volume_name(number) } })
 }
 
@@ -124,40 +124,43 @@ async fn attach(connection: &mut Connection, count: usize) -> Result<()> {
             let status = status.clone().into();
             connection.call("PATCH", &format!("{path}/{name}/status"), "application/merge-patch+json", status).await?;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 async fn wait_until_running(connection: &mut Connection, name: &str) -> Result<()> {
     while get(connection, &format!("{PODS}/{name}")).await?["status"]["phase"] != "Running" {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Starts pods with a volume and without one in turns. Another pod keeps the volume attached.
 async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<()> {
-    let mut holder = pod_with("holder", [claimed(0)].into_iter());
+    let mut holder = pod_with("holder", [claim_volume(0)].into_iter());
     holder["metadata"]["labels"]["app"] = "holder".into();
     post(connection, PODS, &holder).await?;
     attach(connection, 1).await?;
     wait_until_running(connection, "holder").await?;
 
-    let (mut events, mut without, mut with) = (watch(api).await?, Vec::new(), Vec::new());
+    let (mut events, mut without_volume, mut with_volume) = (watch(api).await?, Vec::new(), Vec::new());
     for pair in 0..PAIRS {
-        without.push(start_alone(connection, &mut events, &pod(&format!("without-{pair}"))).await?);
-        let pod = pod_with(&format!("with-{pair}"), [claimed(0)].into_iter());
-        with.push(start_alone(connection, &mut events, &pod).await?);
+        without_volume.push(start_alone(connection, &mut events, &pod(&format!("without-{pair}"))).await?);
+        let pod = pod_with(&format!("with-{pair}"), [claim_volume(0)].into_iter());
+        with_volume.push(start_alone(connection, &mut events, &pod).await?);
     }
     let milliseconds = |time: &Duration| time.as_secs_f64() * 1e3;
-    let later = without.iter().zip(&with).map(|(without, with)| milliseconds(with) - milliseconds(without));
-    let (later, driver) = (median(later.collect()), driver_time(connection).await?);
-    let row = |what: &str, time: f64, target: &str| print_row(what, format!("{time:.1} ms"), target);
-    row("pod without a volume to Running, p50", quantile(&without, 0.5), "");
-    row("pod with an attached CSI volume, p50", quantile(&with, 0.5), "");
+    let extra_time = without_volume
+        .iter()
+        .zip(&with_volume)
+        .map(|(without_volume, with_volume)| milliseconds(with_volume) - milliseconds(without_volume));
+    let (extra_time, driver) = (median(extra_time.collect()), driver_time(connection).await?);
+    let row = |label: &str, time: f64, target: &str| print_row(label, format!("{time:.1} ms"), target);
+    row("pod without a volume to Running, p50", quantile(&without_volume, 0.5), "");
+    row("pod with an attached CSI volume, p50", quantile(&with_volume, 0.5), "");
     row("NodePublishVolume in the driver, p50", driver, "");
-    row("later than the pod before it, without the driver, p50", later - driver, "<= 20 ms");
+    row("later than the pod before it, without the driver, p50", extra_time - driver, "<= 20 ms");
     Ok(())
 }
 
@@ -177,7 +180,7 @@ async fn driver_time(connection: &mut Connection) -> Result<f64> {
 /// Returns the bytes by which the agent grows with a pod that has many volumes.
 async fn measure_memory(cluster: &Cluster, connection: &mut Connection, is_csi: bool) -> Result<f64> {
     let agent = cluster.processes()?.into_iter().find(|(host, _)| host == NODE).context("the agent does not run")?.1;
-    let volume = |number| if is_csi { claimed(number) } else { json!({ "emptyDir": {} }) };
+    let volume = |number| if is_csi { claim_volume(number) } else { json!({ "emptyDir": {} }) };
     let name = if is_csi { "csi" } else { "empty" };
     tokio::time::sleep(SETTLE_TIME).await;
     let before = process::anonymous_bytes(agent)?;

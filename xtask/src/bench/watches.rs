@@ -80,59 +80,64 @@ pub(super) struct Deliveries {
 }
 
 impl WatchLoad {
-    /// Creates the objects that `make` returns for successive numbers, and waits until every watcher has all of them.
-    pub(super) async fn run<F>(&self, api: &ApiClient, make: F) -> Result<Deliveries>
+    /// Creates the objects that `build_object` returns for successive numbers, and waits until every watcher has all of them.
+    pub(super) async fn run<F>(&self, api: &ApiClient, build_object: F) -> Result<Deliveries>
     where
         F: Fn(usize) -> Bytes + Clone + Send + 'static,
     {
-        let (deliveries, expected) = (self.deliver(api, make).await?, self.size.0 * self.size.1);
+        let (deliveries, expected) = (self.deliver(api, build_object).await?, self.size.0 * self.size.1);
         ensure!(deliveries.events == expected, "{} of {expected} events arrived", deliveries.events);
         Ok(deliveries)
     }
 
     /// Like [`Self::run`], but the server may end watches early.
-    async fn deliver<F>(&self, api: &ApiClient, make: F) -> Result<Deliveries>
+    async fn deliver<F>(&self, api: &ApiClient, build_object: F) -> Result<Deliveries>
     where
         F: Fn(usize) -> Bytes + Clone + Send + 'static,
     {
         let (watchers, events) = self.size;
         let ready = Arc::new(Barrier::new(watchers + 1));
-        let watching = (0..watchers).map(|i| {
+        let watcher_tasks = (0..watchers).map(|i| {
             let (api, ready, load) = (api.clone(), ready.clone(), self.clone());
             tokio::spawn(async move {
                 let (_connection, mut body) = open(&api, i, &load.path, &load.label).await?;
                 ready.wait().await;
-                let (mut seen, mut bytes, mut chunks) = (0, 0, 0);
-                while seen < events {
+                let (mut received, mut bytes, mut chunks) = (0, 0, 0);
+                while received < events {
                     let Some((size, lines)) = next_frame(&mut body).await? else { break };
-                    (seen, bytes, chunks) = (seen + lines, bytes + size, chunks + 1);
+                    (received, bytes, chunks) = (received + lines, bytes + size, chunks + 1);
                 }
-                anyhow::Ok((seen, bytes, chunks))
+                anyhow::Ok((received, bytes, chunks))
             })
         });
-        let watching: Vec<_> = watching.collect();
+        let watcher_tasks: Vec<_> = watcher_tasks.collect();
         ready.wait().await;
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let writers = (0..8).map(|w| {
-            let (api, make, path) = (api.clone(), make.clone(), self.path.clone());
+            let (api, build_object, path) = (api.clone(), build_object.clone(), self.path.clone());
             tokio::spawn(async move {
                 let mut connection = api.connect(w).await?;
                 for i in (w..events).step_by(8) {
-                    connection.call("POST", &path, "application/json", make(i)).await?;
+                    connection.call("POST", &path, "application/json", build_object(i)).await?;
                 }
                 anyhow::Ok(())
             })
         });
-        for done in try_join_all(writers).await? {
-            done?;
+        for result in try_join_all(writers).await? {
+            result?;
         }
-        let (mut seen, mut bytes, mut chunks) = (0, 0, 0);
-        for done in try_join_all(watching).await? {
-            let (s, b, p) = done?;
-            (seen, bytes, chunks) = (seen + s, bytes + b, chunks + p);
+        let (mut received, mut bytes, mut chunks) = (0, 0, 0);
+        for result in try_join_all(watcher_tasks).await? {
+            let (s, b, p) = result?;
+            (received, bytes, chunks) = (received + s, bytes + b, chunks + p);
         }
-        let rate = seen as f64 / begun.elapsed().as_secs_f64();
-        Ok(Deliveries { rate, events: seen, frame: bytes / seen.max(1), batch_size: seen.div_ceil(chunks.max(1)) })
+        let rate = received as f64 / start_time.elapsed().as_secs_f64();
+        Ok(Deliveries {
+            rate,
+            events: received,
+            frame: bytes / received.max(1),
+            batch_size: received.div_ceil(chunks.max(1)),
+        })
     }
 }
 
@@ -146,14 +151,14 @@ pub(super) async fn deliver(api: &ApiClient, label: &str) -> Result<Deliveries> 
 async fn measure_deliveries(api: &ApiClient) -> Result<()> {
     let load = WatchLoad { path: MAPS.into(), label: "crowd".into(), size: DELIVERY_LOAD };
     let Deliveries { rate, frame, batch_size, .. } = load.run(api, |i| config_map("crowd", i)).await?;
-    let what = format!("watch: {} connections x {} creates", DELIVERY_LOAD.0, DELIVERY_LOAD.1);
-    print_row(&what, format!("{rate:.0}/s"), ">= 400,000/s or 60 % of the limit");
-    for (what, batch_size) in [("of one event", 1), ("as measured", batch_size), ("of 16 KB", (16 << 10) / frame)] {
+    let label = format!("watch: {} connections x {} creates", DELIVERY_LOAD.0, DELIVERY_LOAD.1);
+    print_row(&label, format!("{rate:.0}/s"), ">= 400,000/s or 60 % of the limit");
+    for (label, batch_size) in [("of one event", 1), ("as measured", batch_size), ("of 16 KB", (16 << 10) / frame)] {
         let limit =
             tokio::task::spawn_blocking(move || machine_limits::max_deliveries(frame, batch_size.max(1))).await??;
         let share = format!("{:.0} % reached", rate / limit * 100.0);
         print_row(
-            &format!("  limit: frames of {frame} B, {batch_size} in a write ({what})"),
+            &format!("  limit: frames of {frame} B, {batch_size} in a write ({label})"),
             format!("{limit:.0}/s"),
             &share,
         );
@@ -171,8 +176,8 @@ struct Arrival {
 async fn measure_latency(api: &ApiClient) -> Result<()> {
     let (watchers, events) = LATENCY_LOAD;
     let arrivals: Arc<Vec<Arrival>> = Arc::new((0..events).map(|_| Arrival::default()).collect());
-    let (ready, begun) = (Arc::new(Barrier::new(watchers + 1)), Instant::now());
-    let watching = (0..watchers).map(|i| {
+    let (ready, start_time) = (Arc::new(Barrier::new(watchers + 1)), Instant::now());
+    let watcher_tasks = (0..watchers).map(|i| {
         let (api, ready, arrivals) = (api.clone(), ready.clone(), arrivals.clone());
         tokio::spawn(async move {
             let (_connection, mut body) = open(&api, i, MAPS, "last").await?;
@@ -180,7 +185,7 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
             let mut pending = arrivals.iter();
             while !pending.as_slice().is_empty() {
                 let Some((_, lines)) = next_frame(&mut body).await? else { break };
-                let now = u64::try_from(begun.elapsed().as_micros())?;
+                let now = u64::try_from(start_time.elapsed().as_micros())?;
                 for arrival in pending.by_ref().take(lines) {
                     arrival.micros.fetch_max(now, Ordering::Relaxed);
                     arrival.seen.fetch_add(1, Ordering::Relaxed);
@@ -189,42 +194,45 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
             anyhow::Ok(())
         })
     });
-    let watching: Vec<_> = watching.collect();
+    let watcher_tasks: Vec<_> = watcher_tasks.collect();
     ready.wait().await;
     let (mut connection, mut committed) = (api.connect(0).await?, Vec::with_capacity(events));
     for i in 0..events {
         connection.call("POST", MAPS, "application/json", config_map("last", i)).await?;
-        committed.push(u64::try_from(begun.elapsed().as_micros())?);
+        committed.push(u64::try_from(start_time.elapsed().as_micros())?);
         tokio::time::sleep(PAUSE).await;
     }
-    for done in try_join_all(watching).await? {
-        done?;
+    for result in try_join_all(watcher_tasks).await? {
+        result?;
     }
     ensure!(arrivals.iter().all(|a| a.seen.load(Ordering::Relaxed) == watchers), "events were lost");
-    let mut latencies: Vec<u64> =
-        arrivals.iter().zip(committed).map(|(a, at)| a.micros.load(Ordering::Relaxed).saturating_sub(at)).collect();
+    let mut latencies: Vec<u64> = arrivals
+        .iter()
+        .zip(committed)
+        .map(|(a, commit_time)| a.micros.load(Ordering::Relaxed).saturating_sub(commit_time))
+        .collect();
     latencies.sort_unstable();
     let ms = |q: usize| latencies[events * q / 100] as f64 / 1e3;
-    let shown = format!("p50 {:.1}, p99 {:.1} ms", ms(50), ms(99));
-    print_row(&format!("commit to the last of {watchers} watchers"), shown, "p99 <= 20 ms");
+    let quantiles = format!("p50 {:.1}, p99 {:.1} ms", ms(50), ms(99));
+    print_row(&format!("commit to the last of {watchers} watchers"), quantiles, "p99 <= 20 ms");
     Ok(())
 }
 
 async fn measure_idle_memory(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let before = process::servers_mb(cluster)?;
-    let opening = (0..MAX_CONCURRENT).map(|o| {
+    let tasks = (0..MAX_CONCURRENT).map(|o| {
         let api = api.clone();
         tokio::spawn(async move {
-            let mut held = Vec::with_capacity(IDLE_WATCHES / MAX_CONCURRENT + 1);
+            let mut watches = Vec::with_capacity(IDLE_WATCHES / MAX_CONCURRENT + 1);
             for i in (o..IDLE_WATCHES).step_by(MAX_CONCURRENT) {
-                held.push(open(&api, i, MAPS, "nobody").await?);
+                watches.push(open(&api, i, MAPS, "nobody").await?);
             }
-            anyhow::Ok(held)
+            anyhow::Ok(watches)
         })
     });
-    let held = try_join_all(opening).await?.into_iter().collect::<Result<Vec<_>>>()?;
-    let each = (process::servers_mb(cluster)? - before) * 1024.0 / IDLE_WATCHES as f64;
-    drop(held);
-    print_row(&format!("memory of an idle watch, of {IDLE_WATCHES}"), format!("{each:.1} KB"), "<= 40 KB");
+    let watches = try_join_all(tasks).await?.into_iter().collect::<Result<Vec<_>>>()?;
+    let kb_per_watch = (process::servers_mb(cluster)? - before) * 1024.0 / IDLE_WATCHES as f64;
+    drop(watches);
+    print_row(&format!("memory of an idle watch, of {IDLE_WATCHES}"), format!("{kb_per_watch:.1} KB"), "<= 40 KB");
     Ok(())
 }

@@ -35,20 +35,21 @@ impl Tree {
 
     /// Returns the same files in a directory.
     pub(super) fn below(self, directory: &str) -> Self {
-        let moved = |path: String| format!("{directory}/{path}");
+        let add_prefix = |path: String| format!("{directory}/{path}");
         Self {
-            files: self.files.into_iter().map(|(path, file)| (moved(path), file)).collect(),
-            private: self.private.into_iter().map(moved).collect(),
+            files: self.files.into_iter().map(|(path, file)| (add_prefix(path), file)).collect(),
+            private: self.private.into_iter().map(add_prefix).collect(),
         }
     }
 
     /// Returns all directories, parents first.
     fn directories(&self) -> Vec<&str> {
         let paths = self.files.keys();
-        let mut all: Vec<&str> = paths.flat_map(|path| path.match_indices('/').map(|(end, _)| &path[..end])).collect();
-        all.sort_unstable();
-        all.dedup();
-        all
+        let mut directories: Vec<&str> =
+            paths.flat_map(|path| path.match_indices('/').map(|(end, _)| &path[..end])).collect();
+        directories.sort_unstable();
+        directories.dedup();
+        directories
     }
 
     /// Returns an archive in which everything belongs to root.

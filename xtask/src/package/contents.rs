@@ -30,12 +30,12 @@ impl Sources {
         let scripts = MAINTAINER_SCRIPTS.map(|name| format!("deploy/debian/{name}"));
         let units = UNITS.into_iter().chain([PRESET]).map(|name| format!("deploy/systemd/{name}"));
         let others = [INSTALL_SCRIPT, ENTRYPOINT, "deploy/debian/config.yaml", "deploy/debian/copyright", "LICENSE"];
-        let all = scripts.into_iter().chain(units).chain(others.map(str::to_owned));
+        let paths = scripts.into_iter().chain(units).chain(others.map(str::to_owned));
         let read = |path: String| {
             let content = std::fs::read(repository.join(&path)).with_context(|| path.clone())?;
             Ok((path, content))
         };
-        all.map(read).collect::<Result<_>>().map(Self)
+        paths.map(read).collect::<Result<_>>().map(Self)
     }
 
     /// Returns a file, which must be one of those that [`Self::read`] reads.

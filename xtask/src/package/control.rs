@@ -11,7 +11,7 @@ const LIBSTDCXX_VERSIONS: [(u32, &str); 7] =
 
 /// The packages that an agent needs. Docker's packages of containerd also contain runc. iproute2 has `ss`, which
 /// messages tell the administrator to use.
-const PROGRAMS: &str = "containerd (>= 1.6) | containerd.io (>= 1.6), runc | containerd.io, nftables (>= 1.0.1), \
+const RUNTIME_DEPENDENCIES: &str = "containerd (>= 1.6) | containerd.io (>= 1.6), runc | containerd.io, nftables (>= 1.0.1), \
     iproute2, kmod, ca-certificates";
 
 /// Returns the control files.
@@ -33,7 +33,7 @@ fn control(program: &Program, data: &Tree) -> String {
          Architecture: {}\n\
          Maintainer: Kybern project\n\
          Installed-Size: {}\n\
-         Depends: {}, {PROGRAMS}\n\
+         Depends: {}, {RUNTIME_DEPENDENCIES}\n\
          Suggests: kubernetes-client, nfs-common\n\
          Section: admin\n\
          Priority: optional\n\
@@ -53,16 +53,16 @@ fn control(program: &Program, data: &Tree) -> String {
 fn libraries(binary: &[u8]) -> String {
     let libc = highest_version(binary, b"GLIBC_2.").unwrap_or_default();
     let symbols = highest_version(binary, b"GLIBCXX_3.4.").unwrap_or_default();
-    let known = LIBSTDCXX_VERSIONS.iter().find(|(version, _)| symbols <= *version).or(LIBSTDCXX_VERSIONS.last());
-    let libstdcxx = known.map_or("", |(_, version)| version);
+    let entry = LIBSTDCXX_VERSIONS.iter().find(|(version, _)| symbols <= *version).or(LIBSTDCXX_VERSIONS.last());
+    let libstdcxx = entry.map_or("", |(_, version)| version);
     format!("libc6 (>= 2.{libc}), libgcc-s1, libstdc++6 (>= {libstdcxx})")
 }
 
 /// Returns the highest number after a prefix in the names of symbol versions.
 fn highest_version(binary: &[u8], prefix: &[u8]) -> Option<u32> {
-    let number = |at: usize| {
+    let number = |offset: usize| {
         let digits: Vec<u8> =
-            binary[at + prefix.len()..].iter().copied().take(4).take_while(u8::is_ascii_digit).collect();
+            binary[offset + prefix.len()..].iter().copied().take(4).take_while(u8::is_ascii_digit).collect();
         String::from_utf8(digits).ok()?.parse().ok()
     };
     memmem::find_iter(binary, prefix).filter_map(number).max()
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_needed_libraries_are_those_of_the_symbols() {
+    fn library_dependencies_are_derived_from_symbol_versions() {
         let binary = b"\0GLIBC_2.2.5\0GLIBC_2.34\0GLIBC_2.9\0GLIBCXX_3.4.11\0GLIBCXX_3.4.30\0GLIBC_PRIVATE\0GLIBC_2.";
         assert_eq!(libraries(binary), "libc6 (>= 2.34), libgcc-s1, libstdc++6 (>= 12)");
         assert!(libraries(b"GLIBCXX_3.4.99").ends_with("libstdc++6 (>= 15)"));

@@ -103,9 +103,9 @@ fn megabytes(content: &[u8]) -> f64 {
 
 /// Writes the checksums of new packages, and keeps those of other packages of the same version.
 fn write_checksums(path: &Path, mut packages: BTreeMap<String, String>, version: &str) -> Result<()> {
-    let known = std::fs::read_to_string(path).unwrap_or_default();
+    let existing = std::fs::read_to_string(path).unwrap_or_default();
     let same_version =
-        known.lines().filter_map(|line| line.split_once("  ")).filter(|(_, name)| name.contains(version));
+        existing.lines().filter_map(|line| line.split_once("  ")).filter(|(_, name)| name.contains(version));
     for (sum, name) in same_version {
         packages.entry(name.to_owned()).or_insert_with(|| sum.to_owned());
     }
@@ -144,11 +144,11 @@ fn read_base(file: Option<&Path>) -> Result<Vec<u8>> {
     let file = match file {
         Some(file) => file.to_owned(),
         None => {
-            let made = Command::new(BASE_SCRIPT).stderr(Stdio::inherit()).output().context(BASE_SCRIPT)?;
-            if !made.status.success() {
+            let script_output = Command::new(BASE_SCRIPT).stderr(Stdio::inherit()).output().context(BASE_SCRIPT)?;
+            if !script_output.status.success() {
                 bail!("cannot make the image's lower layer; `cargo xtask package deb archive` leaves the image out");
             }
-            String::from_utf8(made.stdout)?.trim().into()
+            String::from_utf8(script_output.stdout)?.trim().into()
         }
     };
     std::fs::read(&file).with_context(|| file.display().to_string())
@@ -212,9 +212,9 @@ fn read_directory(directory: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
 /// Returns what a command prints.
 fn output(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let done = command.output().with_context(|| format!("cannot run {name}"))?;
-    if !done.status.success() {
-        bail!("{name}: {}", String::from_utf8_lossy(&done.stderr).trim());
+    let result = command.output().with_context(|| format!("cannot run {name}"))?;
+    if !result.status.success() {
+        bail!("{name}: {}", String::from_utf8_lossy(&result.stderr).trim());
     }
-    Ok(String::from_utf8(done.stdout)?)
+    Ok(String::from_utf8(result.stdout)?)
 }

@@ -77,7 +77,7 @@ fn the_debian_package_has_these_files() {
 }
 
 #[test]
-fn the_control_files_name_what_the_program_needs() {
+fn control_files_list_the_dependencies() {
     let (program, sources) = (program(), sources());
     let data = debian_files(&program, &sources).unwrap();
     let control = control_files(&program, &sources, &data);
@@ -116,7 +116,7 @@ fn packages_are_reproducible_and_well_formed() {
 
 /// Docker reads manifest.json, containerd and other runtimes read index.json.
 #[test]
-fn both_manifests_of_the_image_lead_to_the_same_blobs() {
+fn both_image_manifests_refer_to_the_same_blobs() {
     let mut base = Tree::default();
     base.add("etc/debian_version", "12\n");
     let base = base.to_tar_gz(TIME).unwrap();
@@ -158,8 +158,8 @@ fn checksums_of_the_same_version_are_kept() {
     let directory = std::env::temp_dir().join(format!("kybern-sums-{}", std::process::id()));
     std::fs::create_dir_all(&directory).unwrap();
     let path = directory.join("SHA256SUMS");
-    let known = "aa  kybern-1.2.3-linux-amd64.tar.gz\nbb  kybern_1.2.2_amd64.deb\ncc  kybern_1.2.3_amd64.deb\n";
-    std::fs::write(&path, known).unwrap();
+    let existing = "aa  kybern-1.2.3-linux-amd64.tar.gz\nbb  kybern_1.2.2_amd64.deb\ncc  kybern_1.2.3_amd64.deb\n";
+    std::fs::write(&path, existing).unwrap();
     write_checksums(&path, [("kybern_1.2.3_amd64.deb".to_owned(), "dd".to_owned())].into(), "1.2.3").unwrap();
     let sums = std::fs::read_to_string(&path).unwrap();
     std::fs::remove_dir_all(directory).unwrap();
@@ -167,7 +167,7 @@ fn checksums_of_the_same_version_are_kept() {
 }
 
 #[test]
-fn the_archive_has_all_that_install_sh_copies() {
+fn archive_contains_everything_that_install_sh_copies() {
     let tree = archive_files(&program(), &sources()).unwrap();
     for path in ["kybern", "install.sh", "systemd/kybern-agent.service", "systemd/kybern-server.service"] {
         assert!(tree.files.contains_key(path), "{path}");
@@ -192,8 +192,8 @@ fn run_script(script: &str, arguments: &[&str]) -> String {
     std::fs::create_dir_all(&directory).unwrap();
     let (systemctl, log) = (directory.join("systemctl"), directory.join("log"));
     std::fs::write(&systemctl, format!("#!/bin/sh\necho \"$*\" >>{}\n", log.display())).unwrap();
-    let mode = Command::new("chmod").arg("755").arg(&systemctl).status().unwrap();
-    assert!(mode.success());
+    let chmod_status = Command::new("chmod").arg("755").arg(&systemctl).status().unwrap();
+    assert!(chmod_status.success());
     let path = format!("{}:/usr/bin:/bin", directory.display());
     let content = sources().get(&format!("deploy/debian/{script}"));
     let mut shell =

@@ -55,9 +55,9 @@ pub(super) fn run() -> Result<()> {
         // The new owner of the address has it a moment before the old one releases it.
         let owner = cluster.retry("one node answers", || self::find_owner(balancer))?;
         cluster.kybern(&["dev", "poweroff", owner])?;
-        let off = Instant::now();
+        let powered_off_at = Instant::now();
         cluster.retry("another node answers", || fetch_page(balancer))?;
-        println!("    {owner} is off: the load balancer answers after {:.1} s", off.elapsed().as_secs_f64());
+        println!("    {owner} is off: the load balancer answers after {:.1} s", powered_off_at.elapsed().as_secs_f64());
         cluster.kybern(&["dev", "start", owner])?;
         cluster.retry("the node's pod is back", || {
             cluster.kubectl(&["rollout", "status", "daemonset/web", "--timeout=5s"])
@@ -66,15 +66,19 @@ pub(super) fn run() -> Result<()> {
     for _ in 0..ROUNDS {
         let leader = cluster.leader()?;
         cluster.kybern(&["dev", "poweroff", &leader])?;
-        let off = Instant::now();
-        let at = SocketAddr::new(api, 6443);
-        cluster.retry("the API answers", || Ok(TcpStream::connect_timeout(&at, Duration::from_millis(200))?))?;
-        println!("    {leader} is off: the API's address answers after {:.1} s", off.elapsed().as_secs_f64());
+        let powered_off_at = Instant::now();
+        let api_address = SocketAddr::new(api, 6443);
+        cluster
+            .retry("the API answers", || Ok(TcpStream::connect_timeout(&api_address, Duration::from_millis(200))?))?;
+        println!(
+            "    {leader} is off: the API's address answers after {:.1} s",
+            powered_off_at.elapsed().as_secs_f64()
+        );
         std::thread::sleep(DETECTION_TIME);
         let call = format!("for i in $(seq {CALLS}); do nc -w 1 10.43.0.1 443 </dev/null || echo lost; done");
-        let said = cluster
+        let output = cluster
             .retry("a pod calls the API", || cluster.kubectl(&["exec", "daemonset/web", "--", "sh", "-c", &call]))?;
-        ensure!(!said.contains("lost"), "the Service kubernetes leads to a server that is off:\n{said}");
+        ensure!(!output.contains("lost"), "the Service kubernetes leads to a server that is off:\n{output}");
         cluster.kybern(&["dev", "start", &leader])?;
     }
     println!("    with a server off, {CALLS} of {CALLS} calls of a pod reach the API");
@@ -103,7 +107,7 @@ fn find_owner(address: IpAddr) -> Result<&'static str> {
         }
     }
     match owners[..] {
-        [only] => Ok(only),
+        [owner] => Ok(owner),
         _ => bail!("{owners:?} have {address}"),
     }
 }

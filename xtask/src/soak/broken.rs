@@ -118,13 +118,14 @@ struct MinuteStats {
 impl MinuteStats {
     fn new(last: &Sample, now: &Sample, cluster: &Cluster) -> Result<Self> {
         let seconds = (now.at - last.at).as_secs_f64();
-        let lines =
-            |what| Ok::<_, anyhow::Error>(cluster.kubectl(&["get", what, "-A", "--no-headers"])?.lines().count());
+        let count_objects = |resource| {
+            Ok::<_, anyhow::Error>(cluster.kubectl(&["get", resource, "-A", "--no-headers"])?.lines().count())
+        };
         let mut times = Vec::new();
         for _ in 0..LISTS {
-            let begun = Instant::now();
-            lines("pods")?;
-            times.push(begun.elapsed());
+            let start_time = Instant::now();
+            count_objects("pods")?;
+            times.push(start_time.elapsed());
         }
         times.sort();
         Ok(Self {
@@ -135,8 +136,8 @@ impl MinuteStats {
             server_rss: rss_mb(cluster.process_id("server-1")?),
             agent_rss: rss_mb(cluster.process_id("node-1")?),
             store: store_mb(cluster)?,
-            events: lines("events")?,
-            pods: lines("pods")?,
+            events: count_objects("events")?,
+            pods: count_objects("pods")?,
             get_pods: times[LISTS / 2],
         })
     }
@@ -232,10 +233,11 @@ fn manifest() -> Vec<Value> {
 
 fn workload(kind: &str, fault: &str, copy: usize, container: &Value, pod: &Value) -> Value {
     let name = format!("{fault}-{}-{copy}", kind.to_lowercase());
-    let usual = json!({ "name": "main", "image": "kybern.local/web:1", "command": ["/bin/sleep", "86400"] });
+    let default_container =
+        json!({ "name": "main", "image": "kybern.local/web:1", "command": ["/bin/sleep", "86400"] });
     let mut template = json!({
         "metadata": { "labels": { "app": name } },
-        "spec": { "terminationGracePeriodSeconds": 1, "containers": [merge(usual, container)] },
+        "spec": { "terminationGracePeriodSeconds": 1, "containers": [merge(default_container, container)] },
     });
     template["spec"] = merge(template["spec"].take(), pod);
     let namespace = if fault == "quota" { NO_PODS } else { "default" };
@@ -248,9 +250,9 @@ fn workload(kind: &str, fault: &str, copy: usize, container: &Value, pod: &Value
     json!({ "apiVersion": "apps/v1", "kind": kind, "metadata": metadata, "spec": spec })
 }
 
-/// Merges the fields of `more` into an object.
-fn merge(mut object: Value, more: &Value) -> Value {
-    for (key, value) in more.as_object().into_iter().flatten() {
+/// Merges the fields of `overrides` into an object.
+fn merge(mut object: Value, overrides: &Value) -> Value {
+    for (key, value) in overrides.as_object().into_iter().flatten() {
         object[key] = value.clone();
     }
     object

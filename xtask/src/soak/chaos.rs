@@ -23,7 +23,7 @@ const JOBS: usize = 20;
 /// Requests fail after this time, because their server may be paused.
 const REQUEST_TIMEOUT: &str = "--request-timeout=5s";
 /// Interval between checks of the processes of the StatefulSet.
-const STEP: Duration = Duration::from_millis(300);
+const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A temporary fault of a host.
 #[derive(Debug, Clone, Copy)]
@@ -38,7 +38,7 @@ const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Pause, Fault::Cut, Fault::PowerO
 
 /// The objects that have been declared and acknowledged so far.
 #[derive(Default)]
-struct Declared {
+struct ExpectedState {
     round: usize,
     jobs: usize,
     /// ConfigMaps whose creation was acknowledged.
@@ -52,22 +52,22 @@ pub(super) fn run(options: SoakOptions) -> Result<()> {
     let before = Inventory::take()?;
     let cluster = Cluster::create("chaos", 3, 3)?;
     let idle = pod_resources(&cluster);
-    let mut declared = Declared::default();
+    let mut declared = ExpectedState::default();
     cluster.apply(&writers())?;
     let watch = Watch::start(&cluster)?;
     let end = Instant::now() + Duration::from_secs(60 * options.minutes);
     let mut faults: BTreeMap<String, usize> = BTreeMap::new();
     while Instant::now() < end {
-        declare(&cluster, &mut declared)?;
+        start_next_round(&cluster, &mut declared)?;
         let (host, fault) = (*random.of(&HOSTS), *random.of(&FAULTS));
         let time = Duration::from_millis(500 + random.below(12_000) as u64);
         println!("    {fault:?} {host} for {:.1} s", time.as_secs_f64());
         start_fault(&cluster, host, fault)?;
-        work(&cluster, &mut declared, time)?;
+        create_objects_for(&cluster, &mut declared, time)?;
         end_fault(&cluster, host, fault)?;
         *faults.entry(format!("{fault:?}")).or_default() += 1;
         let pause = Duration::from_millis(random.below(5_000) as u64);
-        work(&cluster, &mut declared, pause)?;
+        create_objects_for(&cluster, &mut declared, pause)?;
     }
     println!("    {faults:?}, {} rollouts, {} objects acknowledged", declared.round, declared.maps.len());
     check(&cluster, &declared, &watch)?;
@@ -99,13 +99,13 @@ fn end_fault(cluster: &Cluster, host: &str, fault: Fault) -> Result<()> {
 fn signal(cluster: &Cluster, host: &str, signal: &str) -> Result<()> {
     // A program that was killed just now is about to start again.
     let pid = cluster.retry("the program", || cluster.process_id(host))?;
-    let sent = Command::new("kill").args([signal, &pid.to_string()]).status().context("kill")?;
-    ensure!(sent.success(), "cannot send {signal} to {host}");
+    let status = Command::new("kill").args([signal, &pid.to_string()]).status().context("kill")?;
+    ensure!(status.success(), "cannot send {signal} to {host}");
     Ok(())
 }
 
 /// Starts the next rollout, and a new Job as long as there are not too many.
-fn declare(cluster: &Cluster, declared: &mut Declared) -> Result<()> {
+fn start_next_round(cluster: &Cluster, declared: &mut ExpectedState) -> Result<()> {
     declared.round += 1;
     let mut manifest = deployment(declared.round);
     if declared.jobs < JOBS {
@@ -116,7 +116,7 @@ fn declare(cluster: &Cluster, declared: &mut Declared) -> Result<()> {
 }
 
 /// Creates objects for a while, and checks that no pod of the StatefulSet runs twice.
-fn work(cluster: &Cluster, declared: &mut Declared, time: Duration) -> Result<()> {
+fn create_objects_for(cluster: &Cluster, declared: &mut ExpectedState, time: Duration) -> Result<()> {
     let end = Instant::now() + time;
     while Instant::now() < end {
         for (process, count) in running_processes()?.iter().filter(|(process, _)| is_writer(process)) {
@@ -127,7 +127,7 @@ fn work(cluster: &Cluster, declared: &mut Declared, time: Duration) -> Result<()
         if cluster.kubectl(&["create", "configmap", &name, REQUEST_TIMEOUT]).is_ok() {
             declared.maps.insert(format!("configmap/{name}"));
         }
-        std::thread::sleep(STEP);
+        std::thread::sleep(CHECK_INTERVAL);
     }
     Ok(())
 }
@@ -216,8 +216,8 @@ spec:
 }
 
 /// Waits until exactly what is declared runs. Otherwise fails with all differences.
-fn check(cluster: &Cluster, declared: &Declared, watch: &Watch) -> Result<()> {
-    let healed = Instant::now();
+fn check(cluster: &Cluster, declared: &ExpectedState, watch: &Watch) -> Result<()> {
+    let healed_at = Instant::now();
     cluster.retry("what is declared runs", || {
         let differences = differences(cluster, declared, watch)?;
         ensure!(differences.is_empty(), "{} differences:\n  {}", differences.len(), differences.join("\n  "));
@@ -226,11 +226,11 @@ fn check(cluster: &Cluster, declared: &Declared, watch: &Watch) -> Result<()> {
     for job in 0..declared.jobs {
         check_job(cluster, job)?;
     }
-    println!("    0 differences {:.1} s after the last fault", healed.elapsed().as_secs_f64());
+    println!("    0 differences {:.1} s after the last fault", healed_at.elapsed().as_secs_f64());
     Ok(())
 }
 
-fn differences(cluster: &Cluster, declared: &Declared, watch: &Watch) -> Result<Vec<String>> {
+fn differences(cluster: &Cluster, declared: &ExpectedState, watch: &Watch) -> Result<Vec<String>> {
     let mut found = Vec::new();
     let nodes = cluster.get(&["nodes", REQUEST_TIMEOUT])?;
     let is_ready = |node: &&Value| {
@@ -245,9 +245,9 @@ fn differences(cluster: &Cluster, declared: &Declared, watch: &Watch) -> Result<
     expected.extend((0..WRITERS).map(|ordinal| (writer(ordinal), 1)));
     let running = running_processes()?;
     for process in expected.keys().chain(running.keys()).collect::<BTreeSet<_>>() {
-        let of = |table: &BTreeMap<String, usize>| table.get(process).copied().unwrap_or(0);
-        if of(&expected) != of(&running) {
-            found.push(format!("{process:?} runs {} times instead of {}", of(&running), of(&expected)));
+        let count_in = |table: &BTreeMap<String, usize>| table.get(process).copied().unwrap_or(0);
+        if count_in(&expected) != count_in(&running) {
+            found.push(format!("{process:?} runs {} times instead of {}", count_in(&running), count_in(&expected)));
         }
     }
     for (object, count) in [("deployment/rolling", REPLICAS), ("statefulset/writer", WRITERS)] {
@@ -259,7 +259,7 @@ fn differences(cluster: &Cluster, declared: &Declared, watch: &Watch) -> Result<
     let maps = cluster.kubectl(&["get", "configmaps", "-o", "name", REQUEST_TIMEOUT])?;
     let maps: BTreeSet<String> = maps.lines().map(str::to_owned).collect();
     found.extend(declared.maps.difference(&maps).map(|map| format!("{map} was acknowledged and is lost")));
-    let watched = watch.seen()?;
+    let watched = watch.reported_names()?;
     found.extend(maps.difference(&watched).map(|map| format!("{map} was not seen by the watch")));
     Ok(found)
 }
@@ -320,7 +320,7 @@ impl Watch {
     }
 
     /// Returns the names of all objects so far.
-    fn seen(&self) -> Result<BTreeSet<String>> {
+    fn reported_names(&self) -> Result<BTreeSet<String>> {
         Ok(std::fs::read_to_string(&self.output)?.lines().map(str::to_owned).collect())
     }
 }

@@ -21,17 +21,17 @@ pub(super) fn run() -> Result<()> {
     let before = Inventory::take()?;
     let new_year = new_year()?;
     let offset = new_year - SECONDS_TO_NEW_YEAR - now()?;
-    let wanted = ClusterConfig { program, clock_offset: seconds(offset), ..ClusterConfig::new("clock")? };
-    let mut cluster = Cluster::create_with(wanted)?;
+    let config = ClusterConfig { program, clock_offset: seconds(offset), ..ClusterConfig::new("clock")? };
+    let mut cluster = Cluster::create_with(config)?;
     cluster.apply(&cron_jobs())?;
     ensure!(now()? + offset < new_year, TOO_LATE_MESSAGE);
-    yearly(&cluster)?;
+    check_new_year(&cluster)?;
     println!("    the year ended: the yearly job ran once");
     cluster.move_clock(SERVER, &seconds(offset + 35 * 60))?;
-    after_half_an_hour(&cluster)?;
+    check_after_half_an_hour(&cluster)?;
     println!("    half an hour off: missed starts are made up for once, or not at all where that is too late");
     cluster.move_clock(SERVER, &seconds(offset + 4 * 3600))?;
-    after_hours(&cluster)?;
+    check_after_hours(&cluster)?;
     println!("    hours off: too many missed starts are told, the last is made up for, old jobs are gone");
     drop(cluster);
     before.check_no_leftovers()
@@ -39,18 +39,19 @@ pub(super) fn run() -> Result<()> {
 
 /// Builds a program whose clock can be shifted, in addition to the usual one.
 pub(super) fn build() -> Result<PathBuf> {
-    let (usual, moved) = (program_path("kybern")?, program_path("kybern-moved-clock")?);
-    let cargo = |more: &[&str]| -> Result<()> {
+    let (regular, shiftable) = (program_path("kybern")?, program_path("kybern-moved-clock")?);
+    let cargo = |extra_args: &[&str]| -> Result<()> {
         let mut command = Command::new("cargo");
-        let done = command.args(["build", "--release", "--locked", "--package", "kybern"]).args(more).status()?;
-        ensure!(done.success(), "the build failed");
+        let status =
+            command.args(["build", "--release", "--locked", "--package", "kybern"]).args(extra_args).status()?;
+        ensure!(status.success(), "the build failed");
         Ok(())
     };
     cargo(&["--features", "moved-clock"])?;
-    std::fs::copy(&usual, &moved).with_context(|| format!("cannot copy {}", usual.display()))?;
+    std::fs::copy(&regular, &shiftable).with_context(|| format!("cannot copy {}", regular.display()))?;
     // Restores the usual program.
     cargo(&[])?;
-    Ok(moved)
+    Ok(shiftable)
 }
 
 /// Runs `date` and returns its output as a number.
@@ -73,7 +74,7 @@ fn seconds(offset: i64) -> String {
     format!("{offset}s")
 }
 
-fn cron_job(name: &str, schedule: &str, more: &str) -> String {
+fn cron_job(name: &str, schedule: &str, extra_spec: &str) -> String {
     format!(
         r#"
 apiVersion: batch/v1
@@ -81,7 +82,7 @@ kind: CronJob
 metadata: {{ name: {name} }}
 spec:
   schedule: "{schedule}"
-{more}
+{extra_spec}
   jobTemplate:
     spec:
       ttlSecondsAfterFinished: 7200
@@ -105,62 +106,62 @@ fn cron_jobs() -> String {
 }
 
 /// Returns the scheduled times of a CronJob's jobs, without the year.
-fn times(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
+fn scheduled_times(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
     let jobs = cluster.get(&["jobs"])?;
-    let of_it = |j: &&Value| j["metadata"]["ownerReferences"][0]["name"] == name;
-    let stamp = |j: &Value| {
+    let is_owned = |j: &&Value| j["metadata"]["ownerReferences"][0]["name"] == name;
+    let scheduled_time = |j: &Value| {
         let annotation = &j["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"];
         annotation.as_str().and_then(|a| Some(a.split_once('-')?.1)).unwrap_or_default().to_owned()
     };
-    Ok(jobs["items"].as_array().context("no list")?.iter().filter(of_it).map(stamp).collect())
+    Ok(jobs["items"].as_array().context("no list")?.iter().filter(is_owned).map(scheduled_time).collect())
 }
 
 /// Waits until a CronJob's jobs were scheduled for these times.
-fn wait_for_jobs(cluster: &Cluster, name: &str, want: &[&str]) -> Result<()> {
+fn wait_for_jobs(cluster: &Cluster, name: &str, expected: &[&str]) -> Result<()> {
     cluster.retry(name, || {
-        let times = times(cluster, name)?;
-        ensure!(times == want, "jobs of {name} for {times:?}, want {want:?}");
+        let times = scheduled_times(cluster, name)?;
+        ensure!(times == expected, "jobs of {name} for {times:?}, want {expected:?}");
         Ok(())
     })
 }
 
-fn yearly(cluster: &Cluster) -> Result<()> {
+fn check_new_year(cluster: &Cluster) -> Result<()> {
     wait_for_jobs(cluster, "yearly", &["01-01T00:00:00Z"])?;
     cluster.retry("success", || {
         let cron = cluster.get(&["cronjob", "yearly"])?;
-        let (last, ended) = (&cron["status"]["lastScheduleTime"], &cron["status"]["lastSuccessfulTime"]);
+        let (last, last_success) = (&cron["status"]["lastScheduleTime"], &cron["status"]["lastSuccessfulTime"]);
         let last = last.as_str().unwrap_or_default();
-        ensure!(last.ends_with("-01-01T00:00:00Z") && ended.is_string(), "status {}", cron["status"]);
+        ensure!(last.ends_with("-01-01T00:00:00Z") && last_success.is_string(), "status {}", cron["status"]);
         Ok(())
     })
 }
 
-fn after_half_an_hour(cluster: &Cluster) -> Result<()> {
+fn check_after_half_an_hour(cluster: &Cluster) -> Result<()> {
     wait_for_jobs(cluster, "auckland", &["01-01T13:30:00+13:00"])?;
     // As in Kubernetes, times before the deadline are ignored: there is no job, and no event either.
     wait_for_jobs(cluster, "too-late", &[])?;
     wait_for_jobs(cluster, "yearly", &["01-01T00:00:00Z"])
 }
 
-fn after_hours(cluster: &Cluster) -> Result<()> {
+fn check_after_hours(cluster: &Cluster) -> Result<()> {
     wait_for_jobs(cluster, "yearly", &[])?;
     let resume = r#"{"spec": {"suspend": false}}"#;
     cluster.retry("resume", || cluster.kubectl(&["patch", "cronjob", "minutely", "-p", resume]))?;
     cluster.retry("the event of too many missed starts", || check_event(cluster, "minutely", "TooManyMissedTimes"))?;
-    let made = cluster.retry("the last missed start", || {
-        let times = times(cluster, "minutely")?;
+    let job_times = cluster.retry("the last missed start", || {
+        let times = scheduled_times(cluster, "minutely")?;
         ensure!(!times.is_empty(), "no job of minutely yet");
         Ok(times)
     })?;
-    if made.len() > 2 {
-        bail!("more than the last missed start is made up for: {made:?}");
+    if job_times.len() > 2 {
+        bail!("more than the last missed start is made up for: {job_times:?}");
     }
     Ok(())
 }
 
 fn check_event(cluster: &Cluster, name: &str, reason: &str) -> Result<()> {
-    let of_it = format!("involvedObject.name={name},reason={reason}");
-    let events = cluster.get(&["events", "--field-selector", &of_it])?;
+    let selector = format!("involvedObject.name={name},reason={reason}");
+    let events = cluster.get(&["events", "--field-selector", &selector])?;
     ensure!(events["items"].as_array().is_some_and(|l| !l.is_empty()), "no event {reason} of {name}");
     Ok(())
 }

@@ -48,8 +48,8 @@ impl Cluster {
     }
 
     /// Creates a cluster with this configuration.
-    pub(super) fn create_with(wanted: ClusterConfig) -> Result<Self> {
-        let ClusterConfig { name, program, clock_offset, servers, nodes, arguments } = wanted;
+    pub(super) fn create_with(config: ClusterConfig) -> Result<Self> {
+        let ClusterConfig { name, program, clock_offset, servers, nodes, arguments } = config;
         let (servers, nodes) = (servers.to_string(), nodes.to_string());
         let create = ["dev", "create", "--servers", &servers, "--nodes", &nodes];
         let create = [&create[..], arguments].concat().into_iter().map(str::to_owned).collect();
@@ -121,28 +121,28 @@ impl Cluster {
     pub(super) fn apply(&self, manifest: &str) -> Result<()> {
         let path = std::env::temp_dir().join(format!("kybern-soak-{}-{}.yaml", self.name, std::process::id()));
         std::fs::write(&path, manifest)?;
-        let applied = self.retry("apply", || self.kubectl(&["apply", "-f", &path.to_string_lossy()]));
+        let result = self.retry("apply", || self.kubectl(&["apply", "-f", &path.to_string_lossy()]));
         std::fs::remove_file(&path)?;
-        applied.map(|_| ())
+        result.map(|_| ())
     }
 
     /// Returns an object or list as JSON.
-    pub(super) fn get(&self, what: &[&str]) -> Result<Value> {
+    pub(super) fn get(&self, object_args: &[&str]) -> Result<Value> {
         let mut args = vec!["get", "-o", "json"];
-        args.extend_from_slice(what);
+        args.extend_from_slice(object_args);
         Ok(serde_json::from_str(&self.kubectl(&args)?)?)
     }
 
     /// Retries until the attempt succeeds: while servers are killed, single calls fail.
-    pub(super) fn retry<T>(&self, what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    pub(super) fn retry<T>(&self, description: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             match attempt() {
                 Err(e) if Instant::now() > deadline => {
-                    return Err(e.context(format!("{what}: not within {RETRY_TIMEOUT:?}")));
+                    return Err(e.context(format!("{description}: not within {RETRY_TIMEOUT:?}")));
                 }
                 Err(_) => std::thread::sleep(Duration::from_millis(300)),
-                done => return done,
+                result => return result,
             }
         }
     }

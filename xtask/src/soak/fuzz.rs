@@ -9,8 +9,8 @@ const SUITES: [&[&str]; 3] =
     [&["kybern-apiserver", "--test", "suite"], &["kybern-etcd-snapshot", "--lib"], &["kybern-raftstore", "--lib"]];
 
 pub(super) fn run() -> Result<()> {
-    let said = |name: &str, usual: &str| std::env::var(name).unwrap_or_else(|_| usual.to_owned());
-    let (seconds, seed) = (said("KYBERN_FUZZ_SECONDS", "60"), said("KYBERN_FUZZ_SEED", "2"));
+    let env_or = |name: &str, default_value: &str| std::env::var(name).unwrap_or_else(|_| default_value.to_owned());
+    let (seconds, seed) = (env_or("KYBERN_FUZZ_SECONDS", "60"), env_or("KYBERN_FUZZ_SEED", "2"));
     println!("    {seconds} s for each, seed {seed}");
     for suite in SUITES {
         let status = Command::new("cargo")

@@ -29,8 +29,8 @@ impl Inventory {
         found.extend(String::from_utf8_lossy(&tables.stdout).lines().map(|t| format!("nft {t}")));
         let hierarchies = entries(Path::new("/sys/fs/cgroup")).map(|h| Path::new("/sys/fs/cgroup").join(h));
         for root in hierarchies.chain([Path::new("/sys/fs/cgroup").to_owned()]) {
-            let ours = root.join("kybern");
-            found.extend(ours.exists().then(|| format!("cgroup {}", ours.display())));
+            let cgroup = root.join("kybern");
+            found.extend(cgroup.exists().then(|| format!("cgroup {}", cgroup.display())));
         }
         for dir in ["/run/kybern", "/var/lib/kybern/dev"] {
             found.extend(entries(Path::new(dir)).map(|n| format!("directory {dir}/{n}")));
@@ -58,14 +58,14 @@ impl Inventory {
 
 /// Returns the ids and names of the clusters' processes.
 pub(super) fn processes() -> Result<Vec<String>> {
-    let named = |pid: &str| {
+    let describe = |pid: &str| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
         PROGRAMS.contains(&name.trim_end()).then(|| format!("process {pid} {}", name.trim_end()))
     };
     Ok(std::fs::read_dir("/proc")?
         .filter_map(|e| e.ok()?.file_name().into_string().ok())
         .filter(|n| n.bytes().all(|b| b.is_ascii_digit()))
-        .filter_map(|pid| named(&pid))
+        .filter_map(|pid| describe(&pid))
         .collect())
 }
 

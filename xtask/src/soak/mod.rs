@@ -150,8 +150,8 @@ pub(crate) fn run(name: &str, options: SoakOptions) -> Result<()> {
     }
     let Some(soak) = SOAKS.iter().find(|s| s.name == name) else {
         let all = SOAKS.iter().map(|s| (s.name, s.about)).chain(RANDOM_SOAKS.iter().map(|s| (s.name, s.about)));
-        let known: Vec<String> = all.map(|(name, about)| format!("  {name}: {about}")).collect();
-        bail!("there is no soak {name:?}; there are\n{}", known.join("\n"));
+        let lines: Vec<String> = all.map(|(name, about)| format!("  {name}: {about}")).collect();
+        bail!("there is no soak {name:?}; there are\n{}", lines.join("\n"));
     };
     println!("==> {}: {}", soak.name, soak.about);
     (soak.run)()

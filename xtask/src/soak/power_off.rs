@@ -13,9 +13,9 @@ const CLOCK_OFFSET: &str = "-9600h";
 pub(super) fn run() -> Result<()> {
     let program = build()?;
     let before = Inventory::take()?;
-    let wanted =
+    let config =
         ClusterConfig { program, clock_offset: CLOCK_OFFSET.to_owned(), servers: 3, ..ClusterConfig::new("poweroff")? };
-    let mut cluster = Cluster::create_with(wanted)?;
+    let mut cluster = Cluster::create_with(config)?;
     cluster.apply(POD)?;
     cluster.retry("a running pod", || cluster.kubectl(&["wait", "pod/client", "--for=condition=Ready"]))?;
     println!("    400 days ago: a pod runs; {}", run_load(&cluster)?);
@@ -25,9 +25,9 @@ pub(super) fn run() -> Result<()> {
     cluster.retry("a way into the pod", || cluster.kubectl(&["exec", "client", "--", "true"]))?;
     cluster.retry("a new token for the pod", || {
         let token = cluster.kubectl(&["exec", "client", "--", "cat", TOKEN])?;
-        let nobody = ["--kubeconfig=/dev/null", "--insecure-skip-tls-verify", "--server", &server(&cluster)?];
-        let asked = cluster.kubectl(&[&["auth", "whoami", "--token", token.trim()], &nobody[..]].concat())?;
-        ensure!(asked.contains(ACCOUNT), "{asked}");
+        let no_credentials = ["--kubeconfig=/dev/null", "--insecure-skip-tls-verify", "--server", &server(&cluster)?];
+        let whoami = cluster.kubectl(&[&["auth", "whoami", "--token", token.trim()], &no_credentials[..]].concat())?;
+        ensure!(whoami.contains(ACCOUNT), "{whoami}");
         Ok(())
     })?;
     println!("    the pod's account is known by its new token; {}", run_load(&cluster)?);
@@ -49,12 +49,12 @@ fn run_load(cluster: &Cluster) -> Result<String> {
             &["delete", "configmap", &map],
             &["exec", "client", "--", "true"],
         ];
-        let all = std::iter::repeat_n(calls, ROUNDS).flatten();
-        all.filter_map(|call| cluster.kubectl(call).err()).map(|e| format!("{e:#}")).collect::<Vec<_>>()
+        let all_calls = std::iter::repeat_n(calls, ROUNDS).flatten();
+        all_calls.filter_map(|call| cluster.kubectl(call).err()).map(|e| format!("{e:#}")).collect::<Vec<_>>()
     };
     let failed: Vec<String> = std::thread::scope(|threads| {
-        let running: Vec<_> = (0..WORKERS).map(|worker| threads.spawn(move || work(worker))).collect();
-        running.into_iter().flat_map(|w| w.join().unwrap_or_else(|_| vec!["a worker broke".into()])).collect()
+        let workers: Vec<_> = (0..WORKERS).map(|worker| threads.spawn(move || work(worker))).collect();
+        workers.into_iter().flat_map(|w| w.join().unwrap_or_else(|_| vec!["a worker broke".into()])).collect()
     });
     ensure!(failed.is_empty(), "{} requests failed: {failed:#?}", failed.len());
     Ok(format!("{} requests, none failed", WORKERS * ROUNDS * 4))

@@ -56,21 +56,21 @@ fn run_nft(args: &[&str]) -> Result<String> {
 }
 
 /// Waits until the node has exactly one rule for every Service.
-fn wait_until_converged(cluster: &Cluster, what: &str) -> Result<()> {
-    let since = Instant::now();
-    cluster.retry(what, || {
+fn wait_until_converged(cluster: &Cluster, scenario: &str) -> Result<()> {
+    let start_time = Instant::now();
+    cluster.retry(scenario, || {
         // The node itself answers DNS queries.
-        let others = "--field-selector=metadata.name!=kube-dns";
+        let field_selector = "--field-selector=metadata.name!=kube-dns";
         let ips = "jsonpath={.items[*].spec.clusterIP}";
-        let services = cluster.kubectl(&["get", "services", "-A", others, "-o", ips])?;
-        let wanted: BTreeSet<&str> = services.split(' ').filter(|ip| *ip != "None").collect();
+        let services = cluster.kubectl(&["get", "services", "-A", field_selector, "-o", ips])?;
+        let expected: BTreeSet<&str> = services.split(' ').filter(|ip| *ip != "None").collect();
         let rules = run_nft(&["list", "map", "ip", "kybern", "service-ips"])?;
         // For example `10.43.0.7 . tcp . 80 : goto svc-...`.
-        let present: BTreeSet<&str> = rules.split_whitespace().filter(|w| w.parse::<Ipv4Addr>().is_ok()).collect();
-        let (missing, stale) = (wanted.difference(&present).count(), present.difference(&wanted).count());
+        let actual: BTreeSet<&str> = rules.split_whitespace().filter(|w| w.parse::<Ipv4Addr>().is_ok()).collect();
+        let (missing, stale) = (expected.difference(&actual).count(), actual.difference(&expected).count());
         ensure!(missing + stale == 0, "{missing} rules are missing, {stale} are stale");
         Ok(())
     })?;
-    println!("    {what}: {} Services are in force after {:.1} s", SERVICES, since.elapsed().as_secs_f64());
+    println!("    {scenario}: {} Services are in force after {:.1} s", SERVICES, start_time.elapsed().as_secs_f64());
     Ok(())
 }

@@ -26,24 +26,24 @@ pub(super) fn run() -> Result<()> {
 }
 
 fn run_script(name: &str, when: &str) -> Result<()> {
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let out = Command::new(format!("deploy/{name}")).env("KYBERN_NAME", NAME).output().context("deploy/")?;
-    let said = String::from_utf8_lossy(&out.stdout);
+    let stdout = String::from_utf8_lossy(&out.stdout);
     if !out.status.success() {
-        bail!("{name} {when}: {said}{}", String::from_utf8_lossy(&out.stderr));
+        bail!("{name} {when}: {stdout}{}", String::from_utf8_lossy(&out.stderr));
     }
     if name == "up.sh" {
-        let count = |what: &str, is: fn(&str) -> bool| {
-            let n = said.lines().filter(|l| is(l)).count();
-            if n == 0 { Err(anyhow::anyhow!("{name} {when} shows no {what}:\n{said}")) } else { Ok(n) }
+        let count = |description: &str, predicate: fn(&str) -> bool| {
+            let n = stdout.lines().filter(|l| predicate(l)).count();
+            if n == 0 { Err(anyhow::anyhow!("{name} {when} shows no {description}:\n{stdout}")) } else { Ok(n) }
         };
         let nodes = count("Ready node", |l| l.split_whitespace().nth(1) == Some("Ready"))?;
         let pods = count("Running pod", |l| l.split_whitespace().nth(2) == Some("Running"))?;
         if (nodes, pods) != (2, 3) {
-            bail!("{name} {when}: {nodes} Ready nodes and {pods} Running pods:\n{said}");
+            bail!("{name} {when}: {nodes} Ready nodes and {pods} Running pods:\n{stdout}");
         }
     }
-    println!("    {name} {when}: {:.1} s", begun.elapsed().as_secs_f64());
+    println!("    {name} {when}: {:.1} s", start_time.elapsed().as_secs_f64());
     Ok(())
 }
 

@@ -33,12 +33,12 @@ pub(super) fn run() -> Result<()> {
         cluster.apply(&deployment(kill + 1))?;
         println!("    killed {victim}");
     }
-    let ended = Instant::now();
+    let last_kill = Instant::now();
     for job in 0..JOBS {
         check_job(&cluster, job)?;
     }
     check_deployment(&cluster)?;
-    println!("    all ended {:.1} s after the last kill", ended.elapsed().as_secs_f64());
+    println!("    all ended {:.1} s after the last kill", last_kill.elapsed().as_secs_f64());
     drop(cluster);
     before.check_no_leftovers()
 }
@@ -111,9 +111,9 @@ pub(super) fn check_job(cluster: &Cluster, n: usize) -> Result<()> {
     if indexes.len() as u64 != COMPLETIONS || succeeded.len() as u64 != COMPLETIONS {
         bail!("{name}: {} pods succeeded with {} indexes", succeeded.len(), indexes.len());
     }
-    let held = items.iter().filter(|p| p["metadata"]["finalizers"].is_array()).count();
-    if held > 0 {
-        bail!("{name}: {held} pods keep their finalizer");
+    let with_finalizer = items.iter().filter(|p| p["metadata"]["finalizers"].is_array()).count();
+    if with_finalizer > 0 {
+        bail!("{name}: {with_finalizer} pods keep their finalizer");
     }
     Ok(())
 }

@@ -15,6 +15,6 @@ pub fn run(command: BenchCommand) -> Result<()> {
     match command {
         BenchCommand::Hollow(args) => hollow::run(&args),
         BenchCommand::Runtime(args) => runtime::run(&args),
-        BenchCommand::Traffic(what) => traffic::run(what),
+        BenchCommand::Traffic(traffic) => traffic::run(traffic),
     }
 }

@@ -30,34 +30,35 @@ const MAX_CONCURRENT: usize = 16;
 /// # Errors
 /// Fails if the runtime returns an error.
 pub fn run(args: &RuntimeArgs) -> Result<()> {
-    let files = std::env::temp_dir().join(format!("kybern-bench-{}", std::process::id()));
-    let done = roles::runtime()?.block_on(async {
-        let asker = RuntimeClient::new(args, &files).await?;
-        let measured = measure(&asker, args).await;
-        asker.cgroups.remove_all()?;
-        measured
+    let temp_dir = std::env::temp_dir().join(format!("kybern-bench-{}", std::process::id()));
+    let result = roles::runtime()?.block_on(async {
+        let client = RuntimeClient::new(args, &temp_dir).await?;
+        let measurement = measure(&client, args).await;
+        client.cgroups.remove_all()?;
+        measurement
     });
-    std::fs::remove_dir_all(&files).with_context(|| format!("cannot remove {}", files.display()))?;
-    done
+    std::fs::remove_dir_all(&temp_dir).with_context(|| format!("cannot remove {}", temp_dir.display()))?;
+    result
 }
 
-async fn measure(asker: &RuntimeClient, args: &RuntimeArgs) -> Result<()> {
-    let mut alone = Vec::new();
+async fn measure(client: &RuntimeClient, args: &RuntimeArgs) -> Result<()> {
+    let mut sequential_times = Vec::new();
     for i in 0..args.alone {
-        let (sandbox, steps) = asker.start(&format!("alone-{i}")).await?;
-        alone.push(steps);
-        asker.remove(&sandbox).await?;
+        let (sandbox, steps) = client.start(&format!("alone-{i}")).await?;
+        sequential_times.push(steps);
+        client.remove(&sandbox).await?;
     }
-    let begun = Instant::now();
-    let many = (0..args.many).map(|i| async move { Ok(asker.start(&format!("many-{i}")).await?.0) });
-    let sandboxes: Result<Vec<String>> = stream::iter(many).buffer_unordered(MAX_CONCURRENT).try_collect().await;
+    let start = Instant::now();
+    let concurrent_starts = (0..args.many).map(|i| async move { Ok(client.start(&format!("many-{i}")).await?.0) });
+    let sandboxes: Result<Vec<String>> =
+        stream::iter(concurrent_starts).buffer_unordered(MAX_CONCURRENT).try_collect().await;
     let sandboxes = sandboxes?;
-    let rate = sandboxes.len() as f64 / begun.elapsed().as_secs_f64();
-    stream::iter(&sandboxes).map(|s| asker.remove(s)).buffer_unordered(MAX_CONCURRENT).try_collect::<()>().await?;
-    let step = |i: usize| median(alone.iter().map(|steps| steps[i]).collect());
-    let whole = median(alone.iter().map(|steps| steps.iter().sum()).collect());
-    let figures = json!({ "sandbox": step(0), "create": step(1), "start": step(2), "whole": whole, "rate": rate });
-    println!("{figures}");
+    let rate = sandboxes.len() as f64 / start.elapsed().as_secs_f64();
+    stream::iter(&sandboxes).map(|s| client.remove(s)).buffer_unordered(MAX_CONCURRENT).try_collect::<()>().await?;
+    let step = |i: usize| median(sequential_times.iter().map(|steps| steps[i]).collect());
+    let total = median(sequential_times.iter().map(|steps| steps.iter().sum()).collect());
+    let results = json!({ "sandbox": step(0), "create": step(1), "start": step(2), "whole": total, "rate": rate });
+    println!("{results}");
     Ok(())
 }
 
@@ -77,13 +78,13 @@ struct RuntimeClient {
 }
 
 impl RuntimeClient {
-    async fn new(args: &RuntimeArgs, files: &Path) -> Result<Self> {
+    async fn new(args: &RuntimeArgs, temp_dir: &Path) -> Result<Self> {
         let cri = CriClient::new(channel(&args.socket).context("cannot connect to the container runtime")?);
         let image = cri
             .image(&args.image)
             .await?
             .with_context(|| format!("the container runtime has no image {}; pull it first", args.image))?;
-        let config = Config::new("bench", files, files, [127, 0, 0, 1].into());
+        let config = Config::new("bench", temp_dir, temp_dir, [127, 0, 0, 1].into());
         Ok(Self { cri, cgroups: Cgroups::new(&config.cgroup_root), config, image, name: args.image.clone() })
     }
 
@@ -121,13 +122,13 @@ impl RuntimeClient {
             seccomp,
             recursive_read_only: false,
         })?;
-        let begun = Instant::now();
+        let start = Instant::now();
         let sandbox = self.cri.run_sandbox(sandbox_config.clone(), "").await?;
-        let ran = begun.elapsed();
+        let sandbox_ready = start.elapsed();
         let container = self.cri.create_container(&sandbox, container, sandbox_config).await?;
-        let created = begun.elapsed();
+        let created = start.elapsed();
         self.cri.start_container(&container).await?;
-        Ok((sandbox, [ran, created - ran, begun.elapsed() - created]))
+        Ok((sandbox, [sandbox_ready, created - sandbox_ready, start.elapsed() - created]))
     }
 
     async fn remove(&self, sandbox: &str) -> Result<()> {

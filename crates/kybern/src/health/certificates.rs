@@ -9,12 +9,12 @@ use serde_json::Value;
 /// Remaining lifetime below which nobody seems to renew a certificate.
 const MIN_LIFETIME: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// The same as a part of the whole lifetime, for certificates that are only valid for days or hours.
-const MIN_PART: i32 = 5;
+const LIFETIME_DIVISOR: i32 = 5;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let explain = |secret: &Value| {
         let (start, end) = validity(secret)?;
-        let min_lifetime = MIN_LIFETIME.min(end.duration_since(start) / MIN_PART);
+        let min_lifetime = MIN_LIFETIME.min(end.duration_since(start) / LIFETIME_DIVISOR);
         if end >= state.now + min_lifetime {
             return None;
         }
@@ -39,7 +39,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn expired_certificates_are_named() {
+    fn expired_and_expiring_certificates_are_reported() {
         let created: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         let keys = pki::ClusterKeys::create(created).unwrap();
         let (authority, day) = (&keys.server_ca, SignedDuration::from_hours(24));

@@ -13,7 +13,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems: Vec<Problem> = state.list("apiservices").iter().filter_map(check_api_service).collect();
     for (plural, kind) in WEBHOOKS {
         for configuration in state.list(plural) {
-            let blocking = items(&configuration["webhooks"]).iter().find_map(|webhook| missing_service(webhook, state));
+            let blocking = items(&configuration["webhooks"]).iter().find_map(|webhook| unready_service(webhook, state));
             let subject = format!("{kind} {}", text(&configuration["metadata"]["name"]));
             problems.extend(blocking.map(|service| {
                 Problem::new(
@@ -37,13 +37,14 @@ fn check_api_service(service: &Value) -> Option<Problem> {
 }
 
 /// Returns the Service of a webhook that is needed for requests, if it has no ready pods.
-fn missing_service(webhook: &Value, state: &ClusterState) -> Option<String> {
+fn unready_service(webhook: &Value, state: &ClusterState) -> Option<String> {
     let service = Some(&webhook["clientConfig"]["service"]).filter(|service| !service.is_null())?;
     let (namespace, name) = (text(&service["namespace"]), text(&service["name"]));
-    let is_own = |slice: &&Value| {
+    let belongs_to_service = |slice: &&Value| {
         slice["metadata"]["namespace"] == namespace && slice["metadata"]["labels"]["kubernetes.io/service-name"] == name
     };
-    let mut endpoints = state.list("endpointslices").iter().filter(is_own).flat_map(|slice| items(&slice["endpoints"]));
+    let mut endpoints =
+        state.list("endpointslices").iter().filter(belongs_to_service).flat_map(|slice| items(&slice["endpoints"]));
     let is_ready = |endpoint: &Value| endpoint["conditions"]["ready"] != false;
     let is_blocking = webhook["failurePolicy"] == "Fail" && !endpoints.any(is_ready);
     is_blocking.then(|| format!("{namespace}/{name}"))
@@ -75,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn unavailable_api_services_are_named() {
+    fn unavailable_api_services_are_reported() {
         let explain = |status: &str| {
             let conditions = json!([{"type": "Available", "status": status, "message": "no endpoints."}]);
             let service = json!({"metadata": {"name": "v1.x"}, "status": {"conditions": conditions}});

@@ -5,7 +5,7 @@ use super::{ClusterState, Problem, condition, shorten, text, time};
 use serde_json::Value;
 
 /// Namespace of the nodes' Leases, which they renew every ten seconds.
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The conditions of a node that are problems, with the cause and the remedy.
 const PRESSURES: [(&str, &str, &str); 4] = [
     (
@@ -37,8 +37,8 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
     if !is_ready(node) {
         let ready = condition(node, "Ready");
         let message = ready.map(|ready| shorten(text(&ready["message"]))).unwrap_or_default();
-        let is_lost = ready.is_none_or(|ready| ready["status"] == "Unknown");
-        return vec![if is_lost {
+        let is_unreachable = ready.is_none_or(|ready| ready["status"] == "Unknown");
+        return vec![if is_unreachable {
             problem(
                 "is not Ready: its agent does not report to the servers",
                 "start the machine and its service kybern-agent, and see `journalctl -u kybern-agent` there; if it is gone for good, `kubectl delete node`",
@@ -59,11 +59,12 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
 
 /// Returns the seconds by which a node's clock is ahead. It writes its own time into its Lease.
 fn clock_ahead(node: &str, state: &ClusterState) -> Option<i64> {
-    let is_own = |lease: &&Value| lease["metadata"]["namespace"] == LEASES && lease["metadata"]["name"] == node;
-    let renewed = time(&state.list("leases").iter().find(is_own)?["spec"]["renewTime"])?;
+    let is_node_lease =
+        |lease: &&Value| lease["metadata"]["namespace"] == LEASE_NAMESPACE && lease["metadata"]["name"] == node;
+    let renew_time = time(&state.list("leases").iter().find(is_node_lease)?["spec"]["renewTime"])?;
     let servers = state.servers.iter().filter(|server| !server.entry.api.is_empty() && server.problem.is_empty());
     let server_time = state.now.as_millisecond() + servers.map(|server| server.clock_offset).max()?;
-    let ahead = renewed.as_millisecond() - server_time;
+    let ahead = renew_time.as_millisecond() - server_time;
     (ahead > MAX_CLOCK_OFFSET).then_some(ahead / 1_000)
 }
 
@@ -74,11 +75,11 @@ mod tests {
     use crate::roles::members::ServerEntry;
     use serde_json::json;
 
-    fn state(conditions: &[(&str, &str)], renewed: &str) -> ClusterState {
+    fn state(conditions: &[(&str, &str)], renew_time: &str) -> ClusterState {
         let condition = |(name, status): &(&str, &str)| json!({"type": name, "status": status, "message": "no CNI."});
         let conditions: Vec<Value> = conditions.iter().map(condition).collect();
         let node = json!({"metadata": {"name": "n"}, "status": {"conditions": conditions}});
-        let lease = json!({"metadata": {"namespace": LEASES, "name": "n"}, "spec": {"renewTime": renewed}});
+        let lease = json!({"metadata": {"namespace": LEASE_NAMESPACE, "name": "n"}, "spec": {"renewTime": renew_time}});
         let entry = ServerEntry { api: "10.0.0.1:6443".into(), ..ServerEntry::default() };
         ClusterState {
             now: "2026-01-01T00:00:00Z".parse().unwrap(),
@@ -91,7 +92,7 @@ mod tests {
     #[test]
     fn every_problem_has_its_explanation() {
         let now = "2026-01-01T00:00:00.000000Z";
-        for (conditions, renewed, expected) in [
+        for (conditions, renew_time, expected) in [
             (&[("Ready", "True"), ("DiskPressure", "False")][..], now, ""),
             (&[("Ready", "False")], now, "node n is not Ready: no CNI; see"),
             (&[("Ready", "Unknown")], now, "its agent does not report"),
@@ -99,7 +100,7 @@ mod tests {
             (&[("Ready", "True"), ("DiskPressure", "True")], now, "node n is out of disk space"),
             (&[("Ready", "True")], "2026-01-01T00:01:01Z", "has a clock that is 60 s ahead"),
         ] {
-            let found = only(&find_problems(&state(conditions, renewed)));
+            let found = only(&find_problems(&state(conditions, renew_time)));
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found}, not {expected}");
         }
     }

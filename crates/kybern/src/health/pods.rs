@@ -8,7 +8,7 @@ use super::{ClusterState, GRACE, Problem, condition, items, name, shorten, text,
 use serde_json::Value;
 
 /// Parts of the scheduler's messages with their remedies.
-const SCHEDULING: [(&str, &str); 10] = [
+const SCHEDULING_REMEDIES: [(&str, &str); 10] = [
     ("Insufficient", "lower the requests of its containers, or add a node"),
     ("disk-pressure", "free some disk space on these nodes"),
     ("memory-pressure", "free some memory on these nodes, or add a node"),
@@ -30,7 +30,7 @@ const IMAGE_REASONS: [&str; 6] = [
     "RegistryUnavailable",
 ];
 /// Parts of errors about images with their remedies.
-const IMAGES: [(&str, &str); 7] = [
+const IMAGE_REMEDIES: [(&str, &str); 7] = [
     ("not found", "check the name and the tag of the image"),
     ("InvalidImageName", "correct the name of the image"),
     ("denied", "check the name of the image, or add a login to imagePullSecrets"),
@@ -108,8 +108,8 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
     if ["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"])) {
         return PodState::Ended;
     }
-    if let Some(end) = time(&pod["metadata"]["deletionTimestamp"]) {
-        return if end > state.now - GRACE { PodState::Ended } else { explain_deletion(pod, state) };
+    if let Some(deadline) = time(&pod["metadata"]["deletionTimestamp"]) {
+        return if deadline > state.now - GRACE { PodState::Ended } else { explain_deletion(pod, state) };
     }
     if let Some(scheduled) = condition(pod, "PodScheduled").filter(|scheduled| scheduled["status"] == "False") {
         return explain_scheduling(pod, text(&scheduled["message"]), state);
@@ -117,7 +117,7 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
     if condition(pod, "Ready").is_some_and(|ready| ready["status"] == "True") {
         return PodState::Ready;
     }
-    if let Some(node) = lost_node(pod, state) {
+    if let Some(node) = unready_node(pod, state) {
         return failing(format!("runs on the node {node}, which is not Ready"), "repair or delete the node");
     }
     let statuses = ["initContainerStatuses", "containerStatuses"].map(|key| items(&pod["status"][key]));
@@ -133,14 +133,14 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
 }
 
 /// Returns the pod's node if it is not Ready.
-fn lost_node<'a>(pod: &'a Value, state: &ClusterState) -> Option<&'a str> {
+fn unready_node<'a>(pod: &'a Value, state: &ClusterState) -> Option<&'a str> {
     let name = pod["spec"]["nodeName"].as_str()?;
     let node = state.list("nodes").iter().find(|node| node["metadata"]["name"] == name);
     node.is_none_or(|node| !is_node_ready(node)).then_some(name)
 }
 
 fn explain_deletion(pod: &Value, state: &ClusterState) -> PodState {
-    if let Some(node) = lost_node(pod, state) {
+    if let Some(node) = unready_node(pod, state) {
         let cause = format!("cannot end, because its node {node} is not Ready");
         return failing(cause, "repair the node; if it is gone for good, `kubectl delete node`");
     }
@@ -157,10 +157,10 @@ fn explain_deletion(pod: &Value, state: &ClusterState) -> PodState {
 fn explain_scheduling(pod: &Value, message: &str, state: &ClusterState) -> PodState {
     let claims = items(&pod["spec"]["volumes"]).iter();
     for claim_name in claims.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str()) {
-        let is_own = |claim: &&Value| {
+        let is_this_claim = |claim: &&Value| {
             claim["metadata"]["namespace"] == pod["metadata"]["namespace"] && claim["metadata"]["name"] == claim_name
         };
-        let Some(claim) = state.list("persistentvolumeclaims").iter().find(is_own) else {
+        let Some(claim) = state.list("persistentvolumeclaims").iter().find(is_this_claim) else {
             return failing(format!("waits for the volume claim {claim_name}, which does not exist"), "create it");
         };
         if let Some((cause, remedy)) = explain_claim(claim, state) {
@@ -175,7 +175,8 @@ fn explain_scheduling(pod: &Value, message: &str, state: &ClusterState) -> PodSt
     }
     // The rest of the message is about pods with a lower priority.
     let message = message.split(" preemption:").next().unwrap_or_default();
-    let remedy = SCHEDULING.iter().find(|(part, _)| message.contains(part)).map(|(_, remedy)| *remedy);
+    let remedy =
+        SCHEDULING_REMEDIES.iter().find(|(substring, _)| message.contains(substring)).map(|(_, remedy)| *remedy);
     failing(format!("waits for a node: {}", shorten(message)), remedy.unwrap_or("change its spec"))
 }
 
@@ -185,13 +186,13 @@ fn explain_container(pod: &Value, status: &Value, state: &ClusterState) -> Optio
     let (reason, message) = (text(&waiting["reason"]), text(&waiting["message"]));
     if IMAGE_REASONS.contains(&reason) {
         let error = format!("{reason} {message}");
-        let remedy = IMAGES.iter().find(|(part, _)| error.contains(part)).map(|(_, remedy)| *remedy);
+        let remedy = IMAGE_REMEDIES.iter().find(|(substring, _)| error.contains(substring)).map(|(_, remedy)| *remedy);
         let message = if message.is_empty() { reason } else { message };
         let cause = format!("cannot get the image {}: {}", text(&status["image"]), shorten(message));
         return Some(failing(cause, remedy.unwrap_or_default()));
     }
-    if let Some(ended) = last_failure(status) {
-        return Some(explain_failure(pod, container, ended, state));
+    if let Some(terminated) = last_failure(status) {
+        return Some(explain_failure(pod, container, terminated, state));
     }
     if ["", "ContainerCreating", "PodInitializing"].contains(&reason) {
         return None;
@@ -201,19 +202,19 @@ fn explain_container(pod: &Value, status: &Value, state: &ClusterState) -> Optio
 }
 
 /// Explains why a container has ended.
-fn explain_failure(pod: &Value, container: &str, ended: &Value, state: &ClusterState) -> PodState {
-    if ended["reason"] == "OOMKilled" {
+fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &ClusterState) -> PodState {
+    if terminated["reason"] == "OOMKilled" {
         let cause = format!("has a container {container} that needs more memory than its limit");
         return failing(cause, "raise resources.limits.memory, or let the program use less");
     }
-    let is_unhealthy = |warning: &&str| warning.contains("iveness probe") || warning.contains("tartup probe");
-    if let Some(warning) = state.last_warning(pod).filter(is_unhealthy) {
+    let is_probe_failure = |warning: &&str| warning.contains("iveness probe") || warning.contains("tartup probe");
+    if let Some(warning) = state.last_warning(pod).filter(is_probe_failure) {
         let cause = format!("has a container {container} that is restarted: {}", shorten(warning));
         return failing(cause, "correct the probe, or give the program more time with a startupProbe");
     }
     let last_line = state.logs.get(&format!("{}/{container}", name(pod)));
     let last_line = last_line.map(|line| format!(": {}", shorten(line))).unwrap_or_default();
-    let code = &ended["exitCode"];
+    let code = &terminated["exitCode"];
     let remedy = format!("see `kubectl logs {} -c {container} --previous`", kubectl_name(pod));
     failing(format!("has a container {container} that keeps ending with code {code}{last_line}"), remedy)
 }
@@ -263,11 +264,11 @@ mod tests {
             json!({"containerStatuses": [status]})
         };
         let waiting = |reason: &str, message: &str| json!({"waiting": {"reason": reason, "message": message}});
-        let ended = |reason: &str| json!({"terminated": {"exitCode": 3, "reason": reason}});
+        let terminated = |reason: &str| json!({"terminated": {"exitCode": 3, "reason": reason}});
         let crash = waiting("CrashLoopBackOff", "");
         for (status, expected) in [
-            (status(crash.clone(), ended("Error")), "ending with code 3: no such table: users; see"),
-            (status(crash, ended("OOMKilled")), "needs more memory than its limit; raise"),
+            (status(crash.clone(), terminated("Error")), "ending with code 3: no such table: users; see"),
+            (status(crash, terminated("OOMKilled")), "needs more memory than its limit; raise"),
             (status(waiting("ErrImagePull", "web:1: not found"), json!({})), "cannot get the image web:1: web:1: not"),
             (status(waiting("ImagePullBackOff", "dial tcp"), json!({})), "check whether the node reaches the registry"),
             (status(waiting("CreateContainerConfigError", "no Secret"), json!({})), "cannot start its container main"),
@@ -308,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn only_new_pods_may_be_incomplete() {
+    fn unready_pod_is_failing_only_after_the_grace_period() {
         let mut state = state();
         let mut new = pod("good", json!({}));
         new["metadata"]["creationTimestamp"] = "2026-01-01T00:59:00Z".into();

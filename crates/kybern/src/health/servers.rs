@@ -9,12 +9,12 @@ pub(super) const MAX_CLOCK_OFFSET: i64 = 2_000;
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !state.has_quorum {
-        let lost = state.servers.iter().filter(|server| !server.problem.is_empty()).count();
+        let failed = state.servers.iter().filter(|server| !server.problem.is_empty()).count();
         let voters = state.servers.iter().filter(|server| server.entry.role != "joins").count();
         let majority = voters / 2 + 1;
         problems.push(Problem::new(
             "the cluster",
-            format!("is not available: {lost} of its {voters} servers do not work"),
+            format!("is not available: {failed} of its {voters} servers do not work"),
             format!("start at least {majority} of them; if they are lost for good, see `kybern server recover`"),
         ));
     }
@@ -69,10 +69,10 @@ fn check_server(server: &ServerState, all: &[ServerState]) -> Vec<Problem> {
     }
     // Only the servers are compared with each other: the clock of this machine may be wrong.
     let others = all.iter().filter(|other| !other.entry.api.is_empty() && other.problem.is_empty());
-    let behind = others.map(|other| clock_offset - other.clock_offset).max().unwrap_or_default();
-    if problem.is_empty() && !entry.api.is_empty() && behind > MAX_CLOCK_OFFSET {
+    let ahead = others.map(|other| clock_offset - other.clock_offset).max().unwrap_or_default();
+    if problem.is_empty() && !entry.api.is_empty() && ahead > MAX_CLOCK_OFFSET {
         add(
-            &format!("has a clock that is {} s ahead of another server's", behind / 1_000),
+            &format!("has a clock that is {} s ahead of another server's", ahead / 1_000),
             "synchronise the clocks of all machines, for example with `timedatectl set-ntp true`",
         );
     }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_told_to_remove_one_of_two_servers_that_differ() {
+    fn differing_servers_are_reported_with_advice_to_compare_snapshots() {
         let differs = |name: &str| {
             let state = server(name, "votes");
             ServerState { entry: ServerEntry { disk: DIFFERS.into(), ..state.entry }, ..ServerState::default() }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_majority_comes_first() {
+    fn lost_quorum_is_reported_first() {
         let lost = ServerState { problem: "does not respond".into(), ..server("b", "votes") };
         let servers = vec![server("a", "votes"), lost.clone(), lost];
         let found = find_problems(&ClusterState { servers, ..ClusterState::default() });

@@ -128,17 +128,17 @@ impl ClusterState {
     pub(super) fn last_warning(&self, object: &Value) -> Option<&str> {
         let uid = object["metadata"]["uid"].as_str()?;
         let events = self.list("events").iter().filter(|event| event["involvedObject"]["uid"] == uid);
-        let at = |event: &&Value| time(&event["lastTimestamp"]).or_else(|| time(&event["eventTime"]));
-        events.max_by_key(at)?["message"].as_str()
+        let timestamp = |event: &&Value| time(&event["lastTimestamp"]).or_else(|| time(&event["eventTime"]));
+        events.max_by_key(timestamp)?["message"].as_str()
     }
 }
 
 /// Returns the state in which a container has ended with an error, if it is restarted for this reason.
 pub(super) fn last_failure(status: &Value) -> Option<&Value> {
-    let ended = [&status["state"]["terminated"], &status["lastState"]["terminated"]];
-    let ended = ended.into_iter().find(|ended| !ended.is_null())?;
+    let terminated = [&status["state"]["terminated"], &status["lastState"]["terminated"]];
+    let terminated = terminated.into_iter().find(|terminated| !terminated.is_null())?;
     let is_running = !status["state"]["running"].is_null();
-    (ended["exitCode"] != 0 && !is_running).then_some(ended)
+    (terminated["exitCode"] != 0 && !is_running).then_some(terminated)
 }
 
 async fn find_members(api: &HttpTransport, is_stale: bool) -> Result<Vec<ServerEntry>> {
@@ -149,15 +149,15 @@ async fn find_members(api: &HttpTransport, is_stale: bool) -> Result<Vec<ServerE
 }
 
 async fn list(api: &HttpTransport, resource: &Resource, selection: &Selection) -> Result<Vec<Value>> {
-    let listed = api.list(resource, selection).await?;
-    listed.items.iter().map(|object| Ok(object.tree()?)).collect()
+    let response = api.list(resource, selection).await?;
+    response.items.iter().map(|object| Ok(object.tree()?)).collect()
 }
 
 async fn load_server(connection: &HttpConfig, entry: ServerEntry) -> ServerState {
     if entry.api.is_empty() {
         return ServerState { entry, ..ServerState::default() };
     }
-    match ask_server(connection, &entry.api).await {
+    match query_server(connection, &entry.api).await {
         Ok((status, clock_offset, problem)) => {
             ServerState { entry, problem, failed_upgrade: status.failure, clock_offset }
         }
@@ -166,7 +166,7 @@ async fn load_server(connection: &HttpConfig, entry: ServerEntry) -> ServerState
 }
 
 /// Returns the status of a server, the offset of its clock, and the reason why it is not ready.
-async fn ask_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus, i64, String)> {
+async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus, i64, String)> {
     let config = HttpConfig { servers: vec![format!("https://{api}")], timeout: SERVER_TIMEOUT, ..connection.clone() };
     let api = HttpTransport::new(config)?;
     let problem = match api.get_raw("/readyz").await {
@@ -176,18 +176,18 @@ async fn ask_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus, i
     };
     let request = HostRequest { node: None, action: HostAction::Health };
     let clock = SystemClock::default();
-    let sent = clock.now();
-    let answer = match api.post_raw(upgrade::PATH, upgrade::encode(&request, &[])?).await {
+    let sent_at = clock.now();
+    let response = match api.post_raw(upgrade::PATH, upgrade::encode(&request, &[])?).await {
         // Not every administrator may read it, and not every version has it.
         Err(status) if matches!(status.reason, Reason::Forbidden | Reason::NotFound) => {
             return Ok((HostStatus::default(), 0, problem));
         }
-        answer => answer?,
+        response => response?,
     };
-    let status: HostStatus = serde_json::from_slice(&answer).context("cannot read the response")?;
+    let status: HostStatus = serde_json::from_slice(&response).context("cannot read the response")?;
     // The server has read its clock between these two times.
-    let middle = (sent.as_millisecond() + clock.now().as_millisecond()) / 2;
-    let clock_offset = status.time - middle;
+    let midpoint = (sent_at.as_millisecond() + clock.now().as_millisecond()) / 2;
+    let clock_offset = status.time - midpoint;
     Ok((status, clock_offset, problem))
 }
 
@@ -204,20 +204,20 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn failed_checks_are_named() {
+    fn failed_checks_are_listed() {
         let response = "the server responded with 500: [+]ping ok\n[-]store failed: reason withheld\n[-]disk failed";
         assert_eq!(failed_checks(response).unwrap(), "is not ready: the checks store, disk fail");
         assert_eq!(failed_checks("connection refused"), None);
     }
 
     #[test]
-    fn only_containers_that_are_restarted_have_failed() {
-        let ended = json!({"terminated": {"exitCode": 1}});
+    fn container_has_failed_if_it_exited_with_an_error_and_is_not_running() {
+        let terminated = json!({"terminated": {"exitCode": 1}});
         let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
         for (state, last, has_failed) in [
-            (&waiting, &ended, true),
-            (&ended, &json!({}), true),
-            (&json!({"running": {}}), &ended, false),
+            (&waiting, &terminated, true),
+            (&terminated, &json!({}), true),
+            (&json!({"running": {}}), &terminated, false),
             (&waiting, &json!({"terminated": {"exitCode": 0}}), false),
             (&waiting, &json!({}), false),
         ] {
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_warning_explains_an_object() {
+    fn last_warning_is_the_newest_event_of_the_object() {
         let event = |uid: &str, time: &str, message: &str| json!({"involvedObject": {"uid": uid}, "lastTimestamp": time, "message": message});
         let events = vec![
             event("a", "2026-01-01T00:00:02Z", "second"),

@@ -35,8 +35,8 @@ pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
             let change = &mut changes[index];
             let is_match = |write: &usize| writes[*write].matches(change, (earliest, latest));
             let found: Vec<usize> = (0..writes.len()).filter(is_match).collect();
-            if let [only] = found[..] {
-                let write = writes.remove(only);
+            if let [only_match] = found[..] {
+                let write = writes.remove(only_match);
                 (change.user, change.audit_id) = (Some(write.user), Some(write.id));
                 if !has_time {
                     change.time = write.time;
@@ -61,8 +61,8 @@ impl AuditedWrite {
         let resource = (text("objectRef.apiGroup"), text("objectRef.resource"), text("objectRef.namespace"));
         // The path of a creation does not contain the name.
         let name = text("objectRef.name");
-        let is_named = name == id.name || (name.is_empty() && verb == "create");
-        if !is_write || !is_successful || resource != (id.group, id.plural, id.namespace) || !is_named {
+        let name_matches = name == id.name || (name.is_empty() && verb == "create");
+        if !is_write || !is_successful || resource != (id.group, id.plural, id.namespace) || !name_matches {
             return None;
         }
         let second = |path| text(path).parse::<Timestamp>().ok().map(Timestamp::as_second);
@@ -83,19 +83,19 @@ impl AuditedWrite {
 
     /// Returns true if this request may have made a change, which happened between two times if its own is unknown.
     fn matches(&self, change: &Change, (earliest, latest): (i64, i64)) -> bool {
-        let (received, answered) = self.seconds;
-        let is_in_time = match change.second() {
-            Some(second) => (received..=answered).contains(&second),
-            None => answered >= earliest && received <= latest,
+        let (received, responded) = self.seconds;
+        let time_matches = match change.second() {
+            Some(second) => (received..=responded).contains(&second),
+            None => responded >= earliest && received <= latest,
         };
-        let is_possible = match (change.writers.as_slice(), change.change) {
+        let writer_matches = match (change.writers.as_slice(), change.change) {
             ([writer], _) => self.manager == writer.manager && self.subresource == writer.subresource,
             ([], ChangeKind::Created) => self.verb == "create",
             ([], ChangeKind::Deleted) => self.verb == "delete",
             ([], ChangeKind::Updated) => self.verb != "create",
             _ => false,
         };
-        is_in_time && is_possible
+        time_matches && writer_matches
     }
 }
 
@@ -103,8 +103,9 @@ impl AuditedWrite {
 fn manager(uri: &str, user_agent: &str) -> String {
     let query = uri.split_once('?').map_or("", |(_, query)| query);
     let mut parameters = form_urlencoded::parse(query.as_bytes());
-    let given = parameters.find(|(name, value)| name == "fieldManager" && !value.is_empty());
-    given.map_or_else(|| user_agent.split('/').next().unwrap_or_default().to_owned(), |(_, value)| value.into_owned())
+    let parameter = parameters.find(|(name, value)| name == "fieldManager" && !value.is_empty());
+    parameter
+        .map_or_else(|| user_agent.split('/').next().unwrap_or_default().to_owned(), |(_, value)| value.into_owned())
 }
 
 /// Returns the log and its rotated files: `audit-2026-01-02T03-04-05.678.log` next to `audit.log`.
@@ -158,9 +159,9 @@ mod tests {
         let log = dir.path().join("audit.log");
         let old = event("1", "anna", "patch", ("a", 1)) + &event("2", "anna", "patch", ("b", 2));
         std::fs::write(dir.path().join("audit-2026-01-01T00-00-02.000.log"), old).unwrap();
-        let twice = event("3", "ben", "patch", ("a", 3)) + &event("4", "ben", "patch", ("a", 3));
-        let doubtful = event("5", "ben", "patch", ("a", 4)) + &event("6", "eve", "patch", ("a", 4));
-        std::fs::write(&log, twice + &doubtful + "torn {\n" + &event("7", "eve", "delete", ("a", 5))).unwrap();
+        let same_user = event("3", "ben", "patch", ("a", 3)) + &event("4", "ben", "patch", ("a", 3));
+        let ambiguous = event("5", "ben", "patch", ("a", 4)) + &event("6", "eve", "patch", ("a", 4));
+        std::fs::write(&log, same_user + &ambiguous + "torn {\n" + &event("7", "eve", "delete", ("a", 5))).unwrap();
         let updated = |second| update("kubectl-patch", second);
         let mut changes = [
             Change::new(Some(1), ChangeKind::Deleted, ""),

@@ -73,11 +73,11 @@ fn compare_items(path: &str, key: &str, (old, new): (&[Value], &[Value]), change
 
 /// Returns the field that distinguishes the items of both lists. None if there is no such field.
 fn item_key(old: &[Value], new: &[Value]) -> Option<&'static str> {
-    let distinguishes = |items: &[Value], key: &str| {
+    let is_unique = |items: &[Value], key: &str| {
         let ids: Vec<&str> = items.iter().filter_map(|item| item.get(key)?.as_str()).collect();
         ids.len() == items.len() && ids.iter().collect::<BTreeSet<_>>().len() == items.len()
     };
-    ITEM_KEYS.into_iter().find(|key| distinguishes(old, key) && distinguishes(new, key))
+    ITEM_KEYS.into_iter().describe_changes(|key| is_unique(old, key) && is_unique(new, key))
 }
 
 #[cfg(test)]
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn find(old: &Value, new: &Value, is_secret: bool) -> Vec<String> {
+    fn describe_changes(old: &Value, new: &Value, is_secret: bool) -> Vec<String> {
         let text = |value: &Option<Value>| value.as_ref().map_or("none".to_owned(), Value::to_string);
         let changes = changed_fields(old, new, is_secret).into_iter();
         changes.map(|change| format!("{}: {} -> {}", change.path, text(&change.old), text(&change.new))).collect()
@@ -109,8 +109,8 @@ mod tests {
             r#"spec.containers[name="c"]: none -> {"name":"c"}"#,
             "spec.replicas: 2 -> 3",
         ];
-        assert_eq!(find(&old, &new, false), expected);
-        assert_eq!(find(&old, &old, false), [""; 0]);
+        assert_eq!(describe_changes(&old, &new, false), expected);
+        assert_eq!(describe_changes(&old, &old, false), [""; 0]);
     }
 
     #[test]
@@ -124,6 +124,6 @@ mod tests {
             r#"data.c: none -> "***""#,
             r#"metadata.annotations.a: "0" -> "1""#,
         ];
-        assert_eq!(find(&old, &new, true), expected);
+        assert_eq!(describe_changes(&old, &new, true), expected);
     }
 }

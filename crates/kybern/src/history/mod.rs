@@ -92,8 +92,8 @@ impl Change {
 
     /// Adds the managers, whose last write is the time of the change.
     fn written_by(mut self, entries: Vec<ManagedFieldsEntry>) -> Self {
-        if let Some(last) = entries.first() {
-            self.time.clone_from(&last.time);
+        if let Some(newest) = entries.first() {
+            self.time.clone_from(&newest.time);
         }
         self.writers = entries.into_iter().map(Writer::from).collect();
         self
@@ -171,12 +171,12 @@ fn writers(old: Option<&Value>, new: &Value, sets_fields: bool) -> Vec<ManagedFi
 fn earlier_changes(object: &Value) -> Vec<Change> {
     let mut entries = read_entries(object);
     entries.sort_by(|a, b| b.time.cmp(&a.time));
-    let written = entries.into_iter().map(|entry| {
+    let updates = entries.into_iter().map(|entry| {
         let fields = paths(&entry.fields).into_iter().map(|path| FieldChange { path, old: None, new: None }).collect();
         Change { fields, ..Change::new(None, ChangeKind::Updated, "") }.written_by(vec![entry])
     });
     let created = Change::new(None, ChangeKind::Created, tree::text(object, "metadata.creationTimestamp"));
-    written.chain([created]).collect()
+    updates.chain([created]).collect()
 }
 
 /// Returns the paths of the fields in a set, without those that contain others.
@@ -184,8 +184,8 @@ fn paths(fields: &FieldSet) -> Vec<String> {
     let all = fields.common_paths(fields);
     // A path is followed by those below it.
     let contains_next = |index: usize| {
-        let below = all.get(index + 1).and_then(|next: &String| next.strip_prefix(all[index].as_str()));
-        below.is_some_and(|below| below.starts_with(['.', '[']))
+        let suffix = all.get(index + 1).and_then(|next: &String| next.strip_prefix(all[index].as_str()));
+        suffix.is_some_and(|suffix| suffix.starts_with(['.', '[']))
     };
     let leaves = (0..all.len()).filter(|index| !contains_next(*index));
     leaves.map(|index| all[index].trim_start_matches('.').to_owned()).collect()
@@ -227,16 +227,16 @@ mod tests {
 
     #[test]
     fn changes_have_their_managers_and_fields() {
-        let own = |time| entry("kubectl", time, json!({"f:spec": {"f:n": {}}}));
-        let other = |time| entry("helm", time, json!({"f:metadata": {"f:labels": {".": {}, "f:a": {}}}}));
+        let kubectl = |time| entry("kubectl", time, json!({"f:spec": {"f:n": {}}}));
+        let helm = |time| entry("helm", time, json!({"f:metadata": {"f:labels": {".": {}, "f:a": {}}}}));
         let states = [
             missing(9),
             // The same field within the same second.
-            state(8, 4, &[own("2026-01-03T00:00:00Z"), other("2026-01-02T00:00:00Z")]),
-            state(7, 3, &[own("2026-01-03T00:00:00Z"), other("2026-01-02T00:00:00Z")]),
+            state(8, 4, &[kubectl("2026-01-03T00:00:00Z"), helm("2026-01-02T00:00:00Z")]),
+            state(7, 3, &[kubectl("2026-01-03T00:00:00Z"), helm("2026-01-02T00:00:00Z")]),
             // Only the revision differs, as after a restore.
-            state(6, 2, &[other("2026-01-02T00:00:00Z")]),
-            state(5, 2, &[other("2026-01-02T00:00:00Z")]),
+            state(6, 2, &[helm("2026-01-02T00:00:00Z")]),
+            state(5, 2, &[helm("2026-01-02T00:00:00Z")]),
         ];
         let expected = [
             "9 Deleted  by  ",
@@ -246,17 +246,17 @@ mod tests {
             "- Created 2026-01-01T00:00:00Z by  ",
         ];
         assert_eq!(lines(&states), expected);
-        let created = [state(8, 1, &[own("2026-01-01T00:00:00Z")]), missing(7), missing(3)];
+        let created = [state(8, 1, &[kubectl("2026-01-01T00:00:00Z")]), missing(7), missing(3)];
         assert_eq!(lines(&created), ["8 Created 2026-01-01T00:00:00Z by kubectl "]);
     }
 
     #[test]
     fn a_removed_field_is_not_attributed_to_its_former_manager() {
-        let with = entry("helm", "2026-01-02T00:00:00Z", json!({"f:spec": {"f:n": {}, "f:x": {}}}));
-        let without = entry("helm", "2026-01-02T00:00:00Z", json!({"f:spec": {"f:n": {}}}));
-        let mut before = state(5, 1, &[with]);
+        let with_field = entry("helm", "2026-01-02T00:00:00Z", json!({"f:spec": {"f:n": {}, "f:x": {}}}));
+        let without_field = entry("helm", "2026-01-02T00:00:00Z", json!({"f:spec": {"f:n": {}}}));
+        let mut before = state(5, 1, &[with_field]);
         before.object.as_mut().unwrap()["spec"]["x"] = json!(1);
-        let lines = lines(&[state(6, 1, &[without]), before]);
+        let lines = lines(&[state(6, 1, &[without_field]), before]);
         assert_eq!(lines[0], "6 Updated  by  spec.x");
     }
 }

@@ -6,7 +6,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
 /// The beginning of the labels with the roles of a node.
-const ROLE: &str = "node-role.kubernetes.io/";
+const ROLE_LABEL_PREFIX: &str = "node-role.kubernetes.io/";
 
 pub(super) const KINDS: &[KindMetrics] = &[
     KindMetrics {
@@ -84,7 +84,7 @@ fn add_node(node: &Value, samples: &mut ObjectSamples<'_>) {
     ];
     samples.info("kube_node_info", &labels);
     let names = node["metadata"]["labels"].as_object().into_iter().flat_map(|labels| labels.keys());
-    for role in names.filter_map(|name| name.strip_prefix(ROLE)) {
+    for role in names.filter_map(|name| name.strip_prefix(ROLE_LABEL_PREFIX)) {
         samples.info("kube_node_role", &[("role", role)]);
     }
     for taint in items(&spec["taints"]) {
@@ -144,7 +144,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn nodes_have_their_conditions_and_resources() {
+    fn node_metrics_include_conditions_and_resources() {
         let node = json!({
             "metadata": {"name": "n", "labels": {"node-role.kubernetes.io/worker": ""}},
             "spec": {"unschedulable": true, "taints": [{"key": "k", "effect": "NoSchedule"}]},
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn quotas_and_limits_name_their_resources() {
+    fn quota_and_limit_range_metrics_are_labeled_by_resource() {
         let quota = json!({"metadata": {"name": "q"}, "status": {"hard": {"pods": "5"}, "used": {"pods": "2"}}});
         let expected = [
             "kube_resourcequota{resource=\"pods\",type=\"hard\",} 5",

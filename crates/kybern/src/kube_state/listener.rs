@@ -31,7 +31,7 @@ use tokio_util::task::TaskTracker;
 const PATH: &str = "/metrics";
 /// The path that a client's role must allow. The names of all objects are more than the server's own metrics reveal.
 const ALLOWED_PATH: &str = "/metrics/kube-state";
-const REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+const ACCESS_REVIEW_PATH: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 /// Maximum number of responses at a time. Each can need the text of all pods in memory.
 const MAX_RESPONSES: usize = 8;
 /// Number of newer connections after which one without an authorized request is closed.
@@ -65,8 +65,8 @@ impl KubeStateListener {
 
     /// Accepts connections until `stop` is cancelled.
     pub async fn run(self, listener: TcpListener, stop: CancellationToken) {
-        let open = TaskTracker::new();
-        let accepting = async {
+        let connections = TaskTracker::new();
+        let accept_loop = async {
             let mut newest: VecDeque<CancellationToken> = VecDeque::new();
             loop {
                 match listener.accept().await {
@@ -78,7 +78,7 @@ impl KubeStateListener {
                         {
                             oldest.cancel();
                         }
-                        open.spawn(async move {
+                        connections.spawn(async move {
                             stop.run_until_cancelled(server.serve_until_displaced(stream, displaced)).await;
                         });
                     }
@@ -89,18 +89,18 @@ impl KubeStateListener {
                 }
             }
         };
-        stop.run_until_cancelled(accepting).await;
-        open.close();
-        open.wait().await;
+        stop.run_until_cancelled(accept_loop).await;
+        connections.close();
+        connections.wait().await;
     }
 
     /// Serves a connection. `displaced` closes it, unless it has had an authorized request.
     async fn serve_until_displaced(&self, stream: TcpStream, displaced: CancellationToken) {
         let is_authorized = Arc::new(AtomicBool::new(false));
-        let mut serving = std::pin::pin!(self.serve_connection(stream, is_authorized.clone()));
-        let has_ended = displaced.run_until_cancelled(&mut serving).await.is_some();
+        let mut connection = std::pin::pin!(self.serve_connection(stream, is_authorized.clone()));
+        let has_ended = displaced.run_until_cancelled(&mut connection).await.is_some();
         if !has_ended && is_authorized.load(Ordering::Relaxed) {
-            serving.await;
+            connection.await;
         }
     }
 
@@ -126,20 +126,22 @@ impl KubeStateListener {
 
     async fn respond(&self, request: &Parts) -> Response<Body> {
         if request.uri.path() != PATH || request.method != Method::GET {
-            return refuse(StatusCode::NOT_FOUND, "only GET /metrics is served here");
+            return error_response(StatusCode::NOT_FOUND, "only GET /metrics is served here");
         }
         match self.check_access(request.headers.get(header::AUTHORIZATION)).await {
             StatusCode::OK => {}
-            StatusCode::UNAUTHORIZED => return refuse(StatusCode::UNAUTHORIZED, "send the token of a ServiceAccount"),
-            code => return refuse(code, "a role must allow to get the path /metrics/kube-state"),
+            StatusCode::UNAUTHORIZED => {
+                return error_response(StatusCode::UNAUTHORIZED, "send the token of a ServiceAccount");
+            }
+            code => return error_response(code, "a role must allow to get the path /metrics/kube-state"),
         }
         // The semaphore is never closed.
         let permit = self.responses.clone().acquire_owned().await.ok();
         let texts = ReceiverStream::new(start_encoding(self.api.lister(), permit));
         let frames = texts.map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
         let mut response = Response::new(BodyExt::boxed_unsync(StreamBody::new(frames)));
-        let form = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-        response.headers_mut().insert(header::CONTENT_TYPE, form);
+        let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
         response
     }
 
@@ -151,7 +153,7 @@ impl KubeStateListener {
             "spec": {"nonResourceAttributes": attributes}});
         let mut request = Request::new(Full::new(Bytes::from(review.to_string())));
         *request.method_mut() = Method::POST;
-        *request.uri_mut() = http::Uri::from_static(REVIEWS);
+        *request.uri_mut() = http::Uri::from_static(ACCESS_REVIEW_PATH);
         request.headers_mut().insert(header::AUTHORIZATION, token.clone());
         request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let response = self.api.handle(request).await;
@@ -178,7 +180,7 @@ fn start_encoding(objects: Arc<dyn Lister>, permit: Option<OwnedSemaphorePermit>
     receiver
 }
 
-fn refuse(code: StatusCode, text: &'static str) -> Response<Body> {
+fn error_response(code: StatusCode, text: &'static str) -> Response<Body> {
     let mut response = Response::new(BodyExt::boxed_unsync(Full::<Bytes>::from(format!("{text}\n"))));
     *response.status_mut() = code;
     response
@@ -191,10 +193,10 @@ mod tests {
     use rustls::pki_types::ServerName;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    fn new_listener(world: &TestServer) -> KubeStateListener {
+    fn new_listener(test_server: &TestServer) -> KubeStateListener {
         let keys = kybern_authn::pki::ClusterKeys::create(jiff::Timestamp::UNIX_EPOCH).unwrap();
         let identity = Identity::new(&keys.admin_certificate(jiff::Timestamp::UNIX_EPOCH).unwrap()).unwrap();
-        KubeStateListener::new(world.server.clone(), identity).unwrap()
+        KubeStateListener::new(test_server.server.clone(), identity).unwrap()
     }
 
     async fn get(listener: &KubeStateListener, path: &'static str, token: Option<&'static str>) -> (u16, String) {
@@ -211,10 +213,10 @@ mod tests {
 
     #[tokio::test]
     async fn only_clients_with_a_token_get_the_metrics() {
-        let world = TestServer::start().await;
+        let test_server = TestServer::start().await;
         let path = "/api/v1/namespaces/default/configmaps";
-        assert_eq!(world.call("POST", path, &objects::config_map("settings", "1")).await.code, 201);
-        let listener = new_listener(&world);
+        assert_eq!(test_server.call("POST", path, &objects::config_map("settings", "1")).await.code, 201);
+        let listener = new_listener(&test_server);
         assert_eq!(get(&listener, "/metrics", None).await.0, 401);
         assert_eq!(get(&listener, "/", Some("Bearer admin")).await.0, 404);
         let (code, text) = get(&listener, "/metrics", Some("Bearer admin")).await;
@@ -224,11 +226,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn idle_connections_give_way_to_a_scrape() {
-        let world = TestServer::start().await;
+    async fn idle_connections_do_not_block_a_scrape() {
+        let test_server = TestServer::start().await;
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, stop) = (socket.local_addr().unwrap(), CancellationToken::new());
-        tokio::spawn(new_listener(&world).run(socket, stop.clone()));
+        tokio::spawn(new_listener(&test_server).run(socket, stop.clone()));
         tls::provider().as_ref().clone().install_default().ok();
         let connector = tokio_rustls::TlsConnector::from(kybern_client::http::insecure_tls_config(&[]));
         let scrape = async {

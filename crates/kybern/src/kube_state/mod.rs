@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_are_named_by_their_labels() {
+    fn samples_are_labeled_with_namespace_and_name() {
         let mut samples = Samples::default();
         let kind = all_kinds().find(|kind| kind.resource == "replicasets").expect("the kind");
         let metadata = serde_json::json!({"namespace": "shop", "name": "web", "generation": 3});
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_exists_and_has_its_own_metrics() {
+    fn every_kind_exists_and_metric_names_are_unique() {
         let mut metrics = BTreeSet::new();
         for kind in all_kinds() {
             assert!(kybern_api::kinds::find(kind.group, kind.resource).is_some(), "{}", kind.resource);

@@ -78,7 +78,7 @@ fn add_ingress(ingress: &Value, samples: &mut ObjectSamples<'_>) {
             let (service, resource) = (&path["backend"]["service"], &path["backend"]["resource"]);
             let port = service["port"]["name"].as_str().map(str::to_owned);
             let port = port.unwrap_or_else(|| service["port"]["number"].to_string());
-            let place =
+            let route =
                 [("host", text(&rule["host"])), ("path", text(&path["path"])), ("path_type", text(&path["pathType"]))];
             let backend = if service.is_null() {
                 vec![
@@ -89,7 +89,7 @@ fn add_ingress(ingress: &Value, samples: &mut ObjectSamples<'_>) {
             } else {
                 vec![("service_name", text(&service["name"])), ("service_port", port.as_str())]
             };
-            samples.info("kube_ingress_path", &[&place[..], &backend].concat());
+            samples.info("kube_ingress_path", &[&route[..], &backend].concat());
         }
     }
     for tls in items(&spec["tls"]) {
@@ -105,7 +105,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn services_and_ingresses_have_their_addresses() {
+    fn service_and_ingress_metrics_include_addresses_and_paths() {
         let service = json!({
             "metadata": {"namespace": "a", "name": "b", "uid": "u"},
             "spec": {"type": "LoadBalancer"},
@@ -120,8 +120,8 @@ mod tests {
         let ingress = json!({
             "metadata": {"namespace": "a", "name": "b"},
             "spec": {"rules": [{"host": "h", "http": {"paths": paths}}]}});
-        let place = "host=\"h\",path=\"/\",path_type=\"Prefix\"";
-        let expected = format!("kube_ingress_path{{{place},service_name=\"web\",service_port=\"80\",}} 1");
+        let route = "host=\"h\",path=\"/\",path_type=\"Prefix\"";
+        let expected = format!("kube_ingress_path{{{route},service_name=\"web\",service_port=\"80\",}} 1");
         assert_samples("ingresses", &ingress, &[&expected, "kube_ingress_info{ingressclass=\"_default\",} 1"]);
     }
 }

@@ -63,13 +63,13 @@ fn add(pod: &Value, samples: &mut ObjectSamples<'_>) {
         samples.info("kube_pod_status_reason", &[("reason", reason)]);
     }
     for condition in items(&status["conditions"]) {
-        let (state, since) = (text(&condition["status"]), &condition["lastTransitionTime"]);
+        let (state, transition_time) = (text(&condition["status"]), &condition["lastTransitionTime"]);
         match text(&condition["type"]) {
             "Ready" => samples.condition("kube_pod_status_ready", &[], "condition", state),
             "PodScheduled" => {
                 samples.condition("kube_pod_status_scheduled", &[], "condition", state);
                 if state == "True" {
-                    samples.value("kube_pod_status_scheduled_time", since);
+                    samples.value("kube_pod_status_scheduled_time", transition_time);
                 } else {
                     samples.info("kube_pod_status_unschedulable", &[]);
                 }
@@ -77,11 +77,12 @@ fn add(pod: &Value, samples: &mut ObjectSamples<'_>) {
             _ => {}
         }
     }
-    let ends = items(&status["containerStatuses"]).iter().map(|status| &status["state"]["terminated"]["finishedAt"]);
+    let finish_times =
+        items(&status["containerStatuses"]).iter().map(|status| &status["state"]["terminated"]["finishedAt"]);
     if ["Succeeded", "Failed"].contains(&text(&status["phase"]))
-        && let Some(end) = ends.filter_map(to_number).reduce(f64::max)
+        && let Some(finish_time) = finish_times.filter_map(to_number).reduce(f64::max)
     {
-        samples.add("kube_pod_completion_time", &[], end);
+        samples.add("kube_pod_completion_time", &[], finish_time);
     }
     for metrics in &CONTAINERS {
         items(&status[metrics.field]).iter().for_each(|status| add_container(status, metrics, samples));
@@ -164,7 +165,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn pods_have_their_state_and_resources() {
+    fn pod_metrics_include_state_and_resources() {
         let resources = json!({"requests": {"cpu": "250m", "nvidia.com/gpu": 1}, "limits": {"memory": "1Ki"}});
         let state = json!({"waiting": {"reason": "CrashLoopBackOff"}});
         let last = json!({"terminated": {"reason": "OOMKilled"}});

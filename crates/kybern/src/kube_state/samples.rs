@@ -14,8 +14,8 @@ impl Samples {
     /// Returns the text of each metric.
     pub fn into_texts(self) -> impl Iterator<Item = String> {
         self.0.into_iter().map(|(metric, samples)| {
-            let form = if metric.ends_with("_total") { "counter" } else { "gauge" };
-            format!("# TYPE {metric} {form}\n{samples}")
+            let metric_type = if metric.ends_with("_total") { "counter" } else { "gauge" };
+            format!("# TYPE {metric} {metric_type}\n{samples}")
         })
     }
 }
@@ -59,8 +59,8 @@ impl<'a> ObjectSamples<'a> {
     }
 
     /// Adds a sample for each possible value of a label. That of the current one is 1.
-    pub fn state(&mut self, metric: &'static str, label: &str, all: &[&str], current: &str) {
-        for value in all {
+    pub fn state(&mut self, metric: &'static str, label: &str, possible_values: &[&str], current: &str) {
+        for value in possible_values {
             self.add(metric, &[(label, value)], f64::from(u8::from(*value == current)));
         }
     }
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn values_of_all_types_are_numbers() {
+    fn quantities_and_booleans_are_converted_to_numbers() {
         let values = [json!("100m"), json!("1Gi"), json!(true), json!(3), json!("x"), json!({})];
         let expected = [Some(0.1), Some(1_073_741_824.0), Some(1.0), Some(3.0), None, None];
         assert_eq!(values.each_ref().map(to_number), expected);

@@ -103,7 +103,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn claims_and_volumes_have_their_phase_and_size() {
+    fn claim_and_volume_metrics_include_phase_and_size() {
         let claim = json!({
             "metadata": {"namespace": "a", "name": "b"},
             "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Ki"}}},
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_only_have_their_type() {
+    fn secret_metrics_include_the_type_but_no_data() {
         let secret = json!({"metadata": {"namespace": "a", "name": "b"}, "type": "Opaque", "data": {"k": "xyzzy"}});
         assert_samples("secrets", &secret, &["kube_secret_type{type=\"Opaque\",} 1"]);
         assert!(!super::super::tests::encode("secrets", &secret).contains("xyzzy"));

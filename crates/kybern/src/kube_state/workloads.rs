@@ -158,16 +158,16 @@ fn add_deployment(object: &Value, samples: &mut ObjectSamples<'_>) {
     }
     let replicas = object["spec"]["replicas"].as_f64().unwrap_or(1.0);
     let update = &object["spec"]["strategy"]["rollingUpdate"];
-    if let Some(value) = scale(&update["maxUnavailable"], replicas, f64::floor) {
+    if let Some(value) = resolve_int_or_percent(&update["maxUnavailable"], replicas, f64::floor) {
         samples.add("kube_deployment_spec_strategy_rollingupdate_max_unavailable", &[], value);
     }
-    if let Some(value) = scale(&update["maxSurge"], replicas, f64::ceil) {
+    if let Some(value) = resolve_int_or_percent(&update["maxSurge"], replicas, f64::ceil) {
         samples.add("kube_deployment_spec_strategy_rollingupdate_max_surge", &[], value);
     }
 }
 
 /// Returns a number, or a percentage of the replicas.
-fn scale(value: &Value, replicas: f64, round: fn(f64) -> f64) -> Option<f64> {
+fn resolve_int_or_percent(value: &Value, replicas: f64, round: fn(f64) -> f64) -> Option<f64> {
     match value.as_str() {
         Some(text) => text.strip_suffix('%')?.parse::<f64>().ok().map(|percent| round(percent * replicas / 100.0)),
         None => value.as_f64(),
@@ -254,7 +254,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn deployments_have_their_replicas_and_conditions() {
+    fn deployment_metrics_include_replicas_and_conditions() {
         let object = json!({
             "metadata": {"namespace": "shop", "name": "web"},
             "spec": {"replicas": 5, "strategy": {"rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}}},
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_have_their_result_and_cron_jobs_their_next_time() {
+    fn job_metrics_include_the_result_and_cron_job_metrics_the_next_run() {
         let status = json!({"failed": 2, "conditions": [{"type": "Failed", "status": "True", "reason": "Limit"}]});
         let owners = json!([{"kind": "CronJob", "name": "backup", "controller": true}]);
         let job = json!({"metadata": {"namespace": "a", "name": "b", "ownerReferences": owners}, "status": status});

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// Annotation of an object that a manifest has created: the path of the file. All other objects are never pruned, also
 /// if a manifest has changed them.
-const OWNER: &str = "kybern.io/manifest";
+const OWNER_ANNOTATION: &str = "kybern.io/manifest";
 /// Field manager.
 pub const MANAGER: &str = "kybern-manifests";
 /// Time for which a manifest waits until the custom resources that it defines are served.
@@ -50,7 +50,7 @@ impl Applier<'_> {
         }
         match errors.as_slice() {
             [] => Ok(()),
-            [only] => bail!("{only}"),
+            [only_error] => bail!("{only_error}"),
             [first, others @ ..] => bail!("{first} (and {} further errors)", others.len()),
         }
     }
@@ -60,7 +60,7 @@ impl Applier<'_> {
         let kind = self.wait_for_kind(&id, deadline).await?;
         let namespace = namespace_of(&id, &kind);
         // An object that somebody else has created stays when the manifest is removed.
-        let is_own = match self.api.get(&kind.resource, &namespace, &id.name).await {
+        let is_owned = match self.api.get(&kind.resource, &namespace, &id.name).await {
             // Changes to this object would be lost when it is gone.
             Ok(existing) if existing.metadata.deletion_timestamp.is_some() => {
                 bail!("the former object is still being deleted")
@@ -69,7 +69,7 @@ impl Applier<'_> {
             Err(status) if status.reason == Reason::NotFound => true,
             Err(status) => return Err(status.into()),
         };
-        prepare(&mut content, is_own.then_some(file));
+        prepare(&mut content, is_owned.then_some(file));
         let query = [("fieldManager", MANAGER), ("force", "true")];
         let query = query.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec();
         let target =
@@ -88,7 +88,7 @@ impl Applier<'_> {
 
     async fn wait_for_kind(&self, id: &ObjectId, deadline: Instant) -> Result<ServedKind> {
         let mut kinds = self.custom_kinds.clone();
-        let found = async {
+        let wait = async {
             loop {
                 let current = kinds.borrow_and_update().clone();
                 if let Some(kind) = find_kind(id, &current) {
@@ -99,8 +99,8 @@ impl Applier<'_> {
                 }
             }
         };
-        let unknown = || anyhow!("no matches for kind \"{}\" in version \"{}\"", id.kind, id.api_version);
-        tokio::time::timeout_at(deadline, found).await.map_err(|_| unknown())
+        let unknown_kind = || anyhow!("no matches for kind \"{}\" in version \"{}\"", id.kind, id.api_version);
+        tokio::time::timeout_at(deadline, wait).await.map_err(|_| unknown_kind())
     }
 
     /// Deletes those objects that this file has created. Continues after an error.
@@ -110,19 +110,19 @@ impl Applier<'_> {
     pub async fn prune<'a>(&self, file: &str, objects: impl IntoIterator<Item = &'a ObjectId>) -> Result<()> {
         let mut objects: Vec<&ObjectId> = objects.into_iter().collect();
         objects.sort_by_key(|id| std::cmp::Reverse(creation_rank(&id.kind)));
-        let mut first = Ok(());
+        let mut result = Ok(());
         for id in objects {
             let deleted = self.delete_owned(file, id).await.with_context(|| format!("cannot delete {id}"));
-            first = first.and(deleted);
+            result = result.and(deleted);
         }
-        first
+        result
     }
 
     /// Lets another file own an object of `file`, so that it is deleted with that one.
     ///
     /// # Errors
     /// Fails if the object cannot be read or changed.
-    pub async fn transfer(&self, file: &str, id: &ObjectId, other: &str) -> Result<()> {
+    pub async fn transfer(&self, file: &str, id: &ObjectId, new_owner: &str) -> Result<()> {
         let current = self.custom_kinds.borrow().clone();
         let Some(kind) = find_kind(id, &current) else { return Ok(()) };
         let (namespace, name) = (namespace_of(id, &kind), id.name.clone());
@@ -135,7 +135,7 @@ impl Applier<'_> {
         }
         let query = vec![("fieldManager".to_owned(), MANAGER.to_owned())];
         let target = Target { resource: kind.resource, namespace, name, subresource: String::new(), query, term: 0 };
-        let patch = json!({"metadata": {"annotations": {OWNER: other}}});
+        let patch = json!({"metadata": {"annotations": {OWNER_ANNOTATION: new_owner}}});
         self.api.write(&target, Write::Patch(MERGE_PATCH, patch.to_string().into())).await?;
         Ok(())
     }
@@ -198,7 +198,7 @@ fn namespace_of(id: &ObjectId, kind: &ServedKind) -> String {
 /// Returns the file that has created an object.
 fn owner(object: &Object) -> Result<Option<String>> {
     let tree = object.tree().context("cannot read the existing object")?;
-    Ok(tree["metadata"]["annotations"][OWNER].as_str().map(str::to_owned))
+    Ok(tree["metadata"]["annotations"][OWNER_ANNOTATION].as_str().map(str::to_owned))
 }
 
 /// Removes the fields that the server sets, and adds the owner.
@@ -212,7 +212,7 @@ fn prepare(content: &mut Value, owner: Option<&str>) {
     }
     // The server refuses annotations of another type.
     if let Some(annotations) = annotations.as_object_mut() {
-        annotations.insert(OWNER.to_owned(), owner.into());
+        annotations.insert(OWNER_ANNOTATION.to_owned(), owner.into());
     }
 }
 
@@ -226,13 +226,13 @@ mod tests {
     const CONFIG_MAP: &str =
         "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: NAME, uid: x, resourceVersion: '1'}\ndata: {key: '2'}\n";
 
-    async fn apply(world: &TestServer, text: &str) -> Result<()> {
-        let api = world.admin();
-        let applier = Applier { api: api.as_ref(), custom_kinds: world.server.custom_kinds() };
+    async fn apply(test_server: &TestServer, text: &str) -> Result<()> {
+        let api = test_server.admin();
+        let applier = Applier { api: api.as_ref(), custom_kinds: test_server.server.custom_kinds() };
         applier.apply("a.yaml", parse(text.as_bytes()).unwrap()).await
     }
 
-    async fn prune(world: &TestServer, file: &str, names: &[&str]) {
+    async fn prune(test_server: &TestServer, file: &str, names: &[&str]) {
         let id = |name: &&str| ObjectId {
             api_version: "v1".into(),
             kind: "ConfigMap".into(),
@@ -240,35 +240,35 @@ mod tests {
             ..ObjectId::default()
         };
         let ids: Vec<ObjectId> = names.iter().map(id).collect();
-        let api = world.admin();
-        Applier { api: api.as_ref(), custom_kinds: world.server.custom_kinds() }.prune(file, &ids).await.unwrap();
+        let api = test_server.admin();
+        Applier { api: api.as_ref(), custom_kinds: test_server.server.custom_kinds() }.prune(file, &ids).await.unwrap();
     }
 
-    async fn names(world: &TestServer) -> Vec<String> {
-        let list = world.call("GET", CONFIG_MAPS, &Value::Null).await.json();
+    async fn names(test_server: &TestServer) -> Vec<String> {
+        let list = test_server.call("GET", CONFIG_MAPS, &Value::Null).await.json();
         let items = list["items"].as_array().into_iter().flatten();
         items.filter_map(|item| item["metadata"]["name"].as_str().map(str::to_owned)).collect()
     }
 
     #[tokio::test]
     async fn only_objects_that_came_from_the_file_are_pruned() {
-        let world = TestServer::start().await;
-        assert_eq!(world.call("POST", CONFIG_MAPS, &objects::config_map("users", "1")).await.code, 201);
-        let one = |name: &str| CONFIG_MAP.replace("NAME", name);
-        apply(&world, &[one("own"), one("users")].join("---\n")).await.unwrap();
-        let changed = world.call("GET", &format!("{CONFIG_MAPS}/users"), &Value::Null).await.json();
+        let test_server = TestServer::start().await;
+        assert_eq!(test_server.call("POST", CONFIG_MAPS, &objects::config_map("users", "1")).await.code, 201);
+        let manifest = |name: &str| CONFIG_MAP.replace("NAME", name);
+        apply(&test_server, &[manifest("own"), manifest("users")].join("---\n")).await.unwrap();
+        let changed = test_server.call("GET", &format!("{CONFIG_MAPS}/users"), &Value::Null).await.json();
         assert_eq!(changed["data"]["key"], "2", "an existing object is changed");
-        prune(&world, "other.yaml", &["own", "users", "none"]).await;
-        assert_eq!(names(&world).await, ["own", "users"]);
-        prune(&world, "a.yaml", &["own", "users", "none"]).await;
-        assert_eq!(names(&world).await, ["users"]);
+        prune(&test_server, "other.yaml", &["own", "users", "none"]).await;
+        assert_eq!(names(&test_server).await, ["own", "users"]);
+        prune(&test_server, "a.yaml", &["own", "users", "none"]).await;
+        assert_eq!(names(&test_server).await, ["users"]);
     }
 
     #[tokio::test]
     async fn versions_and_implied_namespaces_do_not_change_the_identity() {
-        let world = TestServer::start().await;
-        let api = world.admin();
-        let applier = Applier { api: api.as_ref(), custom_kinds: world.server.custom_kinds() };
+        let test_server = TestServer::start().await;
+        let api = test_server.admin();
+        let applier = Applier { api: api.as_ref(), custom_kinds: test_server.server.custom_kinds() };
         let identity = |api_version: &str, kind: &str, namespace: &str| {
             let [api_version, kind, namespace] = [api_version, kind, namespace].map(str::to_owned);
             applier.identity(&ObjectId { api_version, kind, namespace, name: "web".into() })
@@ -281,18 +281,18 @@ mod tests {
 
     #[tokio::test]
     async fn an_object_that_is_being_deleted_is_applied_later() {
-        let world = TestServer::start().await;
-        let mut leaving = objects::config_map("leaving", "1");
-        leaving["metadata"]["finalizers"] = json!(["example.org/wait"]);
-        assert_eq!(world.call("POST", CONFIG_MAPS, &leaving).await.code, 201);
-        assert_eq!(world.call("DELETE", &format!("{CONFIG_MAPS}/leaving"), &Value::Null).await.code, 200);
-        let error = apply(&world, &CONFIG_MAP.replace("NAME", "leaving")).await.unwrap_err().to_string();
+        let test_server = TestServer::start().await;
+        let mut terminating = objects::config_map("leaving", "1");
+        terminating["metadata"]["finalizers"] = json!(["example.org/wait"]);
+        assert_eq!(test_server.call("POST", CONFIG_MAPS, &terminating).await.code, 201);
+        assert_eq!(test_server.call("DELETE", &format!("{CONFIG_MAPS}/leaving"), &Value::Null).await.code, 200);
+        let error = apply(&test_server, &CONFIG_MAP.replace("NAME", "leaving")).await.unwrap_err().to_string();
         assert!(error.contains("still being deleted"), "{error}");
     }
 
     #[tokio::test]
     async fn a_manifest_can_contain_definitions_and_their_objects() {
-        let world = TestServer::start().await;
+        let test_server = TestServer::start().await;
         let text = "\
 apiVersion: example.org/v1\nkind: Widget\nmetadata: {name: w}\n---\n\
 apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\nmetadata: {name: widgets.example.org}\n\
@@ -300,7 +300,7 @@ spec:\n  group: example.org\n  scope: Namespaced\n  names: {plural: widgets, kin
 \x20 - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}\n";
         const TIME: &str = "2026-01-01T00:00:00Z";
         // The names of a definition are accepted by a controller, which does not run here.
-        let accepting = async {
+        let accept_names = async {
             let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.org/status";
             let conditions = json!([
                 {"type": "NamesAccepted", "status": "True", "reason": "T", "message": "", "lastTransitionTime": TIME},
@@ -308,23 +308,23 @@ spec:\n  group: example.org\n  scope: Namespaced\n  names: {plural: widgets, kin
             ]);
             let names = json!({"plural": "widgets", "kind": "Widget", "singular": "widget", "listKind": "WidgetList"});
             let status = json!({"status": {"conditions": conditions, "acceptedNames": names}});
-            while world.call("PATCH", path, &status).await.code != 200 {
+            while test_server.call("PATCH", path, &status).await.code != 200 {
                 tokio::task::yield_now().await;
             }
         };
-        let (applied, ()) = tokio::join!(apply(&world, text), accepting);
+        let (applied, ()) = tokio::join!(apply(&test_server, text), accept_names);
         applied.unwrap();
         let path = "/apis/example.org/v1/namespaces/default/widgets/w";
-        assert_eq!(world.call("GET", path, &Value::Null).await.code, 200);
+        assert_eq!(test_server.call("GET", path, &Value::Null).await.code, 200);
     }
 
     #[tokio::test]
     async fn an_invalid_object_does_not_stop_the_others() {
-        let world = TestServer::start().await;
+        let test_server = TestServer::start().await;
         let text = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: UPPER}\n---\n\
 apiVersion: v1\nkind: ConfigMap\nmetadata: {name: lower}\n";
-        let error = apply(&world, text).await.unwrap_err().to_string();
+        let error = apply(&test_server, text).await.unwrap_err().to_string();
         assert!(error.starts_with("ConfigMap UPPER: ") && error.contains("metadata.name"), "{error}");
-        assert_eq!(names(&world).await, ["lower"]);
+        assert_eq!(names(&test_server).await, ["lower"]);
     }
 }

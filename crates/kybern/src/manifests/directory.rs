@@ -75,20 +75,20 @@ impl DirectoryContent {
         let mut content = Self::default();
         content.add_directory(root, "", 0)?;
         let skipped = &content.skipped;
-        content.files.retain(|name, _| !is_below(skipped, name));
+        content.files.retain(|name, _| !contains_path_or_parent(skipped, name));
         Ok(content)
     }
 
     /// Returns true if a file is neither applied nor pruned.
     pub fn is_skipped(&self, name: &str) -> bool {
-        is_below(&self.skipped, name)
+        contains_path_or_parent(&self.skipped, name)
     }
 
     fn add_directory(&mut self, directory: &Path, prefix: &str, depth: usize) -> Result<()> {
-        let about = || format!("cannot read {}", directory.display());
+        let error_context = || format!("cannot read {}", directory.display());
         self.directories.push(directory.to_owned());
-        for entry in fs::read_dir(directory).with_context(about)? {
-            let path = entry.with_context(about)?.path();
+        for entry in fs::read_dir(directory).with_context(error_context)? {
+            let path = entry.with_context(error_context)?.path();
             let Some(file_name) = path.file_name().and_then(|name| name.to_str()) else { continue };
             let name = format!("{prefix}{file_name}");
             if let Some(skipped) = name.strip_suffix(SKIP_SUFFIX) {
@@ -97,7 +97,7 @@ impl DirectoryContent {
                 if depth < MAX_DEPTH && !file_name.starts_with('.') {
                     self.add_directory(&path, &format!("{name}/"), depth + 1)?;
                 }
-            } else if let Some(is_chart) = find_type(&path, file_name) {
+            } else if let Some(is_chart) = classify_file(&path, file_name) {
                 self.add_file(name, path, is_chart)?;
             } else if !path.exists() {
                 // This may be a link to a directory on a disk that is not mounted yet.
@@ -114,9 +114,9 @@ impl DirectoryContent {
         let values = path.with_file_name(format!("{}{VALUES_SUFFIX}", release_name(&path)));
         let values = Some(values).filter(|values| is_chart && values.is_file());
         let mut digest = FileDigest::default();
-        let read = digest.add(&path, 0).and_then(|()| values.iter().try_for_each(|values| digest.add(values, 0)));
+        let hashed = digest.add(&path, 0).and_then(|()| values.iter().try_for_each(|values| digest.add(values, 0)));
         self.directories.append(&mut digest.directories);
-        match read {
+        match hashed {
             // `command > file` empties the file first, and leaves it so if the command fails.
             Ok(()) if !is_chart && digest.size == 0 => {
                 self.skipped.insert(name);
@@ -145,12 +145,12 @@ pub fn has_name(file: &str, name: &str) -> bool {
 }
 
 /// Returns true if a file or one of the directories above it is among `names`.
-fn is_below(names: &BTreeSet<String>, file: &str) -> bool {
+fn contains_path_or_parent(names: &BTreeSet<String>, file: &str) -> bool {
     names.contains(file) || file.match_indices('/').any(|(end, _)| names.contains(&file[..end]))
 }
 
 /// Returns true for a chart, false for a manifest, and None for any other file.
-fn find_type(path: &Path, name: &str) -> Option<bool> {
+fn classify_file(path: &Path, name: &str) -> Option<bool> {
     if name.starts_with('.') || name.ends_with(VALUES_SUFFIX) {
         return None;
     }
@@ -218,8 +218,8 @@ pub fn open(root: &Path) -> Result<String> {
     {
         return Ok(id);
     }
-    let about = || format!("cannot create {}", root.display());
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(root).with_context(about)?;
+    let error_context = || format!("cannot create {}", root.display());
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(root).with_context(error_context)?;
     let id = SystemIdGenerator.uid();
     write_private(&id_file, id.as_bytes(), false)?;
     Ok(id)
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_are_away_for_a_while_do_not_count_as_removed() {
+    fn temporarily_unavailable_files_do_not_count_as_removed() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), &[("a.yaml", "a"), ("empty.yaml", ""), ("off/b.yaml", "b"), ("off.skip", "")]);
         std::os::unix::fs::symlink("/nonexistent", dir.path().join("disk")).unwrap();
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn manifests_have_the_names_of_k3s() {
+    fn disable_matches_file_names_as_in_k3s() {
         for file in ["web.yaml", "shop/web.json", "web/pods.yaml", "web", "web-1.2.3.tgz"] {
             assert!(has_name(file, "web") && !has_name(file, ""), "{file}");
         }

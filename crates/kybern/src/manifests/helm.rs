@@ -71,18 +71,18 @@ impl ChartRelease {
         }
     }
 
-    /// Reads a HelmChart object of k3s. Charts with relative paths are in `statics`.
+    /// Reads a HelmChart object of k3s. Charts with relative paths are in `static_dir`.
     ///
     /// # Errors
     /// Fails if a field is invalid or unsupported.
-    pub fn of_object(object: &ManifestObject, statics: &Path) -> Result<Self> {
+    pub fn of_object(object: &ManifestObject, static_dir: &Path) -> Result<Self> {
         let spec = HelmChartSpec::deserialize(&object.content["spec"]).context("spec")?;
         if let Some(field) = spec.others.keys().find(|field| !IGNORED_FIELDS.contains(&field.as_str())) {
             bail!("spec.{field} is not supported");
         }
         let chart = match spec.chart.strip_prefix(STATIC_CHARTS) {
             Some(file) if file.split('/').any(|part| part == "..") => bail!("spec.chart: must not contain .."),
-            Some(file) => statics.join(file).display().to_string(),
+            Some(file) => static_dir.join(file).display().to_string(),
             None => spec.chart,
         };
         if chart.is_empty() && spec.chart_content.is_empty() {
@@ -155,8 +155,8 @@ pub fn release_name(path: &Path) -> String {
         let is_number = |part: Option<&str>| part.is_some_and(|part| part.starts_with(|c: char| c.is_ascii_digit()));
         is_number(numbers.next()) && is_number(numbers.next()) && is_number(numbers.next())
     };
-    let version = name.match_indices('-').find(|(at, _)| is_version(&name[at + 1..]));
-    name[..version.map_or(name.len(), |(at, _)| at)].to_owned()
+    let version = name.match_indices('-').find(|(index, _)| is_version(&name[index + 1..]));
+    name[..version.map_or(name.len(), |(index, _)| index)].to_owned()
 }
 
 /// Returns a flag of `helm` for a single value. As in k3s, texts stay texts, except truth values and null.
@@ -202,8 +202,8 @@ impl Helm {
     pub async fn install(&self, release: &ChartRelease) -> Result<()> {
         let mut files = TemporaryFiles::default();
         // Otherwise, helm keeps the values of the last time if there are none now.
-        let begin = ["upgrade", "--install", "--create-namespace", "--reset-values"];
-        let mut arguments: Vec<String> = begin.map(str::to_owned).into();
+        let base_arguments = ["upgrade", "--install", "--create-namespace", "--reset-values"];
+        let mut arguments: Vec<String> = base_arguments.map(str::to_owned).into();
         let mut flag = |name: &str, value: &str| {
             if !value.is_empty() {
                 arguments.push(format!("--{name}={value}"));
@@ -241,7 +241,7 @@ impl Helm {
         let namespace = format!("--namespace={}", id.namespace);
         match self.run(&["uninstall".into(), namespace, "--".into(), id.name.clone()]).await {
             Err(error) if error.to_string().contains("release: not found") => Ok(()),
-            done => done,
+            result => result,
         }
     }
 
@@ -299,8 +299,9 @@ mod tests {
     #[test]
     fn charts_of_k3s_become_releases() {
         let read = |spec: &str| {
-            let head = "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: web, namespace: kube-system}";
-            let text = format!("{head}\nspec: {spec}");
+            let header =
+                "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: web, namespace: kube-system}";
+            let text = format!("{header}\nspec: {spec}");
             let object = parse(text.as_bytes()).unwrap().remove(0);
             assert!(is_helm_chart(&object.id));
             ChartRelease::of_object(&object, Path::new("/static"))
@@ -338,11 +339,11 @@ mod tests {
         std::fs::write(&program, script).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
         helm.install(&release).await.unwrap();
-        let said = std::fs::read_to_string(dir.path().join("said")).unwrap();
+        let log = std::fs::read_to_string(dir.path().join("said")).unwrap();
         let expected =
             "/k upgrade --install --create-namespace --reset-values --namespace=shop --history-max=5 --values=";
-        assert!(said.starts_with(expected), "{said}");
-        assert!(said.contains(" -- web -x\n") && said.ends_with("a: 1\n"), "{said}");
+        assert!(log.starts_with(expected), "{log}");
+        assert!(log.contains(" -- web -x\n") && log.ends_with("a: 1\n"), "{log}");
         assert!(std::fs::read_dir(dir.path().join("home")).unwrap().next().is_none(), "the values are removed");
         assert_eq!(helm.uninstall(&release.id()).await.unwrap_err().to_string(), "helm: no");
     }

@@ -144,19 +144,19 @@ impl ManifestController {
     pub async fn run(self, stop: CancellationToken) {
         let (resource, selection) = (ManifestRecord::resource(), ManifestRecord::selection());
         let records = Informer::start(self.api.clone(), resource, selection, None, stop.child_token());
-        if let Some(Err(error)) = stop.run_until_cancelled(self.follow(&records)).await {
+        if let Some(Err(error)) = stop.run_until_cancelled(self.watch_and_reconcile(&records)).await {
             tracing::error!("cannot watch the manifests directory: {error:#}; restart the server to try again");
         }
     }
 
-    async fn follow(&self, records: &Arc<Informer>) -> Result<()> {
+    async fn watch_and_reconcile(&self, records: &Arc<Informer>) -> Result<()> {
         records.wait_for_sync().await;
         let (mut progress, mut files) = (Progress::default(), FileEvents::new()?);
         let mut changes = records.subscribe();
         let (mut kinds, mut members) = (self.custom_kinds.clone(), self.members.clone());
         let mut leadership = self.leadership.clone();
         loop {
-            let next = match self.pass(records, &mut files, &mut progress).await {
+            let next = match self.reconcile(records, &mut files, &mut progress).await {
                 Ok(next) => next,
                 Err(error) => {
                     tracing::warn!("cannot apply the manifests: {error:#}; trying again");
@@ -175,8 +175,8 @@ impl ManifestController {
                     tokio::time::sleep(DEBOUNCE).await;
                 }
                 Some(_) = changes.recv() => while changes.try_recv().is_ok() {},
-                Some(task) = progress.charts.next() => if let Ok(written) = progress.take_result(task) {
-                    records.wait_until(|store| store.revision() >= written).await;
+                Some(task) = progress.charts.next() => if let Ok(record_revision) = progress.take_result(task) {
+                    records.wait_until(|store| store.revision() >= record_revision).await;
                 },
                 Ok(()) = kinds.changed() => progress.retry_now(),
                 Ok(()) = members.changed() => {}
@@ -187,7 +187,7 @@ impl ManifestController {
     }
 
     /// Reads the directory, publishes the own copies, and runs the due tasks. Returns the time of the next task.
-    async fn pass<'a>(
+    async fn reconcile<'a>(
         &'a self,
         records: &Informer,
         files: &mut FileEvents,
@@ -212,16 +212,17 @@ impl ManifestController {
         self.publish(records, &content, &id).await?;
         let (due, mut next) = self.find_due(records, &content, progress);
         // Objects can move from one file to another. So nothing is deleted before all files are applied.
-        let starting = futures::stream::iter(due).map(|task| self.start(task)).buffer_unordered(MAX_CONCURRENT);
-        let started: Vec<_> = starting.collect().await;
+        let start_tasks = futures::stream::iter(due).map(|task| self.start(task)).buffer_unordered(MAX_CONCURRENT);
+        let started: Vec<_> = start_tasks.collect().await;
         let (charts, others): (Vec<_>, Vec<_>) = started.into_iter().partition(StartedTask::has_charts);
         charts.into_iter().for_each(|task| progress.add_charts(self, task));
-        let working = futures::stream::iter(others).map(|task| self.complete(task)).buffer_unordered(MAX_CONCURRENT);
-        let results: Vec<_> = working.collect().await;
+        let complete_tasks =
+            futures::stream::iter(others).map(|task| self.complete(task)).buffer_unordered(MAX_CONCURRENT);
+        let results: Vec<_> = complete_tasks.collect().await;
         let mut revision = 0;
         for task in results {
             match progress.take_result(task) {
-                Ok(written) => revision = revision.max(written),
+                Ok(record_revision) => revision = revision.max(record_revision),
                 Err(retry) => next = Some(next.map_or(retry, |next| next.min(retry))),
             }
         }
@@ -231,7 +232,7 @@ impl ManifestController {
 
     /// Publishes the own copies of all files, and those that were removed.
     async fn publish(&self, records: &Informer, content: &DirectoryContent, id: &str) -> Result<()> {
-        let (known, servers) = (known_records(records), self.servers());
+        let (records_by_file, servers) = (known_records(records), self.servers());
         let mut revision = 0;
         for (name, file) in &content.files {
             let copy = FileCopy {
@@ -240,11 +241,11 @@ impl ManifestController {
                 modified: file.modified,
                 directory: id.to_owned(),
             };
-            if known.get(name).and_then(|record| record.copies.get(&self.server)) != Some(&copy) {
+            if records_by_file.get(name).and_then(|record| record.copies.get(&self.server)) != Some(&copy) {
                 revision = self.patch_record(name, &copy_patch(name, &self.server, Some(&copy))).await?;
             }
         }
-        for (name, record) in &known {
+        for (name, record) in &records_by_file {
             let is_present = content.files.contains_key(name);
             let is_removed = !is_present && !content.is_skipped(name);
             let is_outdated = |copy: &&FileCopy| {
@@ -275,7 +276,7 @@ impl ManifestController {
         progress: &mut Progress<'_>,
     ) -> (Vec<DueTask>, Option<Instant>) {
         let servers = self.servers();
-        let leads = self.leadership.borrow().leading;
+        let is_leader = self.leadership.borrow().leading;
         let (mut due, mut next, now) = (Vec::new(), None::<Instant>, Instant::now());
         if !servers.contains(&self.server) {
             // The list of servers is not complete yet.
@@ -287,7 +288,7 @@ impl ManifestController {
             if progress.releases.contains_key(&name) {
                 continue;
             }
-            let (file, delay) = match record.duty(&self.server, &servers, leads) {
+            let (file, delay) = match record.duty(&self.server, &servers, is_leader) {
                 Duty::None => {
                     progress.waiting.remove(&name);
                     progress.failures.remove(&name);
@@ -302,13 +303,13 @@ impl ManifestController {
                 }
             };
             let hash = file.as_ref().map(|file| file.hash.as_str()).unwrap_or_default();
-            let at = progress.waiting_since(&name, hash, now) + delay;
-            let failed = progress.failures.get(&name).filter(|failure| failure.hash == hash);
-            let at = failed.map_or(at, |failure| failure.next.max(at));
-            if at <= now {
+            let due_at = progress.waiting_since(&name, hash, now) + delay;
+            let last_failure = progress.failures.get(&name).filter(|failure| failure.hash == hash);
+            let due_at = last_failure.map_or(due_at, |failure| failure.next.max(due_at));
+            if due_at <= now {
                 due.push(DueTask { record, file });
             } else {
-                next = Some(next.map_or(at, |next| next.min(at)));
+                next = Some(next.map_or(due_at, |next| next.min(due_at)));
             }
         }
         (due, next)
@@ -363,17 +364,17 @@ impl ManifestController {
 
     /// Returns the newest records of all files.
     async fn load_records(&self) -> Result<Vec<ManifestRecord>> {
-        let listed = self.api.list(&ManifestRecord::resource(), &ManifestRecord::selection()).await?;
-        let records = listed.items.iter().filter_map(|item| item.tree().ok());
+        let response = self.api.list(&ManifestRecord::resource(), &ManifestRecord::selection()).await?;
+        let records = response.items.iter().filter_map(|item| item.tree().ok());
         Ok(records.map(|record| ManifestRecord::parse(&record)).collect())
     }
 
     /// Completes a task.
     async fn complete(&self, task: StartedTask) -> CompletedTask {
         let StartedTask { task: DueTask { record, file }, created, mut recorded } = task;
-        let done = self.finish(&record.file, created, &mut recorded).await;
+        let outcome = self.finish(&record.file, created, &mut recorded).await;
         let Some(file) = file else {
-            let pruned = match done {
+            let pruned = match outcome {
                 Ok(()) => self.delete_record(&record.file).await.map(|()| 0),
                 Err(error) => Err(error),
             };
@@ -385,11 +386,11 @@ impl ManifestController {
             }
             return (record.file, String::new(), pruned);
         };
-        let error = done.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default();
+        let error = outcome.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default();
         let result = ApplyResult { hash: file.hash.clone(), objects: recorded, error };
-        let written =
+        let record_revision =
             if result == record.result { Ok(0) } else { self.patch_record(&record.file, &result_patch(&result)).await };
-        let applied = done.and(written);
+        let applied = outcome.and(record_revision);
         self.report(&record.file, &applied);
         (record.file, file.hash, applied)
     }
@@ -402,8 +403,8 @@ impl ManifestController {
         }
         objects?;
         let applier = self.applier();
-        let kept: BTreeSet<ObjectId> = ids.iter().map(|id| applier.identity(id)).collect();
-        let removed: Vec<&ObjectId> = recorded.iter().filter(|id| !kept.contains(&applier.identity(id))).collect();
+        let desired: BTreeSet<ObjectId> = ids.iter().map(|id| applier.identity(id)).collect();
+        let removed: Vec<&ObjectId> = recorded.iter().filter(|id| !desired.contains(&applier.identity(id))).collect();
         self.delete(file, removed).await?;
         *recorded = ids;
         Ok(())
@@ -417,17 +418,17 @@ impl ManifestController {
         let parsed = objects::parse(&file.read()?)?;
         // A cluster that was imported from k3s has this custom resource, but no controller for it.
         let (charts, objects): (Vec<_>, Vec<_>) = parsed.into_iter().partition(|object| is_helm_chart(&object.id));
-        let statics = self.data_dir.join("server/static");
+        let static_dir = self.data_dir.join("server/static");
         let release =
-            |chart: &ManifestObject| ChartRelease::of_object(chart, &statics).with_context(|| chart.id.to_string());
+            |chart: &ManifestObject| ChartRelease::of_object(chart, &static_dir).with_context(|| chart.id.to_string());
         Ok((objects, charts.iter().map(release).collect::<Result<_>>()?))
     }
 
     /// Deletes the record of a file that no server has any more.
     async fn delete_record(&self, file: &str) -> Result<()> {
         let (resource, name) = (ManifestRecord::resource(), ManifestRecord::name(file));
-        let at = ObjectPath { resource: &resource, namespace: NAMESPACE, name: &name, subresource: "" };
-        match self.writer().delete(at, &DeleteOptions::default()).await {
+        let path = ObjectPath { resource: &resource, namespace: NAMESPACE, name: &name, subresource: "" };
+        match self.writer().delete(path, &DeleteOptions::default()).await {
             Err(status) if status.reason != Reason::NotFound => Err(status.into()),
             _ => Ok(()),
         }
@@ -438,7 +439,7 @@ impl ManifestController {
         if ids.is_empty() {
             return Ok(());
         }
-        let others = self.objects_of_others(file).await?;
+        let others = self.objects_of_other_files(file).await?;
         let (applier, mut objects) = (self.applier(), Vec::new());
         for id in ids {
             let other = others.get(&applier.identity(id));
@@ -458,7 +459,7 @@ impl ManifestController {
     }
 
     /// Returns the identities of the objects and charts in all other files that a server has, each with its file.
-    async fn objects_of_others(&self, file: &str) -> Result<BTreeMap<ObjectId, String>> {
+    async fn objects_of_other_files(&self, file: &str) -> Result<BTreeMap<ObjectId, String>> {
         let records = self.load_records().await?;
         let (applier, mut found) = (self.applier(), BTreeMap::new());
         for record in records.iter().filter(|record| record.file != file && !record.copies.is_empty()) {
@@ -478,23 +479,23 @@ impl ManifestController {
     /// Changes the record of a file, or creates it. Returns its revision.
     async fn patch_record(&self, file: &str, patch: &Value) -> Result<u64> {
         let (resource, name, writer) = (ManifestRecord::resource(), ManifestRecord::name(file), self.writer());
-        let at = ObjectPath { resource: &resource, namespace: NAMESPACE, name: &name, subresource: "" };
-        let written = match writer.patch(at, MERGE_PATCH, patch).await {
+        let path = ObjectPath { resource: &resource, namespace: NAMESPACE, name: &name, subresource: "" };
+        let record_revision = match writer.patch(path, MERGE_PATCH, patch).await {
             Err(status) if status.reason == Reason::NotFound => {
                 let mut object = patch.clone();
                 object["apiVersion"] = "v1".into();
                 object["kind"] = "Secret".into();
                 object["type"] = TYPE.into();
                 object["metadata"]["name"] = name.as_str().into();
-                let created = writer.create(ObjectPath { name: "", ..at }, &object).await;
+                let created = writer.create(ObjectPath { name: "", ..path }, &object).await;
                 // Another server may have the same file.
                 let exists = matches!(&created, Err(status) if status.reason == Reason::AlreadyExists);
-                if exists { writer.patch(at, MERGE_PATCH, patch).await } else { created }
+                if exists { writer.patch(path, MERGE_PATCH, patch).await } else { created }
             }
-            written => written,
+            record_revision => record_revision,
         };
-        let about = || format!("cannot write the Secret {NAMESPACE}/{name}");
-        written.with_context(about)?.revision.with_context(about)
+        let error_context = || format!("cannot write the Secret {NAMESPACE}/{name}");
+        record_revision.with_context(error_context)?.revision.with_context(error_context)
     }
 
     /// Reports the result in the log and as an event.
@@ -561,9 +562,9 @@ impl<'a> Progress<'a> {
     fn take_result(&mut self, (file, hash, result): CompletedTask) -> Result<u64, Instant> {
         self.releases.remove(&file);
         match result {
-            Ok(written) => {
+            Ok(record_revision) => {
                 self.failures.remove(&file);
-                Ok(written)
+                Ok(record_revision)
             }
             Err(error) => Err(self.record_failure(&file, hash, &error)),
         }

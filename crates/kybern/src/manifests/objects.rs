@@ -130,8 +130,8 @@ pub struct ServedKind {
 pub fn find_kind(id: &ObjectId, custom: &[Arc<KindDef>]) -> Option<ServedKind> {
     let group = id.group();
     let version = id.api_version.rsplit('/').next().unwrap_or_default();
-    let is_wanted = |def: &&Arc<KindDef>| def.group == group && def.kind == id.kind.as_str();
-    let def = kinds::by_kind(group, &id.kind).or_else(|| custom.iter().find(is_wanted).map(|def| &**def))?;
+    let is_match = |def: &&Arc<KindDef>| def.group == group && def.kind == id.kind.as_str();
+    let def = kinds::by_kind(group, &id.kind).or_else(|| custom.iter().find(is_match).map(|def| &**def))?;
     Some(ServedKind { resource: Resource::new(group, version, &def.plural), is_namespaced: def.namespaced() })
 }
 
@@ -160,7 +160,7 @@ apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\nmetadata: {
     }
 
     #[test]
-    fn invalid_documents_are_named_without_their_values() {
+    fn errors_identify_the_document_without_quoting_values() {
         for (text, expected) in [
             ("apiVersion: v1\nkind: Secret\nmetadata: {name: s}\n---\nkind: Secret\ndata: {a: xyzzy}\n", "document 2:"),
             ("apiVersion: v1\nkind: Secret\nstringData: {a: xyzzy}\n", "the Secret has no metadata.name"),

@@ -20,10 +20,10 @@ pub const TYPE: &str = "kybern.io/manifest";
 /// Label of the Secrets.
 const LABEL: &str = "kybern.io/manifest";
 /// Keys of the Secret.
-const FILE: &str = "file";
-const RESULT: &str = "result";
+const FILE_KEY: &str = "file";
+const RESULT_KEY: &str = "result";
 /// Prefix of the keys with the servers' copies. A hash of the server's name follows, since names may be too long.
-const COPY: &str = "copy.";
+const COPY_KEY_PREFIX: &str = "copy.";
 
 /// Time after which another server with the same copy applies a manifest that nobody has applied yet.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(30);
@@ -96,12 +96,12 @@ impl ManifestRecord {
     /// Reads a Secret. Entries that are damaged are ignored: the servers write them again.
     pub fn parse(secret: &Value) -> Self {
         let data = secret["data"].as_object();
-        let copies = data.into_iter().flatten().filter(|(key, _)| key.starts_with(COPY));
+        let copies = data.into_iter().flatten().filter(|(key, _)| key.starts_with(COPY_KEY_PREFIX));
         let copies = copies.filter_map(|(_, value)| serde_json::from_slice::<FileCopy>(&decode(value)).ok());
         Self {
-            file: String::from_utf8(decode(&secret["data"][FILE])).unwrap_or_default(),
+            file: String::from_utf8(decode(&secret["data"][FILE_KEY])).unwrap_or_default(),
             copies: copies.map(|copy| (copy.server.clone(), copy)).collect(),
-            result: serde_json::from_slice(&decode(&secret["data"][RESULT])).unwrap_or_default(),
+            result: serde_json::from_slice(&decode(&secret["data"][RESULT_KEY])).unwrap_or_default(),
         }
     }
 
@@ -127,11 +127,11 @@ impl ManifestRecord {
         self.result.hash == copy.hash && self.result.error.is_empty()
     }
 
-    /// Returns the task of a server. `leads` is true on the leader, which prunes.
-    pub fn duty(&self, server: &str, servers: &BTreeSet<String>, leads: bool) -> Duty {
+    /// Returns the task of a server. `is_leader` is true on the leader, which prunes.
+    pub fn duty(&self, server: &str, servers: &BTreeSet<String>, is_leader: bool) -> Duty {
         let Some(current) = self.current_copy(servers) else {
             // The objects stay if a server with the file was removed from the cluster.
-            return if leads && self.copies.is_empty() { Duty::Prune } else { Duty::None };
+            return if is_leader && self.copies.is_empty() { Duty::Prune } else { Duty::None };
         };
         if self.has_applied(current) {
             return Duty::None;
@@ -144,14 +144,14 @@ impl ManifestRecord {
 
 /// Returns the patch with which a server publishes its copy of a file, or that it has none any more.
 pub fn copy_patch(file: &str, server: &str, copy: Option<&FileCopy>) -> Value {
-    let key = format!("{COPY}{}", hash(server));
+    let key = format!("{COPY_KEY_PREFIX}{}", hash(server));
     let value = copy.map_or(Value::Null, |copy| encode(&json!(copy).to_string()));
-    json!({"metadata": {"labels": {LABEL: "true"}}, "data": {FILE: encode(file), key: value}})
+    json!({"metadata": {"labels": {LABEL: "true"}}, "data": {FILE_KEY: encode(file), key: value}})
 }
 
 /// Returns the patch with the result of an attempt.
 pub fn result_patch(result: &ApplyResult) -> Value {
-    json!({"data": {RESULT: encode(&json!(result).to_string())}})
+    json!({"data": {RESULT_KEY: encode(&json!(result).to_string())}})
 }
 
 fn encode(text: &str) -> Value {
@@ -184,37 +184,40 @@ mod tests {
     #[test]
     fn the_newest_copy_is_applied_by_a_server_that_has_it() {
         let servers: BTreeSet<String> = ["a", "b", "c"].map(str::to_owned).into();
-        let duties = |record: &ManifestRecord| {
+        let actions = |record: &ManifestRecord| {
             let now = Duty::Apply(Duration::ZERO);
             ["a", "b", "c"].map(|server| match record.duty(server, &servers, server == "c") {
-                duty if duty == now => "now",
+                action if action == now => "now",
                 Duty::Apply(_) => "later",
                 Duty::Prune => "prune",
                 Duty::None => "-",
             })
         };
         let same = [("a", "1", 5), ("b", "1", 7), ("c", "1", 6)];
-        assert_eq!(duties(&record(&same, "", "")), ["now", "later", "later"]);
-        assert_eq!(duties(&record(&same, "1", "")), ["-", "-", "-"]);
-        assert_eq!(duties(&record(&same, "1", "invalid")), ["now", "later", "later"], "it is tried again");
+        assert_eq!(actions(&record(&same, "", "")), ["now", "later", "later"]);
+        assert_eq!(actions(&record(&same, "1", "")), ["-", "-", "-"]);
+        assert_eq!(actions(&record(&same, "1", "invalid")), ["now", "later", "later"], "it is tried again");
         let newer_on_b = record(&[("a", "1", 5), ("b", "2", 7)], "1", "");
-        assert_eq!(duties(&newer_on_b), ["-", "now", "-"]);
+        assert_eq!(actions(&newer_on_b), ["-", "now", "-"]);
         assert!(newer_on_b.is_pending(&servers) && !record(&same, "1", "").is_pending(&servers));
         assert_eq!(newer_on_b.outdated_servers(&servers), ["a"]);
-        assert_eq!(duties(&record(&[("a", "1", 5)], "2", "")), ["now", "-", "-"], "b has removed its newer copy");
-        assert_eq!(duties(&record(&[], "1", "")), ["-", "-", "prune"]);
-        assert_eq!(duties(&record(&[("gone", "1", 9)], "1", "")), ["-", "-", "-"], "the server was removed");
+        assert_eq!(actions(&record(&[("a", "1", 5)], "2", "")), ["now", "-", "-"], "b has removed its newer copy");
+        assert_eq!(actions(&record(&[], "1", "")), ["-", "-", "prune"]);
+        assert_eq!(actions(&record(&[("gone", "1", 9)], "1", "")), ["-", "-", "-"], "the server was removed");
     }
 
     #[test]
-    fn records_are_secrets() {
+    fn record_round_trips_through_a_secret() {
         let copy = FileCopy { server: "a".into(), hash: "1".into(), modified: 5, directory: "d".into() };
         let mut object = copy_patch("web.yaml", "a", Some(&copy));
         let result = ApplyResult { hash: "1".into(), error: "no".into(), ..ApplyResult::default() };
-        object["data"][RESULT] = result_patch(&result)["data"][RESULT].clone();
+        object["data"][RESULT_KEY] = result_patch(&result)["data"][RESULT_KEY].clone();
         let expected = ManifestRecord { file: "web.yaml".into(), copies: [("a".into(), copy)].into(), result };
         assert_eq!(ManifestRecord::parse(&object), expected);
-        assert_eq!(ManifestRecord::parse(&json!({"data": {RESULT: "?", "copy.x": "?"}})), ManifestRecord::default());
+        assert_eq!(
+            ManifestRecord::parse(&json!({"data": {RESULT_KEY: "?", "copy.x": "?"}})),
+            ManifestRecord::default()
+        );
         assert_ne!(ManifestRecord::name("a.yaml"), ManifestRecord::name("b.yaml"));
     }
 }

@@ -12,7 +12,7 @@ use std::os::unix::fs::PermissionsExt;
 use tempfile::TempDir;
 
 struct Fixture {
-    world: TestServer,
+    test_server: TestServer,
     members: watch::Sender<Arc<Vec<MemberInfo>>>,
     /// The first server leads.
     leadership: [watch::Sender<Leadership>; 2],
@@ -28,7 +28,7 @@ impl Fixture {
         let members = (1..).zip(servers).map(member).collect();
         let leading = |leading| watch::Sender::new(Leadership { leading, ..Leadership::default() });
         Self {
-            world: TestServer::start().await,
+            test_server: TestServer::start().await,
             members: watch::Sender::new(Arc::new(members)),
             leadership: [true, false].map(leading),
             stop: CancellationToken::new(),
@@ -39,14 +39,14 @@ impl Fixture {
     fn run(&self, index: usize, server: &str) -> TempDir {
         let data_dir = tempfile::tempdir().unwrap();
         directory::open(&directory(data_dir.path())).unwrap();
-        let writer = Writer::new(self.world.admin(), MANAGER, 0);
-        let (clock, ids) = (self.world.clock.clone(), Arc::new(SystemIdGenerator));
+        let writer = Writer::new(self.test_server.admin(), MANAGER, 0);
+        let (clock, ids) = (self.test_server.clock.clone(), Arc::new(SystemIdGenerator));
         let controller = ManifestController {
             data_dir: data_dir.path().to_owned(),
             server: server.to_owned(),
             disabled: vec![format!("not-on-{server}")],
-            api: self.world.admin(),
-            custom_kinds: self.world.server.custom_kinds(),
+            api: self.test_server.admin(),
+            custom_kinds: self.test_server.server.custom_kinds(),
             members: self.members.subscribe(),
             leadership: self.leadership[index].subscribe(),
             helm: Helm {
@@ -63,9 +63,9 @@ impl Fixture {
     /// Waits until the objects of a resource satisfy a condition.
     async fn wait_until(&self, resource: Resource, condition: impl Fn(&Store) -> bool) {
         let stop = self.stop.child_token();
-        let informer = Informer::start(self.world.admin(), resource, Selection::default(), None, stop);
-        let waited = tokio::time::timeout(Duration::from_secs(60), informer.wait_until(condition)).await;
-        waited.unwrap_or_else(|_| panic!("the objects are {:?}", informer.list()));
+        let informer = Informer::start(self.test_server.admin(), resource, Selection::default(), None, stop);
+        let result = tokio::time::timeout(Duration::from_secs(60), informer.wait_until(condition)).await;
+        result.unwrap_or_else(|_| panic!("the objects are {:?}", informer.list()));
     }
 
     /// Waits until a ConfigMap has this value, or does not exist.
@@ -84,7 +84,7 @@ impl Fixture {
     /// Returns the uid of a ConfigMap.
     async fn uid(&self, name: &str) -> String {
         let path = format!("/api/v1/namespaces/default/configmaps/{name}");
-        let found = self.world.call("GET", &path, &Value::Null).await.json();
+        let found = self.test_server.call("GET", &path, &Value::Null).await.json();
         found["metadata"]["uid"].as_str().expect("a ConfigMap").to_owned()
     }
 
@@ -167,7 +167,7 @@ async fn objects_stay_when_their_file_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_object_stays_when_its_file_names_it_in_another_way() {
+async fn object_is_kept_when_its_file_adds_the_default_namespace() {
     let fixture = Fixture::start(&["a"]).await;
     let a = fixture.run(0, "a");
     write(&a, "web.yaml", "web", "1");
@@ -180,7 +180,7 @@ async fn an_object_stays_when_its_file_names_it_in_another_way() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_object_of_two_files_is_deleted_with_the_last_one() {
+async fn object_in_two_files_is_pruned_when_both_are_removed() {
     let fixture = Fixture::start(&["a"]).await;
     let a = fixture.run(0, "a");
     for file in ["first.yaml", "second.yaml"] {
@@ -207,7 +207,7 @@ async fn charts_are_installed_after_an_import_from_k3s() {
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "helmcharts.helm.cattle.io"},
         "spec": {"group": "helm.cattle.io", "scope": "Namespaced", "names": names, "versions": versions}});
-    assert_eq!(fixture.world.call("POST", path, &definition).await.code, 201);
+    assert_eq!(fixture.test_server.call("POST", path, &definition).await.code, 201);
     // The names are accepted by a controller, which does not run here.
     let condition = |name: &str| {
         let time = "2026-01-01T00:00:00Z";
@@ -216,8 +216,8 @@ async fn charts_are_installed_after_an_import_from_k3s() {
     let conditions = ["NamesAccepted", "Established"].map(condition);
     let status = json!({"status": {"conditions": conditions, "acceptedNames": names}});
     let path = format!("{path}/helmcharts.helm.cattle.io/status");
-    assert_eq!(fixture.world.call("PATCH", &path, &status).await.code, 200);
-    fixture.world.server.custom_kinds().wait_for(|kinds| !kinds.is_empty()).await.unwrap();
+    assert_eq!(fixture.test_server.call("PATCH", &path, &status).await.code, 200);
+    fixture.test_server.server.custom_kinds().wait_for(|kinds| !kinds.is_empty()).await.unwrap();
     let a = fixture.run(0, "a");
     let text = "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: web}\nspec: {chart: web}\n";
     std::fs::write(directory(a.path()).join("web.yaml"), text).unwrap();
@@ -259,7 +259,7 @@ async fn only_releases_that_a_file_has_installed_are_uninstalled() {
     let create_release = async |name: &str| {
         let metadata = json!({"name": name, "labels": {"owner": "helm", "name": name}});
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata});
-        assert_eq!(fixture.world.call("POST", "/api/v1/namespaces/default/secrets", &secret).await.code, 201);
+        assert_eq!(fixture.test_server.call("POST", "/api/v1/namespaces/default/secrets", &secret).await.code, 201);
     };
     let manifests = directory(a.path());
     create_release("db").await;
@@ -292,7 +292,7 @@ async fn a_disabled_file_counts_as_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_newest_copy_counts_and_the_last_one_is_pruned() {
+async fn newest_copy_wins_and_objects_are_pruned_with_the_last_copy() {
     let fixture = Fixture::start(&["a", "b"]).await;
     let (a, b) = (fixture.run(0, "a"), fixture.run(1, "b"));
     write(&a, "web.yaml", "web", "1");
@@ -320,7 +320,7 @@ async fn invalid_manifests_are_recorded_until_they_are_corrected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn skipped_files_and_those_of_lost_servers_keep_their_objects() {
+async fn objects_of_skipped_files_and_of_removed_servers_are_kept() {
     let fixture = Fixture::start(&["a", "b"]).await;
     let (a, b) = (fixture.run(0, "a"), fixture.run(1, "b"));
     write(&a, "web.yaml", "web", "1");

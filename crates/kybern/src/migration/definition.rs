@@ -4,7 +4,7 @@
 use serde_json::{Map, Value, json};
 
 /// Fields of v1beta1 that belong to each version in v1.
-const SHARED: [(&str, &str); 4] = [
+const SHARED_FIELDS: [(&str, &str); 4] = [
     ("validation", "schema"),
     ("subresources", "subresources"),
     ("additionalPrinterColumns", "additionalPrinterColumns"),
@@ -18,8 +18,9 @@ pub(super) fn upgrade(definition: &mut Value) {
     }
     definition["apiVersion"] = "apiextensions.k8s.io/v1".into();
     let Some(spec) = definition.get_mut("spec").and_then(Value::as_object_mut) else { return };
-    let shared = SHARED.map(|(old, new)| (new, spec.remove(old)));
-    let preserves = spec.remove("preserveUnknownFields").is_none_or(|preserves| preserves != false);
+    let shared = SHARED_FIELDS.map(|(old, new)| (new, spec.remove(old)));
+    let preserves_unknown =
+        spec.remove("preserveUnknownFields").is_none_or(|preserves_unknown| preserves_unknown != false);
     let name = spec.remove("version");
     if spec.get("versions").is_none_or(|versions| versions.as_array().is_none_or(Vec::is_empty)) {
         spec.insert("versions".into(), json!([{"name": name, "served": true, "storage": true}]));
@@ -32,7 +33,7 @@ pub(super) fn upgrade(definition: &mut Value) {
             }
         }
         upgrade_columns(version);
-        upgrade_schema(version, preserves);
+        upgrade_schema(version, preserves_unknown);
     }
     if let Some(conversion) = spec.get_mut("conversion").and_then(Value::as_object_mut) {
         upgrade_conversion(conversion);
@@ -48,14 +49,14 @@ fn upgrade_columns(version: &mut Map<String, Value>) {
     }
 }
 
-/// Adds a schema if there is none. `preserves` is true if undeclared fields are kept, which the schema says in v1.
-fn upgrade_schema(version: &mut Map<String, Value>, preserves: bool) {
+/// Adds a schema if there is none. `preserves_unknown` is true if undeclared fields are kept, which the schema says in v1.
+fn upgrade_schema(version: &mut Map<String, Value>, preserves_unknown: bool) {
     let schema = version.entry("schema").or_insert_with(|| json!({}));
     let is_missing = schema.get("openAPIV3Schema").is_none_or(Value::is_null);
     if is_missing {
         *schema = json!({"openAPIV3Schema": {"type": "object"}});
     }
-    if (is_missing || preserves)
+    if (is_missing || preserves_unknown)
         && let Some(root) = schema.get_mut("openAPIV3Schema").and_then(Value::as_object_mut)
     {
         root.insert("x-kubernetes-preserve-unknown-fields".into(), true.into());

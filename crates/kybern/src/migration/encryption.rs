@@ -82,9 +82,9 @@ impl Decryptor {
     /// # Errors
     /// Fails if the file is invalid.
     pub fn read(path: &Path) -> Result<Self> {
-        let about = || format!("--encryption-provider-config {}", path.display());
-        let text = std::fs::read_to_string(path).with_context(about)?;
-        Self::parse(&text).with_context(about)
+        let error_context = || format!("--encryption-provider-config {}", path.display());
+        let text = std::fs::read_to_string(path).with_context(error_context)?;
+        Self::parse(&text).with_context(error_context)
     }
 
     fn parse(text: &str) -> Result<Self> {
@@ -115,8 +115,8 @@ impl Decryptor {
     pub fn decrypt<'v>(&self, key: &[u8], value: &'v [u8]) -> Result<Cow<'v, [u8]>> {
         let Some(sealed) = value.strip_prefix(PREFIX) else { return Ok(Cow::Borrowed(value)) };
         let mut parts = sealed.splitn(4, |byte| *byte == b':');
-        let mut text = || parts.next().and_then(|part| std::str::from_utf8(part).ok()).unwrap_or_default();
-        let (provider, _version, name) = (text(), text(), text());
+        let mut next_part = || parts.next().and_then(|part| std::str::from_utf8(part).ok()).unwrap_or_default();
+        let (provider, _version, name) = (next_part(), next_part(), next_part());
         let data = parts.next().unwrap_or_default();
         let provider = match provider {
             "aescbc" => Provider::AesCbc,
@@ -129,8 +129,8 @@ impl Decryptor {
             _ => bail!("it is encrypted by an unknown provider"),
         };
         // Resources can have different keys with the same name.
-        let keys = self.keys.iter().filter(|known| known.provider == provider && known.name == name);
-        let plain = keys.filter_map(|known| known.decrypt(key, data)).find(|plain| is_object(plain));
+        let keys = self.keys.iter().filter(|candidate| candidate.provider == provider && candidate.name == name);
+        let plain = keys.filter_map(|candidate| candidate.decrypt(key, data)).find(|plain| is_object(plain));
         plain.map(Cow::Owned).context(if self.keys.is_empty() {
             "it is encrypted: pass the EncryptionConfiguration of the old cluster with --encryption-provider-config"
         } else {
@@ -256,7 +256,7 @@ resources:
     }
 
     #[test]
-    fn values_that_cannot_be_decrypted_have_the_remedy() {
+    fn decryption_errors_include_the_remedy() {
         let decryptor = Decryptor::parse(CONFIGURATION).unwrap();
         let error = |decryptor: &Decryptor, value: &[u8]| decryptor.decrypt(KEY, value).unwrap_err().to_string();
         assert!(error(&decryptor, b"k8s:enc:kms:v2:k:x").contains("key management service"));
@@ -268,7 +268,7 @@ resources:
     }
 
     #[test]
-    fn an_invalid_encryption_configuration_is_refused_without_its_secrets() {
+    fn invalid_configuration_is_rejected_without_quoting_secrets() {
         for (from, to) in [("AgICAgICAgICAgICAgICAg==", "xyzzy"), ("kind: Enc", "kind: Dec"), ("aesgcm", "aesxyz")] {
             let error = format!("{:#}", Decryptor::parse(&CONFIGURATION.replace(from, to)).err().unwrap());
             assert!(!error.contains("xyzzy") && !error.contains("AQEB"), "{error}");

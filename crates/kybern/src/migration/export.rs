@@ -36,7 +36,7 @@ pub fn export(open: &dyn Fn() -> Result<SnapshotReader>, output: &Path, include_
         report: Report::default(),
     };
     let mut reader = open()?;
-    for_each_row(&mut reader, |_, row| exporter.survey(row))?;
+    for_each_row(&mut reader, |_, row| exporter.collect_context(row))?;
     let mut reader = open()?;
     let revision = reader.header().revision;
     let mut spool = Spool::new(directory_of(output))?;
@@ -45,10 +45,10 @@ pub fn export(open: &dyn Fn() -> Result<SnapshotReader>, output: &Path, include_
         None => Ok(()),
     })?;
     let (unfinished, file) = UnfinishedFile::create(output)?;
-    let about = || format!("cannot write {}", output.display());
-    let mut snapshot = SnapshotWriter::new(file).with_context(about)?;
-    spool.read_in_order(|kv| snapshot.put(&kv).with_context(about))?;
-    let file = snapshot.finish(i64::try_from(revision)?).with_context(about)?;
+    let error_context = || format!("cannot write {}", output.display());
+    let mut snapshot = SnapshotWriter::new(file).with_context(error_context)?;
+    spool.read_in_order(|kv| snapshot.put(&kv).with_context(error_context))?;
+    let file = snapshot.finish(i64::try_from(revision)?).with_context(error_context)?;
     unfinished.finish(&file)?;
     Ok(exporter.report)
 }
@@ -61,8 +61,8 @@ fn for_each_row(
     while let Some(chunk) = reader.next_chunk()? {
         for row in rows(&chunk) {
             let row = row?;
-            let visited = visit(&reader.keys, &row);
-            visited.with_context(|| format!("cannot export {}", String::from_utf8_lossy(&row.key)))?;
+            let result = visit(&reader.keys, &row);
+            result.with_context(|| format!("cannot export {}", String::from_utf8_lossy(&row.key)))?;
         }
     }
     Ok(())
@@ -78,7 +78,7 @@ struct Exporter {
 
 impl Exporter {
     /// Takes note of the objects that determine how others are converted.
-    fn survey(&mut self, row: &KeyValue) -> Result<()> {
+    fn collect_context(&mut self, row: &KeyValue) -> Result<()> {
         let Some((group, plural, _)) = parse_object_key(&row.key) else { return Ok(()) };
         if (group, plural) == ("", "services") {
             self.selection.add_service(&serde_json::from_slice(&row.value)?);

@@ -68,10 +68,10 @@ impl UnfinishedFile {
 
     /// Syncs the file and gives it its name.
     pub(super) fn finish(self, file: &File) -> Result<()> {
-        let about = || format!("cannot write {}", self.path.display());
-        file.sync_all().with_context(about)?;
-        fs::rename(self.temporary.path(), &self.path).with_context(about)?;
-        File::open(directory_of(&self.path)).and_then(|dir| dir.sync_all()).with_context(about)
+        let error_context = || format!("cannot write {}", self.path.display());
+        file.sync_all().with_context(error_context)?;
+        fs::rename(self.temporary.path(), &self.path).with_context(error_context)?;
+        File::open(directory_of(&self.path)).and_then(|dir| dir.sync_all()).with_context(error_context)
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn only_complete_files_get_a_name() {
+    fn file_is_replaced_only_when_finished() {
         let dir = tempfile::tempdir().unwrap();
         let names = || fs::read_dir(dir.path()).unwrap().count();
         let path = dir.path().join("a");

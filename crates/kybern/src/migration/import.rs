@@ -37,7 +37,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// Keys below `/registry/` that belong to kube-apiserver itself.
-const INTERNAL: [&str; 3] = ["/registry/masterleases/", "/registry/peerserverleases/", RANGES];
+const INTERNAL_PREFIXES: [&str; 3] = ["/registry/masterleases/", "/registry/peerserverleases/", RANGES];
 /// Allocated addresses and ports of Services, and their ranges.
 const RANGES: &str = "/registry/ranges/";
 /// The range of Service addresses, in clusters without ServiceCIDRs.
@@ -76,7 +76,7 @@ pub fn import<F: Read + Seek>(
 ) -> Result<Imported> {
     let mut importer = Importer::new(options, now)?;
     for kv in snapshot.latest_keys()? {
-        importer.survey(&kv?)?;
+        importer.collect_context(&kv?)?;
     }
     let Some(data_dir) = data_dir else {
         importer.convert_all(snapshot, &mut |_| Ok(()))?;
@@ -143,7 +143,7 @@ impl<'a> Importer<'a> {
     }
 
     /// Takes note of the objects that determine how others are converted.
-    fn survey(&mut self, kv: &EtcdKeyValue) -> Result<()> {
+    fn collect_context(&mut self, kv: &EtcdKeyValue) -> Result<()> {
         let Ok(key) = std::str::from_utf8(&kv.key) else { return Ok(()) };
         if key == SERVICE_IPS && self.service_cidrs.is_empty() {
             self.service_cidrs = allocated_range(&kv.value).into_iter().collect();
@@ -156,7 +156,7 @@ impl<'a> Importer<'a> {
             return Ok(());
         }
         let Some(def) = kinds::find(group, plural) else { return Ok(()) };
-        let Some(object) = self.decode(def, kv).with_context(|| about(kv))? else { return Ok(()) };
+        let Some(object) = self.decode(def, kv).with_context(|| import_error(kv))? else { return Ok(()) };
         if is_service {
             self.selection.add_service(&object);
         } else if is_range {
@@ -177,32 +177,33 @@ impl<'a> Importer<'a> {
         for kv in snapshot.latest_keys()? {
             let kv = kv?;
             let key = String::from_utf8_lossy(&kv.key);
-            let Some(place) = etcd_keys::parse(&key) else {
-                self.leave_unknown(&key);
+            let Some(etcd_key) = etcd_keys::parse(&key) else {
+                self.skip_unknown(&key);
                 continue;
             };
-            let resource = resource_name(place.group, place.plural);
-            match self.convert(&kv, place).with_context(|| about(&kv))? {
+            let resource = resource_name(etcd_key.group, etcd_key.plural);
+            match self.convert(&kv, etcd_key).with_context(|| import_error(&kv))? {
                 Ok(entries) => {
                     entries.into_iter().try_for_each(&mut *add)?;
                     self.report.take(&resource);
                 }
-                Err(reason) => self.report.leave(&resource, place.object, reason),
+                Err(reason) => self.report.leave(&resource, etcd_key.object, reason),
             }
         }
         Ok(())
     }
 
-    fn leave_unknown(&mut self, key: &str) {
+    fn skip_unknown(&mut self, key: &str) {
         let path = key.strip_prefix(etcd_keys::ROOT).and_then(|path| path.split_once('/'));
-        if let Some((resource, name)) = path.filter(|_| !INTERNAL.iter().any(|prefix| key.starts_with(prefix))) {
+        if let Some((resource, name)) = path.filter(|_| !INTERNAL_PREFIXES.iter().any(|prefix| key.starts_with(prefix)))
+        {
             self.report.leave(resource, name, "Kybern does not have this resource");
         }
     }
 
     /// Returns the entries of an object in the store, or the reason why it stays behind.
-    fn convert(&self, kv: &EtcdKeyValue, place: EtcdKey<'_>) -> Result<Result<Vec<KeyValue>, &'static str>> {
-        let EtcdKey { group, plural, object: name } = place;
+    fn convert(&self, kv: &EtcdKeyValue, etcd_key: EtcdKey<'_>) -> Result<Result<Vec<KeyValue>, &'static str>> {
+        let EtcdKey { group, plural, object: name } = etcd_key;
         if let Some(reason) = left_resource(group, plural) {
             return Ok(Err(reason));
         }
@@ -228,15 +229,15 @@ impl<'a> Importer<'a> {
         let text = |path: &str| tree::text(&object, path);
         let key = Keys::new(group, plural, def.namespaced()).object(text("metadata.namespace"), text("metadata.name"));
         let entry = if def.encrypted {
-            stored(kv, key.clone(), self.keys.sealing.seal(&encoded.bytes, &key)?.into(), None)?
+            store_entry(kv, key.clone(), self.keys.sealing.seal(&encoded.bytes, &key)?.into(), None)?
         } else {
-            stored(kv, key, encoded.bytes, Some(encoded.stamp))?
+            store_entry(kv, key, encoded.bytes, Some(encoded.stamp))?
         };
         let mut entries = vec![entry];
         if (group, plural) == ("", "services") {
             for op in imported_allocations(&object, &SystemIdGenerator, self.now) {
                 if let Op::Put { key, value, revision_offset, .. } = op {
-                    entries.push(stored(kv, key, value, revision_offset)?);
+                    entries.push(store_entry(kv, key, value, revision_offset)?);
                 }
             }
         }
@@ -263,7 +264,7 @@ impl<'a> Importer<'a> {
 }
 
 /// Returns an entry of the store with the revisions of a key in etcd.
-fn stored(kv: &EtcdKeyValue, key: Bytes, value: Bytes, revision_offset: Option<u32>) -> Result<KeyValue> {
+fn store_entry(kv: &EtcdKeyValue, key: Bytes, value: Bytes, revision_offset: Option<u32>) -> Result<KeyValue> {
     let mod_revision = u64::try_from(kv.mod_revision)?;
     let value = match revision_offset {
         Some(offset) => {
@@ -284,7 +285,7 @@ fn stored(kv: &EtcdKeyValue, key: Bytes, value: Bytes, revision_offset: Option<u
     })
 }
 
-fn about(kv: &EtcdKeyValue) -> String {
+fn import_error(kv: &EtcdKeyValue) -> String {
     format!("cannot import {}", String::from_utf8_lossy(&kv.key))
 }
 

@@ -12,12 +12,12 @@ pub struct Report {
     /// Number of objects by resource.
     taken: BTreeMap<String, usize>,
     /// Objects by resource and reason.
-    left: BTreeMap<(String, String), LeftObjects>,
+    skipped: BTreeMap<(String, String), SkippedObjects>,
 }
 
 /// Objects that stayed behind for the same reason.
 #[derive(Debug, Default)]
-struct LeftObjects {
+struct SkippedObjects {
     count: usize,
     /// The first names.
     names: Vec<String>,
@@ -31,7 +31,7 @@ impl Report {
 
     /// Records an object that stayed behind.
     pub(super) fn leave(&mut self, resource: &str, name: &str, reason: &str) {
-        let group = self.left.entry((resource.to_owned(), reason.to_owned())).or_default();
+        let group = self.skipped.entry((resource.to_owned(), reason.to_owned())).or_default();
         group.count += 1;
         if group.names.len() < MAX_NAMES {
             group.names.push(name.to_owned());
@@ -56,10 +56,10 @@ impl fmt::Display for Report {
         for (resource, count) in &self.taken {
             writeln!(f, "{resource:<60} {count:>8}")?;
         }
-        if !self.left.is_empty() {
+        if !self.skipped.is_empty() {
             writeln!(f, "\nLeft out:")?;
         }
-        for ((resource, reason), group) in &self.left {
+        for ((resource, reason), group) in &self.skipped {
             let names = if group.count > MAX_NAMES { group.count.to_string() } else { group.names.join(", ") };
             writeln!(f, "{resource} ({names}): {reason}")?;
         }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_names_few_objects_and_counts_many() {
+    fn report_lists_small_groups_by_name_and_counts_large_ones() {
         let mut report = Report::default();
         for n in 0..12 {
             report.take("configmaps");

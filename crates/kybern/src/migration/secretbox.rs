@@ -93,11 +93,11 @@ fn poly1305(key: &[u8], message: &[u8]) -> [u8; TAG_SIZE] {
 
 /// Divides a number into its digits. `top` are the bits above the 128th.
 fn digits(value: u128, top: u8) -> [u64; 5] {
-    let digit = |at: usize| (value >> (26 * at)) as u64 & DIGIT;
+    let digit = |at: usize| (value >> (26 * at)) as u64 & DIGIT_MASK;
     [digit(0), digit(1), digit(2), digit(3), digit(4) | u64::from(top) << 24]
 }
 
-const DIGIT: u64 = (1 << 26) - 1;
+const DIGIT_MASK: u64 = (1 << 26) - 1;
 
 fn multiply(a: &[u64; 5], b: &[u64; 5]) -> [u64; 5] {
     let mut product = [0; 5];
@@ -111,7 +111,7 @@ fn multiply(a: &[u64; 5], b: &[u64; 5]) -> [u64; 5] {
     for _ in 0..2 {
         for digit in 0..5 {
             let carry = product[digit] >> 26;
-            product[digit] &= DIGIT;
+            product[digit] &= DIGIT_MASK;
             product[(digit + 1) % 5] += carry * if digit < 4 { 1 } else { 5 };
         }
     }
@@ -134,7 +134,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn boxes_of_nacl_are_opened() {
+    fn nacl_test_vector_is_decrypted() {
         // From NaCl's tests/secretbox.c.
         let key = hex("1b27556473e985d462cd51197a9a46c76009549eac6474f206c4ee0844f68389");
         let nonce = hex("69696ee955b62b73cd62bda875fc73d68219e0036b7a0b37");
@@ -162,7 +162,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn boxes_of_go_are_opened() {
+    fn go_test_vector_is_decrypted() {
         // From secretbox_test.go of golang.org/x/crypto.
         let sealed: [u8; 80] = hex(concat!(
             "8442bc313f4626f1359e3b50122b6ce6fe66ddfe7d39d14e637eb4fd5b45bead",

@@ -20,7 +20,7 @@ const RECREATED: &str = "the new cluster creates it itself";
 const BUILT_IN: &str = "Kybern has this built in";
 
 /// Resources whose objects all stay behind: group, plural name and reason.
-const RESOURCES: &[(&str, &str, &str)] = &[
+const SKIPPED_RESOURCES: &[(&str, &str, &str)] = &[
     ("", "nodes", "nodes register themselves when they join the new cluster"),
     ("", "events", "they expire within an hour"),
     ("certificates.k8s.io", "certificatesigningrequests", "they are for the CA of the old cluster"),
@@ -31,7 +31,7 @@ const RESOURCES: &[(&str, &str, &str)] = &[
 ];
 
 /// Single objects that stay behind: group, plural name, `NAMESPACE/NAME` and reason.
-const OBJECTS: &[(&str, &str, &str, &str)] = &[
+const SKIPPED_OBJECTS: &[(&str, &str, &str, &str)] = &[
     ("", "configmaps", "kube-public/cluster-info", RECREATED),
     ("", "configmaps", "kube-system/extension-apiserver-authentication", RECREATED),
     ("", "configmaps", "kube-system/kybern-certificates", RECREATED),
@@ -46,7 +46,7 @@ const OBJECTS: &[(&str, &str, &str, &str)] = &[
 
 /// Single objects of Kubernetes' distributions that an import leaves out, because they would compete with the parts of
 /// Kybern.
-const REPLACED: &[(&str, &str, &str)] = &[
+const REPLACED_BY_BUILT_INS: &[(&str, &str, &str)] = &[
     ("", "configmaps", "kube-system/coredns"),
     ("", "configmaps", "kube-system/kube-proxy"),
     ("", "configmaps", "kube-system/kubeadm-config"),
@@ -61,7 +61,7 @@ const REPLACED: &[(&str, &str, &str)] = &[
 ];
 
 /// Objects that stay behind because of the end of their names: plural name, end and reason.
-const SUFFIXES: &[(&str, &str, &str)] = &[
+const SKIPPED_SUFFIXES: &[(&str, &str, &str)] = &[
     ("configmaps", "/kube-root-ca.crt", RECREATED),
     ("secrets", ".node-password.k3s", "it belongs to a node of the old cluster"),
 ];
@@ -86,7 +86,7 @@ impl Selection {
     /// Takes note of a Service. All must be known before the first call of [`Self::prepare`].
     pub(super) fn add_service(&mut self, service: &Value) {
         let key = key_of(service);
-        let is_left_out = OBJECTS.iter().any(|(_, plural, name, _)| *plural == "services" && *name == key);
+        let is_left_out = SKIPPED_OBJECTS.iter().any(|(_, plural, name, _)| *plural == "services" && *name == key);
         if service["spec"]["selector"].as_object().is_none_or(|selector| selector.is_empty()) && !is_left_out {
             self.manual_services.insert(key);
         }
@@ -98,13 +98,16 @@ impl Selection {
     /// Returns the reason if it stays behind.
     pub(super) fn prepare(&self, group: &str, plural: &str, object: &mut Value) -> Result<(), &'static str> {
         let key = key_of(object);
-        if let Some((.., reason)) = OBJECTS.iter().find(|(g, p, k, _)| (*g, *p, *k) == (group, plural, key.as_str())) {
+        if let Some((.., reason)) =
+            SKIPPED_OBJECTS.iter().find(|(g, p, k, _)| (*g, *p, *k) == (group, plural, key.as_str()))
+        {
             return Err(*reason);
         }
-        if self.direction == Direction::Import && REPLACED.contains(&(group, plural, key.as_str())) {
+        if self.direction == Direction::Import && REPLACED_BY_BUILT_INS.contains(&(group, plural, key.as_str())) {
             return Err(BUILT_IN);
         }
-        if let Some((.., reason)) = SUFFIXES.iter().find(|(p, end, _)| *p == plural && key.ends_with(end)) {
+        if let Some((.., reason)) = SKIPPED_SUFFIXES.iter().find(|(p, suffix, _)| *p == plural && key.ends_with(suffix))
+        {
             return Err(*reason);
         }
         if group.is_empty() {
@@ -158,7 +161,7 @@ impl Selection {
 
 /// Returns the reason if all objects of a resource stay behind.
 pub(super) fn left_resource(group: &str, plural: &str) -> Option<&'static str> {
-    RESOURCES.iter().find(|(g, p, _)| (*g, *p) == (group, plural)).map(|(.., reason)| *reason)
+    SKIPPED_RESOURCES.iter().find(|(g, p, _)| (*g, *p) == (group, plural)).map(|(.., reason)| *reason)
 }
 
 /// Returns `NAMESPACE/NAME`, or the name of an object without a namespace.
@@ -220,10 +223,10 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_the_old_cluster_stay_behind() {
-        let managed = |key: &str, value: &str| json!({key: value});
-        let automanaged = managed("kube-aggregator.kubernetes.io/automanaged", "onstart");
-        let from_controller = managed("endpointslice.kubernetes.io/managed-by", SLICE_CONTROLLERS[0]);
+    fn infrastructure_objects_of_the_old_cluster_are_skipped() {
+        let label = |key: &str, value: &str| json!({key: value});
+        let automanaged = label("kube-aggregator.kubernetes.io/automanaged", "onstart");
+        let from_controller = label("endpointslice.kubernetes.io/managed-by", SLICE_CONTROLLERS[0]);
         let cases = [
             ("", "nodes", "n", json!({}), false),
             ("", "services", "default/kubernetes", json!({}), false),
@@ -240,14 +243,14 @@ mod tests {
             ("apiregistration.k8s.io", "apiservices", "v1.apps", automanaged, false),
             ("apiregistration.k8s.io", "apiservices", "v1.example.org", json!({}), true),
             ("discovery.k8s.io", "endpointslices", "default/web-x", from_controller, false),
-            ("discovery.k8s.io", "endpointslices", "default/manual-x", managed(SERVICE_NAME_LABEL, "manual"), true),
-            (GROUP, IP_ADDRESSES, "10.43.0.7", managed(MANAGED_BY_LABEL, IP_ALLOCATOR), false),
-            (GROUP, IP_ADDRESSES, "10.43.0.8", managed(MANAGED_BY_LABEL, "gateway"), true),
+            ("discovery.k8s.io", "endpointslices", "default/manual-x", label(SERVICE_NAME_LABEL, "manual"), true),
+            (GROUP, IP_ADDRESSES, "10.43.0.7", label(MANAGED_BY_LABEL, IP_ALLOCATOR), false),
+            (GROUP, IP_ADDRESSES, "10.43.0.8", label(MANAGED_BY_LABEL, "gateway"), true),
         ];
-        for (group, plural, key, labels, moves) in cases {
+        for (group, plural, key, labels, is_migrated) in cases {
             for direction in [Direction::Import, Direction::Export] {
                 let prepared = prepare(direction, (group, plural), &named(key, &labels));
-                assert_eq!(prepared.is_ok(), moves, "{plural} {key}: {prepared:?}");
+                assert_eq!(prepared.is_ok(), is_migrated, "{plural} {key}: {prepared:?}");
             }
         }
         let proxy = named("kube-system/kube-proxy", &json!({}));
@@ -256,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn only_pods_without_a_controller_start_anew() {
+    fn only_pods_without_a_controller_are_migrated_and_rescheduled() {
         let pod = |metadata: Value, phase: &str| {
             let status = json!({"phase": phase, "podIP": "10.42.0.7", "qosClass": "Burstable"});
             let pod = json!({"metadata": metadata, "spec": {"nodeName": "n", "priority": 0}, "status": status});
@@ -279,9 +282,9 @@ mod tests {
         let token = secret("kubernetes.io/service-account-token");
         let replaced = prepare(Direction::Import, ("", "secrets"), &token).unwrap();
         assert_eq!(replaced["data"], json!({"namespace": "eA=="}));
-        let mut kept = token.clone();
-        Selection::new(Direction::Import, true).prepare("", "secrets", &mut kept).unwrap();
-        assert_eq!(kept, token);
+        let mut prepared = token.clone();
+        Selection::new(Direction::Import, true).prepare("", "secrets", &mut prepared).unwrap();
+        assert_eq!(prepared, token);
         assert!(prepare(Direction::Import, ("", "secrets"), &secret("bootstrap.kubernetes.io/token")).is_err());
         let other = secret("Opaque");
         assert_eq!(prepare(Direction::Export, ("", "secrets"), &other), Ok(other));

@@ -51,10 +51,10 @@ pub fn open(source: &str, credentials: &Credentials, scratch: &Path) -> Result<S
         return open_file(Path::new(source)).with_context(|| format!("cannot import {source}"));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let about = || format!("cannot get a snapshot from {source}");
+    let error_context = || format!("cannot get a snapshot from {source}");
     let file = create_unnamed(scratch)?;
-    let file = runtime.block_on(download(source, credentials, file, STALL_TIMEOUT)).with_context(about)?;
-    Snapshot::open(file).with_context(about)
+    let file = runtime.block_on(download(source, credentials, file, STALL_TIMEOUT)).with_context(error_context)?;
+    Snapshot::open(file).with_context(error_context)
 }
 
 fn open_file(path: &Path) -> Result<Snapshot<File>> {
@@ -79,12 +79,12 @@ struct SnapshotResponse {
 
 /// Writes a snapshot to a file. Fails if etcd sends nothing for `timeout`.
 async fn download(url: &str, credentials: &Credentials, file: File, timeout: Duration) -> Result<File> {
-    let pieces = unless_stalled(timeout, request_snapshot(url, credentials)).await??;
-    write_pieces(pieces, file, timeout).await
+    let chunks = with_stall_timeout(timeout, request_snapshot(url, credentials)).await??;
+    write_chunks(chunks, file, timeout).await
 }
 
-async fn unless_stalled<T>(timeout: Duration, answer: impl Future<Output = T>) -> Result<T> {
-    tokio::time::timeout(timeout, answer).await.map_err(|_| {
+async fn with_stall_timeout<T>(timeout: Duration, future: impl Future<Output = T>) -> Result<T> {
+    tokio::time::timeout(timeout, future).await.map_err(|_| {
         anyhow!("it has sent nothing for {timeout:?}; use another member, or a file from \"etcdctl snapshot save\"")
     })
 }
@@ -93,23 +93,23 @@ async fn request_snapshot(url: &str, credentials: &Credentials) -> Result<Stream
     let mut client = tonic::client::Grpc::new(connect(url, credentials).await?);
     client.ready().await?;
     let codec = ProstCodec::<SnapshotRequest, SnapshotResponse>::default();
-    let answer = client.server_streaming(Request::new(SnapshotRequest {}), PathAndQuery::from_static(METHOD), codec);
-    match answer.await {
+    let response = client.server_streaming(Request::new(SnapshotRequest {}), PathAndQuery::from_static(METHOD), codec);
+    match response.await {
         Err(status) if status.code() == Code::Unimplemented => {
             bail!("it is not etcd; for the SQLite database of k3s, see the page \"Migrate from k3s or kubeadm\"")
         }
-        answer => Ok(answer?.into_inner()),
+        response => Ok(response?.into_inner()),
     }
 }
 
-async fn write_pieces(
-    pieces: impl Stream<Item = Result<SnapshotResponse, Status>>,
+async fn write_chunks(
+    chunks: impl Stream<Item = Result<SnapshotResponse, Status>>,
     mut file: File,
     timeout: Duration,
 ) -> Result<File> {
-    let mut pieces = std::pin::pin!(pieces);
-    while let Some(piece) = unless_stalled(timeout, pieces.next()).await? {
-        file.write_all(&piece?.blob).context("cannot write a temporary file")?;
+    let mut chunks = std::pin::pin!(chunks);
+    while let Some(chunk) = with_stall_timeout(timeout, chunks.next()).await? {
+        file.write_all(&chunk?.blob).context("cannot write a temporary file")?;
     }
     Ok(file)
 }
@@ -155,9 +155,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_etcd_that_never_answers_ends_the_import() {
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (url, file) = (format!("http://{}", silent.local_addr().unwrap()), tempfile::tempfile().unwrap());
+    async fn download_times_out_if_etcd_never_responds() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (url, file) = (format!("http://{}", listener.local_addr().unwrap()), tempfile::tempfile().unwrap());
         let error = download(&url, &Credentials::default(), file, Duration::from_millis(100)).await.unwrap_err();
         assert!(error.to_string().contains("has sent nothing"), "{error:#}");
     }
@@ -170,15 +170,15 @@ mod tests {
                 Ok::<_, Status>(SnapshotResponse { blob: Bytes::from_static(b"ab") })
             })
         };
-        let file = write_pieces(slow(), tempfile::tempfile().unwrap(), STALL_TIMEOUT).await.unwrap();
+        let file = write_chunks(slow(), tempfile::tempfile().unwrap(), STALL_TIMEOUT).await.unwrap();
         assert_eq!(file.metadata().unwrap().len(), 10);
         let stalled = slow().chain(futures::stream::pending());
-        let error = write_pieces(stalled, file, STALL_TIMEOUT).await.unwrap_err();
+        let error = write_chunks(stalled, file, STALL_TIMEOUT).await.unwrap_err();
         assert!(error.to_string().contains("has sent nothing for 60s"), "{error:#}");
     }
 
     #[test]
-    fn a_secure_etcd_needs_its_ca() {
+    fn https_endpoint_requires_cacert() {
         let dir = tempfile::tempdir().unwrap();
         let error = open("https://127.0.0.1:2379", &Credentials::default(), dir.path()).err().unwrap();
         assert!(format!("{error:#}").contains("--cacert"), "{error:#}");

@@ -65,25 +65,25 @@ fn objects() -> Vec<(&'static str, &'static str, Value)> {
     ]
 }
 
-async fn get(world: &TestServer, collection: &str, name: &str) -> Value {
-    world.call("GET", &format!("{collection}/{name}"), &Value::Null).await.json()
+async fn get(server: &TestServer, collection: &str, name: &str) -> Value {
+    server.call("GET", &format!("{collection}/{name}"), &Value::Null).await.json()
 }
 
 /// Starts a server on a store with the [`objects`], a node and a custom resource.
 async fn start_old_cluster(keys: &ClusterKeys) -> (TestServer, Arc<MemoryStore>) {
     let store = MemoryStore::with_retention(Retention::default());
     let sealer = Arc::new(keys.sealing.clone());
-    let world = Builder::default().store(store.clone()).encryptor(sealer).start().await;
+    let server = Builder::default().store(store.clone()).encryptor(sealer).start().await;
     let node = ("/api/v1/nodes", "node-1", json!({}));
     for (collection, name, mut object) in objects().into_iter().chain([node]) {
         object["metadata"] = json!({"name": name});
-        let created = world.call("POST", collection, &object).await;
+        let created = server.call("POST", collection, &object).await;
         assert_eq!(created.code, 201, "{}", created.text());
     }
     put_json(&store, WIDGETS, &definition()).await;
     let widget = json!({"metadata": {"name": "w", "namespace": "default", "uid": "1"}, "spec": {"size": 3}});
     put_json(&store, "/registry/example.org/widgets/default/w", &widget).await;
-    (world, store)
+    (server, store)
 }
 
 fn definition() -> Value {
@@ -104,10 +104,10 @@ fn definition() -> Value {
 
 /// Imports a snapshot and returns the new cluster's directory.
 fn import_file(file: &Path, options: &ImportOptions) -> (TempDir, Imported) {
-    let home = tempfile::tempdir().unwrap();
+    let data_dir = tempfile::tempdir().unwrap();
     let mut snapshot = Snapshot::open(File::open(file).unwrap()).unwrap();
-    let imported = import(&mut snapshot, options, Some(home.path()), now()).unwrap();
-    (home, imported)
+    let imported = import(&mut snapshot, options, Some(data_dir.path()), now()).unwrap();
+    (data_dir, imported)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,17 +120,17 @@ async fn exported_objects_are_the_same_after_an_import() {
     let open = || open_checked(&sample.path, Some(&passphrase()));
     let exported = export(&open, &file, true).unwrap();
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    let (home, imported) = import_file(&file, &ImportOptions::default());
+    let (data_dir, imported) = import_file(&file, &ImportOptions::default());
     assert_eq!(imported.report.taken(), exported.taken(), "{}\n{}", exported, imported.report);
 
-    let keys = keys::load(home.path()).unwrap().unwrap();
-    let store = start_store(&home.path().join("server/store"), &keys).await;
+    let keys = keys::load(data_dir.path()).unwrap().unwrap();
+    let store = start_store(&data_dir.path().join("server/store"), &keys).await;
     let new = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
     for (collection, name, _) in objects() {
-        let (mut was, mut is) = (get(&old, collection, name).await, get(&new, collection, name).await);
-        let revisions = [&mut was, &mut is].map(|object| object["metadata"]["resourceVersion"].take());
+        let (mut old_object, mut new_object) = (get(&old, collection, name).await, get(&new, collection, name).await);
+        let revisions = [&mut old_object, &mut new_object].map(|object| object["metadata"]["resourceVersion"].take());
         let [before, after] = revisions.map(|revision| revision.as_str().unwrap().parse::<u64>().unwrap());
-        assert_eq!(is, was);
+        assert_eq!(new_object, old_object);
         assert!(after > before, "{before} {after}");
     }
     assert_eq!(get(&new, "/api/v1/nodes", "node-1").await["code"], 404);
@@ -142,8 +142,8 @@ async fn exported_objects_are_the_same_after_an_import() {
     let service = get(&new, "/api/v1/namespaces/default/services", "web").await;
     let mut rival = json!({"metadata": {"name": "rival"}, "spec": {"ports": [{"port": 80}]}});
     rival["spec"]["clusterIP"] = service["spec"]["clusterIP"].clone();
-    let refused = new.call("POST", "/api/v1/namespaces/default/services", &rival).await;
-    assert!(refused.text().contains("already allocated"), "{}", refused.text());
+    let response = new.call("POST", "/api/v1/namespaces/default/services", &rival).await;
+    assert!(response.text().contains("already allocated"), "{}", response.text());
     new.server.stop().await;
     store.shutdown().await;
 }
@@ -205,7 +205,7 @@ fn kubernetes_cluster() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[tokio::test]
-async fn a_cluster_of_kubernetes_is_imported() {
+async fn kubernetes_cluster_is_imported() {
     let dir = tempfile::tempdir().unwrap();
     let (file, configuration) = (dir.path().join("snapshot.db"), dir.path().join("encryption.yaml"));
     etcd_snapshot(&file, &kubernetes_cluster());
@@ -216,7 +216,7 @@ async fn a_cluster_of_kubernetes_is_imported() {
         service_account_key: Some(old.service_account.0[0].clone()),
         client_ca: Some(old.client_ca.certificate_pem()),
     };
-    let (home, imported) = import_file(&file, &options);
+    let (data_dir, imported) = import_file(&file, &options);
     assert_eq!(imported.service_cidrs, ["10.96.0.0/12"]);
     let report = imported.report.to_string();
     for line in ["nodes (n): ", "podsecuritypolicy (p): ", "gadgets.example.org (default/g): "] {
@@ -224,10 +224,10 @@ async fn a_cluster_of_kubernetes_is_imported() {
     }
     assert_eq!(imported.report.taken(), 4, "{report}");
 
-    let keys = keys::load(home.path()).unwrap().unwrap();
+    let keys = keys::load(data_dir.path()).unwrap().unwrap();
     assert!(keys.service_account.0.len() == 2 && keys.service_account.0[1] == old.service_account.0[0]);
     assert_eq!(keys.client_ca.trusted()[1], old.client_ca.trusted()[0]);
-    let store = start_store(&home.path().join("server/store"), &keys).await;
+    let store = start_store(&data_dir.path().join("server/store"), &keys).await;
     let stored = |key: &str| store.get(key.as_bytes()).unwrap();
     let secret = stored("/registry/core/secrets/default/a");
     let secret: Value = serde_json::from_slice(&keys.sealing.open(&secret.value, &secret.key).unwrap()).unwrap();
@@ -246,25 +246,33 @@ async fn a_cluster_of_kubernetes_is_imported() {
 fn a_failed_import_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("snapshot.db");
-    let home = tempfile::tempdir().unwrap();
-    let refused = |entries: &[(&str, Vec<u8>)], options: &ImportOptions, expected: &str| {
+    let target_dir = tempfile::tempdir().unwrap();
+    let assert_rejected = |entries: &[(&str, Vec<u8>)], options: &ImportOptions, expected: &str| {
         etcd_snapshot(&file, entries);
         let mut snapshot = Snapshot::open(File::open(&file).unwrap()).unwrap();
-        for data_dir in [Some(home.path()), None] {
+        for data_dir in [Some(target_dir.path()), None] {
             let error = format!("{:#}", import(&mut snapshot, options, data_dir, now()).err().unwrap());
             assert!(error.contains(expected) && !error.contains('\n'), "{expected} in {error}");
-            assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0, "{expected}");
+            assert_eq!(fs::read_dir(target_dir.path()).unwrap().count(), 0, "{expected}");
         }
     };
     let options = ImportOptions::default();
-    refused(&kubernetes_cluster(), &options, "/registry/secrets/default/a: it is encrypted: pass the Encryption");
-    refused(&[("/registry/configmaps/default/a", b"damaged".into())], &options, "/registry/configmaps/default/a");
+    assert_rejected(
+        &kubernetes_cluster(),
+        &options,
+        "/registry/secrets/default/a: it is encrypted: pass the Encryption",
+    );
+    assert_rejected(
+        &[("/registry/configmaps/default/a", b"damaged".into())],
+        &options,
+        "/registry/configmaps/default/a",
+    );
     let moved = codec::etcd_value("v1", "ConfigMap", br#"{"metadata":{"name":"b","namespace":"default"}}"#).unwrap();
-    refused(&[("/registry/configmaps/default/a", moved)], &options, "another name");
+    assert_rejected(&[("/registry/configmaps/default/a", moved)], &options, "another name");
     let options = ImportOptions { service_account_key: Some("no key".into()), ..ImportOptions::default() };
-    refused(&[], &options, "cannot use the service account key");
+    assert_rejected(&[], &options, "cannot use the service account key");
     let options = ImportOptions { client_ca: Some("no certificate".into()), ..ImportOptions::default() };
-    refused(&[], &options, "cannot use the certificate authority");
+    assert_rejected(&[], &options, "cannot use the certificate authority");
 }
 
 #[test]

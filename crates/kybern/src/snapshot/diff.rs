@@ -94,19 +94,19 @@ pub fn compare(
             (None, Some(_)) => Ordering::Greater,
             (None, None) => return Ok(()),
         };
-        let was = if order == Ordering::Greater { None } else { std::mem::replace(&mut before, old.advance()?) };
-        let is = if order == Ordering::Less { None } else { std::mem::replace(&mut after, new.advance()?) };
-        let Some(key) = was.as_ref().or(is.as_ref()).map(|row| row.key.clone()) else { return Ok(()) };
+        let old_entry = if order == Ordering::Greater { None } else { std::mem::replace(&mut before, old.advance()?) };
+        let new_entry = if order == Ordering::Less { None } else { std::mem::replace(&mut after, new.advance()?) };
+        let Some(key) = old_entry.as_ref().or(new_entry.as_ref()).map(|row| row.key.clone()) else { return Ok(()) };
         let Some(id) = ObjectId::from_key(&key).filter(|id| options.selects(id)) else { continue };
-        if let (Some(was), Some(is)) = (&was, &is)
-            && was.value == is.value
+        if let (Some(old_entry), Some(new_entry)) = (&old_entry, &new_entry)
+            && old_entry.value == new_entry.value
         {
             continue;
         }
-        let was = was.map(|row| old.decode(&row, id, options.status)).transpose()?;
-        let is = is.map(|row| new.decode(&row, id, options.status)).transpose()?;
-        if was != is {
-            report(Difference { id, old: was, new: is })?;
+        let old_entry = old_entry.map(|row| old.decode(&row, id, options.status)).transpose()?;
+        let new_entry = new_entry.map(|row| new.decode(&row, id, options.status)).transpose()?;
+        if old_entry != new_entry {
+            report(Difference { id, old: old_entry, new: new_entry })?;
         }
     }
 }
@@ -137,7 +137,7 @@ impl Objects {
 
     /// Returns an object without the fields that change with every write.
     fn decode(&self, row: &KeyValue, id: ObjectId<'_>, with_status: bool) -> Result<Value> {
-        let mut object = decode(row, kinds::find(id.group, id.plural), &self.reader.keys)?;
+        let mut object = decode(row, kinds::diff_samples(id.group, id.plural), &self.reader.keys)?;
         remove_noise(&mut object);
         if !with_status {
             tree::remove(&mut object, "status");
@@ -180,12 +180,12 @@ mod tests {
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
     const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
-    async fn call(world: &TestServer, method: &str, path: &str, body: Value) {
-        let answer = world.call(method, path, &body).await;
-        assert!(answer.code < 300, "{method} {path}: {}", answer.text());
+    async fn call(server: &TestServer, method: &str, path: &str, body: Value) {
+        let response = server.call(method, path, &body).await;
+        assert!(response.code < 300, "{method} {path}: {}", response.text());
     }
 
-    fn find(old: &Sample, new: &Sample, options: &DiffOptions<'_>) -> Vec<String> {
+    fn diff_samples(old: &Sample, new: &Sample, options: &DiffOptions<'_>) -> Vec<String> {
         let open = |sample: &Sample| SnapshotFile::open(&sample.path).unwrap().decrypt(&passphrase()).unwrap();
         let mut found = Vec::new();
         let report = |difference: Difference<'_>| -> Result<()> {
@@ -201,26 +201,26 @@ mod tests {
     async fn only_real_differences_between_snapshots_are_reported() {
         let keys = cluster_keys();
         let store = MemoryStore::with_retention(Retention::default());
-        let world = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
+        let server = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
         for name in ["changed", "deleted", "same"] {
-            call(&world, "POST", MAPS, json!({"metadata": {"name": name}, "data": {"a": "1"}})).await;
+            call(&server, "POST", MAPS, json!({"metadata": {"name": name}, "data": {"a": "1"}})).await;
         }
         let secret = json!({"metadata": {"name": "login"}, "stringData": {"password": "xyzzy", "user": "anna"}});
-        call(&world, "POST", SECRETS, secret).await;
+        call(&server, "POST", SECRETS, secret).await;
         let old = Sample::of(&store, &keys);
-        assert_eq!(find(&old, &Sample::of(&store, &keys), &DiffOptions::default()), [""; 0]);
+        assert_eq!(diff_samples(&old, &Sample::of(&store, &keys), &DiffOptions::default()), [""; 0]);
 
-        call(&world, "PATCH", &format!("{MAPS}/changed"), json!({"data": {"a": "2"}})).await;
-        call(&world, "DELETE", &format!("{MAPS}/deleted"), Value::Null).await;
-        call(&world, "POST", MAPS, json!({"metadata": {"name": "created"}})).await;
+        call(&server, "PATCH", &format!("{MAPS}/changed"), json!({"data": {"a": "2"}})).await;
+        call(&server, "DELETE", &format!("{MAPS}/deleted"), Value::Null).await;
+        call(&server, "POST", MAPS, json!({"metadata": {"name": "created"}})).await;
         // These changes leave nothing but higher revisions.
         for value in ["2", "1"] {
-            call(&world, "PATCH", &format!("{MAPS}/same"), json!({"data": {"a": value}})).await;
+            call(&server, "PATCH", &format!("{MAPS}/same"), json!({"data": {"a": value}})).await;
         }
-        call(&world, "PATCH", &format!("{SECRETS}/login"), json!({"stringData": {"password": "plugh"}})).await;
+        call(&server, "PATCH", &format!("{SECRETS}/login"), json!({"stringData": {"password": "plugh"}})).await;
         let new = Sample::of(&store, &keys);
-        let found = find(&old, &new, &DiffOptions::default());
-        let first =
+        let found = diff_samples(&old, &new, &DiffOptions::default());
+        let first_lines =
             |found: &[String]| found.iter().map(|text| text.lines().next().unwrap().to_owned()).collect::<Vec<_>>();
         let expected = [
             "changed configmaps/changed default",
@@ -228,19 +228,19 @@ mod tests {
             "deleted configmaps/deleted default",
             "changed secrets/login default",
         ];
-        assert_eq!(first(&found), expected);
+        assert_eq!(first_lines(&found), expected);
         let has_line = |sign| found[0].lines().any(|line| line.starts_with(sign) && line.contains("a: "));
         assert!(has_line('-') && has_line('+'), "{}", found[0]);
         assert!(found[3].contains("*** (before)") && found[3].contains("*** (after)"), "{}", found[3]);
         for value in ["eHl6enk=", "cGx1Z2g=", "YW5uYQ==", "xyzzy", "plugh", "anna"] {
             assert!(!found[3].contains(value), "{value} in {}", found[3]);
         }
-        let only = |resource, name, namespace| {
-            first(&find(&old, &new, &DiffOptions { resource, name, namespace, status: false })).len()
+        let count_selected = |resource, name, namespace| {
+            first_lines(&diff_samples(&old, &new, &DiffOptions { resource, name, namespace, status: false })).len()
         };
-        assert_eq!(only(Some(("", "configmaps")), None, None), 3);
-        assert_eq!(only(Some(("", "configmaps")), Some("changed"), Some("default")), 1);
-        assert_eq!(only(Some(("", "configmaps")), Some("changed"), Some("other")), 0);
-        assert_eq!(only(None, None, Some("kube-system")), 0);
+        assert_eq!(count_selected(Some(("", "configmaps")), None, None), 3);
+        assert_eq!(count_selected(Some(("", "configmaps")), Some("changed"), Some("default")), 1);
+        assert_eq!(count_selected(Some(("", "configmaps")), Some("changed"), Some("other")), 0);
+        assert_eq!(count_selected(None, None, Some("kube-system")), 0);
     }
 }

@@ -23,7 +23,7 @@ pub const SCHEDULED: &str = "scheduled-";
 /// The extension of snapshots.
 pub(super) const EXTENSION: &str = "snapshot";
 /// The extension of files that are being written.
-const UNFINISHED: &str = "unfinished";
+const UNFINISHED_EXTENSION: &str = "unfinished";
 
 /// Returns the name of a new snapshot. `prefix` begins it and ends with a hyphen. Clusters that share a directory or a
 /// bucket may save snapshots in the same second, so the name contains the cluster's id.
@@ -46,8 +46,8 @@ pub fn spare_space(dir: &Path) -> Result<u64> {
 /// # Errors
 /// Fails if the file system returns an error.
 pub fn create(dir: &Path) -> Result<()> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    created.with_context(|| format!("cannot create {}", dir.display()))
+    let result = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    result.with_context(|| format!("cannot create {}", dir.display()))
 }
 
 /// A snapshot that is being written. When it is complete and on disk, it gets its name and replaces a file of that name.
@@ -66,16 +66,16 @@ impl UnfinishedSnapshot {
     /// Fails if the file system returns an error.
     pub fn create(dir: &Path, space: u64) -> Result<Self> {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
-        let about = || format!("cannot write a snapshot to {}", dir.display());
+        let error_context = || format!("cannot write a snapshot to {}", dir.display());
         loop {
             // Processes that save at the same time have a file each.
-            let unfinished = dir.join(format!("{}.{UNFINISHED}", SystemIdGenerator.uid()));
+            let unfinished = dir.join(format!("{}.{UNFINISHED_EXTENSION}", SystemIdGenerator.uid()));
             let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished);
-            let file = file.with_context(about)?;
+            let file = file.with_context(error_context)?;
             // The lock distinguishes files in use from those of interrupted processes. Some file systems have no locks.
             let _ = file.lock();
             // `prune` may have deleted the file before it was locked.
-            if file.metadata().with_context(about)?.nlink() > 0 {
+            if file.metadata().with_context(error_context)?.nlink() > 0 {
                 return Ok(Self { dir: dir.to_owned(), unfinished, file, space });
             }
         }
@@ -86,10 +86,10 @@ impl UnfinishedSnapshot {
     /// # Errors
     /// Fails if there is not enough space, or if the file system returns an error.
     pub fn write(&mut self, piece: &[u8]) -> Result<()> {
-        let about = || format!("cannot write a snapshot to {}", self.dir.display());
+        let error_context = || format!("cannot write a snapshot to {}", self.dir.display());
         let space = self.space.checked_sub(piece.len() as u64);
-        self.space = space.context("the snapshot would fill the disk; free some space").with_context(about)?;
-        self.file.write_all(piece).with_context(about)
+        self.space = space.context("the snapshot would fill the disk; free some space").with_context(error_context)?;
+        self.file.write_all(piece).with_context(error_context)
     }
 
     /// Syncs and checks the file, and gives it the name that `name` returns for its header. Returns its path.
@@ -97,13 +97,13 @@ impl UnfinishedSnapshot {
     /// # Errors
     /// Fails if the snapshot is incomplete, or if the file system returns an error.
     pub fn finish<N: Into<OsString>>(self, name: impl FnOnce(&Header) -> N) -> Result<(PathBuf, Header)> {
-        let about = || format!("cannot write a snapshot to {}", self.dir.display());
-        self.file.sync_all().with_context(about)?;
-        let header = SnapshotFile::open(&self.unfinished).and_then(SnapshotFile::check).with_context(about)?;
+        let error_context = || format!("cannot write a snapshot to {}", self.dir.display());
+        self.file.sync_all().with_context(error_context)?;
+        let header = SnapshotFile::open(&self.unfinished).and_then(SnapshotFile::check).with_context(error_context)?;
         let name: OsString = name(&header).into();
         let path = self.dir.join(name);
         fs::rename(&self.unfinished, &path).with_context(|| format!("cannot write {}", path.display()))?;
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).with_context(about)?;
+        File::open(&self.dir).and_then(|dir| dir.sync_all()).with_context(error_context)?;
         Ok((path, header))
     }
 }
@@ -137,9 +137,9 @@ impl Entry {
 /// # Errors
 /// Fails if the directory cannot be read.
 pub fn list(dir: &Path) -> Result<Vec<Entry>> {
-    let about = || format!("cannot read {}", dir.display());
+    let error_context = || format!("cannot read {}", dir.display());
     let mut found = Vec::new();
-    for file in files(dir, EXTENSION).with_context(about)? {
+    for file in files(dir, EXTENSION).with_context(error_context)? {
         // The file may have been pruned since.
         let Ok(metadata) = fs::metadata(&file) else { continue };
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -160,10 +160,10 @@ pub fn prune(dir: &Path, owner: Option<&SnapshotOwner>, keep: usize, now: Timest
     for name in &deleted {
         remove(&dir.join(name))?;
     }
-    for file in files(dir, UNFINISHED).with_context(|| format!("cannot read {}", dir.display()))? {
+    for file in files(dir, UNFINISHED_EXTENSION).with_context(|| format!("cannot read {}", dir.display()))? {
         // The lock is held until the file is deleted, so that no process begins to use it.
-        if let Ok(open) = File::open(&file)
-            && open.try_lock().is_ok()
+        if let Ok(handle) = File::open(&file)
+            && handle.try_lock().is_ok()
         {
             remove(&file)?;
         }
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_that_did_not_arrive_completely_replaces_nothing() {
+    async fn incomplete_snapshot_is_discarded() {
         let sample = Sample::new(3).await;
         let content = fs::read(&sample.path).unwrap();
         let dir = tempfile::tempdir().unwrap();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn snapshots_that_are_saved_at_the_same_time_do_not_disturb_each_other() {
+    async fn concurrent_saves_do_not_interfere() {
         let sample = Sample::new(3).await;
         let content = fs::read(&sample.path).unwrap();
         let dir = tempfile::tempdir().unwrap();
@@ -276,18 +276,18 @@ mod tests {
         let in_use = UnfinishedSnapshot::create(dir.path(), 1).unwrap();
         let times: Vec<_> = list(dir.path()).unwrap().iter().map(Entry::created).collect();
         assert_eq!(times, [Some(at(3)), Some(at(2)), Some(at(1)), Some(at(0)), None]);
-        let own = SnapshotOwner { cluster: "old".into(), server: "server-1".into() };
+        let owner = SnapshotOwner { cluster: "old".into(), server: "server-1".into() };
         let oldest = "scheduled-old-20300317T184640Z.snapshot";
-        assert_eq!(prune(dir.path(), Some(&own), 2, at(4)).unwrap(), [oldest]);
-        let mut left = names(dir.path());
-        left.retain(|name| !name.ends_with(UNFINISHED));
+        assert_eq!(prune(dir.path(), Some(&owner), 2, at(4)).unwrap(), [oldest]);
+        let mut remaining = names(dir.path());
+        remaining.retain(|name| !name.ends_with(UNFINISHED_EXTENSION));
         let expected = [
             "manual-old-20300317T174640Z.snapshot",
             "scheduled-old-20300317T194640Z.snapshot",
             "scheduled-old-20300317T204640Z.snapshot",
             "scheduled-x.snapshot",
         ];
-        assert_eq!(left, expected);
+        assert_eq!(remaining, expected);
         assert_eq!(names(dir.path()).len(), 5, "the file in use stays");
         assert_eq!(prune(dir.path(), None, 1, at(4)).unwrap().len(), 2, "of any name");
         drop(in_use);

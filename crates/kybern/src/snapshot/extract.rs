@@ -38,9 +38,9 @@ mod tests {
     async fn objects_of_a_snapshot_can_be_applied_again() {
         let keys = cluster_keys();
         let store = MemoryStore::with_retention(Retention::default());
-        let world = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
+        let server = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
         let secret = json!({"metadata": {"name": "login", "labels": {"a": "b"}}, "data": {"password": "eHl6enk="}});
-        assert_eq!(world.call("POST", "/api/v1/namespaces/default/secrets", &secret).await.code, 201);
+        assert_eq!(server.call("POST", "/api/v1/namespaces/default/secrets", &secret).await.code, 201);
         put_json(
             &store,
             "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.org",

@@ -245,27 +245,27 @@ impl SnapshotFile {
 
     /// Reads a block and checks its checksum. With the last one, also checks the rest of the file.
     fn next_block(&mut self) -> Result<Block> {
-        let at = self.position;
+        let offset = self.position;
         let mut start = [0; 9];
         read_exact(&mut self.input, &mut start)?;
         let [kind, a, b, c, d, checksum @ ..] = start;
         let length = u32::from_be_bytes([a, b, c, d]);
         let is_known = matches!(kind, kind::KEYS | kind::ROWS | kind::END);
         if !is_known || length as usize > MAX_BLOCK {
-            bail!("it is damaged after {at} bytes");
+            bail!("it is damaged after {offset} bytes");
         }
         let mut body = vec![0; length as usize];
         read_exact(&mut self.input, &mut body)?;
         if block_checksum(block_start(kind, length), &body).to_be_bytes() != checksum {
-            bail!("it is damaged after {at} bytes");
+            bail!("it is damaged after {offset} bytes");
         }
         self.position += (start.len() + body.len()) as u64;
         self.checksum.update(&start);
         self.checksum.update(&body);
         if kind == kind::END {
-            let mut written = [0; SHA256_OUTPUT_LEN];
-            read_exact(&mut self.input, &mut written)?;
-            if self.checksum.clone().finish().as_ref() != written {
+            let mut stored_checksum = [0; SHA256_OUTPUT_LEN];
+            read_exact(&mut self.input, &mut stored_checksum)?;
+            if self.checksum.clone().finish().as_ref() != stored_checksum {
                 bail!("it is damaged: the checksum of the whole file is wrong");
             }
             if self.input.read(&mut [0])? != 0 {
@@ -316,8 +316,8 @@ fn decompress(content: &[u8]) -> Result<Vec<u8>> {
     Ok(plain)
 }
 
-fn read_exact(input: &mut impl Read, into: &mut [u8]) -> Result<()> {
-    input.read_exact(into).map_err(|error| match error.kind() {
+fn read_exact(input: &mut impl Read, buffer: &mut [u8]) -> Result<()> {
+    input.read_exact(buffer).map_err(|error| match error.kind() {
         ErrorKind::UnexpectedEof => anyhow!("it is incomplete"),
         _ => error.into(),
     })
@@ -353,16 +353,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_file_that_was_cut_anywhere_is_refused() {
+    async fn truncated_snapshot_file_is_rejected() {
         let sample = Sample::new(20).await;
-        let whole = std::fs::read(&sample.path).unwrap();
-        for length in 0..whole.len() {
-            std::fs::write(&sample.path, &whole[..length]).unwrap();
+        let original = std::fs::read(&sample.path).unwrap();
+        for length in 0..original.len() {
+            std::fs::write(&sample.path, &original[..length]).unwrap();
             let error = SnapshotFile::open(&sample.path).and_then(SnapshotFile::check).unwrap_err();
             let expected = if length < MAGIC.len() { "not a snapshot" } else { "incomplete" };
             assert!(error.to_string().contains(expected), "{length}: {error:#}");
         }
-        std::fs::write(&sample.path, [&whole[..], b"x"].concat()).unwrap();
+        std::fs::write(&sample.path, [&original[..], b"x"].concat()).unwrap();
         assert!(SnapshotFile::open(&sample.path).and_then(SnapshotFile::check).is_err(), "other data at the end");
     }
 
@@ -370,24 +370,24 @@ mod tests {
     async fn a_snapshot_file_with_a_flipped_bit_is_refused() {
         let sample = Sample::new(20).await;
         let mut file = std::fs::read(&sample.path).unwrap();
-        for at in 0..file.len() {
-            file[at] ^= 1 << (at % 8);
+        for offset in 0..file.len() {
+            file[offset] ^= 1 << (offset % 8);
             std::fs::write(&sample.path, &file).unwrap();
             let error = SnapshotFile::open(&sample.path).and_then(SnapshotFile::check).unwrap_err().to_string();
-            let known = ["it is damaged", "it is incomplete", "it is not a snapshot"];
-            assert!(known.iter().any(|text| error.contains(text)), "{at}: {error}");
-            file[at] ^= 1 << (at % 8);
+            let expected_errors = ["it is damaged", "it is incomplete", "it is not a snapshot"];
+            assert!(expected_errors.iter().any(|text| error.contains(text)), "{offset}: {error}");
+            file[offset] ^= 1 << (offset % 8);
         }
     }
 
     /// Returns the offset and the length of each block.
     fn blocks(file: &[u8]) -> Vec<(usize, usize)> {
-        let length = |at: usize| u32::from_be_bytes(file[at..at + 4].try_into().unwrap()) as usize;
-        let mut at = MAGIC.len() + 8 + length(MAGIC.len() + 4) + 4;
+        let length = |offset: usize| u32::from_be_bytes(file[offset..offset + 4].try_into().unwrap()) as usize;
+        let mut offset = MAGIC.len() + 8 + length(MAGIC.len() + 4) + 4;
         let mut found = Vec::new();
-        while at < file.len() - SHA256_OUTPUT_LEN {
-            found.push((at, 9 + length(at + 1)));
-            at += 9 + length(at + 1);
+        while offset < file.len() - SHA256_OUTPUT_LEN {
+            found.push((offset, 9 + length(offset + 1)));
+            offset += 9 + length(offset + 1);
         }
         found
     }
@@ -397,10 +397,10 @@ mod tests {
         let header = blocks(file)[0].0;
         let checksum = crc32fast::hash(&file[..header - 4]).to_be_bytes();
         file[header - 4..header].copy_from_slice(&checksum);
-        for (at, length) in blocks(file) {
-            let start = file[at..at + 5].try_into().unwrap();
-            let checksum = block_checksum(start, &file[at + 9..at + length]).to_be_bytes();
-            file[at + 5..at + 9].copy_from_slice(&checksum);
+        for (offset, length) in blocks(file) {
+            let start = file[offset..offset + 5].try_into().unwrap();
+            let checksum = block_checksum(start, &file[offset + 9..offset + length]).to_be_bytes();
+            file[offset + 5..offset + 9].copy_from_slice(&checksum);
         }
         file.truncate(file.len() - SHA256_OUTPUT_LEN);
         let checksum = digest::digest(&SHA256, file);
@@ -408,38 +408,39 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_file_that_was_changed_on_purpose_is_refused() {
+    async fn tampered_snapshot_file_is_rejected() {
         let sample = Sample::new(300).await;
-        let whole = std::fs::read(&sample.path).unwrap();
-        let found = blocks(&whole);
+        let original = std::fs::read(&sample.path).unwrap();
+        let found = blocks(&original);
         assert!(found.len() > 4, "keys, several chunks and the end: {found:?}");
-        let refused = |mut file: Vec<u8>, what: &str| {
+        let assert_rejected = |mut file: Vec<u8>, case: &str| {
             repair_checksums(&mut file);
             std::fs::write(&sample.path, &file).unwrap();
             let checked = SnapshotFile::open(&sample.path).and_then(SnapshotFile::check);
-            assert!(checked.is_ok(), "{what}: the checksums are right");
-            assert!(read_all(&sample.path, &passphrase()).is_err(), "{what}");
+            assert!(checked.is_ok(), "{case}: the checksums are right");
+            assert!(read_all(&sample.path, &passphrase()).is_err(), "{case}");
         };
-        for (at, length) in &found {
-            let mut file = whole.clone();
-            file[at + length - 1] ^= 1;
-            refused(file, "a changed block");
-            if *length + at < whole.len() - SHA256_OUTPUT_LEN {
-                refused([&whole[..*at], &whole[at + length..]].concat(), "a missing block");
+        for (offset, length) in &found {
+            let mut file = original.clone();
+            file[offset + length - 1] ^= 1;
+            assert_rejected(file, "a changed block");
+            if *length + offset < original.len() - SHA256_OUTPUT_LEN {
+                assert_rejected([&original[..*offset], &original[offset + length..]].concat(), "a missing block");
             }
         }
         let ((first, a), (second, b)) = (found[1], found[2]);
-        let swapped = [&whole[..first], &whole[second..second + b], &whole[first..first + a], &whole[second + b..]];
-        refused(swapped.concat(), "swapped blocks");
+        let swapped =
+            [&original[..first], &original[second..second + b], &original[first..first + a], &original[second + b..]];
+        assert_rejected(swapped.concat(), "swapped blocks");
         let revision = format!("\"revision\":{}", sample.revision);
-        let at = whole.windows(revision.len()).position(|window| window == revision.as_bytes()).unwrap();
-        let mut file = whole.clone();
-        file[at + revision.len() - 1] ^= 1;
-        refused(file, "another revision in the header");
+        let offset = original.windows(revision.len()).position(|window| window == revision.as_bytes()).unwrap();
+        let mut file = original.clone();
+        file[offset + revision.len() - 1] ^= 1;
+        assert_rejected(file, "another revision in the header");
     }
 
     #[tokio::test]
-    async fn a_wrong_snapshot_passphrase_is_named() {
+    async fn wrong_passphrase_is_reported() {
         let sample = Sample::new(3).await;
         let wrong = SnapshotSecret::Passphrase(b"something else".into());
         let error = SnapshotFile::open(&sample.path).unwrap().decrypt(&wrong).err().unwrap();

@@ -22,12 +22,12 @@ impl LocalServer {
     /// # Errors
     /// Fails if the directory holds no server, or if its data is damaged.
     pub fn read(data_dir: &Path) -> Result<Self> {
-        let about = || {
+        let no_data_error = || {
             let remedy = "run this command on a server, with its --data-dir";
             format!("{} holds no data of a server; {remedy}", data_dir.display())
         };
-        let data = MemberData::read(&data_dir.join("server/store"))?.with_context(about)?;
-        Ok(Self { data, keys: keys::load(data_dir)?.with_context(about)? })
+        let data = MemberData::read(&data_dir.join("server/store"))?.with_context(no_data_error)?;
+        Ok(Self { data, keys: keys::load(data_dir)?.with_context(no_data_error)? })
     }
 
     /// Returns true if the server refuses all requests, because its data differs from that of the others.
@@ -78,15 +78,16 @@ mod tests {
     async fn a_snapshot_can_be_created_from_the_data_of_one_server() {
         let keys = cluster_keys();
         let store = MemoryStore::with_retention(Retention::default());
-        let world = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
-        let recovery = recovery_key::get_or_create(world.admin().as_ref()).await.unwrap();
+        let test_server =
+            Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
+        let recovery = recovery_key::get_or_create(test_server.admin().as_ref()).await.unwrap();
         let sample = Sample::of(&store, &keys);
-        let home = tempfile::tempdir().unwrap();
-        let missing = LocalServer::read(home.path()).err().unwrap().to_string();
+        let data_dir = tempfile::tempdir().unwrap();
+        let missing = LocalServer::read(data_dir.path()).err().unwrap().to_string();
         assert!(missing.contains("holds no data of a server"), "{missing}");
-        let restored = restore(&sample.path, Some(&passphrase()), home.path(), now()).unwrap();
+        let restored = restore(&sample.path, Some(&passphrase()), data_dir.path(), now()).unwrap();
 
-        let server = LocalServer::read(home.path()).unwrap();
+        let server = LocalServer::read(data_dir.path()).unwrap();
         let secret = server.recovery_key().unwrap();
         assert!(matches!(&secret, SnapshotSecret::Key(key) if *key == recovery.as_bytes()));
         let pieces = server.snapshot(&secret.new_file_key().unwrap(), now()).unwrap();
@@ -94,10 +95,10 @@ mod tests {
         std::fs::write(&sample.path, file).unwrap();
         let mut reader = SnapshotFile::open(&sample.path).unwrap().decrypt(&secret).unwrap();
         assert!(reader.header().without_quorum && reader.header().revision > sample.revision);
-        let mut found = 0;
+        let mut key_count = 0;
         while let Some(chunk) = reader.next_chunk().unwrap() {
-            found += rows(&chunk).filter(|row| row.is_ok()).count();
+            key_count += rows(&chunk).filter(|row| row.is_ok()).count();
         }
-        assert_eq!(found, restored.keys);
+        assert_eq!(key_count, restored.keys);
     }
 }

@@ -102,15 +102,17 @@ pub struct FoundObject {
 pub fn find_object(reader: &mut SnapshotReader, id: ObjectId<'_>) -> Result<FoundObject> {
     let (group, plural) = storage_resource(id.group, id.plural);
     // Only one of them can exist.
-    let [namespaced, global] = [true, false].map(|scope| Keys::new(group, plural, scope).object(id.namespace, id.name));
+    let [namespaced, cluster_scoped] =
+        [true, false].map(|is_namespaced| Keys::new(group, plural, is_namespaced).object(id.namespace, id.name));
     let definitions = Keys::new("apiextensions.k8s.io", "customresourcedefinitions", false);
     let definition = definitions.object("", &format!("{}.{}", id.plural, id.group));
-    let system = Keys::new("", "namespaces", false).object("", "kube-system");
-    let [namespaced, global, definition, system] = find_rows(reader, [namespaced, global, definition, system])?;
+    let kube_system = Keys::new("", "namespaces", false).object("", "kube-system");
+    let [namespaced, cluster_scoped, definition, kube_system] =
+        find_rows(reader, [namespaced, cluster_scoped, definition, kube_system])?;
 
-    let system = system.map(|row| decode(&row, None, &reader.keys)).transpose()?.unwrap_or_default();
-    let cluster_uid = tree::text(&system, "metadata.uid").to_owned();
-    let Some(row) = namespaced.or(global) else { return Ok(FoundObject { object: None, cluster_uid }) };
+    let kube_system = kube_system.map(|row| decode(&row, None, &reader.keys)).transpose()?.unwrap_or_default();
+    let cluster_uid = tree::text(&kube_system, "metadata.uid").to_owned();
+    let Some(row) = namespaced.or(cluster_scoped) else { return Ok(FoundObject { object: None, cluster_uid }) };
     let object = match kinds::find(id.group, id.plural) {
         Some(def) => codec::served_tree(def, def.stored_version(), decode(&row, Some(def), &reader.keys)?),
         None => custom_object(&row, &definition.context("it has no definition of this custom resource")?)?,
@@ -134,10 +136,10 @@ fn find_rows<const N: usize>(reader: &mut SnapshotReader, keys: [Bytes; N]) -> R
 
 /// Adds `apiVersion` and `kind`, which are not stored with the object.
 fn custom_object(row: &KeyValue, definition: &KeyValue) -> Result<Value> {
-    let declared =
+    let custom_resource =
         custom_kind(&definition.value)?.context("the definition of this custom resource was not accepted")?;
-    let kind = declared.defs.first().context("no version of this custom resource was served")?.kind.as_str();
-    let version = stored_version::api_version(&row.value).unwrap_or(&declared.storage.first_api_version);
+    let kind = custom_resource.defs.first().context("no version of this custom resource was served")?.kind.as_str();
+    let version = stored_version::api_version(&row.value).unwrap_or(&custom_resource.storage.first_api_version);
     let mut object: Value = serde_json::from_slice(&row.value)?;
     object["apiVersion"] = version.into();
     object["kind"] = kind.into();

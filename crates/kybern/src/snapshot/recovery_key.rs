@@ -25,8 +25,8 @@ const FIELD: &str = "key";
 /// # Errors
 /// Fails if the API returns an error, or if the Secret has another form.
 pub async fn get_or_create(api: &dyn Transport) -> Result<String> {
-    let about = || format!("cannot read the recovery key in the Secret {NAMESPACE}/{NAME}");
-    if let Some(key) = get(api).await.with_context(about)? {
+    let error_context = || format!("cannot read the recovery key in the Secret {NAMESPACE}/{NAME}");
+    if let Some(key) = get(api).await.with_context(error_context)? {
         return Ok(key);
     }
     let key = STANDARD.encode(random_key()?);
@@ -34,7 +34,7 @@ pub async fn get_or_create(api: &dyn Transport) -> Result<String> {
         Ok(()) => Ok(key),
         // Another server was faster.
         Err(status) if status.reason == Reason::AlreadyExists => {
-            get(api).await.with_context(about)?.with_context(about)
+            get(api).await.with_context(error_context)?.with_context(error_context)
         }
         Err(status) => Err(status).with_context(|| format!("cannot create the Secret {NAMESPACE}/{NAME}")),
     }
@@ -69,7 +69,7 @@ pub fn of_server(data: &MemberData, keys: &ClusterKeys) -> Result<Option<Snapsho
 async fn get(api: &dyn Transport) -> Result<Option<String>> {
     match api.get(&secrets(), NAMESPACE, NAME).await {
         Err(status) if status.reason == Reason::NotFound => Ok(None),
-        found => read_field(&serde_json::from_slice(&found?.bytes)?).map(Some),
+        result => read_field(&serde_json::from_slice(&result?.bytes)?).map(Some),
     }
 }
 
@@ -80,10 +80,10 @@ fn read_field(object: &Value) -> Result<String> {
 }
 
 async fn create(api: &dyn Transport, key: &str) -> Result<(), Status> {
-    let about = "Opens the cluster's scheduled snapshots. `kybern snapshot key` prints it.";
+    let description = "Opens the cluster's scheduled snapshots. `kybern snapshot key` prints it.";
     let object = json!({
         "apiVersion": "v1", "kind": "Secret",
-        "metadata": {"name": NAME, "namespace": NAMESPACE, "annotations": {"kubernetes.io/description": about}},
+        "metadata": {"name": NAME, "namespace": NAMESPACE, "annotations": {"kubernetes.io/description": description}},
         "immutable": true,
         "data": {FIELD: STANDARD.encode(key)},
     });
@@ -103,8 +103,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_snapshot_recovery_key_is_created_once() {
-        let world = TestServer::start().await;
-        let api = world.admin();
+        let server = TestServer::start().await;
+        let api = server.admin();
         let key = get_or_create(api.as_ref()).await.unwrap();
         assert_eq!(STANDARD.decode(&key).unwrap().len(), 32);
         assert_eq!(get_or_create(api.as_ref()).await.unwrap(), key);

@@ -46,9 +46,9 @@ pub struct Restored {
 /// an error.
 pub fn restore(file: &Path, secret: Option<&SnapshotSecret>, data_dir: &Path, now: Timestamp) -> Result<Restored> {
     check_unused(&data_dir.join("server"), data_dir)?;
-    let about = || format!("cannot restore {}", file.display());
-    let reader = open_checked(file, secret).with_context(about)?;
-    create_server_data(data_dir, |dir| fill(dir, reader, now).with_context(about))
+    let error_context = || format!("cannot restore {}", file.display());
+    let reader = open_checked(file, secret).with_context(error_context)?;
+    create_server_data(data_dir, |dir| fill(dir, reader, now).with_context(error_context))
 }
 
 /// Creates the data of a new cluster's first server in a data directory without a cluster. `fill` writes the store and
@@ -59,21 +59,21 @@ pub fn restore(file: &Path, secret: Option<&SnapshotSecret>, data_dir: &Path, no
 pub fn create_server_data<T>(data_dir: &Path, fill: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
     let server = data_dir.join("server");
     directory::create(&server)?;
-    let about = || format!("cannot write {}", server.display());
+    let error_context = || format!("cannot write {}", server.display());
     // Two restores at the same time would mix their files. Some file systems have no locks.
-    let lock = File::open(&server).with_context(about)?;
+    let lock = File::open(&server).with_context(error_context)?;
     if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
         bail!("another process restores a snapshot to {}", data_dir.display());
     }
     check_unused(&server, data_dir)?;
     let staging = Staging(server.join("restore"));
-    staging.remove().with_context(about)?;
+    staging.remove().with_context(error_context)?;
     let created = fill(&staging.0)?;
     for part in PARTS {
-        let done = fs::rename(staging.0.join(part), server.join(part));
-        done.with_context(|| format!("cannot create {}", server.join(part).display()))?;
+        let result = fs::rename(staging.0.join(part), server.join(part));
+        result.with_context(|| format!("cannot create {}", server.join(part).display()))?;
     }
-    lock.sync_all().with_context(about)?;
+    lock.sync_all().with_context(error_context)?;
     Ok(created)
 }
 
@@ -145,7 +145,7 @@ fn fill(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<Re
                 old_servers.extend(std::str::from_utf8(address).ok().and_then(|text| text.parse::<SocketAddr>().ok()));
                 continue;
             }
-            builder.add(if row.key.starts_with(nodes.prefix()) { restart_evictions(row, now) } else { row })?;
+            builder.add(if row.key.starts_with(nodes.prefix()) { reset_taint_times(row, now) } else { row })?;
             keys += 1;
         }
     }
@@ -167,7 +167,7 @@ pub fn revision_raise(created: Timestamp, now: Timestamp) -> u64 {
 
 /// Lets the taints of a node begin now. A node that was unreachable at the time of the snapshot may have recovered since,
 /// and its pods would be evicted before it can report.
-fn restart_evictions(mut row: KeyValue, now: Timestamp) -> KeyValue {
+fn reset_taint_times(mut row: KeyValue, now: Timestamp) -> KeyValue {
     let Ok(mut node) = serde_json::from_slice::<Value>(&row.value) else { return row };
     let mut is_changed = false;
     tree::for_each(&mut node, "spec.taints", |taint| {
@@ -209,7 +209,7 @@ mod tests {
     ];
 
     /// Creates one object of each path.
-    async fn create_objects(world: &TestServer) {
+    async fn create_objects(test_server: &TestServer) {
         let taint = json!({
             "key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z",
         });
@@ -220,16 +220,16 @@ mod tests {
         ];
         for (path, object) in OBJECTS.iter().zip(objects) {
             let (collection, _) = path.rsplit_once('/').unwrap();
-            let created = world.call("POST", collection, &object).await;
+            let created = test_server.call("POST", collection, &object).await;
             assert_eq!(created.code, 201, "{}", created.text());
         }
     }
 
     /// Returns the objects and their revisions.
-    async fn objects(world: &TestServer) -> Vec<(Value, u64)> {
+    async fn objects(test_server: &TestServer) -> Vec<(Value, u64)> {
         let mut found = Vec::new();
         for path in OBJECTS {
-            let mut object = world.call("GET", path, &Value::Null).await.json();
+            let mut object = test_server.call("GET", path, &Value::Null).await.json();
             let revision = object["metadata"]["resourceVersion"].take();
             found.push((object, revision.as_str().unwrap().parse().unwrap()));
         }
@@ -241,65 +241,66 @@ mod tests {
         let keys = cluster_keys();
         let sealer = Arc::new(keys.sealing.clone());
         let store = MemoryStore::with_retention(Retention::default());
-        let world = Builder::default().store(store.clone()).encryptor(sealer.clone()).start().await;
-        create_objects(&world).await;
+        let test_server = Builder::default().store(store.clone()).encryptor(sealer.clone()).start().await;
+        create_objects(&test_server).await;
         let lease = Bytes::from([SERVER_LEASES, b"10.0.0.9:6443"].concat());
         let put = Op::Put { key: lease.clone(), value: "1".into(), revision_offset: None, lease: 0, ttl: Some(15) };
         store.txn(Txn { ops: vec![put], ..Txn::default() }).await.unwrap();
-        let mut before = objects(&world).await;
+        let mut before = objects(&test_server).await;
         let sample = Sample::of(&store, &keys);
 
-        let home = tempfile::tempdir().unwrap();
-        let restored = restore(&sample.path, Some(&passphrase()), home.path(), now()).unwrap();
+        let data_dir = tempfile::tempdir().unwrap();
+        let restored = restore(&sample.path, Some(&passphrase()), data_dir.path(), now()).unwrap();
         assert_eq!((restored.header.revision, restored.keys), (sample.revision, store.view().count(b"", b"") - 1));
         assert_eq!(restored.old_servers, ["10.0.0.9:6443".parse().unwrap()]);
-        assert_eq!(keys::load(home.path()).unwrap().unwrap().to_bundle().unwrap(), sample.keys);
-        let again = restore(&sample.path, Some(&passphrase()), home.path(), now());
-        assert!(format!("{:#}", again.err().unwrap()).contains("holds the data of a cluster"));
+        assert_eq!(keys::load(data_dir.path()).unwrap().unwrap().to_bundle().unwrap(), sample.keys);
+        let second_restore = restore(&sample.path, Some(&passphrase()), data_dir.path(), now());
+        assert!(format!("{:#}", second_restore.err().unwrap()).contains("holds the data of a cluster"));
 
-        let store = start_store(&home.path().join("server/store"), &keys).await;
+        let store = start_store(&data_dir.path().join("server/store"), &keys).await;
         assert_eq!(store.get(&lease), None, "the old servers are gone");
-        let world = Builder::default().store(store.clone()).encryptor(sealer).start().await;
-        let after = objects(&world).await;
+        let test_server = Builder::default().store(store.clone()).encryptor(sealer).start().await;
+        let after = objects(&test_server).await;
         // The toleration of the node's pods begins anew.
         before[2].0["spec"]["taints"][0]["timeAdded"] = rfc3339(now()).into();
-        for ((was, old), (is, new)) in before.iter().zip(&after) {
-            assert_eq!(is, was);
+        for ((old_object, old), (new_object, new)) in before.iter().zip(&after) {
+            assert_eq!(new_object, old_object);
             assert!(*new > sample.revision && new - MIN_RAISE == *old, "{old} {new}");
         }
-        world.server.stop().await;
+        test_server.server.stop().await;
         store.shutdown().await;
     }
 
     #[tokio::test]
     async fn a_snapshot_that_cannot_be_restored_changes_nothing() {
         let sample = Sample::new(3).await;
-        let home = tempfile::tempdir().unwrap();
-        let refused = |secret: Option<&SnapshotSecret>, expected: &str| {
-            let error = format!("{:#}", restore(&sample.path, secret, home.path(), now()).err().unwrap());
+        let data_dir = tempfile::tempdir().unwrap();
+        let assert_rejected = |secret: Option<&SnapshotSecret>, expected: &str| {
+            let error = format!("{:#}", restore(&sample.path, secret, data_dir.path(), now()).err().unwrap());
             assert!(error.contains(expected) && !error.contains('\n'), "{expected} in {error}");
-            assert!(is_empty(home.path()).unwrap(), "{expected}");
+            assert!(is_empty(data_dir.path()).unwrap(), "{expected}");
         };
-        refused(None, "--passphrase-file");
-        refused(Some(&SnapshotSecret::Key(vec![1; 32])), "--passphrase-file");
-        refused(Some(&SnapshotSecret::Passphrase(b"something else".into())), "the passphrase is wrong");
-        let whole = fs::read(&sample.path).unwrap();
-        fs::write(&sample.path, &whole[..whole.len() / 2]).unwrap();
-        refused(Some(&passphrase()), "it is incomplete");
+        assert_rejected(None, "--passphrase-file");
+        assert_rejected(Some(&SnapshotSecret::Key(vec![1; 32])), "--passphrase-file");
+        assert_rejected(Some(&SnapshotSecret::Passphrase(b"something else".into())), "the passphrase is wrong");
+        let original = fs::read(&sample.path).unwrap();
+        fs::write(&sample.path, &original[..original.len() / 2]).unwrap();
+        assert_rejected(Some(&passphrase()), "it is incomplete");
         fs::write(&sample.path, "apiVersion: v1\n").unwrap();
-        refused(Some(&passphrase()), "it is not a snapshot of Kybern");
+        assert_rejected(Some(&passphrase()), "it is not a snapshot of Kybern");
         let damaged = StoreSnapshot { revision: 9, chunks: Box::new(std::iter::once(Bytes::from_static(b"damaged"))) };
         sample.write(damaged);
-        refused(Some(&passphrase()), "damaged row");
+        assert_rejected(Some(&passphrase()), "damaged row");
         fs::remove_file(&sample.path).unwrap();
-        refused(Some(&passphrase()), "No such file");
+        assert_rejected(Some(&passphrase()), "No such file");
     }
 
     #[tokio::test]
-    async fn one_of_several_restores_at_the_same_time_succeeds() {
+    async fn only_one_concurrent_restore_succeeds() {
         let sample = Sample::new(30).await;
-        let home = tempfile::tempdir().unwrap();
-        let restore = || restore(&sample.path, Some(&passphrase()), home.path(), now()).map(|restored| restored.keys);
+        let data_dir = tempfile::tempdir().unwrap();
+        let restore =
+            || restore(&sample.path, Some(&passphrase()), data_dir.path(), now()).map(|restored| restored.keys);
         let results = std::thread::scope(|threads| {
             let started: Vec<_> = (0..4).map(|_| threads.spawn(restore)).collect();
             started.into_iter().map(|thread| thread.join().unwrap()).collect::<Vec<_>>()
@@ -311,19 +312,19 @@ mod tests {
             let is_clear = error.contains("another process restores") || error.contains("holds the data of a cluster");
             assert!(is_clear, "{error}");
         }
-        assert!(keys::load(home.path()).unwrap().is_some() && !home.path().join("server/restore").exists());
+        assert!(keys::load(data_dir.path()).unwrap().is_some() && !data_dir.path().join("server/restore").exists());
     }
 
     #[test]
     fn only_one_process_at_a_time_creates_the_data_of_a_server() {
-        let home = tempfile::tempdir().unwrap();
-        let created = create_server_data(home.path(), |dir| {
-            let rival = create_server_data(home.path(), |_| Ok(())).unwrap_err();
-            assert!(rival.to_string().contains("another process restores"), "{rival}");
+        let data_dir = tempfile::tempdir().unwrap();
+        let created = create_server_data(data_dir.path(), |dir| {
+            let error = create_server_data(data_dir.path(), |_| Ok(())).unwrap_err();
+            assert!(error.to_string().contains("another process restores"), "{error}");
             Ok(PARTS.iter().try_for_each(|part| fs::create_dir_all(dir.join(part)))?)
         });
         created.unwrap();
-        assert!(!home.path().join("server/restore").exists());
+        assert!(!data_dir.path().join("server/restore").exists());
     }
 
     #[test]

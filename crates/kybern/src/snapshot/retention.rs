@@ -92,19 +92,22 @@ mod tests {
 
     #[test]
     fn snapshots_with_a_future_date_do_not_displace_new_ones() {
-        let own = ("c", "s");
+        let this_server = ("c", "s");
         let entries = || {
-            let future = (0..5).map(|n| entry(&format!("scheduled-future-{n}"), own, 1_000 + n, 10));
-            future.chain([entry("scheduled-new", own, 1, 11), entry("scheduled-same", own, 2, 11)]).collect::<Vec<_>>()
+            let future = (0..5).map(|n| entry(&format!("scheduled-future-{n}"), this_server, 1_000 + n, 10));
+            future
+                .chain([entry("scheduled-new", this_server, 1, 11), entry("scheduled-same", this_server, 2, 11)])
+                .collect::<Vec<_>>()
         };
         let all = entries();
         assert_eq!(owner().last(&all, at(3)).unwrap().name, "scheduled-same");
         assert!(owner().last(&all[..5], at(3)).is_none(), "the next one is due at once");
-        let mut left: Vec<String> = entries().into_iter().map(|entry| entry.name).collect();
+        let mut remaining: Vec<String> = entries().into_iter().map(|entry| entry.name).collect();
         let deleted = outdated(entries(), Some(&owner()), 3, at(3)).unwrap();
-        left.retain(|name| !deleted.contains(name));
-        assert_eq!(left, ["scheduled-future-4", "scheduled-new", "scheduled-same"]);
-        let same_revision = vec![entry("scheduled-future", own, 1_000, 11), entry("scheduled-new", own, 1, 11)];
+        remaining.retain(|name| !deleted.contains(name));
+        assert_eq!(remaining, ["scheduled-future-4", "scheduled-new", "scheduled-same"]);
+        let same_revision =
+            vec![entry("scheduled-future", this_server, 1_000, 11), entry("scheduled-new", this_server, 1, 11)];
         assert_eq!(outdated(same_revision, Some(&owner()), 1, at(3)).unwrap(), ["scheduled-future"]);
     }
 
@@ -123,9 +126,9 @@ mod tests {
             ]
         };
         assert_eq!(outdated(entries(), Some(&owner()), 1, at(9)).unwrap(), ["scheduled-1"]);
-        let by_hand = outdated(entries(), None, 1, at(9)).unwrap();
-        assert_eq!(by_hand.len(), 5, "one of each cluster and the unreadable one stay: {by_hand:?}");
-        assert!(by_hand.contains(&"scheduled-3".into()) && !by_hand.contains(&"scheduled-4".into()));
+        let deleted = outdated(entries(), None, 1, at(9)).unwrap();
+        assert_eq!(deleted.len(), 5, "one of each cluster and the unreadable one stay: {deleted:?}");
+        assert!(deleted.contains(&"scheduled-3".into()) && !deleted.contains(&"scheduled-4".into()));
         assert!(outdated(entries(), None, 0, at(9)).is_err());
     }
 }

@@ -122,9 +122,9 @@ impl SnapshotSecret {
                 key
             }
             (Self::Key(secret), KeyDerivation::Key { id, salt }) => {
-                let own = key_id(secret)?;
-                if own != *id {
-                    bail!("the snapshot is encrypted with the key {}, not with the key {own}", printable(id));
+                let provided_id = key_id(secret)?;
+                if provided_id != *id {
+                    bail!("the snapshot is encrypted with the key {}, not with the key {provided_id}", printable(id));
                 }
                 expand(secret, &decode_salt(salt)?, b"kybern snapshot")?
             }
@@ -170,9 +170,13 @@ fn decode_salt(salt: &str) -> Result<[u8; SALT_BYTES]> {
 }
 
 fn read_secret(path: &Path) -> Result<Vec<u8>> {
-    let about = || format!("cannot read {}", path.display());
+    let error_context = || format!("cannot read {}", path.display());
     let mut content = Vec::new();
-    File::open(path).with_context(about)?.take(MAX_SECRET_BYTES + 1).read_to_end(&mut content).with_context(about)?;
+    File::open(path)
+        .with_context(error_context)?
+        .take(MAX_SECRET_BYTES + 1)
+        .read_to_end(&mut content)
+        .with_context(error_context)?;
     if content.len() as u64 > MAX_SECRET_BYTES {
         bail!("{}: is too large for a passphrase or key", path.display());
     }
@@ -188,22 +192,22 @@ mod tests {
     fn the_same_snapshot_secret_opens_a_file_and_others_do_not() {
         let secrets = || [SnapshotSecret::Passphrase(b"correct horse".into()), SnapshotSecret::Key(vec![7; 32])];
         for (secret, same) in secrets().iter().zip(secrets()) {
-            let (made, other) = (secret.new_file_key().unwrap(), secret.new_file_key().unwrap());
-            assert!(same.file_key(&made.derivation).unwrap().key == made.key);
-            assert!(made.key != other.key, "each file has a key of its own");
+            let (first, second) = (secret.new_file_key().unwrap(), secret.new_file_key().unwrap());
+            assert!(same.file_key(&first.derivation).unwrap().key == first.key);
+            assert!(first.key != second.key, "each file has a key of its own");
         }
         let [passphrase, key] = secrets();
-        let of_passphrase = passphrase.new_file_key().unwrap().derivation;
-        let of_key = key.new_file_key().unwrap().derivation;
+        let passphrase_derivation = passphrase.new_file_key().unwrap().derivation;
+        let key_derivation = key.new_file_key().unwrap().derivation;
         let error = |secret: &SnapshotSecret, derivation: &KeyDerivation| {
             secret.file_key(derivation).err().unwrap().to_string()
         };
-        assert!(error(&key, &of_passphrase).contains("--passphrase-file"));
-        assert!(error(&passphrase, &of_key).contains("--key-file"));
-        assert!(error(&SnapshotSecret::Key(vec![8; 32]), &of_key).contains("not with the key"));
+        assert!(error(&key, &passphrase_derivation).contains("--passphrase-file"));
+        assert!(error(&passphrase, &key_derivation).contains("--key-file"));
+        assert!(error(&SnapshotSecret::Key(vec![8; 32]), &key_derivation).contains("not with the key"));
         for iterations in [0, u32::MAX] {
-            let demanding = KeyDerivation::Passphrase { iterations, salt: "00".repeat(SALT_BYTES) };
-            assert!(error(&passphrase, &demanding).contains("iterations"));
+            let invalid = KeyDerivation::Passphrase { iterations, salt: "00".repeat(SALT_BYTES) };
+            assert!(error(&passphrase, &invalid).contains("iterations"));
         }
         assert!(error(&key, &KeyDerivation::Key { id: key_id(&[7; 32]).unwrap(), salt: "0".into() }).contains("salt"));
     }

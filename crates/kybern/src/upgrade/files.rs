@@ -14,7 +14,7 @@ const MAX_STARTS: u32 = 3;
 /// Maximum size of an uploaded file in bytes.
 const MAX_UPLOAD: u64 = 1 << 30;
 /// Prefix of the names of uploaded files.
-const UPLOAD: &str = "upload-";
+const UPLOAD_PREFIX: &str = "upload-";
 
 /// The state of a trial.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub struct ProgramFiles {
 }
 
 impl ProgramFiles {
-    fn record(&self) -> PathBuf {
+    fn record_path(&self) -> PathBuf {
         self.directory.join("trial.json")
     }
 
@@ -65,7 +65,7 @@ impl ProgramFiles {
     /// Fails if the file is too large or cannot be written.
     pub fn store_part(&self, hash: &FileHash, offset: u64, part: &[u8]) -> Result<u64> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-        let path = self.upload(hash);
+        let path = self.upload_path(hash);
         if !path.exists() {
             self.remove_uploads()?;
         }
@@ -82,14 +82,14 @@ impl ProgramFiles {
         Ok(new_size)
     }
 
-    fn upload(&self, hash: &FileHash) -> PathBuf {
-        self.directory.join(format!("{UPLOAD}{}.deb", hash.as_str()))
+    fn upload_path(&self, hash: &FileHash) -> PathBuf {
+        self.directory.join(format!("{UPLOAD_PREFIX}{}.deb", hash.as_str()))
     }
 
     fn remove_uploads(&self) -> Result<()> {
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(UPLOAD) {
+            if entry.file_name().to_string_lossy().starts_with(UPLOAD_PREFIX) {
                 fs::remove_file(entry.path())?;
             }
         }
@@ -101,7 +101,7 @@ impl ProgramFiles {
     /// # Errors
     /// Fails if the file is missing or damaged. It has to be uploaded again then.
     pub fn find_upload(&self, hash: &FileHash) -> Result<PathBuf> {
-        let path = self.upload(hash);
+        let path = self.upload_path(hash);
         if FileHash::of_file(&path).context("the file is missing; upload it again")? != *hash {
             fs::remove_file(&path)?;
             bail!("the uploaded file is damaged; upload it again");
@@ -111,7 +111,7 @@ impl ProgramFiles {
 
     /// Returns true while a new program is on trial.
     pub fn is_on_trial(&self) -> bool {
-        self.record().exists()
+        self.record_path().exists()
     }
 
     /// Begins a trial before a new program is installed. Keeps the running program, unless it is on trial itself.
@@ -127,12 +127,12 @@ impl ProgramFiles {
     }
 
     fn save_record(&self, record: &TrialRecord) -> Result<()> {
-        Ok(write_private(&self.record(), &serde_json::to_vec(record)?, false)?)
+        Ok(write_private(&self.record_path(), &serde_json::to_vec(record)?, false)?)
     }
 
     /// Returns the state of the trial. None if there is no trial.
     fn load_record(&self) -> Result<Option<TrialRecord>> {
-        match fs::read(self.record()) {
+        match fs::read(self.record_path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             record => Ok(Some(serde_json::from_slice(&record?).unwrap_or_default())),
         }
@@ -181,7 +181,7 @@ impl ProgramFiles {
     /// # Errors
     /// Fails if a file cannot be removed.
     pub fn confirm(&self) -> Result<()> {
-        for path in [self.record(), self.old_program()] {
+        for path in [self.record_path(), self.old_program()] {
             remove(&path)?;
         }
         if self.directory.exists() { self.remove_uploads() } else { Ok(()) }
@@ -205,7 +205,7 @@ impl ProgramFiles {
         if !FileHash::of_file(&self.program).is_ok_and(|installed| installed == old_hash) {
             replace_program(&old, &self.program)?;
         }
-        remove(&self.record())?;
+        remove(&self.record_path())?;
         remove(&old)
     }
 
@@ -247,9 +247,9 @@ fn remove(path: &Path) -> Result<()> {
 /// # Errors
 /// Fails if the file system returns an error. The program is unchanged then.
 pub fn replace_program(from: &Path, program: &Path) -> Result<()> {
-    let about = || format!("cannot write {}", program.display());
+    let error_context = || format!("cannot write {}", program.display());
     // `kybern uninstall` removes files with this name, which a power failure may leave.
-    let name = program.file_name().with_context(about)?.to_string_lossy();
+    let name = program.file_name().with_context(error_context)?.to_string_lossy();
     let new = program.with_file_name(format!("{name}.new"));
     let replaced = fs::copy(from, &new)
         .and_then(|_| fs::set_permissions(&new, Permissions::from_mode(0o755)))
@@ -260,7 +260,7 @@ pub fn replace_program(from: &Path, program: &Path) -> Result<()> {
         // It would keep a full disk full.
         let _ = fs::remove_file(&new);
     }
-    replaced.with_context(about)
+    replaced.with_context(error_context)
 }
 
 #[cfg(test)]
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_keeps_ending_is_replaced_by_the_old_one() {
+    fn program_that_keeps_exiting_is_rolled_back() {
         let (dir, files) = files();
         assert!(!files.count_start(&files.program).unwrap());
         files.begin_trial(&files.program).unwrap();
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_program_starts_although_its_starts_cannot_be_counted() {
+    fn new_program_starts_even_if_its_starts_cannot_be_counted() {
         let (_dir, files) = files();
         files.begin_trial(&files.program).unwrap();
         fs::write(&files.program, "new").unwrap();
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_program_returns_although_the_reason_cannot_be_recorded() {
+    fn rollback_succeeds_even_if_the_reason_cannot_be_recorded() {
         let (_dir, files) = files();
         let hash = FileHash::of(b"new");
         files.store_part(&hash, 0, b"new").unwrap();
@@ -350,11 +350,11 @@ mod tests {
         fs::create_dir(files.directory.join("failure.new")).unwrap();
         files.roll_back("no space").unwrap();
         assert_eq!((installed(&files).as_str(), files.is_on_trial()), ("old", false));
-        assert!(!files.old_program().exists() && !files.upload(&hash).exists());
+        assert!(!files.old_program().exists() && !files.upload_path(&hash).exists());
     }
 
     #[test]
-    fn a_program_that_cannot_be_replaced_ends_the_trial_and_leaves_nothing() {
+    fn failed_replacement_ends_the_trial_and_leaves_no_temporary_file() {
         let (dir, files) = files();
         files.begin_trial(&files.program).unwrap();
         fs::create_dir(dir.path().join("kybern.new")).unwrap();

@@ -24,14 +24,14 @@ pub const PROGRAM_VARIABLE: &str = "KYBERN_PROGRAM";
 /// Time within which `kybern upgrade` must confirm a new version.
 pub const TRIAL_TIME: Duration = Duration::from_secs(600);
 /// Time after which a program that does not end is killed.
-const STOP_TIME: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for the package manager, and for a check of the new program.
 const PACKAGE_TIMEOUT: Duration = Duration::from_secs(900);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for an installation: three runs of the package manager, and two checks.
 pub const INSTALL_TIME: Duration = Duration::from_secs(3 * PACKAGE_TIMEOUT.as_secs() + 2 * CHECK_TIMEOUT.as_secs());
 /// The running program.
-const SELF: &str = "/proc/self/exe";
+const SELF_EXE: &str = "/proc/self/exe";
 
 /// The program of this host.
 #[derive(Clone)]
@@ -57,7 +57,7 @@ impl HostProgram {
     /// Fails if the trial is over. The old program is installed again then.
     pub fn start(role: &str, data_dir: &Path, stop: CancellationToken) -> Result<Self> {
         let files = ProgramFiles { directory: data_dir.join(role).join("upgrade"), program: installed_program()? };
-        let is_on_trial = files.count_start(Path::new(SELF))?;
+        let is_on_trial = files.count_start(Path::new(SELF_EXE))?;
         let host = Self(Arc::new(Inner {
             files,
             sha256: OnceLock::new(),
@@ -68,13 +68,13 @@ impl HostProgram {
             stop,
         }));
         if is_on_trial {
-            tokio::spawn(host.clone().limit_trial());
+            tokio::spawn(host.clone().roll_back_unless_confirmed());
         }
         Ok(host)
     }
 
     /// Returns to the old program if nobody confirms this one in time.
-    async fn limit_trial(self) {
+    async fn roll_back_unless_confirmed(self) {
         let Inner { files, confirmed, stop, .. } = &*self.0;
         if tokio::time::timeout(TRIAL_TIME, confirmed.cancelled()).await.is_ok() {
             return;
@@ -86,7 +86,7 @@ impl HostProgram {
         }
         tracing::error!("{reason}; returning to the old version");
         stop.cancel();
-        tokio::time::sleep(STOP_TIME).await;
+        tokio::time::sleep(STOP_TIMEOUT).await;
         let _ = raise(Signal::SIGKILL);
     }
 
@@ -101,11 +101,11 @@ impl HostProgram {
     async fn respond(&self, message: &Bytes) -> Result<Bytes> {
         let (request, part) = decode(message)?;
         let host = self.clone();
-        let status = tokio::task::spawn_blocking(move || host.act(request.action, &part)).await??;
+        let status = tokio::task::spawn_blocking(move || host.perform_action(request.action, &part)).await??;
         Ok(serde_json::to_vec(&status)?.into())
     }
 
-    fn act(&self, action: HostAction, part: &[u8]) -> Result<HostStatus> {
+    fn perform_action(&self, action: HostAction, part: &[u8]) -> Result<HostStatus> {
         let files = &self.0.files;
         let time = SystemClock::default().now().as_millisecond();
         match action {
@@ -146,10 +146,10 @@ impl HostProgram {
     }
 
     fn running_hash(&self) -> Result<String> {
-        if let Some(known) = self.0.sha256.get() {
-            return Ok(known.clone());
+        if let Some(cached) = self.0.sha256.get() {
+            return Ok(cached.clone());
         }
-        let hash = FileHash::of_file(Path::new(SELF)).with_context(|| format!("cannot read {SELF}"))?;
+        let hash = FileHash::of_file(Path::new(SELF_EXE)).with_context(|| format!("cannot read {SELF_EXE}"))?;
         Ok(self.0.sha256.get_or_init(|| hash.into()).clone())
     }
 
@@ -173,7 +173,7 @@ impl HostProgram {
             }
             Err(error) => {
                 tracing::error!("cannot install a new version: {error:#}");
-                if let Err(error) = host.0.files.record_failure(&format!("{error:#}"), Path::new(SELF)) {
+                if let Err(error) = host.0.files.record_failure(&format!("{error:#}"), Path::new(SELF_EXE)) {
                     tracing::error!("cannot record the failure: {error:#}");
                 }
                 host.0.is_installing.store(false, Ordering::Release);
@@ -195,7 +195,7 @@ impl HostProgram {
             NewVersion::Program(hash) | NewVersion::Package(hash) => files.find_upload(hash)?,
             NewVersion::PackageVersion(_) => PathBuf::new(),
         };
-        files.begin_trial(Path::new(SELF))?;
+        files.begin_trial(Path::new(SELF_EXE))?;
         let installed = match version {
             NewVersion::Program(_) => replace_program(&upload, &files.program),
             NewVersion::Package(_) => install_package(upload.into()),
@@ -205,11 +205,11 @@ impl HostProgram {
                 install_package(format!("kybern={version}").into())
             }
         };
-        let checked = installed.and_then(|()| check_program(&files.program));
-        if let Err(error) = &checked {
+        let result = installed.and_then(|()| check_program(&files.program));
+        if let Err(error) = &result {
             files.roll_back(&format!("{error:#}")).context("cannot restore the old program")?;
         }
-        checked
+        result
     }
 }
 
@@ -235,8 +235,8 @@ fn installed_program() -> Result<PathBuf> {
 /// machine share the program, and the upgrade of one replaces the file of the other by an equal one.
 fn is_running(program: &Path, running: &str) -> Result<bool> {
     let Ok(installed) = std::fs::metadata(program) else { return Ok(true) };
-    let own = std::fs::metadata(SELF).with_context(|| format!("cannot read {SELF}"))?;
-    if (installed.dev(), installed.ino()) == (own.dev(), own.ino()) {
+    let own_metadata = std::fs::metadata(SELF_EXE).with_context(|| format!("cannot read {SELF_EXE}"))?;
+    if (installed.dev(), installed.ino()) == (own_metadata.dev(), own_metadata.ino()) {
         return Ok(true);
     }
     let installed = FileHash::of_file(program).with_context(|| format!("cannot read {}", program.display()))?;
@@ -301,13 +301,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_equal_program_is_the_running_one() {
+    fn identical_copy_counts_as_the_running_program() {
         let dir = tempfile::tempdir().unwrap();
         let (copy, other) = (dir.path().join("copy"), dir.path().join("other"));
-        std::fs::copy(SELF, &copy).unwrap();
+        std::fs::copy(SELF_EXE, &copy).unwrap();
         std::fs::write(&other, "other").unwrap();
-        let hash = FileHash::of_file(Path::new(SELF)).unwrap();
+        let hash = FileHash::of_file(Path::new(SELF_EXE)).unwrap();
         let is_running = |program: &Path| is_running(program, hash.as_str()).unwrap();
-        assert!(is_running(Path::new(SELF)) && is_running(&copy) && !is_running(&other));
+        assert!(is_running(Path::new(SELF_EXE)) && is_running(&copy) && !is_running(&other));
     }
 }

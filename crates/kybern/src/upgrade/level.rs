@@ -54,8 +54,8 @@ pub async fn raise(api: &dyn Transport, level: u32) -> Result<()> {
         query: query.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec(),
         term: 0,
     };
-    let raised = api.write(&target, Write::Patch(APPLY_PATCH, secret.to_string().into())).await;
-    raised.map(drop).context("cannot raise the cluster's feature level")
+    let result = api.write(&target, Write::Patch(APPLY_PATCH, secret.to_string().into())).await;
+    result.map(drop).context("cannot raise the cluster's feature level")
 }
 
 /// Checks whether this version can work with the cluster's data.
@@ -64,20 +64,22 @@ pub async fn raise(api: &dyn Transport, level: u32) -> Result<()> {
 /// Fails if the cluster has agreed on a higher level.
 pub async fn check(api: &dyn Transport) -> Result<()> {
     // A server that cannot read the level now must not stop for that reason.
-    let agreed = load(api).await.unwrap_or_else(|error| {
+    let agreed_level = load(api).await.unwrap_or_else(|error| {
         tracing::warn!("{error:#}");
         LEVEL
     });
-    check_known(agreed)
+    check_known(agreed_level)
 }
 
 /// Checks whether this version knows the level of a cluster.
 ///
 /// # Errors
 /// Fails if it does not.
-pub fn check_known(agreed: u32) -> Result<()> {
-    if agreed > LEVEL {
-        bail!("the cluster uses feature level {agreed}, but this version only knows {LEVEL}; install a newer version");
+pub fn check_known(agreed_level: u32) -> Result<()> {
+    if agreed_level > LEVEL {
+        bail!(
+            "the cluster uses feature level {agreed_level}, but this version only knows {LEVEL}; install a newer version"
+        );
     }
     Ok(())
 }
@@ -88,9 +90,9 @@ mod tests {
     use kybern_testkit::TestServer;
 
     #[tokio::test]
-    async fn a_version_refuses_a_level_that_it_does_not_know() {
-        let world = TestServer::start().await;
-        let api = world.admin();
+    async fn unsupported_feature_level_is_rejected() {
+        let server = TestServer::start().await;
+        let api = server.admin();
         assert_eq!(load(api.as_ref()).await.unwrap(), 1);
         for level in [LEVEL, LEVEL + 1] {
             check(api.as_ref()).await.unwrap();

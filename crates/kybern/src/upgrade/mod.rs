@@ -175,19 +175,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_checked() {
+    fn messages_round_trip_and_invalid_ones_are_rejected() {
         let action = HostAction::Upload { sha256: FileHash::of(b"a"), offset: 7 };
         let request = HostRequest { node: Some("n".into()), action };
         let message = encode(&request, b"x\ny").unwrap();
         assert_eq!(decode(&message).unwrap(), (request, Bytes::from_static(b"x\ny")));
-        for wrong in [
+        for invalid in [
             "",
             "{}",
             "{}\n",
             "{\"action\": {\"upload\": {\"sha256\": \"../x\", \"offset\": 0}}}\n",
             "{\"action\": \"other\"}\n",
         ] {
-            assert!(decode(&Bytes::from_static(wrong.as_bytes())).is_err(), "{wrong}");
+            assert!(decode(&Bytes::from_static(invalid.as_bytes())).is_err(), "{invalid}");
         }
     }
 }

@@ -53,13 +53,13 @@ pub fn next_host<'a>(hosts: &'a [Host], version: &str) -> Result<Option<&'a Host
     if let Some(server) = hosts.iter().find(|host| host.part != HostPart::Node && !host.problem.is_empty()) {
         bail!("{}: {}", server.describe(), server.problem);
     }
-    let mut left: Vec<&Host> = hosts.iter().filter(|host| !host.is_done && host.problem.is_empty()).collect();
+    let mut remaining: Vec<&Host> = hosts.iter().filter(|host| !host.is_done && host.problem.is_empty()).collect();
     // A host that an interrupted upgrade has left on trial restarts soon, and no other server may be away then.
-    left.sort_by(|a, b| (!a.is_on_trial, a.part, &a.name).cmp(&(!b.is_on_trial, b.part, &b.name)));
-    for host in &left {
+    remaining.sort_by(|a, b| (!a.is_on_trial, a.part, &a.name).cmp(&(!b.is_on_trial, b.part, &b.name)));
+    for host in &remaining {
         check_skew(&host.version, version).with_context(|| host.describe())?;
     }
-    Ok(left.first().copied())
+    Ok(remaining.first().copied())
 }
 
 /// Returns true if no host returns to its old version by itself any more. Until then, older versions must be able to
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_problem_of_a_server_stops_the_upgrade() {
+    fn only_a_server_or_witness_problem_stops_the_upgrade() {
         let mut hosts = vec![host("n1", HostPart::Node, "0.1.0"), host("a", HostPart::Leader, "0.2.0")];
         hosts[0].problem = "is not connected".into();
         assert_eq!(next_host(&hosts, "0.2.0").unwrap(), None);

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
 /// Number of policies of each kind.
 const POLICIES: usize = 10;
-const TURNS: usize = 1_000;
+const REPETITIONS: usize = 1_000;
 
 /// Runs all measurements in order.
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, maps: &Objects) -> Result<()> {
@@ -35,11 +35,11 @@ async fn request_in(api: &ApiClient, namespace: &str, map: &Bytes) -> Result<Rep
     RepeatedRequest::dry_run(api, &maps_path(namespace), map.clone()).await
 }
 
-/// Returns what a webhook or policy is about: ConfigMaps that are created in a namespace. `rules` is the name of the
+/// Returns what a webhook or policy is about: ConfigMaps that are created in a namespace. `rules_field` is the name of the
 /// field with the rules.
-fn matches(namespace: &str, rules: &str) -> Value {
+fn match_criteria(namespace: &str, rules_field: &str) -> Value {
     let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
-    json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}, rules: [rule]})
+    json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}, rules_field: [rule]})
 }
 
 /// Calls the same webhook by its URL and through a Service. What remains without the request and without a plain call
@@ -54,15 +54,15 @@ async fn measure_webhooks(cluster: &Cluster, api: &ApiClient, map: &Bytes) -> Re
     let service = json!({"service": {"namespace": NAMESPACE, "name": "webhook", "path": "/review"}});
     let by_url = configure(api, "by-url", url, &webhook, map).await?;
     let by_service = configure(api, "by-service", service, &webhook, map).await?;
-    let plain =
+    let direct_call =
         RepeatedRequest { connection: webhook.connect().await?, path: "/review".into(), body: webhook.last_review() };
-    let without = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), map.clone()).await?;
-    let runs = measure([without, by_url, by_service, plain], TURNS).await?;
-    let own = median_of(&runs, |run| run[3]);
-    for (place, what) in [(1, "at a URL"), (2, "behind a Service (through a node)")] {
-        let added = median_of(&runs, |run| run[place] - run[0] - run[3]) / 1e3;
-        let beside = format!("<= 0.3 ms besides a plain HTTPS call of {own:.0} us");
-        print_row(&format!("a webhook {what} adds"), format!("{added:.2} ms"), &beside);
+    let baseline = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), map.clone()).await?;
+    let runs = measure([baseline, by_url, by_service, direct_call], REPETITIONS).await?;
+    let direct_time = median_of(&runs, |run| run[3]);
+    for (index, description) in [(1, "at a URL"), (2, "behind a Service (through a node)")] {
+        let added = median_of(&runs, |run| run[index] - run[0] - run[3]) / 1e3;
+        let target = format!("<= 0.3 ms besides a plain HTTPS call of {direct_time:.0} us");
+        print_row(&format!("a webhook {description} adds"), format!("{added:.2} ms"), &target);
     }
     Ok(())
 }
@@ -90,7 +90,7 @@ async fn configure(
 ) -> Result<RepeatedRequest> {
     let mut request = request_in(api, namespace, map).await?;
     client["caBundle"] = webhook.ca_bundle().into();
-    let mut hook = matches(namespace, "rules");
+    let mut hook = match_criteria(namespace, "rules");
     hook["name"] = format!("{namespace}.bench.example.com").into();
     hook["clientConfig"] = client;
     hook["sideEffects"] = "None".into();
@@ -109,11 +109,12 @@ async fn measure_policies(api: &ApiClient, map: &Bytes) -> Result<()> {
     let mut mutated = request_in(api, "mutated", map).await?;
     for i in 0..POLICIES {
         let validation = json!({"expression": format!("size(object.data) <= 100 && !('refused-{i}' in object.data)")});
-        let spec = json!({"matchConstraints": matches("validated", "resourceRules"), "validations": [validation]});
+        let spec =
+            json!({"matchConstraints": match_criteria("validated", "resourceRules"), "validations": [validation]});
         create_policy(api, "Validating", i, spec, json!({"validationActions": ["Deny"]})).await?;
         let labels = format!("Object{{metadata: Object.metadata{{labels: {{'policy-{i}': 'yes'}}}}}}");
         let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": labels}});
-        let spec = json!({"matchConstraints": matches("mutated", "resourceRules"), "reinvocationPolicy": "Never",
+        let spec = json!({"matchConstraints": match_criteria("mutated", "resourceRules"), "reinvocationPolicy": "Never",
             "mutations": [mutation]});
         create_policy(api, "Mutating", i, spec, json!({})).await?;
     }
@@ -127,13 +128,13 @@ async fn measure_policies(api: &ApiClient, map: &Bytes) -> Result<()> {
     let is_labelled = |object: &Bytes| String::from_utf8_lossy(object).contains(&label);
     mutated.repeat_until(|result| result.as_ref().is_ok_and(is_labelled)).await?;
 
-    let without = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), map.clone()).await?;
-    let runs = measure([without, validated, mutated], TURNS).await?;
-    let alone = median_of(&runs, |run| run[0]);
-    for (place, what) in [(1, "ValidatingAdmissionPolicy"), (2, "MutatingAdmissionPolicy")] {
-        let each = median_of(&runs, |run| (run[place] - run[0]) / POLICIES as f64);
-        let beside = format!("no target; the request without policies {alone:.0} us");
-        print_row(&format!("a {what} ({POLICIES} apply) adds"), format!("{each:.1} us"), &beside);
+    let baseline = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), map.clone()).await?;
+    let runs = measure([baseline, validated, mutated], REPETITIONS).await?;
+    let baseline_time = median_of(&runs, |run| run[0]);
+    for (index, description) in [(1, "ValidatingAdmissionPolicy"), (2, "MutatingAdmissionPolicy")] {
+        let per_policy = median_of(&runs, |run| (run[index] - run[0]) / POLICIES as f64);
+        let target = format!("no target; the request without policies {baseline_time:.0} us");
+        print_row(&format!("a {description} ({POLICIES} apply) adds"), format!("{per_policy:.1} us"), &target);
     }
     Ok(())
 }

@@ -79,19 +79,19 @@ impl Generator {
             if !has_rules {
                 remove_rules(&mut component);
             }
-            describe(&mut component, words);
-            let own_length = component.to_string().len();
-            if length + own_length / 2 > size {
+            add_descriptions(&mut component, words);
+            let component_length = component.to_string().len();
+            if length + component_length / 2 > size {
                 break;
             }
-            length += own_length;
+            length += component_length;
             components.insert(name.to_owned(), component);
         }
         let mut schema = json!({
             "type": "object",
             "properties": {"spec": {"type": "object", "properties": components}, "status": self.status},
         });
-        describe(&mut schema["properties"]["status"], words);
+        add_descriptions(&mut schema["properties"]["status"], words);
         schema
     }
 }
@@ -122,16 +122,16 @@ pub(super) fn remove_rules(schema: &mut Value) {
 }
 
 /// Adds a description to each field below a schema.
-fn describe(schema: &mut Value, words: &mut Words) {
-    for below in ["items", "additionalProperties"] {
-        if let Some(schema) = schema.get_mut(below) {
-            describe(schema, words);
+fn add_descriptions(schema: &mut Value, words: &mut Words) {
+    for keyword in ["items", "additionalProperties"] {
+        if let Some(schema) = schema.get_mut(keyword) {
+            add_descriptions(schema, words);
         }
     }
     let fields = schema.get_mut("properties").and_then(Value::as_object_mut);
     for field in fields.into_iter().flat_map(Map::values_mut) {
         field["description"] = words.sentence().into();
-        describe(field, words);
+        add_descriptions(field, words);
     }
 }
 
@@ -155,8 +155,8 @@ impl Words {
     /// Returns a text of 8 to 31 words: about 120 bytes, as descriptions have on average.
     fn sentence(&mut self) -> String {
         let count = 8 + self.next_below(24);
-        let places: Vec<usize> = (0..count).map(|_| self.next_below(self.all.len())).collect();
-        places.into_iter().map(|place| self.all[place]).collect::<Vec<_>>().join(" ")
+        let indexes: Vec<usize> = (0..count).map(|_| self.next_below(self.all.len())).collect();
+        indexes.into_iter().map(|index| self.all[index]).collect::<Vec<_>>().join(" ")
     }
 }
 
@@ -173,12 +173,12 @@ pub(super) async fn apply(api: &ApiClient, set: &str, definitions: Vec<Value>) -
     let watch = Watch::open(api, &format!("{DEFINITIONS}?watch=1&labelSelector=set%3D{set}")).await?;
     let established = tokio::spawn(wait_until_established(watch, count));
     let mut connection = api.connect(0).await?;
-    let begun = Instant::now();
+    let start_time = Instant::now();
     for (path, body) in requests {
         connection.call("PATCH", &path, APPLY, body).await?;
     }
     tokio::time::timeout(TIMEOUT, established).await.context("the definitions are not established")???;
-    Ok(count as f64 / begun.elapsed().as_secs_f64())
+    Ok(count as f64 / start_time.elapsed().as_secs_f64())
 }
 
 async fn wait_until_established(mut watch: Watch, count: usize) -> Result<()> {
@@ -194,9 +194,9 @@ async fn wait_until_established(mut watch: Watch, count: usize) -> Result<()> {
 
 /// Deletes the `count` definitions of a set and waits until they are gone.
 pub(super) async fn delete(api: &ApiClient, set: &str, count: usize) -> Result<()> {
-    let selected = format!("{DEFINITIONS}?labelSelector=set%3D{set}");
-    let mut watch = Watch::open(api, &format!("{selected}&watch=1")).await?;
-    api.connect(0).await?.call("DELETE", &selected, "", Bytes::new()).await?;
+    let path = format!("{DEFINITIONS}?labelSelector=set%3D{set}");
+    let mut watch = Watch::open(api, &format!("{path}&watch=1")).await?;
+    api.connect(0).await?.call("DELETE", &path, "", Bytes::new()).await?;
     let deletions = async {
         let mut deleted = 0;
         while deleted < count {

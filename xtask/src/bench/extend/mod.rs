@@ -25,14 +25,14 @@ const NAMESPACE: &str = "extend";
 /// Time limit for a change to take effect.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs all measurements in order; `length` is that of each load, all runs together.
-pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, length: Duration) -> Result<()> {
+/// Runs all measurements in order; `duration` is that of each load, all runs together.
+pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     create_namespace(api, NAMESPACE).await?;
-    let length = length / RUNS as u32;
-    registration::run(cluster, api, length).await?;
+    let duration = duration / RUNS as u32;
+    registration::run(cluster, api, duration).await?;
     let (definition, gadgets, maps) = Objects::alike(NAMESPACE)?;
     definitions::apply(api, "gadgets", vec![definition.clone()]).await?;
-    requests::run(cluster, api, (&gadgets, &maps), length).await?;
+    requests::run(cluster, api, (&gadgets, &maps), duration).await?;
     println!("\nadmission: one client, requests that store nothing (dry run)");
     schemas::run(api, &definition, &gadgets).await?;
     admission::run(cluster, api, &maps).await

@@ -73,7 +73,7 @@ impl Objects {
 
     /// Returns the request with number `i`. Patches, gets and lists need objects that were created before.
     pub(super) fn request(&self, operation: Operation, i: usize) -> Call {
-        let present = self.created.load(Ordering::Relaxed).max(1);
+        let object_count = self.created.load(Ordering::Relaxed).max(1);
         match operation {
             Operation::Create => {
                 let name = format!("o{}", self.created.fetch_add(1, Ordering::Relaxed));
@@ -82,10 +82,10 @@ impl Objects {
             Operation::Patch => {
                 // The counter continues across runs, so that every patch changes something.
                 let number = self.patched.fetch_add(1, Ordering::Relaxed) + 2;
-                let path = format!("{}/o{}", self.path, number % present);
+                let path = format!("{}/o{}", self.path, number % object_count);
                 ("PATCH", path, "application/merge-patch+json", (self.patch)(number).into())
             }
-            Operation::Get => ("GET", format!("{}/o{}", self.path, i % present), "", Bytes::new()),
+            Operation::Get => ("GET", format!("{}/o{}", self.path, i % object_count), "", Bytes::new()),
             Operation::List => ("GET", format!("{}?limit={LISTED}", self.path), "", Bytes::new()),
         }
     }
@@ -97,14 +97,14 @@ pub(super) fn maps_path(namespace: &str) -> String {
 }
 
 /// Adds all fields of an object as strings. Nested fields get dotted names, such as `storage.size`.
-fn flatten(prefix: &str, fields: &Value, into: &mut Map<String, Value>) {
+fn flatten(prefix: &str, fields: &Value, output: &mut Map<String, Value>) {
     for (name, value) in fields.as_object().into_iter().flatten() {
         let name = format!("{prefix}{name}");
         if value.is_object() {
-            flatten(&format!("{name}."), value, into);
+            flatten(&format!("{name}."), value, output);
         } else {
             let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            into.insert(name, text.into());
+            output.insert(name, text.into());
         }
     }
 }

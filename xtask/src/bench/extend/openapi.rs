@@ -15,28 +15,28 @@ const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroup
 
 /// Returns the milliseconds that a request for the discovery document takes.
 pub(super) async fn discover(connection: &mut Connection) -> Result<f64> {
-    let sent = Instant::now();
+    let sent_at = Instant::now();
     connection.get_compressed("/apis", DISCOVERY).await?;
-    Ok(sent.elapsed().as_secs_f64() * 1e3)
+    Ok(sent_at.elapsed().as_secs_f64() * 1e3)
 }
 
 /// Returns the OpenAPI document in gzip, and the milliseconds that the request took.
 pub(super) async fn get(connection: &mut Connection) -> Result<(Bytes, f64)> {
-    let sent = Instant::now();
+    let sent_at = Instant::now();
     let document = connection.get_compressed("/openapi/v2", OPENAPI).await?;
-    Ok((document, sent.elapsed().as_secs_f64() * 1e3))
+    Ok((document, sent_at.elapsed().as_secs_f64() * 1e3))
 }
 
 /// Repeats the request until the document differs from `old`; returns the new document and the milliseconds that its
 /// request took.
 pub(super) async fn get_changed(connection: &mut Connection, old: &Bytes) -> Result<(Bytes, f64)> {
-    let begun = Instant::now();
+    let start_time = Instant::now();
     loop {
-        let (document, took) = get(connection).await?;
+        let (document, milliseconds) = get(connection).await?;
         if document != *old {
-            return Ok((document, took));
+            return Ok((document, milliseconds));
         }
-        ensure!(begun.elapsed() < TIMEOUT, "the OpenAPI document does not show a changed definition");
+        ensure!(start_time.elapsed() < TIMEOUT, "the OpenAPI document does not show a changed definition");
     }
 }
 
@@ -44,9 +44,9 @@ pub(super) async fn get_changed(connection: &mut Connection, old: &Bytes) -> Res
 pub(super) fn compress(document: &[u8]) -> Result<(usize, f64)> {
     let mut plain = Vec::new();
     GzDecoder::new(document).read_to_end(&mut plain)?;
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let mut encoder = GzEncoder::new(std::io::sink(), Compression::default());
     encoder.write_all(&plain)?;
     encoder.finish()?;
-    Ok((plain.len(), begun.elapsed().as_secs_f64() * 1e3))
+    Ok((plain.len(), start_time.elapsed().as_secs_f64() * 1e3))
 }

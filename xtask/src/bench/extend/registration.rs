@@ -24,18 +24,18 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Pause between requests to a server that is not ready.
 const READY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Runs all measurements in order, and deletes the definitions. `length` is that of one run of a load.
-pub(super) async fn run(cluster: &Cluster, api: &ApiClient, length: Duration) -> Result<()> {
+/// Runs all measurements in order, and deletes the definitions. `duration` is that of one run of a load.
+pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     println!("\n{COUNT} definitions");
     create_namespace(api, NAMESPACE).await?;
-    let without = measure_restarts(cluster, api, "/api/v1/namespaces").await?;
+    let without_definitions = measure_restarts(cluster, api, "/api/v1/namespaces").await?;
     tokio::time::sleep(SETTLE_TIME).await;
     let before = server_memory(cluster)?;
     let rates = apply_definitions(api).await?;
     tokio::time::sleep(SETTLE_TIME).await;
-    let grown = server_memory(cluster)?.into_iter().zip(before).map(|(now, before)| now - before).fold(0.0, f64::max);
+    let growth = server_memory(cluster)?.into_iter().zip(before).map(|(now, before)| now - before).fold(0.0, f64::max);
     let size = mean_size(api).await?;
-    let with = measure_restarts(cluster, api, &objects_path(COUNT - 1)).await?;
+    let with_definitions = measure_restarts(cluster, api, &objects_path(COUNT - 1)).await?;
     let map_rates = apply_large_maps(api, size as usize).await?;
     let [rate, map_rate] = [&rates, &map_rates].map(|rates| median_of(rates, |rate| *rate));
     let kb = |bytes: f64| format!("{:.0} KB", bytes / COUNT as f64 / 1e3 - size / 1e3);
@@ -44,21 +44,22 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, length: Duration) ->
         format!("{rate:.0}/s"),
         &format!(">= 30/s; ConfigMaps of this size {map_rate:.0}/s"),
     );
-    let memory = median_of(&with, |run| run.memory) - median_of(&without, |run| run.memory);
+    let memory = median_of(&with_definitions, |run| run.memory) - median_of(&without_definitions, |run| run.memory);
     print_row("memory of a definition besides its own size", kb(memory), "<= 60 KB, in a restarted server");
     print_row(
         "  in a server that ran meanwhile, the most of all",
-        kb(grown),
+        kb(growth),
         "with what the store keeps of recent writes",
     );
-    let [ready_with, ready] = [&with, &without].map(|runs| median_of(runs, |run| run.ready));
+    let [ready_with, ready] = [&with_definitions, &without_definitions].map(|runs| median_of(runs, |run| run.ready));
     print_row(
         "start of a server with them until ready",
         format!("{ready_with:.2} s"),
         &format!("<= 1.5 s; {ready:.2} s without them"),
     );
-    measure_openapi(api, [&without, &with].map(|runs| median_of(runs, |run| run.openapi))).await?;
-    measure_other_kinds(cluster, api, length).await
+    measure_openapi(api, [&without_definitions, &with_definitions].map(|runs| median_of(runs, |run| run.openapi)))
+        .await?;
+    measure_other_kinds(cluster, api, duration).await
 }
 
 /// The result of a restart.
@@ -77,11 +78,11 @@ async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Res
     for _ in 0..RUNS {
         cluster.host("stop", SERVER.0)?;
         cluster.host("start", SERVER.0)?;
-        let (pid, begun) = (pid(cluster)?, Instant::now());
+        let (pid, start_time) = (pid(cluster)?, Instant::now());
         let mut connection = loop {
             match connect_when_ready(api, path).await {
                 Ok(connection) => break connection,
-                Err(e) => ensure!(begun.elapsed() < TIMEOUT, "{} is not ready: {e:#}", SERVER.0),
+                Err(e) => ensure!(start_time.elapsed() < TIMEOUT, "{} is not ready: {e:#}", SERVER.0),
             }
             tokio::time::sleep(READY_INTERVAL).await;
         };
@@ -113,7 +114,7 @@ fn server_memory(cluster: &Cluster) -> Result<Vec<f64>> {
     servers.map(|(_, pid)| process::anonymous_bytes(pid)).collect()
 }
 
-fn set(run: usize) -> String {
+fn set_label(run: usize) -> String {
     format!("batch-{run}")
 }
 
@@ -123,7 +124,7 @@ async fn apply_definitions(api: &ApiClient) -> Result<Vec<f64>> {
     let mut rates = Vec::with_capacity(RUNS);
     for run in 0..RUNS {
         let definitions = (run * BATCH..(run + 1) * BATCH).map(|number| generator.definition(number)).collect();
-        rates.push(definitions::apply(api, &set(run), definitions).await?);
+        rates.push(definitions::apply(api, &set_label(run), definitions).await?);
     }
     Ok(rates)
 }
@@ -147,17 +148,17 @@ async fn apply_large_maps(api: &ApiClient, size: usize) -> Result<Vec<f64>> {
             (format!("{}/{name}?fieldManager=bench", maps_path(NAMESPACE)), Bytes::from(map.to_string()))
         };
         let requests: Vec<(String, Bytes)> = (0..BATCH).map(request).collect();
-        let begun = Instant::now();
+        let start_time = Instant::now();
         for (path, body) in requests {
             connection.call("PATCH", &path, APPLY, body).await?;
         }
-        rates.push(BATCH as f64 / begun.elapsed().as_secs_f64());
+        rates.push(BATCH as f64 / start_time.elapsed().as_secs_f64());
     }
     Ok(rates)
 }
 
 /// Prints the times of the first request after a start, and measures those after the change of one definition.
-async fn measure_openapi(api: &ApiClient, [without, with]: [f64; 2]) -> Result<()> {
+async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions]: [f64; 2]) -> Result<()> {
     let mut connection = api.connect(SERVER.1).await?;
     let (mut document, _) = openapi::get(&mut connection).await?;
     let (size, compression) = openapi::compress(&document)?;
@@ -174,29 +175,37 @@ async fn measure_openapi(api: &ApiClient, [without, with]: [f64; 2]) -> Result<(
         let discovery = [openapi::discover(&mut connection).await?, openapi::discover(&mut connection).await?];
         runs.push([changed.1, openapi::get(&mut connection).await?.1, discovery[0], discovery[1]]);
     }
-    let what = format!("first /openapi/v2 of a server ({:.0} MB)", size as f64 / 1e6);
-    let beside = format!("{:.1} x its compression alone; {without:.0} ms without them", with / compression);
-    print_row(&what, format!("{with:.0} ms"), &beside);
-    for (place, what) in [(0, "  after the change of one definition"), (2, "discovery (/apis) after the same change")] {
-        let [changed, unchanged] = [place, place + 1].map(|i| median_of(&runs, |run: &[f64; 4]| run[i]));
-        print_row(what, format!("{changed:.0} ms"), &format!("near the {unchanged:.0} ms without a change"));
+    let label = format!("first /openapi/v2 of a server ({:.0} MB)", size as f64 / 1e6);
+    let comparison = format!(
+        "{:.1} x its compression alone; {without_definitions:.0} ms without them",
+        with_definitions / compression
+    );
+    print_row(&label, format!("{with_definitions:.0} ms"), &comparison);
+    for (index, label) in [(0, "  after the change of one definition"), (2, "discovery (/apis) after the same change")]
+    {
+        let [changed, unchanged] = [index, index + 1].map(|i| median_of(&runs, |run: &[f64; 4]| run[i]));
+        print_row(label, format!("{changed:.0} ms"), &format!("near the {unchanged:.0} ms without a change"));
     }
     Ok(())
 }
 
 /// Measures requests for ConfigMaps, first with the definitions, then without them.
-async fn measure_other_kinds(cluster: &Cluster, api: &ApiClient, length: Duration) -> Result<()> {
+async fn measure_other_kinds(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     let (_, _, maps) = Objects::alike(NAMESPACE)?;
-    let with = measure_maps(cluster, api, &maps, length).await?;
+    let with_definitions = measure_maps(cluster, api, &maps, duration).await?;
     for run in 0..RUNS {
-        definitions::delete(api, &set(run), BATCH).await?;
+        definitions::delete(api, &set_label(run), BATCH).await?;
     }
-    let without = measure_maps(cluster, api, &maps, length).await?;
-    for ((what, with), without) in ["creates", "gets"].into_iter().zip(with).zip(without) {
-        let share = |figure: fn(&LoadResult) -> f64| median_of(&with, figure) / median_of(&without, figure) * 100.0;
+    let without_definitions = measure_maps(cluster, api, &maps, duration).await?;
+    for ((label, with_definitions), without_definitions) in
+        ["creates", "gets"].into_iter().zip(with_definitions).zip(without_definitions)
+    {
+        let share = |figure: fn(&LoadResult) -> f64| {
+            median_of(&with_definitions, figure) / median_of(&without_definitions, figure) * 100.0
+        };
         let [rate, cpu_time] = [share(|load| load.rate), share(|load| load.cpu_time)];
-        let what = format!("ConfigMap {what}: of the rate without definitions");
-        print_row(&what, format!("{rate:.0} %"), &format!("about 100 %; CPU time {cpu_time:.0} %"));
+        let label = format!("ConfigMap {label}: of the rate without definitions");
+        print_row(&label, format!("{rate:.0} %"), &format!("about 100 %; CPU time {cpu_time:.0} %"));
     }
     Ok(())
 }
@@ -206,14 +215,14 @@ async fn measure_maps(
     cluster: &Cluster,
     api: &ApiClient,
     maps: &Objects,
-    length: Duration,
+    duration: Duration,
 ) -> Result<[Vec<LoadResult>; 2]> {
     // Controllers that watch every kind have work when definitions come or go.
     tokio::time::sleep(SETTLE_TIME).await;
     let mut results = [Vec::new(), Vec::new()];
     for _ in 0..RUNS {
         for (operation, results) in [Operation::Create, Operation::Get].into_iter().zip(&mut results) {
-            results.push(requests::measure(cluster, api, maps, operation, length).await?);
+            results.push(requests::measure(cluster, api, maps, operation, duration).await?);
         }
     }
     Ok(results)

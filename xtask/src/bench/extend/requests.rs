@@ -13,16 +13,16 @@ use std::time::Duration;
 /// Number of clients that list, and of those that send other requests.
 const CLIENTS: (usize, usize) = (4, 64);
 
-/// Measures requests and watches of both kinds alternately; `length` is that of one run.
+/// Measures requests and watches of both kinds alternately; `duration` is that of one run.
 pub(super) async fn run(
     cluster: &Cluster,
     api: &ApiClient,
     (gadgets, maps): (&Objects, &Objects),
-    length: Duration,
+    duration: Duration,
 ) -> Result<()> {
     println!("\ncustom resources beside ConfigMaps of the same size ({} B), {} clients", gadgets.size(), CLIENTS.1);
     let list = format!("lists of {LISTED}, {} clients", CLIENTS.0);
-    for (operation, what, target) in [
+    for (operation, description, target) in [
         (Operation::Create, "creates", ">= 70 %"),
         (Operation::Patch, "merge-patches", "no target"),
         (Operation::Get, "gets", ">= 90 %"),
@@ -30,8 +30,8 @@ pub(super) async fn run(
     ] {
         let mut runs = Vec::with_capacity(RUNS);
         for _ in 0..RUNS {
-            let custom = measure(cluster, api, gadgets, operation, length).await?;
-            runs.push([custom, measure(cluster, api, maps, operation, length).await?]);
+            let custom = measure(cluster, api, gadgets, operation, duration).await?;
+            runs.push([custom, measure(cluster, api, maps, operation, duration).await?]);
         }
         let share = median_of(&runs, |[custom, built_in]: &[LoadResult; 2]| custom.rate / built_in.rate) * 100.0;
         let medians = |figure: fn(&LoadResult) -> f64| {
@@ -42,7 +42,7 @@ pub(super) async fn run(
         let details = format!(
             "{target}; {custom:.0}/s beside {built_in:.0}/s, CPU {custom_cpu:.0} us beside {built_in_cpu:.0} us"
         );
-        print_row(&format!("{what}: of the ConfigMaps' rate"), format!("{share:.0} %"), &details);
+        print_row(&format!("{description}: of the ConfigMaps' rate"), format!("{share:.0} %"), &details);
     }
     compare_watches(api, gadgets, maps).await
 }
@@ -53,11 +53,11 @@ pub(super) async fn measure(
     api: &ApiClient,
     objects: &Objects,
     operation: Operation,
-    length: Duration,
+    duration: Duration,
 ) -> Result<LoadResult> {
     let clients = if operation == Operation::List { CLIENTS.0 } else { CLIENTS.1 };
     let objects = objects.clone();
-    Load { clients, length }.run(&cluster.server_pids()?, api, move |i| objects.request(operation, i)).await
+    Load { clients, duration }.run(&cluster.server_pids()?, api, move |i| objects.request(operation, i)).await
 }
 
 async fn compare_watches(api: &ApiClient, gadgets: &Objects, maps: &Objects) -> Result<()> {
@@ -74,7 +74,7 @@ async fn compare_watches(api: &ApiClient, gadgets: &Objects, maps: &Objects) -> 
     }
     let share = median_of(&runs, |rates| rates[0] / rates[1]) * 100.0;
     let [custom, built_in] = [0, 1].map(|kind| median_of(&runs, |rates| rates[kind]));
-    let what = format!("watch by {} connections: of the ConfigMaps' rate", DELIVERY_LOAD.0);
-    print_row(&what, format!("{share:.0} %"), &format!(">= 95 %; {custom:.0}/s beside {built_in:.0}/s"));
+    let description = format!("watch by {} connections: of the ConfigMaps' rate", DELIVERY_LOAD.0);
+    print_row(&description, format!("{share:.0} %"), &format!(">= 95 %; {custom:.0}/s beside {built_in:.0}/s"));
     Ok(())
 }

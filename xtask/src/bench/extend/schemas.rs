@@ -11,22 +11,22 @@ use serde_json::{Value, json};
 /// Number of items in an object. Each is a gadget's specification, with 30 fields and two rules of ten operators.
 const ITEMS: usize = 100;
 const RULES_PER_ITEM: usize = 2;
-const TURNS: usize = 200;
+const REPETITIONS: usize = 200;
 
 /// Measures objects that are checked by schema and rules, by the schema alone, and not at all.
 pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) -> Result<()> {
     let gadget = definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec");
     let with_rules = gadget.context("the schema of a gadget")?.clone();
-    let mut schema_alone = with_rules.clone();
-    definitions::remove_rules(&mut schema_alone);
+    let mut without_rules = with_rules.clone();
+    definitions::remove_rules(&mut without_rules);
     let items = |gadget: Value| {
         let items = json!({"type": "array", "maxItems": ITEMS, "items": gadget});
         json!({"type": "object", "properties": {"items": items}})
     };
     let unchecked = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let kinds = [("Ruled", items(with_rules)), ("Typed", items(schema_alone)), ("Loose", unchecked)];
-    let all = kinds.iter().map(|(kind, spec)| list_definition(kind, spec)).collect();
-    definitions::apply(api, "schemas", all).await?;
+    let kinds = [("Ruled", items(with_rules)), ("Typed", items(without_rules)), ("Loose", unchecked)];
+    let crds = kinds.iter().map(|(kind, spec)| list_definition(kind, spec)).collect();
+    definitions::apply(api, "schemas", crds).await?;
 
     let gadget: Value = serde_json::from_slice(&gadgets.object("item", "none"))?;
     let items = vec![gadget["spec"].clone(); ITEMS];
@@ -37,7 +37,7 @@ pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) 
         RepeatedRequest::dry_run(api, &path, object.to_string().into()).await
     };
     let requests = [request(kinds[0].0).await?, request(kinds[1].0).await?, request(kinds[2].0).await?];
-    let runs = measure(requests, TURNS).await?;
+    let runs = measure(requests, REPETITIONS).await?;
     let rule = median_of(&runs, |[ruled, typed, _]| (ruled - typed) / (ITEMS * RULES_PER_ITEM) as f64);
     let schema = median_of(&runs, |[_, typed, loose]| (typed - loose) / ITEMS as f64);
     print_row("a CEL rule of 10 operators", format!("{rule:.2} us"), &format!("<= 2 us; {:.0}/s", 1e6 / rule));

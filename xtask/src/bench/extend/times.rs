@@ -25,30 +25,33 @@ impl RepeatedRequest {
     }
 
     /// Repeats the request until its result shows that a new configuration is in effect.
-    pub(super) async fn repeat_until(&mut self, shows: impl Fn(&Result<Bytes>) -> bool) -> Result<()> {
-        let begun = Instant::now();
+    pub(super) async fn repeat_until(&mut self, is_in_effect: impl Fn(&Result<Bytes>) -> bool) -> Result<()> {
+        let start_time = Instant::now();
         loop {
             let result = self.send().await;
-            if shows(&result) {
+            if is_in_effect(&result) {
                 return Ok(());
             }
             let text = result.map_or_else(|e| format!("{e:#}"), |_| "it succeeds as before".to_owned());
-            ensure!(begun.elapsed() < TIMEOUT, "POST {} does not show the new configuration: {text}", self.path);
+            ensure!(start_time.elapsed() < TIMEOUT, "POST {} does not show the new configuration: {text}", self.path);
         }
     }
 }
 
 /// Returns the duration of each request in microseconds, one median for each run. In a run the requests take turns, so
 /// that all meet the same conditions.
-pub(super) async fn measure<const N: usize>(mut requests: [RepeatedRequest; N], turns: usize) -> Result<Vec<[f64; N]>> {
+pub(super) async fn measure<const N: usize>(
+    mut requests: [RepeatedRequest; N],
+    repetitions: usize,
+) -> Result<Vec<[f64; N]>> {
     let mut runs = Vec::with_capacity(RUNS);
     for _ in 0..RUNS {
-        let mut times: [Vec<f64>; N] = std::array::from_fn(|_| Vec::with_capacity(turns));
-        for _ in 0..turns {
+        let mut times: [Vec<f64>; N] = std::array::from_fn(|_| Vec::with_capacity(repetitions));
+        for _ in 0..repetitions {
             for (request, times) in requests.iter_mut().zip(&mut times) {
-                let sent = Instant::now();
+                let sent_at = Instant::now();
                 request.send().await?;
-                times.push(sent.elapsed().as_secs_f64() * 1e6);
+                times.push(sent_at.elapsed().as_secs_f64() * 1e6);
             }
         }
         runs.push(times.map(median));

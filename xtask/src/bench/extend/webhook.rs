@@ -101,7 +101,7 @@ async fn review(request: Request<Incoming>, reviews: &Reviews) -> Result<Respons
     let body = request.into_body().collect().await?.to_bytes();
     let review: Value = serde_json::from_slice(&body)?;
     let response = json!({"uid": review["request"]["uid"], "allowed": true});
-    let answer = json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response});
+    let review_response = json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response});
     reviews.send_modify(|(count, last)| (*count, *last) = (*count + 1, body));
-    Ok(Response::new(Full::new(answer.to_string().into())))
+    Ok(Response::new(Full::new(review_response.to_string().into())))
 }

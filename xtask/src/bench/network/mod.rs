@@ -16,18 +16,18 @@ use tokio::runtime::Runtime;
 
 /// Runs all measurements in order.
 pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
-    let places = runtime.block_on(Testbed::create(cluster, api))?;
+    let testbed = runtime.block_on(Testbed::create(cluster, api))?;
     println!("\npods' traffic beside plain links (ratios by CPU time)");
-    speed::measure_pods(cluster, &places)?;
-    runtime.block_on(speed::measure_policies(cluster, api, &places))?;
-    let mut page = cluster.program();
-    page.args(["bench", "traffic", "page", &places.same_node.netns, "0.0.0.0:8080"]);
-    let _page = spawn(page)?;
+    speed::measure_pods(cluster, &testbed)?;
+    runtime.block_on(speed::measure_policies(cluster, api, &testbed))?;
+    let mut web_server = cluster.program();
+    web_server.args(["bench", "traffic", "page", &testbed.same_node.netns, "0.0.0.0:8080"]);
+    let _web_server = spawn(web_server)?;
     println!("\nServices, the kernel of one node");
-    services::run(runtime, cluster, api, &places)?;
+    services::run(runtime, cluster, api, &testbed)?;
     println!("\nnames and pages");
-    speed::measure_dns(cluster, &places)?;
-    runtime.block_on(speed::measure_ingress(cluster, api, &places))
+    speed::measure_dns(cluster, &testbed)?;
+    runtime.block_on(speed::measure_ingress(cluster, api, &testbed))
 }
 
 /// A child process that is stopped when the value is dropped.
@@ -42,8 +42,8 @@ impl Drop for ChildGuard {
 
 /// Runs `kybern bench traffic` and returns its output.
 fn traffic(cluster: &Cluster, args: &[&str]) -> Result<Value> {
-    let said = cluster.kybern(&[&["bench", "traffic"][..], args].concat())?;
-    serde_json::from_str(said.trim()).with_context(|| args.join(" "))
+    let output = cluster.kybern(&[&["bench", "traffic"][..], args].concat())?;
+    serde_json::from_str(output.trim()).with_context(|| args.join(" "))
 }
 
 fn spawn(mut command: Command) -> Result<ChildGuard> {
@@ -52,8 +52,8 @@ fn spawn(mut command: Command) -> Result<ChildGuard> {
 
 /// Returns the process id of the agent on the node under test.
 fn agent(cluster: &Cluster) -> Result<u32> {
-    let all = cluster.processes()?;
-    all.into_iter().find(|(host, _)| host == testbed::NODE).map(|(_, pid)| pid).context("the node's agent")
+    let processes = cluster.processes()?;
+    processes.into_iter().find(|(host, _)| host == testbed::NODE).map(|(_, pid)| pid).context("the node's agent")
 }
 
 fn number(value: &Value, key: &str) -> f64 {
@@ -64,6 +64,6 @@ fn number(value: &Value, key: &str) -> f64 {
 fn with_cpu_time<T>(cluster: &Cluster, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
     let pid = agent(cluster)?;
     let before = process::cpu_seconds(pid);
-    let done = work()?;
-    Ok((done, process::cpu_seconds(pid) - before))
+    let result = work()?;
+    Ok((result, process::cpu_seconds(pid) - before))
 }

@@ -23,7 +23,7 @@ const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslice
 
 /// A client in a pod that connects to Services.
 struct Client {
-    _running: ChildGuard,
+    _process: ChildGuard,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
@@ -32,10 +32,10 @@ impl Client {
     fn start(cluster: &Cluster, netns: &str) -> Result<Self> {
         let mut command = cluster.program();
         command.args(["bench", "traffic", "reach", netns]);
-        let mut running = spawn(command)?;
-        let input = running.0.stdin.take().context("its input")?;
-        let output = BufReader::new(running.0.stdout.take().context("its output")?);
-        Ok(Self { _running: running, input, output })
+        let mut child = spawn(command)?;
+        let input = child.0.stdin.take().context("its input")?;
+        let output = BufReader::new(child.0.stdout.take().context("its output")?);
+        Ok(Self { _process: child, input, output })
     }
 
     fn read_line(&mut self) -> Result<String> {
@@ -71,41 +71,46 @@ fn objects(name: &str, addresses: &[&str]) -> [(&'static str, Value); 2] {
 
 /// Creates a Service and returns its address.
 async fn create(connection: &mut Connection, name: &str, addresses: &[&str]) -> Result<String> {
-    let mut made = Value::Null;
+    let mut created = Value::Null;
     for (path, object) in objects(name, addresses) {
-        let said = connection.call("POST", path, "application/json", object.to_string().into()).await?;
-        made = serde_json::from_slice(&said)?;
+        let response = connection.call("POST", path, "application/json", object.to_string().into()).await?;
+        created = serde_json::from_slice(&response)?;
     }
-    Ok(format!("{}:80", made["spec"]["clusterIP"].as_str().context("an address")?))
+    Ok(format!("{}:80", created["spec"]["clusterIP"].as_str().context("an address")?))
 }
 
-async fn create_services(api: &ApiClient, places: &Testbed) -> Result<()> {
+async fn create_services(api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let clients = (0..CLIENTS).map(|c| async move {
         let mut connection = api.connect(0).await?;
         for i in (c..SERVICE_COUNT).step_by(CLIENTS) {
-            create(&mut connection, &format!("s{i}"), &[&places.same_node.address, &places.other_node.address]).await?;
+            create(&mut connection, &format!("s{i}"), &[&testbed.same_node.address, &testbed.other_node.address])
+                .await?;
         }
         anyhow::Ok(())
     });
     try_join_all(clients).await.map(drop)
 }
 
-pub(super) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient, places: &Testbed) -> Result<()> {
-    let mut client = Client::start(cluster, &places.client.netns)?;
+pub(super) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
+    let mut client = Client::start(cluster, &testbed.client.netns)?;
     let mut connection = runtime.block_on(api.connect(0))?;
-    let page = runtime.block_on(create(&mut connection, "page", &[&places.same_node.address]))?;
-    let few = client.first_packet(&page)?;
+    let page = runtime.block_on(create(&mut connection, "page", &[&testbed.same_node.address]))?;
+    let baseline = client.first_packet(&page)?;
     let (pid, before) = (agent(cluster)?, process::rss_mb(agent(cluster)?));
-    runtime.block_on(create_services(api, places))?;
+    runtime.block_on(create_services(api, testbed))?;
     // The server has closed the idle connection by now.
     let mut connection = runtime.block_on(api.connect(0))?;
-    let last = runtime.block_on(create(&mut connection, "last", &[&places.same_node.address]))?;
+    let last = runtime.block_on(create(&mut connection, "last", &[&testbed.same_node.address]))?;
     client.first_packet(&last)?;
-    let each = (process::rss_mb(pid) - before) * 1024.0 / SERVICE_COUNT as f64;
-    print_row(&format!("the agent's memory for each of {SERVICE_COUNT} Services"), format!("{each:.1} KB"), "<= 2 KB");
-    let share = client.first_packet(&page)? / few * 100.0;
+    let kb_per_service = (process::rss_mb(pid) - before) * 1024.0 / SERVICE_COUNT as f64;
+    print_row(
+        &format!("the agent's memory for each of {SERVICE_COUNT} Services"),
+        format!("{kb_per_service:.1} KB"),
+        "<= 2 KB",
+    );
+    let share = client.first_packet(&page)? / baseline * 100.0;
     print_row("first packet to a Service, beside 10 Services", format!("{share:.0} %"), "<= 120 %");
-    measure_changes(runtime, cluster, &mut connection, &mut client, places)?;
+    measure_changes(runtime, cluster, &mut connection, &mut client, testbed)?;
     measure_resync(cluster, &mut client, &page)
 }
 
@@ -114,12 +119,12 @@ fn measure_changes(
     cluster: &Cluster,
     connection: &mut Connection,
     client: &mut Client,
-    places: &Testbed,
+    testbed: &Testbed,
 ) -> Result<()> {
     let mut times = Vec::new();
     let (_, cpu) = with_cpu_time(cluster, || {
         for i in 0..CHANGES {
-            let address = runtime.block_on(create(connection, &format!("new-{i}"), &[&places.same_node.address]))?;
+            let address = runtime.block_on(create(connection, &format!("new-{i}"), &[&testbed.same_node.address]))?;
             let committed = Instant::now();
             client.request_connection(&address)?;
             client.read_line()?;
@@ -144,15 +149,15 @@ fn measure_changes(
 fn measure_resync(cluster: &Cluster, client: &mut Client, page: &str) -> Result<()> {
     let netns = Cluster::netns(NODE);
     let name = netns.file_name().and_then(|n| n.to_str()).context("a name")?;
-    let (took, cpu) = with_cpu_time(cluster, || {
+    let (seconds, cpu) = with_cpu_time(cluster, || {
         Command::new("ip").args(["netns", "exec", name, "nft", "delete", "table", "ip", "kybern"]).status()?;
-        let begun = Instant::now();
+        let start_time = Instant::now();
         client.request_connection(page)?;
         client.read_line()?;
-        let took = begun.elapsed().as_secs_f64();
+        let seconds = start_time.elapsed().as_secs_f64();
         client.read_line()?;
-        Ok(took)
+        Ok(seconds)
     })?;
-    print_row("all rules anew after they were deleted", format!("{took:.1} s"), &format!("<= 2 s (CPU {cpu:.1} s)"));
+    print_row("all rules anew after they were deleted", format!("{seconds:.1} s"), &format!("<= 2 s (CPU {cpu:.1} s)"));
     Ok(())
 }

@@ -17,37 +17,41 @@ const RULES: usize = 1_000;
 const SYNC_WAIT: Duration = Duration::from_secs(3);
 
 fn measure_throughput(cluster: &Cluster, from: &Endpoint, to: &Endpoint) -> Result<[f64; 2]> {
-    let said = traffic(cluster, &["flow", &from.netns, &to.netns, &to.address])?;
-    Ok([number(&said, "gbit"), number(&said, "gbit_per_cpu")])
+    let output = traffic(cluster, &["flow", &from.netns, &to.netns, &to.address])?;
+    Ok([number(&output, "gbit"), number(&output, "gbit_per_cpu")])
 }
 
 /// Prints a figure and its ratio to the plain one; both are measured alternately.
-fn compare(cluster: &Cluster, what: &str, ours: (&Endpoint, &Endpoint), plain: (&Endpoint, &Endpoint)) -> Result<()> {
-    let (mut own, mut other) = (Vec::new(), Vec::new());
+fn compare(cluster: &Cluster, label: &str, pods: (&Endpoint, &Endpoint), plain: (&Endpoint, &Endpoint)) -> Result<()> {
+    let (mut pod_results, mut plain_results) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        own.push(measure_throughput(cluster, ours.0, ours.1)?);
-        other.push(measure_throughput(cluster, plain.0, plain.1)?);
+        pod_results.push(measure_throughput(cluster, pods.0, pods.1)?);
+        plain_results.push(measure_throughput(cluster, plain.0, plain.1)?);
     }
-    let of = |all: &[[f64; 2]], i: usize| median(all.iter().map(|f| f[i]).collect());
-    print_row(what, format!("{:.1} Gbit/s", of(&own, 0)), &format!("plain {:.1} Gbit/s", of(&other, 0)));
-    let share = of(&own, 1) / of(&other, 1) * 100.0;
+    let column_median = |results: &[[f64; 2]], i: usize| median(results.iter().map(|f| f[i]).collect());
+    print_row(
+        label,
+        format!("{:.1} Gbit/s", column_median(&pod_results, 0)),
+        &format!("plain {:.1} Gbit/s", column_median(&plain_results, 0)),
+    );
+    let share = column_median(&pod_results, 1) / column_median(&plain_results, 1) * 100.0;
     print_row("  of the plain one, by CPU time", format!("{share:.0} %"), ">= 90 %");
     Ok(())
 }
 
-pub(super) fn measure_pods(cluster: &Cluster, places: &Testbed) -> Result<()> {
-    let Testbed { client, same_node: near, other_node: far, tunnel, veth } = places;
+pub(super) fn measure_pods(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
+    let Testbed { client, same_node: near, other_node: far, tunnel, veth } = testbed;
     compare(cluster, "pod to pod on one node", (client, near), (&veth[0], &veth[1]))?;
     compare(cluster, "pod to pod over VXLAN", (client, far), (&tunnel[0], &tunnel[1]))
 }
 
 /// Measures the same connection before and after a policy with many rules applies to both ends.
-pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, places: &Testbed) -> Result<()> {
+pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let measure = || -> Result<f64> {
-        let all = (0..ROUNDS)
-            .map(|_| measure_throughput(cluster, &places.client, &places.same_node))
+        let results = (0..ROUNDS)
+            .map(|_| measure_throughput(cluster, &testbed.client, &testbed.same_node))
             .collect::<Result<Vec<_>>>()?;
-        Ok(median(all.iter().map(|f| f[1]).collect()))
+        Ok(median(results.iter().map(|f| f[1]).collect()))
     };
     let before = measure()?;
     let block = |i: usize| json!({"ipBlock": {"cidr": format!("198.{}.{}.0/24", 18 + i / 250, i % 250)}});
@@ -67,45 +71,46 @@ pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, places:
 }
 
 /// Measures the answers of the node's own DNS, with the Services that exist by now.
-pub(super) fn measure_dns(cluster: &Cluster, places: &Testbed) -> Result<()> {
-    let ask = |more: &[&str]| {
-        let args = ["names", &places.client.netns, "10.43.0.10:53", "kubernetes.default.svc.cluster.local"];
-        traffic(cluster, &[&args[..], more].concat())
+pub(super) fn measure_dns(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
+    let query = |extra_args: &[&str]| {
+        let args = ["names", &testbed.client.netns, "10.43.0.10:53", "kubernetes.default.svc.cluster.local"];
+        traffic(cluster, &[&args[..], extra_args].concat())
     };
-    let (said, cpu) = with_cpu_time(cluster, || ask(&[]))?;
+    let (output, cpu) = with_cpu_time(cluster, || query(&[]))?;
     // Each measurement lasts two seconds.
-    let per_core = number(&said, "answers") * 2.0 / cpu;
+    let per_core = number(&output, "answers") * 2.0 / cpu;
     print_row("DNS answers for a second of CPU", format!("{per_core:.0}"), ">= 30,000");
-    let steady = ask(&["--rate", "10000"])?;
+    let steady = query(&["--rate", "10000"])?;
     let (p50, p99) = (number(&steady, "p50"), number(&steady, "p99"));
     print_row("DNS at 10,000/s, p99", format!("{p99:.0} us"), &format!("<= 1,000 us (p50 {p50:.0} us)"));
     Ok(())
 }
 
 /// Measures a page served by its backend alone, and through the node's proxy.
-pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, places: &Testbed) -> Result<()> {
+pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let mut connection = api.connect(0).await?;
     let backend = json!({"service": {"name": "page", "port": {"number": 80}}});
     let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});
     let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "page"},
         "spec": {"rules": [{"host": "page.test", "http": {"paths": [path]}}]}});
-    let all = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
-    connection.call("POST", all, "application/json", ingress.to_string().into()).await?;
+    let results = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+    connection.call("POST", results, "application/json", ingress.to_string().into()).await?;
     tokio::time::sleep(SYNC_WAIT).await;
-    let direct = format!("{}:8080", places.same_node.address);
+    let direct = format!("{}:8080", testbed.same_node.address);
     let host = Cluster::netns(super::testbed::NODE).display().to_string();
     let proxy = format!("{}:80", cluster.servers[0].rsplit_once('.').map_or("", |(n, _)| n).to_owned() + ".21");
-    let get = |to: &str, more: &[&str]| traffic(cluster, &[&["get", &host, to, "page.test"][..], more].concat());
+    let get =
+        |to: &str, extra_args: &[&str]| traffic(cluster, &[&["get", &host, to, "page.test"][..], extra_args].concat());
     let mut rates = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         rates.0.push(number(&get(&direct, &[])?, "rate"));
         rates.1.push(number(&get(&proxy, &[])?, "rate"));
     }
-    let (alone, through) = (median(rates.0), median(rates.1));
-    print_row("pages through Ingress", format!("{through:.0}/s"), &format!("the backend alone {alone:.0}/s"));
-    print_row("  of the backend's own rate", format!("{:.0} %", through / alone * 100.0), ">= 60 %");
-    let one = ["--connections", "1"];
-    let added = number(&get(&proxy, &one)?, "p99") - number(&get(&direct, &one)?, "p99");
+    let (direct_rate, proxy_rate) = (median(rates.0), median(rates.1));
+    print_row("pages through Ingress", format!("{proxy_rate:.0}/s"), &format!("the backend alone {direct_rate:.0}/s"));
+    print_row("  of the backend's own rate", format!("{:.0} %", proxy_rate / direct_rate * 100.0), ">= 60 %");
+    let single_connection = ["--connections", "1"];
+    let added = number(&get(&proxy, &single_connection)?, "p99") - number(&get(&direct, &single_connection)?, "p99");
     print_row("  added to each request, p99", format!("{added:.0} us"), "<= 2,000 us");
     Ok(())
 }

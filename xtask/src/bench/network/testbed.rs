@@ -9,7 +9,7 @@ use std::process::Command;
 
 /// The node under test.
 pub(super) const NODE: &str = "node-1";
-const OTHER: &str = "node-2";
+const OTHER_NODE: &str = "node-2";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 /// A namespace and its address.
@@ -33,7 +33,7 @@ pub(super) struct Testbed {
 
 impl Testbed {
     pub(super) async fn create(cluster: &Cluster, api: &ApiClient) -> Result<Self> {
-        let pods = [("client", NODE, 87_001), ("near", NODE, 87_002), ("far", OTHER, 87_003)];
+        let pods = [("client", NODE, 87_001), ("near", NODE, 87_002), ("far", OTHER_NODE, 87_003)];
         let mut events = Watch::open(api, &format!("{PODS}?watch=1")).await?;
         let mut connection = api.connect(0).await?;
         for (name, node, seconds) in pods {
@@ -52,10 +52,10 @@ impl Testbed {
                 running.insert(text(&pod["metadata"]["name"]), text(&pod["status"]["podIP"]));
             }
         }
-        let place = |(name, _, seconds): (&str, &str, u32)| -> Result<Endpoint> {
+        let endpoint = |(name, _, seconds): (&str, &str, u32)| -> Result<Endpoint> {
             Ok(Endpoint { netns: netns_of(seconds)?, address: running[name].clone() })
         };
-        let [client, near, far] = [place(pods[0])?, place(pods[1])?, place(pods[2])?];
+        let [client, near, far] = [endpoint(pods[0])?, endpoint(pods[1])?, endpoint(pods[2])?];
         Ok(Self { client, same_node: near, other_node: far, tunnel: create_tunnel(cluster)?, veth: create_veth()? })
     }
 }
@@ -86,12 +86,12 @@ fn netns_endpoint(name: &str, address: &str) -> Endpoint {
 /// Creates a VXLAN like the cluster's own, between the same two hosts.
 fn create_tunnel(cluster: &Cluster) -> Result<[Endpoint; 2]> {
     let network = cluster.servers[0].rsplit_once('.').context("an address")?.0;
-    let hosts = [(NODE, format!("{network}.21"), "10.250.0.1"), (OTHER, format!("{network}.22"), "10.250.0.2")];
-    for (i, (host, own, address)) in hosts.iter().enumerate() {
+    let hosts = [(NODE, format!("{network}.21"), "10.250.0.1"), (OTHER_NODE, format!("{network}.22"), "10.250.0.2")];
+    for (i, (host, local, address)) in hosts.iter().enumerate() {
         let (netns, remote) = (Cluster::netns(host), &hosts[1 - i].1);
         let netns = netns.file_name().and_then(|n| n.to_str()).context("a name")?;
         run_ip(&format!(
-            "-n {netns} link add plain0 type vxlan id 99 dstport 4790 local {own} remote {remote} dev eth0"
+            "-n {netns} link add plain0 type vxlan id 99 dstport 4790 local {local} remote {remote} dev eth0"
         ))?;
         run_ip(&format!("-n {netns} addr add {address}/24 dev plain0"))?;
         run_ip(&format!("-n {netns} link set plain0 up"))?;
@@ -121,8 +121,8 @@ fn create_veth() -> Result<[Endpoint; 2]> {
 
 impl Drop for Testbed {
     fn drop(&mut self) {
-        for place in &self.veth {
-            let _ = run_ip(&format!("netns del {}", place.netns.trim_start_matches("/run/netns/")));
+        for endpoint in &self.veth {
+            let _ = run_ip(&format!("netns del {}", endpoint.netns.trim_start_matches("/run/netns/")));
         }
     }
 }

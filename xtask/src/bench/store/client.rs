@@ -47,9 +47,9 @@ impl System {
     }
 
     /// Sends requests from several clients for a while, each as soon as its previous one is answered.
-    pub(super) async fn load(&self, clients: usize, length: Duration, request: Request) -> Result<Speed> {
-        let begun = Instant::now();
-        self.send(clients, request, move |_| begun.elapsed() < length).await
+    pub(super) async fn load(&self, clients: usize, duration: Duration, request: Request) -> Result<Speed> {
+        let start_time = Instant::now();
+        self.send(clients, request, move |_| start_time.elapsed() < duration).await
     }
 
     /// Sends this number of requests from several clients.
@@ -61,7 +61,7 @@ impl System {
     where
         F: Fn(usize) -> bool + Clone + Send + 'static,
     {
-        let (begun, next) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
+        let (start_time, next) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
         let clients = (0..clients).map(|client| {
             let (system, next, should_continue) = (self.clone(), next.clone(), should_continue.clone());
             tokio::spawn(async move {
@@ -83,10 +83,10 @@ impl System {
         for sent in try_join_all(clients).await? {
             times.extend(sent?);
         }
-        let rate = times.len() as f64 / begun.elapsed().as_secs_f64();
+        let rate = times.len() as f64 / start_time.elapsed().as_secs_f64();
         times.sort_unstable_by(f64::total_cmp);
-        let at = |share: f64| times.get((times.len() as f64 * share) as usize).copied().unwrap_or_default();
-        Ok(Speed { rate, p50: at(0.5), p99: at(0.99) })
+        let quantile = |share: f64| times.get((times.len() as f64 * share) as usize).copied().unwrap_or_default();
+        Ok(Speed { rate, p50: quantile(0.5), p99: quantile(0.99) })
     }
 }
 
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_fields_have_long_lengths() {
+    fn lengths_above_127_use_multibyte_varints() {
         let framed = frame(&[(1, b"k"), (2, &[7; 300])]);
         assert_eq!(framed[..5], [0, 0, 0, 1, 50]);
         assert_eq!(framed[5..12], [0x0a, 1, b'k', 0x12, 0xac, 0x02, 7]);

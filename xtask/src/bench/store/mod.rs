@@ -29,7 +29,7 @@ const IDLE_TIME: Duration = Duration::from_secs(30);
 const PUT: Request = |number| put(number % KEYS, 1_024);
 const GET: Request = |number| get(number % 1_000);
 
-pub(super) async fn run(cluster: &Cluster, api: &ApiClient, length: Duration) -> Result<()> {
+pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     measure_idle_writes(cluster).await?;
     println!("\nlimits of this machine, now");
     let write_time = machine_limits::write_time().await?;
@@ -40,36 +40,38 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, length: Duration) ->
     let reference = System { members: addresses, tls: Arc::new(etcd::client_tls(&certificate)?) };
     etcd::ready(async |member| reference.open(member).await).await?;
     let addresses = cluster.servers.iter().map(|address| (address.clone(), 2_379)).collect();
-    let ours = System { members: addresses, tls: Arc::new(api.tls(b"h2")) };
+    let kybern = System { members: addresses, tls: Arc::new(api.tls(b"h2")) };
 
     println!("\nthree servers and three members of etcd, all with TLS, medians of {RUNS} runs");
-    let length = length / RUNS as u32;
-    for (what, clients, request, factor) in [
+    let duration = duration / RUNS as u32;
+    for (label, clients, request, factor) in [
         ("puts of 1 KB, 1 client", 1, PUT, None),
         ("puts of 1 KB, 64 clients", 64, PUT, Some(3.0)),
         ("puts of 1 KB, 256 clients", 256, PUT, Some(3.0)),
         ("linearizable reads, 64 clients", 64, GET, Some(4.0)),
     ] {
-        let [our, their] = compare([&ours, &reference], clients, length, request).await?;
+        let [kybern_speed, etcd_speed] = compare([&kybern, &reference], clients, duration, request).await?;
         let target = match factor {
-            Some(factor) => format!(">= {:.0}/s ({factor} x), p99 <= {:.1} ms", their.rate * factor, their.p99),
+            Some(factor) => {
+                format!(">= {:.0}/s ({factor} x), p99 <= {:.1} ms", etcd_speed.rate * factor, etcd_speed.p99)
+            }
             None => format!("p50 <= {:.2} ms (1.3 x sync and round trip)", write_time * 1.3),
         };
-        print_row(what, format!("{:.0}/s", our.rate), &format!("{target}   {}", latency(our)));
-        print_row("  etcd", format!("{:.0}/s", their.rate), &latency(their));
+        print_row(label, format!("{:.0}/s", kybern_speed.rate), &format!("{target}   {}", latency(kybern_speed)));
+        print_row("  etcd", format!("{:.0}/s", etcd_speed.rate), &latency(etcd_speed));
     }
 
-    ours.fill(64, KEYS, PUT).await?;
+    kybern.fill(64, KEYS, PUT).await?;
     reference.fill(64, KEYS, PUT).await?;
-    let theirs = members.pids().into_iter().map(process::rss_mb).fold(0.0, f64::max);
+    let etcd_memory = members.pids().into_iter().map(process::rss_mb).fold(0.0, f64::max);
     let servers = cluster.processes()?;
     let largest = servers.iter().map(|(_, pid)| process::rss_mb(*pid)).fold(0.0, f64::max);
-    let target = format!("<= {:.0} MB (half of etcd's {theirs:.0} MB)", theirs / 2.0);
+    let target = format!("<= {:.0} MB (half of etcd's {etcd_memory:.0} MB)", etcd_memory / 2.0);
     print_row(&format!("memory with {KEYS} keys of 1 KB, largest server"), format!("{largest:.0} MB"), &target);
     drop(members);
-    measure_restarts(cluster, &ours).await?;
-    measure_lost_leaders(cluster, api, &ours).await?;
-    measure_snapshot(cluster, &ours).await
+    measure_restarts(cluster, &kybern).await?;
+    measure_lost_leaders(cluster, api, &kybern).await?;
+    measure_snapshot(cluster, &kybern).await
 }
 
 /// Measures what the servers write to files without any client. The file system's journal is not included.
@@ -92,21 +94,25 @@ fn latency(speed: Speed) -> String {
 }
 
 /// Returns the medians of both systems, which take turns.
-async fn compare(systems: [&System; 2], clients: usize, length: Duration, request: Request) -> Result<[Speed; 2]> {
+async fn compare(systems: [&System; 2], clients: usize, duration: Duration, request: Request) -> Result<[Speed; 2]> {
     let mut runs: [Vec<Speed>; 2] = Default::default();
     for _ in 0..RUNS {
         for (system, runs) in systems.iter().zip(&mut runs) {
-            runs.push(system.load(clients, length, request).await?);
+            runs.push(system.load(clients, duration, request).await?);
         }
     }
-    let of = |runs: &[Speed], field: fn(&Speed) -> f64| median(runs.iter().map(field).collect());
-    Ok(runs.map(|runs| Speed { rate: of(&runs, |s| s.rate), p50: of(&runs, |s| s.p50), p99: of(&runs, |s| s.p99) }))
+    let field_median = |runs: &[Speed], field: fn(&Speed) -> f64| median(runs.iter().map(field).collect());
+    Ok(runs.map(|runs| Speed {
+        rate: field_median(&runs, |s| s.rate),
+        p50: field_median(&runs, |s| s.p50),
+        p99: field_median(&runs, |s| s.p99),
+    }))
 }
 
 /// Sends a request on a new connection. Fails after a while.
 async fn try_once(system: &System, member: usize, (method, body): (&'static str, Bytes)) -> Result<()> {
-    let sent = async { etcd::call(&mut system.open(member).await?, method, body).await };
-    tokio::time::timeout(ATTEMPT_TIMEOUT, sent).await?
+    let request = async { etcd::call(&mut system.open(member).await?, method, body).await };
+    tokio::time::timeout(ATTEMPT_TIMEOUT, request).await?
 }
 
 /// Measures the time from the start of a server to its first linearizable read.
@@ -114,12 +120,12 @@ async fn measure_restarts(cluster: &Cluster, system: &System) -> Result<()> {
     let mut times = Vec::new();
     for _ in 0..RUNS {
         cluster.host("stop", "server-2")?;
-        let begun = Instant::now();
+        let start_time = Instant::now();
         cluster.host("start", "server-2")?;
         while try_once(system, 1, get(0)).await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        times.push(begun.elapsed().as_secs_f64());
+        times.push(start_time.elapsed().as_secs_f64());
     }
     print_row(&format!("restart with {KEYS} keys, until a read"), format!("{:.2} s", median(times)), "<= 2 s");
     Ok(())
@@ -135,9 +141,9 @@ async fn measure_lost_leaders(cluster: &Cluster, api: &ApiClient, system: &Syste
         let writer = tokio::spawn({
             let system = system.clone();
             async move {
-                let (begun, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
+                let (start_time, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
                 let mut connection = system.open(other).await?;
-                while begun.elapsed() < Duration::from_secs(5) {
+                while start_time.elapsed() < Duration::from_secs(5) {
                     let (method, body) = put(0, 1_024);
                     if etcd::call(&mut connection, method, body).await.is_ok() {
                         longest = longest.max(last.elapsed());
@@ -153,8 +159,8 @@ async fn measure_lost_leaders(cluster: &Cluster, api: &ApiClient, system: &Syste
     }
     let (longest, typical) = (outages.iter().copied().fold(0.0, f64::max), median(outages));
     let target = format!("p50 <= {:.0} ms, longest <= {:.0} ms", 2.0 * ELECTION_TIMEOUT, 3.0 * ELECTION_TIMEOUT);
-    let what = format!("leader killed until the next write, {KILLS} times");
-    print_row(&what, format!("{typical:.0} ms"), &format!("{target}   longest {longest:.0} ms"));
+    let label = format!("leader killed until the next write, {KILLS} times");
+    print_row(&label, format!("{typical:.0} ms"), &format!("{target}   longest {longest:.0} ms"));
     Ok(())
 }
 
@@ -163,38 +169,38 @@ async fn leader(api: &ApiClient) -> Result<String> {
     let path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
     // The new leader's controllers renew the Lease every few seconds.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let mut last = None;
+    let mut last_error = None;
     for server in 0..3 {
-        let ask = async { api.connect(server).await?.call("GET", path, "", Bytes::new()).await };
-        match ask.await {
+        let request = async { api.connect(server).await?.call("GET", path, "", Bytes::new()).await };
+        match request.await {
             Ok(lease) => {
                 let lease: Value = serde_json::from_slice(&lease)?;
                 let holder = lease["spec"]["holderIdentity"].as_str().and_then(|holder| holder.split('_').next());
                 return holder.map(str::to_owned).context("the lease has no holder");
             }
-            Err(error) => last = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
-    Err(last.context("no server was asked")?)
+    Err(last_error.context("no server was asked")?)
 }
 
 /// Measures a snapshot of 1 GB, and the puts of some clients before it and meanwhile.
 async fn measure_snapshot(cluster: &Cluster, system: &System) -> Result<()> {
     system.fill(4, LARGE_VALUES, |number| put(KEYS + number, 1 << 20)).await?;
-    let quiet = system.load(16, Duration::from_secs(3), PUT).await?;
+    let baseline = system.load(16, Duration::from_secs(3), PUT).await?;
     let (mut command, file) = (cluster.program(), std::env::temp_dir().join("kybern-bench.snapshot"));
     command.args(["snapshot", "save"]).arg(&file).env("KUBECONFIG", &cluster.kubeconfig);
-    let saving = tokio::task::spawn_blocking(move || {
-        let begun = Instant::now();
+    let save_task = tokio::task::spawn_blocking(move || {
+        let start_time = Instant::now();
         let output = command.output()?;
         anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        anyhow::Ok(begun.elapsed())
+        anyhow::Ok(start_time.elapsed())
     });
-    let busy = system.load(16, Duration::from_secs(3), PUT).await?;
-    let time = saving.await??;
+    let during_snapshot = system.load(16, Duration::from_secs(3), PUT).await?;
+    let time = save_task.await??;
     std::fs::remove_file(&file)?;
     print_row("snapshot of 1 GB", format!("{:.1} s", time.as_secs_f64()), "<= 10 s");
-    let target = format!("<= {:.1} ms (twice as without it)", quiet.p99 * 2.0);
-    print_row("  p99 of puts meanwhile, 16 clients", format!("{:.1} ms", busy.p99), &target);
+    let target = format!("<= {:.1} ms (twice as without it)", baseline.p99 * 2.0);
+    print_row("  p99 of puts meanwhile, 16 clients", format!("{:.1} ms", during_snapshot.p99), &target);
     Ok(())
 }

@@ -27,8 +27,8 @@ impl Driver {
         cluster.apply(DEFINITIONS)?;
         cluster.apply(&MANIFEST.replace("NAMESPACE", "default").replace("DATA", &data.display().to_string()))?;
         // The first node loses its power. The volumes need this part of the driver meanwhile.
-        let place = json!({"template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": NODES[1]}}}});
-        cluster.kubectl(&["patch", "deployment", "csi-controller", "-p", &json!({"spec": place}).to_string()])?;
+        let placement = json!({"template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": NODES[1]}}}});
+        cluster.kubectl(&["patch", "deployment", "csi-controller", "-p", &json!({"spec": placement}).to_string()])?;
         for workload in ["deployment/csi-controller", "daemonset/csi-node"] {
             cluster.kubectl(&["rollout", "status", workload, "--timeout=90s"])?;
         }
@@ -44,7 +44,7 @@ impl Driver {
 
     /// Delays the answers to a call from now on.
     pub(super) fn delay(&self, call: &str) -> Result<()> {
-        let (file, list) = (self.fault(call), self.delayed_calls(call));
+        let (file, list) = (self.fault_file(call), self.delayed_calls_file(call));
         std::fs::create_dir_all(self.data.join("faults"))?;
         if list.exists() {
             std::fs::remove_file(&list).with_context(|| format!("cannot remove {}", list.display()))?;
@@ -54,20 +54,20 @@ impl Driver {
 
     /// Returns the number of delayed answers to a call.
     pub(super) fn count_delayed(&self, call: &str) -> usize {
-        std::fs::read_to_string(self.delayed_calls(call)).map_or(0, |list| list.lines().count())
+        std::fs::read_to_string(self.delayed_calls_file(call)).map_or(0, |list| list.lines().count())
     }
 
     /// Lets the driver answer a call.
     pub(super) fn answer(&self, call: &str) -> Result<()> {
-        let file = self.fault(call);
+        let file = self.fault_file(call);
         std::fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))
     }
 
-    fn fault(&self, call: &str) -> PathBuf {
+    fn fault_file(&self, call: &str) -> PathBuf {
         self.data.join("faults").join(call)
     }
 
-    fn delayed_calls(&self, call: &str) -> PathBuf {
+    fn delayed_calls_file(&self, call: &str) -> PathBuf {
         self.data.join("faults").join(format!("{call}.delayed"))
     }
 }
@@ -75,7 +75,7 @@ impl Driver {
 /// Kills the driver's processes on all nodes of a cluster.
 pub(super) fn kill(cluster: &str) -> Result<()> {
     let (argument, cgroup) = (format!("--name={DRIVER}"), format!("/kybern/{cluster}/"));
-    let is_own = |pid: &String| {
+    let is_driver = |pid: &String| {
         let has = |file: &str, text: &str| {
             let content = std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
             String::from_utf8_lossy(&content).contains(text)
@@ -83,9 +83,9 @@ pub(super) fn kill(cluster: &str) -> Result<()> {
         has("cmdline", &argument) && has("cgroup", &cgroup)
     };
     let entries = std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let own: Vec<String> = entries.filter(|name| name.bytes().all(|b| b.is_ascii_digit())).filter(is_own).collect();
-    ensure!(!own.is_empty(), "the driver does not run");
-    let killed = Command::new("kill").arg("-KILL").args(&own).status().context("kill")?;
-    ensure!(killed.success(), "cannot kill the driver's processes {own:?}");
+    let pids: Vec<String> = entries.filter(|name| name.bytes().all(|b| b.is_ascii_digit())).filter(is_driver).collect();
+    ensure!(!pids.is_empty(), "the driver does not run");
+    let status = Command::new("kill").arg("-KILL").args(&pids).status().context("kill")?;
+    ensure!(status.success(), "cannot kill the driver's processes {pids:?}");
     Ok(())
 }

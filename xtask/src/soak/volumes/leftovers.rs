@@ -11,8 +11,8 @@ use std::path::Path;
 /// directory.
 pub(super) fn list(cluster: &Cluster, data: &Path) -> Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
-    for what in [&["persistentvolumes,volumeattachments"][..], &["pods,persistentvolumeclaims", "--selector", LABEL]] {
-        let objects = cluster.kubectl(&[&["get", "-o", "name"][..], what].concat())?;
+    for args in [&["persistentvolumes,volumeattachments"][..], &["pods,persistentvolumeclaims", "--selector", LABEL]] {
+        let objects = cluster.kubectl(&[&["get", "-o", "name"][..], args].concat())?;
         found.extend(objects.lines().map(str::to_owned));
     }
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").context("mountinfo")?;
@@ -20,12 +20,12 @@ pub(super) fn list(cluster: &Cluster, data: &Path) -> Result<BTreeSet<String>> {
     let points = points.filter(|p| p.contains("/kubernetes.io/csi/") || p.contains("/kubernetes.io~csi/"));
     for node in NODES {
         let dir = cluster.host_dir(node);
-        let own = format!("/{CLUSTER}/{node}/");
-        found.extend(points.clone().filter(|point| point.contains(&own)).map(|point| format!("mount {point}")));
+        let node_path = format!("/{CLUSTER}/{node}/");
+        found.extend(points.clone().filter(|point| point.contains(&node_path)).map(|point| format!("mount {point}")));
         let plugins = dir.join("kubelet/plugins/kubernetes.io/csi");
         let devices = plugins.join("volumeDevices");
-        for place in [dir.join("csi"), dir.join("pods"), dir.join("kubelet/pods"), plugins.join(DRIVER)] {
-            found.extend(entries(&place));
+        for path in [dir.join("csi"), dir.join("pods"), dir.join("kubelet/pods"), plugins.join(DRIVER)] {
+            found.extend(entries(&path));
         }
         // The first two directories stay, because drivers mount them.
         let shared = ["publish", "staging"].map(|name| devices.join(name));

@@ -93,11 +93,11 @@ pub(super) fn run() -> Result<()> {
     for (victim, name) in VICTIMS {
         let kinds: &[bool] = if has_devices { &[false, true] } else { &[false] };
         let volumes = STEPS.iter().flat_map(|step| kinds.iter().map(move |device| Volume::new(name, step, *device)));
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let round = run_round(&cluster, &driver, (victim, name), volumes.collect());
         let round = round.inspect_err(|_| print_table(&rounds))?;
         rounds.push(round);
-        println!("    {name}: {:.0} s", begun.elapsed().as_secs_f64());
+        println!("    {name}: {:.0} s", start_time.elapsed().as_secs_f64());
     }
     print_table(&rounds);
     drop(cluster);
@@ -116,17 +116,17 @@ fn run_round(
 ) -> Result<Round> {
     let before = leftovers::list(cluster, &driver.data)?;
     start_all_steps(cluster, driver, &mut volumes)?;
-    let killed = Instant::now();
+    let killed_at = Instant::now();
     victim.kill(cluster)?;
     for step in STEPS.iter().filter(|step| !step.call.is_empty()) {
         driver.answer(step.call)?;
     }
-    wait_for_goals(cluster, &mut volumes, killed, Volume::goal_after_step);
+    wait_for_goals(cluster, &mut volumes, killed_at, Volume::goal_after_step);
     let recovery = STEPS.iter().map(|step| recovery_time(&volumes, step)).collect();
 
     delete(cluster, "pods")?;
-    let moving = |volume: &&Volume| volume.problem.is_none() && volume.step.begin != Begin::DeletedClaim;
-    let readers = volumes.iter().filter(moving).map(|volume| volume.pod(&volume.reader(), NODES[1]));
+    let is_moving = |volume: &&Volume| volume.problem.is_none() && volume.step.begin != Begin::DeletedClaim;
+    let readers = volumes.iter().filter(is_moving).map(|volume| volume.pod(&volume.reader(), NODES[1]));
     let readers: String = readers.collect();
     if !readers.is_empty() {
         cluster.apply(&readers)?;
@@ -140,13 +140,13 @@ fn run_round(
 
     let problem = |volume: &Volume| Some(format!("{}: {}", volume.name, volume.problem.as_ref()?));
     let mut problems: Vec<String> = volumes.iter().filter_map(problem).collect();
-    let left = cluster.retry("nothing is left", || {
+    let cleanup = cluster.retry("nothing is left", || {
         let now = leftovers::list(cluster, &driver.data)?;
         let new: Vec<&str> = now.difference(&before).map(String::as_str).collect();
         ensure!(new.is_empty(), "{}", new.join(", "));
         Ok(())
     });
-    problems.extend(left.err().map(|error| format!("{name}: {error:#}")));
+    problems.extend(cleanup.err().map(|error| format!("{name}: {error:#}")));
     Ok(Round { victim: name, recovery, problems })
 }
 
@@ -155,18 +155,23 @@ fn start_all_steps(cluster: &Cluster, driver: &Driver, volumes: &mut [Volume]) -
     let needs_pod = |volume: &Volume| volume.step.begin != Begin::FirstPod;
     let manifests = volumes.iter().filter(|volume| needs_pod(volume)).map(Volume::manifest);
     cluster.apply(&manifests.collect::<String>())?;
-    let older = volumes.iter_mut().filter(|volume| needs_pod(volume));
-    wait_for_goals(cluster, older, Instant::now(), |volume| Goal::InUse(volume.name.clone()));
+    let running_volumes = volumes.iter_mut().filter(|volume| needs_pod(volume));
+    wait_for_goals(cluster, running_volumes, Instant::now(), |volume| Goal::InUse(volume.name.clone()));
     if let Some(problem) = volumes.iter().find_map(|volume| volume.problem.as_ref()) {
         bail!("a new volume cannot be used: {problem}");
     }
     for step in STEPS.iter().rev().filter(|step| !step.call.is_empty()) {
-        let own: Vec<&Volume> = volumes.iter().filter(|volume| volume.step.name == step.name).collect();
+        let step_volumes: Vec<&Volume> = volumes.iter().filter(|volume| volume.step.name == step.name).collect();
         driver.delay(step.call)?;
-        step.begin.apply(cluster, &own)?;
+        step.begin.apply(cluster, &step_volumes)?;
         cluster.retry(step.name, || {
-            let late = driver.count_delayed(step.call);
-            ensure!(late >= own.len(), "{late} of {} volumes have reached {}", own.len(), step.call);
+            let delayed = driver.count_delayed(step.call);
+            ensure!(
+                delayed >= step_volumes.len(),
+                "{delayed} of {} volumes have reached {}",
+                step_volumes.len(),
+                step.call
+            );
             Ok(())
         })?;
     }
@@ -219,8 +224,9 @@ fn delete(cluster: &Cluster, kinds: &str) -> Result<()> {
 
 /// Returns the time in which all volumes of a step have recovered. None if one has not.
 fn recovery_time(volumes: &[Volume], step: &Step) -> Option<Duration> {
-    let own = volumes.iter().filter(|volume| volume.step.name == step.name);
-    let times: Option<Vec<Duration>> = own.map(|volume| volume.problem.is_none().then_some(volume.time)).collect();
+    let step_volumes = volumes.iter().filter(|volume| volume.step.name == step.name);
+    let times: Option<Vec<Duration>> =
+        step_volumes.map(|volume| volume.problem.is_none().then_some(volume.time)).collect();
     times?.into_iter().max()
 }
 

@@ -11,7 +11,7 @@ pub(super) const LABEL: &str = "soak=volumes";
 /// Time within which volumes must reach a goal.
 const TIMEOUT: Duration = Duration::from_secs(100);
 /// Interval between two looks at all volumes.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A volume with its claim, which has the same name.
 pub(super) struct Volume {
@@ -89,7 +89,7 @@ spec:
 
     /// Returns a pod that uses the volume.
     pub(super) fn pod(&self, name: &str, node: &str) -> String {
-        let place = match self.is_device {
+        let mount = match self.is_device {
             true => "volumeDevices: [{ name: data, devicePath: /dev/data }]",
             false => "volumeMounts: [{ name: data, mountPath: /data }]",
         };
@@ -105,7 +105,7 @@ spec:
   - name: main
     image: kybern.local/web:1
     command: [/bin/sleep, "100000"]
-    {place}
+    {mount}
   volumes: [{{ name: data, persistentVolumeClaim: {{ claimName: {} }} }}]
 ---"#,
             self.name
@@ -126,8 +126,8 @@ spec:
         if let Some(volume) = objects.find("PersistentVolume", volume) {
             ensure!(matches!(goal, Goal::Detached), "the volume still exists: {}", volume["status"]);
         }
-        let is_own = |item: &&Value| item["spec"]["source"]["persistentVolumeName"] == volume;
-        let attachment = objects.of_kind("VolumeAttachment").find(is_own);
+        let is_for_volume = |item: &&Value| item["spec"]["source"]["persistentVolumeName"] == volume;
+        let attachment = objects.of_kind("VolumeAttachment").find(is_for_volume);
         ensure!(attachment.is_none(), "the volume is still attached: {attachment:?}");
         Ok(())
     }
@@ -139,8 +139,8 @@ spec:
         let is_ready = conditions.any(|c| c["type"] == "Ready" && c["status"] == "True");
         ensure!(is_ready, "the pod {pod} is not ready: {}", status["containerStatuses"]);
         let claim = objects.find("PersistentVolumeClaim", &self.name).context("there is no claim")?;
-        let (wanted, actual) = (&claim["spec"]["resources"]["requests"], &claim["status"]["capacity"]);
-        ensure!(wanted == actual, "the claim requests {wanted}, and the volume has {actual}");
+        let (requested, actual) = (&claim["spec"]["resources"]["requests"], &claim["status"]["capacity"]);
+        ensure!(requested == actual, "the claim requests {requested}, and the volume has {actual}");
         claim["spec"]["volumeName"].as_str().unwrap_or_default().clone_into(&mut self.persistent_volume);
 
         let path = if self.is_device { "/dev/data" } else { "/data/file" };
@@ -167,20 +167,20 @@ pub(super) fn wait_for_goals<'a>(
         let objects = Objects::read(cluster);
         waiting.retain_mut(|volume| {
             let goal = goal(volume);
-            let checked = match &objects {
+            let result = match &objects {
                 Ok(objects) => volume.check(&goal, cluster, objects).map_err(|error| format!("{error:#}")),
                 Err(error) => Err(format!("{error:#}")),
             };
             volume.time = since.elapsed();
             if volume.time > TIMEOUT {
-                volume.problem = checked.as_ref().err().cloned();
+                volume.problem = result.as_ref().err().cloned();
             }
-            checked.is_err() && volume.problem.is_none()
+            result.is_err() && volume.problem.is_none()
         });
         if waiting.is_empty() {
             return;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

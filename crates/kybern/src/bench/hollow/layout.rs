@@ -13,7 +13,7 @@ pub(super) const PODS_PER_NODE: u32 = 253;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Layout {
     nodes: u32,
-    first: u32,
+    base_address: u32,
 }
 
 impl Layout {
@@ -22,14 +22,14 @@ impl Layout {
     /// # Errors
     /// Fails if `nodes` is 0 or the range is too small.
     pub(super) fn new(nodes: u32, range: Ipv4Net) -> Result<Self> {
-        let room = NODE_PREFIX.checked_sub(range.prefix_len()).map_or(0, |bits| 1u64 << bits);
+        let max_nodes = NODE_PREFIX.checked_sub(range.prefix_len()).map_or(0, |bits| 1u64 << bits);
         if nodes == 0 {
             bail!("--nodes must be at least 1");
         }
-        if u64::from(nodes) > room {
-            bail!("--pod-cidr {range} has room for {room} nodes of a /{NODE_PREFIX} each, not for {nodes}");
+        if u64::from(nodes) > max_nodes {
+            bail!("--pod-cidr {range} has room for {max_nodes} nodes of a /{NODE_PREFIX} each, not for {nodes}");
         }
-        Ok(Self { nodes, first: u32::from(range.network()) })
+        Ok(Self { nodes, base_address: u32::from(range.network()) })
     }
 
     /// Returns the numbers of all nodes.
@@ -51,23 +51,23 @@ impl Layout {
 
     /// Returns a node's pod network.
     pub(super) fn range(self, node: u32) -> String {
-        format!("{}/{NODE_PREFIX}", Ipv4Addr::from(self.first + (node << 8)))
+        format!("{}/{NODE_PREFIX}", Ipv4Addr::from(self.base_address + (node << 8)))
     }
 
     /// Returns the node's own address.
     pub(super) fn address(self, node: u32) -> Ipv4Addr {
-        Ipv4Addr::from(self.first + (node << 8) + 1)
+        Ipv4Addr::from(self.base_address + (node << 8) + 1)
     }
 
     /// Returns the address of a node's pod with the index `host`.
     pub(super) fn pod_address(self, node: u32, host: u32) -> Ipv4Addr {
-        Ipv4Addr::from(self.first + (node << 8) + 2 + host)
+        Ipv4Addr::from(self.base_address + (node << 8) + 2 + host)
     }
 
     /// Returns the index of a node's pod with this address.
     pub(super) fn pod_index(self, node: u32, address: &str) -> Option<u32> {
         let address = u32::from(address.parse::<Ipv4Addr>().ok()?);
-        address.checked_sub(self.first + (node << 8) + 2).filter(|host| *host < PODS_PER_NODE)
+        address.checked_sub(self.base_address + (node << 8) + 2).filter(|host| *host < PODS_PER_NODE)
     }
 }
 
@@ -92,8 +92,8 @@ mod tests {
     #[test]
     fn a_range_that_is_too_small_is_refused() {
         assert!(Layout::new(4, "10.0.0.0/22".parse().unwrap()).is_ok());
-        let why = Layout::new(5, "10.0.0.0/22".parse().unwrap()).unwrap_err().to_string();
-        assert!(why.contains("room for 4 nodes"), "{why}");
+        let error = Layout::new(5, "10.0.0.0/22".parse().unwrap()).unwrap_err().to_string();
+        assert!(error.contains("room for 4 nodes"), "{error}");
         assert!(Layout::new(1, "10.0.0.0/25".parse().unwrap()).is_err());
         assert!(Layout::new(0, "10.0.0.0/8".parse().unwrap()).is_err());
     }

@@ -30,7 +30,7 @@ use work::PodTask;
 /// Maximum number of concurrent requests.
 const CONCURRENT: usize = 64;
 /// Maximum number of queued tasks. When the queue is full, the watch waits.
-const QUEUE: usize = 1_024;
+const QUEUE_CAPACITY: usize = 1_024;
 /// Delay before a failed watch is reopened.
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -46,19 +46,19 @@ pub fn run(args: &HollowArgs) -> Result<()> {
         let stop = roles::shutdown_token()?;
         // The watch has its own connection: while it waits for room in the queue, it must not block the responses to
         // the writes that empty the queue.
-        let watching = HttpTransport::new(connection.clone())?;
+        let watch_transport = HttpTransport::new(connection.clone())?;
         let writer = Writer::new(Arc::new(HttpTransport::new(connection)?), "kybern-hollow", 0);
         let clock = Arc::new(SystemClock::default());
-        let begun = tokio::time::Instant::now();
+        let start = tokio::time::Instant::now();
         let hollow = nodes::Nodes { layout, max_pods: args.max_pods, writer: writer.clone(), clock: clock.clone() };
         let registered = stop.run_until_cancelled(hollow.register()).await;
         let Some(uids) = registered.transpose().context("cannot register the nodes")? else { return Ok(()) };
-        println!("{} nodes are registered after {:.2} s", args.nodes, begun.elapsed().as_secs_f64());
+        println!("{} nodes are registered after {:.2} s", args.nodes, start.elapsed().as_secs_f64());
         hollow.keep_leases(uids, &stop);
-        let (queue, work) = mpsc::channel(QUEUE);
+        let (queue, work) = mpsc::channel(QUEUE_CAPACITY);
         // Abort the remaining tasks with this function: without a server, they would retry forever.
-        let _working = AbortOnDropHandle::new(tokio::spawn(work::run(work, writer, clock)));
-        stop.run_until_cancelled(watch_pods(&watching, layout, queue)).await;
+        let _worker = AbortOnDropHandle::new(tokio::spawn(work::run(work, writer, clock)));
+        stop.run_until_cancelled(watch_pods(&watch_transport, layout, queue)).await;
         Ok(())
     })
 }
@@ -66,7 +66,7 @@ pub fn run(args: &HollowArgs) -> Result<()> {
 /// Watches all pods and queues the resulting tasks. Returns when the queue is closed.
 async fn watch_pods(transport: &dyn Transport, layout: Layout, queue: mpsc::Sender<PodTask>) {
     let pods = Resource::new("", "v1", "pods");
-    let bound = Selection { fields: "spec.nodeName!=".into(), ..Selection::default() };
+    let bound_pods = Selection { fields: "spec.nodeName!=".into(), ..Selection::default() };
     let mut table = PodTable::new(layout);
     // A watch from revision 0 starts with the existing objects, one at a time, so no list is held in memory.
     let mut revision = 0;
@@ -74,7 +74,7 @@ async fn watch_pods(transport: &dyn Transport, layout: Layout, queue: mpsc::Send
         if revision == 0 {
             table.start_relist();
         }
-        match watch(transport, (&pods, &bound), &mut revision, &mut table, &queue).await {
+        match watch(transport, (&pods, &bound_pods), &mut revision, &mut table, &queue).await {
             Err(status) if matches!(status.reason, Reason::Expired | Reason::Gone) => revision = 0,
             Err(status) => {
                 eprintln!("cannot watch the pods: {status}; retrying");
@@ -88,16 +88,16 @@ async fn watch_pods(transport: &dyn Transport, layout: Layout, queue: mpsc::Send
 
 async fn watch(
     transport: &dyn Transport,
-    (pods, bound): (&Resource, &Selection),
+    (pods, bound_pods): (&Resource, &Selection),
     revision: &mut u64,
     table: &mut PodTable,
     queue: &mpsc::Sender<PodTask>,
 ) -> Result<(), kybern_api::error::Status> {
-    let mut events = transport.watch(pods, bound, *revision).await?;
+    let mut events = transport.watch(pods, bound_pods, *revision).await?;
     while let Some(event) = events.next().await {
-        let work = match event? {
-            WatchEvent::Bookmark(at) => {
-                *revision = at;
+        let task = match event? {
+            WatchEvent::Bookmark(bookmark_revision) => {
+                *revision = bookmark_revision;
                 table.finish_relist();
                 None
             }
@@ -106,8 +106,8 @@ async fn watch(
                 table.apply_event(kind, object)
             }
         };
-        if let Some(work) = work
-            && queue.send(work).await.is_err()
+        if let Some(task) = task
+            && queue.send(task).await.is_err()
         {
             return Ok(());
         }

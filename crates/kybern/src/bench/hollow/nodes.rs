@@ -33,23 +33,25 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Creates every node with its status, or adopts existing ones. Returns their uids by number.
     pub(super) async fn register(&self) -> Result<Vec<String>, Status> {
-        let one = |node| self.register_one(node);
-        futures::stream::iter(self.layout.numbers()).map(one).buffered(CONCURRENT).try_collect().await
+        let register_node = |node| self.register_one(node);
+        futures::stream::iter(self.layout.numbers()).map(register_node).buffered(CONCURRENT).try_collect().await
     }
 
     async fn register_one(&self, node: u32) -> Result<String, Status> {
         let nodes = Resource::new("", "v1", "nodes");
         let name = Layout::name(node);
-        let at = ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" };
+        let path = ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" };
         let object = self.object(node, &name);
-        let answer = match self.writer.create(at, &object).await {
+        let response = match self.writer.create(path, &object).await {
             Err(s) if s.reason == Reason::AlreadyExists => {
                 let status = json!({"status": object["status"]});
-                self.writer.patch(ObjectPath { name: &name, subresource: "status", ..at }, MERGE_PATCH, &status).await?
+                self.writer
+                    .patch(ObjectPath { name: &name, subresource: "status", ..path }, MERGE_PATCH, &status)
+                    .await?
             }
-            answer => answer?,
+            response => response?,
         };
-        let node: Value = serde_json::from_slice(&answer.bytes).map_err(|e| Status::internal(e.to_string()))?;
+        let node: Value = serde_json::from_slice(&response.bytes).map_err(|e| Status::internal(e.to_string()))?;
         Ok(node["metadata"]["uid"].as_str().unwrap_or_default().to_owned())
     }
 

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Delay before a failed write is retried.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A task for a pod.
 #[derive(Debug)]
@@ -52,42 +52,47 @@ pub(super) enum PodTask {
 pub(super) async fn run(queue: mpsc::Receiver<PodTask>, writer: Writer, clock: Arc<SystemClock>) {
     let pods = resource::<Pod>();
     ReceiverStream::new(queue)
-        .for_each_concurrent(CONCURRENT, |work| retry_until_done(work, &writer, &pods, &clock))
+        .for_each_concurrent(CONCURRENT, |task| retry_until_done(task, &writer, &pods, &clock))
         .await;
 }
 
 /// Retries one task until it succeeds or the pod no longer exists.
-async fn retry_until_done(work: PodTask, writer: &Writer, pods: &Resource, clock: &SystemClock) {
+async fn retry_until_done(task: PodTask, writer: &Writer, pods: &Resource, clock: &SystemClock) {
     loop {
-        match attempt(&work, writer, pods, clock).await {
+        match attempt(&task, writer, pods, clock).await {
             Ok(()) => return,
             // The pod no longer exists, or another pod has its name.
             Err(s) if matches!(s.reason, Reason::NotFound | Reason::Conflict | Reason::Invalid) => return,
             Err(s) => {
                 eprintln!("cannot update a pod: {s}; retrying");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn attempt(work: &PodTask, writer: &Writer, pods: &Resource, clock: &SystemClock) -> Result<(), Status> {
-    match work {
+async fn attempt(task: &PodTask, writer: &Writer, pods: &Resource, clock: &SystemClock) -> Result<(), Status> {
+    match task {
         PodTask::ReportRunning { object, node, address } => {
-            let unreadable = |e: serde_json::Error| Status::internal(e.to_string());
-            let pod: Pod = object.deserialize().map_err(unreadable)?;
-            let old = to_value(&pod.status.clone().unwrap_or_default()).map_err(unreadable)?;
-            let new = running_status(&pod, *node, *address, clock).map_err(unreadable)?;
+            let internal_error = |e: serde_json::Error| Status::internal(e.to_string());
+            let pod: Pod = object.deserialize().map_err(internal_error)?;
+            let old = to_value(&pod.status.clone().unwrap_or_default()).map_err(internal_error)?;
+            let new = running_status(&pod, *node, *address, clock).map_err(internal_error)?;
             let Some(diff) = merge_diff(&old, &new) else { return Ok(()) };
             let patch = json!({"metadata": {"uid": object.metadata.uid}, "status": diff});
-            let head = &object.metadata;
-            let at = ObjectPath { resource: pods, namespace: &head.namespace, name: &head.name, subresource: "status" };
-            writer.patch(at, MERGE_PATCH, &patch).await.map(drop)
+            let metadata = &object.metadata;
+            let path = ObjectPath {
+                resource: pods,
+                namespace: &metadata.namespace,
+                name: &metadata.name,
+                subresource: "status",
+            };
+            writer.patch(path, MERGE_PATCH, &patch).await.map(drop)
         }
         PodTask::Delete { name, uid } => {
-            let at = ObjectPath { resource: pods, namespace: &name.namespace, name: &name.name, subresource: "" };
+            let path = ObjectPath { resource: pods, namespace: &name.namespace, name: &name.name, subresource: "" };
             let options = DeleteOptions { uid: Some(uid.to_string()), grace: Some(0), ..DeleteOptions::default() };
-            writer.delete(at, &options).await.map(drop)
+            writer.delete(path, &options).await.map(drop)
         }
     }
 }
@@ -104,15 +109,15 @@ fn running_status(
     let now = clock.now();
     let inits = spec.init_containers.iter().flatten();
     let containers = inits.map(|c| (c, !is_sidecar(c))).chain(spec.containers.iter().map(|c| (c, false)));
-    let containers: Vec<_> = containers.map(|(c, over)| container(uid, c, over, now)).collect();
-    let all = || containers.iter().map(|c| c.id.clone()).collect();
-    let marks = ContainerFlags { started: all(), ready: all(), ..ContainerFlags::default() };
+    let containers: Vec<_> = containers.map(|(c, has_exited)| container(uid, c, has_exited, now)).collect();
+    let all_ids = || containers.iter().map(|c| c.id.clone()).collect();
+    let flags = ContainerFlags { started: all_ids(), ready: all_ids(), ..ContainerFlags::default() };
     let sandbox =
         Sandbox { id: uid.to_owned(), ready: true, attempt: 0, ips: vec![address.to_string()], handler: String::new() };
-    let facts = StatusContext {
+    let context = StatusContext {
         pod,
         observed: &ObservedPod { sandbox: Some(sandbox), old_sandboxes: Vec::new(), containers },
-        flags: &marks,
+        flags: &flags,
         waiting: &BTreeMap::new(),
         termination: None,
         finished: false,
@@ -124,18 +129,18 @@ fn running_status(
         now,
         runtime: "containerd",
     };
-    to_value(&pod_status(&facts))
+    to_value(&pod_status(&context))
 }
 
-fn container(uid: &str, c: &Container, over: bool, now: jiff::Timestamp) -> observe::ObservedContainer {
+fn container(uid: &str, c: &Container, has_exited: bool, now: jiff::Timestamp) -> observe::ObservedContainer {
     let image = c.image.clone().unwrap_or_default();
     observe::ObservedContainer {
         id: format!("{uid}-{}", c.name),
         name: c.name.clone(),
         sandbox: uid.to_owned(),
-        state: if over { RuntimeState::Exited } else { RuntimeState::Running },
+        state: if has_exited { RuntimeState::Exited } else { RuntimeState::Running },
         started: Some(now),
-        finished: over.then_some(now),
+        finished: has_exited.then_some(now),
         image_ref: image.clone(),
         image,
         ..observe::ObservedContainer::default()
@@ -156,9 +161,9 @@ mod tests {
             },
         }))
         .unwrap();
-        let made =
+        let result =
             running_status(&pod, "10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap(), &SystemClock::default());
-        let status = made.unwrap();
+        let status = result.unwrap();
         assert_eq!((&status["phase"], &status["podIP"]), (&json!("Running"), &json!("10.0.0.2")));
         assert_eq!(status["hostIP"], "10.0.0.1");
         let conditions = status["conditions"].as_array().unwrap();

@@ -11,14 +11,14 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use tokio::time::Instant;
 
-const CHUNK: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 
 pub(super) fn run(from: &Path, to: &Path, address: IpAddr) -> Result<()> {
     let listener = netns::run_in(to, move || TcpListener::bind(SocketAddr::new(address, 0)))?;
     let to = listener.local_addr()?;
     let receiver = std::thread::spawn(move || -> io::Result<u64> {
         let (mut stream, _) = listener.accept()?;
-        let (mut buffer, mut bytes) = (vec![0; CHUNK], 0);
+        let (mut buffer, mut bytes) = (vec![0; CHUNK_SIZE], 0);
         loop {
             match stream.read(&mut buffer)? {
                 0 => return Ok(bytes),
@@ -27,19 +27,19 @@ pub(super) fn run(from: &Path, to: &Path, address: IpAddr) -> Result<()> {
         }
     });
     let mut sender = netns::run_in(from, move || TcpStream::connect(to))?;
-    let (begun, spent, chunk) = (Instant::now(), cpu()?, vec![0; CHUNK]);
-    while begun.elapsed() < LENGTH {
+    let (start, cpu_at_start, chunk) = (Instant::now(), cpu_seconds()?, vec![0; CHUNK_SIZE]);
+    while start.elapsed() < LENGTH {
         sender.write_all(&chunk)?;
     }
     drop(sender);
     let bytes = receiver.join().map_err(|_| anyhow!("the receiver panicked"))??;
-    let (seconds, cpu) = (begun.elapsed().as_secs_f64(), cpu()? - spent);
+    let (seconds, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds()? - cpu_at_start);
     println!("{}", json!({ "gbit": bytes as f64 * 8e-9 / seconds, "gbit_per_cpu": bytes as f64 * 8e-9 / cpu }));
     Ok(())
 }
 
 /// Returns the CPU time of this process in seconds, including the kernel's.
-fn cpu() -> Result<f64> {
+fn cpu_seconds() -> Result<f64> {
     let usage = getrusage(UsageWho::RUSAGE_SELF)?;
     Ok((usage.user_time().num_microseconds() + usage.system_time().num_microseconds()) as f64 * 1e-6)
 }

@@ -17,8 +17,8 @@ const LENGTH: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// Fails if a namespace cannot be entered or a server does not respond.
-pub fn run(what: TrafficCommand) -> Result<()> {
-    match what {
+pub fn run(command: TrafficCommand) -> Result<()> {
+    match command {
         TrafficCommand::Reach { netns } => reach::run(&netns),
         TrafficCommand::Flow { from, to, address } => flow::run(&from, &to, address),
         TrafficCommand::Names { netns, server, name, rate } => names::run(&netns, server, &name, rate),
@@ -30,6 +30,6 @@ pub fn run(what: TrafficCommand) -> Result<()> {
 /// Returns the quantile `q` in microseconds.
 fn quantile(times: &mut [Duration], q: f64) -> f64 {
     times.sort_unstable();
-    let at = ((times.len() as f64 * q) as usize).min(times.len().saturating_sub(1));
-    times.get(at).map_or(0.0, |t| t.as_secs_f64() * 1e6)
+    let index = ((times.len() as f64 * q) as usize).min(times.len().saturating_sub(1));
+    times.get(index).map_or(0.0, |t| t.as_secs_f64() * 1e6)
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Maximum number of queries in flight.
-const WINDOW: u16 = 64;
+const MAX_IN_FLIGHT: u16 = 64;
 /// Time after which a query without a response counts as lost.
 const RECV_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -22,42 +22,46 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
         Ok(socket)
     })?;
     socket.set_read_timeout(Some(RECV_TIMEOUT))?;
-    let question = question(name);
-    let (begun, mut sent, mut times) = (Instant::now(), vec![Instant::now(); usize::from(u16::MAX) + 1], Vec::new());
-    let ask = |id: u16, sent: &mut Vec<Instant>| -> io::Result<()> {
-        sent[usize::from(id)] = Instant::now();
+    let question = build_query(name);
+    let (start, mut send_times, mut times) =
+        (Instant::now(), vec![Instant::now(); usize::from(u16::MAX) + 1], Vec::new());
+    let send_query = |id: u16, send_times: &mut Vec<Instant>| -> io::Result<()> {
+        send_times[usize::from(id)] = Instant::now();
         socket.send(&[&id.to_be_bytes()[..], &question].concat()).map(drop)
     };
-    let (mut next, mut under_way, mut buffer) = (0u16, 0u16, [0; 1500]);
-    while begun.elapsed() < LENGTH {
-        let due = rate.map_or(u64::MAX, |r| (begun.elapsed().as_secs_f64() * f64::from(r)) as u64);
-        let asked = times.len() as u64 + u64::from(under_way);
-        if under_way < WINDOW && asked < due {
-            ask(next, &mut sent)?;
-            (next, under_way) = (next.wrapping_add(1), under_way + 1);
+    let (mut next_id, mut in_flight, mut buffer) = (0u16, 0u16, [0; 1500]);
+    while start.elapsed() < LENGTH {
+        let queries_due = rate.map_or(u64::MAX, |r| (start.elapsed().as_secs_f64() * f64::from(r)) as u64);
+        let queries_sent = times.len() as u64 + u64::from(in_flight);
+        if in_flight < MAX_IN_FLIGHT && queries_sent < queries_due {
+            send_query(next_id, &mut send_times)?;
+            (next_id, in_flight) = (next_id.wrapping_add(1), in_flight + 1);
             continue;
         }
-        if under_way == 0 {
+        if in_flight == 0 {
             std::thread::yield_now();
             continue;
         }
         match socket.recv(&mut buffer) {
             Ok(_) => {
-                times.push(sent[usize::from(u16::from_be_bytes([buffer[0], buffer[1]]))].elapsed());
-                under_way -= 1;
+                times.push(send_times[usize::from(u16::from_be_bytes([buffer[0], buffer[1]]))].elapsed());
+                in_flight -= 1;
             }
             // All queries in flight are lost.
-            Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => under_way = 0,
+            Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => in_flight = 0,
             Err(e) => return Err(e.into()),
         }
     }
-    let answers = times.len() as f64 / begun.elapsed().as_secs_f64();
-    println!("{}", json!({ "answers": answers, "p50": quantile(&mut times, 0.5), "p99": quantile(&mut times, 0.99) }));
+    let response_rate = times.len() as f64 / start.elapsed().as_secs_f64();
+    println!(
+        "{}",
+        json!({ "answers": response_rate, "p50": quantile(&mut times, 0.5), "p99": quantile(&mut times, 0.99) })
+    );
     Ok(())
 }
 
 /// Returns a query for a name's IPv4 address, without the id.
-fn question(name: &str) -> Vec<u8> {
+fn build_query(name: &str) -> Vec<u8> {
     let mut out = vec![1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.').filter(|l| !l.is_empty()) {
         out.push(u8::try_from(label.len()).unwrap_or(63));

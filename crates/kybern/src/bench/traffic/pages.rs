@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
 const PAGE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 12\r\n\r\nhello there\n";
-const END: &[u8] = b"hello there\n";
+const PAGE_BODY: &[u8] = b"hello there\n";
 
 pub(super) fn serve(netns: &Path, address: SocketAddr) -> Result<()> {
     Ok(netns::run_in_async(netns, move || listen(address))?)
@@ -26,11 +26,11 @@ async fn listen(address: SocketAddr) -> io::Result<()> {
     loop {
         let (stream, _) = listener.accept().await?;
         // The task ends when the client disconnects.
-        tokio::spawn(answer(stream));
+        tokio::spawn(serve_connection(stream));
     }
 }
 
-async fn answer(mut stream: TcpStream) -> io::Result<()> {
+async fn serve_connection(mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut request = Vec::new();
     while stream.read_buf(&mut request).await? > 0 {
@@ -44,27 +44,27 @@ async fn answer(mut stream: TcpStream) -> io::Result<()> {
 
 pub(super) fn get(netns: &Path, server: SocketAddr, host: &str, connections: usize) -> Result<()> {
     let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n").into_bytes();
-    let (mut times, length) = netns::run_in_async(netns, move || clients(server, request, connections))?;
-    let rate = times.len() as f64 / length.as_secs_f64();
+    let (mut times, duration) = netns::run_in_async(netns, move || run_clients(server, request, connections))?;
+    let rate = times.len() as f64 / duration.as_secs_f64();
     println!("{}", json!({ "rate": rate, "p50": quantile(&mut times, 0.5), "p99": quantile(&mut times, 0.99) }));
     Ok(())
 }
 
 /// Returns the duration of each request, and the total duration.
-async fn clients(server: SocketAddr, request: Vec<u8>, count: usize) -> io::Result<(Vec<Duration>, Duration)> {
-    let begun = Instant::now();
-    let all = try_join_all((0..count).map(|_| client(server, &request, begun))).await?;
-    Ok((all.concat(), begun.elapsed()))
+async fn run_clients(server: SocketAddr, request: Vec<u8>, count: usize) -> io::Result<(Vec<Duration>, Duration)> {
+    let start = Instant::now();
+    let all = try_join_all((0..count).map(|_| run_client(server, &request, start))).await?;
+    Ok((all.concat(), start.elapsed()))
 }
 
-async fn client(server: SocketAddr, request: &[u8], begun: Instant) -> io::Result<Vec<Duration>> {
+async fn run_client(server: SocketAddr, request: &[u8], start: Instant) -> io::Result<Vec<Duration>> {
     let mut stream = TcpStream::connect(server).await?;
     stream.set_nodelay(true)?;
     let (mut times, mut page) = (Vec::new(), Vec::new());
-    while begun.elapsed() < LENGTH {
-        let sent = Instant::now();
+    while start.elapsed() < LENGTH {
+        let sent_at = Instant::now();
         stream.write_all(request).await?;
-        while !page.ends_with(END) {
+        while !page.ends_with(PAGE_BODY) {
             if stream.read_buf(&mut page).await? == 0 {
                 return Err(io::Error::other(format!(
                     "the server closed the connection within a response: {}",
@@ -73,7 +73,7 @@ async fn client(server: SocketAddr, request: &[u8], begun: Instant) -> io::Resul
             }
         }
         page.clear();
-        times.push(sent.elapsed());
+        times.push(sent_at.elapsed());
     }
     Ok(times)
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 const CONNECTIONS: usize = 500;
 /// Timeout of one attempt. A packet that arrives before its rule is lost, and the next attempt must not wait for it.
-const ATTEMPT: Duration = Duration::from_millis(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(5);
 /// Timeout of a connection. Slower ones count with this duration.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -21,25 +21,25 @@ pub(super) fn run(netns: &Path) -> Result<()> {
     let serve = || -> io::Result<()> {
         for line in io::stdin().lock().lines() {
             let address: SocketAddr = line?.trim().parse().map_err(io::Error::other)?;
-            while TcpStream::connect_timeout(&address, ATTEMPT).is_err() {}
+            while TcpStream::connect_timeout(&address, ATTEMPT_TIMEOUT).is_err() {}
             // Flush immediately: the other process measures the time.
-            say("there")?;
+            print_line("there")?;
             let mut times = Vec::new();
             for _ in 0..CONNECTIONS {
-                let begun = Instant::now();
+                let start = Instant::now();
                 match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
                     Err(e) if e.kind() != io::ErrorKind::TimedOut => return Err(e),
-                    _ => times.push(begun.elapsed()),
+                    _ => times.push(start.elapsed()),
                 }
             }
-            say(&json!({ "p50": quantile(&mut times, 0.5) }).to_string())?;
+            print_line(&json!({ "p50": quantile(&mut times, 0.5) }).to_string())?;
         }
         Ok(())
     };
     Ok(netns::run_in(netns, serve)?)
 }
 
-fn say(line: &str) -> io::Result<()> {
+fn print_line(line: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{line}")?;
     out.flush()

@@ -97,7 +97,7 @@ impl FieldPath {
         let content = line.trim_start();
         // The items of a list may have the indentation of the field that contains them.
         let depth = 2 * (line.len() - content.len()) + usize::from(content.starts_with('-'));
-        while self.0.last().is_some_and(|(above, _)| *above >= depth) {
+        while self.0.last().is_some_and(|(parent_depth, _)| *parent_depth >= depth) {
             self.0.pop();
         }
         let name = match content.strip_prefix("- ") {
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn differences_are_shown_with_their_surroundings() {
+    fn differences_are_shown_with_context_lines() {
         let old = "\
 metadata:
   name: web

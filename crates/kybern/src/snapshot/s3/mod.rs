@@ -78,9 +78,10 @@ impl S3Config {
     /// # Errors
     /// Fails if the file cannot be read or a value is invalid.
     pub fn read(path: &Path) -> Result<Self> {
-        let about = || format!("cannot use the S3 configuration {}", path.display());
-        let config: Self = parse_yaml(&std::fs::read_to_string(path).with_context(about)?).with_context(about)?;
-        Bucket::new(config.clone()).with_context(about)?;
+        let error_context = || format!("cannot use the S3 configuration {}", path.display());
+        let config: Self =
+            parse_yaml(&std::fs::read_to_string(path).with_context(error_context)?).with_context(error_context)?;
+        Bucket::new(config.clone()).with_context(error_context)?;
         Ok(config)
     }
 }
@@ -101,7 +102,7 @@ pub struct Bucket {
 }
 
 /// A request to the service.
-struct Call<'a> {
+struct S3Request<'a> {
     method: Method,
     /// The object, or empty for the bucket.
     key: &'a str,
@@ -111,7 +112,7 @@ struct Call<'a> {
     first_bytes: Option<usize>,
 }
 
-impl<'a> Call<'a> {
+impl<'a> S3Request<'a> {
     fn new(method: Method, key: &'a str, query: &'a str) -> Self {
         Self { method, key, query, first_bytes: None }
     }
@@ -149,19 +150,23 @@ impl Bucket {
     /// Fails if the file cannot be read, if the bucket has another cluster's snapshot of this name, or if the service
     /// returns an error.
     pub async fn upload(&self, file: &Path) -> Result<()> {
-        let about = || format!("cannot upload {}", file.display());
+        let error_context = || format!("cannot upload {}", file.display());
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        let cluster = SnapshotFile::open(file).with_context(about)?.header().cluster.clone();
+        let cluster = SnapshotFile::open(file).with_context(error_context)?.header().cluster.clone();
         if self.header(&name).await.is_ok_and(|existing| existing.cluster != cluster) {
-            bail!("{}: the bucket has a snapshot of another cluster with this name; choose another folder", about());
+            bail!(
+                "{}: the bucket has a snapshot of another cluster with this name; choose another folder",
+                error_context()
+            );
         }
-        let content = tokio::fs::File::open(file).await.with_context(about)?;
-        let length = content.metadata().await.with_context(about)?.len();
+        let content = tokio::fs::File::open(file).await.with_context(error_context)?;
+        let length = content.metadata().await.with_context(error_context)?.len();
         let parts = ReaderStream::with_capacity(content, PART_BYTES).map_ok(Frame::data);
         let key = self.key(&name);
-        let sending = self.send(Call::new(Method::PUT, &key, ""), StreamBody::new(parts).boxed_unsync(), length);
-        let sent = tokio::time::timeout(UPLOAD_TIMEOUT, sending).await.context("no response").and_then(|sent| sent);
-        sent.map(drop).with_context(about)
+        let request = self.send(S3Request::new(Method::PUT, &key, ""), StreamBody::new(parts).boxed_unsync(), length);
+        let result =
+            tokio::time::timeout(UPLOAD_TIMEOUT, request).await.context("no response").and_then(|result| result);
+        result.map(drop).with_context(error_context)
     }
 
     /// Downloads a snapshot.
@@ -169,11 +174,13 @@ impl Bucket {
     /// # Errors
     /// Fails if the service returns an error, or if the file cannot be written.
     pub async fn download(&self, name: &str, file: &mut UnfinishedSnapshot) -> Result<()> {
-        let about = || format!("cannot download {name}");
-        let call = self.request(Call::new(Method::GET, &self.key(name), "")).await;
-        let mut body = call.with_context(about)?.into_body();
-        while let Some(frame) = tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await.with_context(about)? {
-            if let Ok(part) = frame.with_context(about)?.into_data() {
+        let error_context = || format!("cannot download {name}");
+        let request = self.request(S3Request::new(Method::GET, &self.key(name), "")).await;
+        let mut body = request.with_context(error_context)?.into_body();
+        while let Some(frame) =
+            tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await.with_context(error_context)?
+        {
+            if let Ok(part) = frame.with_context(error_context)?.into_data() {
                 file.write(&part)?;
             }
         }
@@ -186,21 +193,21 @@ impl Bucket {
     /// Fails if the service returns an error.
     pub async fn list(&self) -> Result<Vec<Entry>> {
         let names = self.names().await.context("cannot list the snapshots in the bucket")?;
-        let reading = names.into_iter().map(|(name, size)| async move {
+        let entries = names.into_iter().map(|(name, size)| async move {
             let header = self.header(&name).await;
             Entry { name, size, header }
         });
-        let mut found: Vec<Entry> = stream::iter(reading).buffered(CONCURRENT_READS).collect().await;
+        let mut found: Vec<Entry> = stream::iter(entries).buffered(CONCURRENT_READS).collect().await;
         found.sort_by_key(|entry| Reverse(entry.created()));
         Ok(found)
     }
 
     /// Returns the names and sizes of the snapshots.
     async fn names(&self) -> Result<Vec<(String, u64)>> {
-        let (prefix, mut next, mut found) = (self.key(""), String::new(), Vec::new());
+        let (prefix, mut continuation, mut found) = (self.key(""), String::new(), Vec::new());
         loop {
-            let query = format!("{next}list-type=2&prefix={}", encode(&prefix, ""));
-            let document = read_document(self.request(Call::new(Method::GET, "", &query)).await?).await?;
+            let query = format!("{continuation}list-type=2&prefix={}", encode(&prefix, ""));
+            let document = read_document(self.request(S3Request::new(Method::GET, "", &query)).await?).await?;
             for object in elements(&document, "Contents") {
                 let name = elements(object, "Key").first().map(|key| unescape(key)).unwrap_or_default();
                 let size = elements(object, "Size").first().and_then(|size| size.parse().ok()).unwrap_or_default();
@@ -210,15 +217,15 @@ impl Bucket {
             let Some(token) = elements(&document, "NextContinuationToken").first().map(|token| unescape(token)) else {
                 return Ok(found);
             };
-            next = format!("continuation-token={}&", encode(&token, ""));
+            continuation = format!("continuation-token={}&", encode(&token, ""));
         }
     }
 
     /// Reads the header of a snapshot.
     async fn header(&self, name: &str) -> Result<Header> {
         let key = self.key(name);
-        let call = Call { first_bytes: Some(MAX_START), ..Call::new(Method::GET, &key, "") };
-        let (mut body, mut start) = (self.request(call).await?.into_body(), Vec::new());
+        let request = S3Request { first_bytes: Some(MAX_START), ..S3Request::new(Method::GET, &key, "") };
+        let (mut body, mut start) = (self.request(request).await?.into_body(), Vec::new());
         // The service may ignore the limit.
         while start.len() < MAX_START
             && let Some(frame) = tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await?
@@ -237,8 +244,8 @@ impl Bucket {
     pub async fn prune(&self, owner: Option<&SnapshotOwner>, keep: usize, now: Timestamp) -> Result<Vec<String>> {
         let deleted = outdated(self.list().await?, owner, keep, now)?;
         for name in &deleted {
-            let done = self.request(Call::new(Method::DELETE, &self.key(name), "")).await;
-            done.with_context(|| format!("cannot delete {name} in the bucket"))?;
+            let result = self.request(S3Request::new(Method::DELETE, &self.key(name), "")).await;
+            result.with_context(|| format!("cannot delete {name} in the bucket"))?;
         }
         Ok(deleted)
     }
@@ -251,13 +258,13 @@ impl Bucket {
     }
 
     /// Sends a request without a body.
-    async fn request(&self, call: Call<'_>) -> Result<Response<Incoming>> {
+    async fn request(&self, request: S3Request<'_>) -> Result<Response<Incoming>> {
         let body = Empty::new().map_err(|never| match never {}).boxed_unsync();
-        tokio::time::timeout(RESPONSE_TIMEOUT, self.send(call, body, 0)).await.context("no response")?
+        tokio::time::timeout(RESPONSE_TIMEOUT, self.send(request, body, 0)).await.context("no response")?
     }
 
-    async fn send(&self, call: Call<'_>, body: Body, length: u64) -> Result<Response<Incoming>> {
-        let Call { method, key, query, first_bytes } = call;
+    async fn send(&self, call: S3Request<'_>, body: Body, length: u64) -> Result<Response<Incoming>> {
+        let S3Request { method, key, query, first_bytes } = call;
         let S3Config { endpoint, region, bucket, access_key, secret_key, .. } = &self.config;
         let time = SystemClock::default().now().strftime("%Y%m%dT%H%M%SZ").to_string();
         let path = format!("/{}/{}", encode(bucket, ""), encode(key, "/"));
@@ -301,8 +308,8 @@ fn service_error(status: StatusCode, document: &str) -> anyhow::Error {
 }
 
 async fn read_document(response: Response<Incoming>) -> Result<String> {
-    let reading = Limited::new(response.into_body(), MAX_DOCUMENT).collect();
-    let body = tokio::time::timeout(RESPONSE_TIMEOUT, reading).await.context("the response is incomplete")?;
+    let body_future = Limited::new(response.into_body(), MAX_DOCUMENT).collect();
+    let body = tokio::time::timeout(RESPONSE_TIMEOUT, body_future).await.context("the response is incomplete")?;
     let body = body.map_err(|error| anyhow!("the response cannot be read: {error}"))?;
     Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
 }

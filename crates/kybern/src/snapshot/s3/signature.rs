@@ -38,10 +38,10 @@ pub(super) fn authorization(credentials: &Credentials<'_>, request: &SignedReque
         "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n\n{HEADERS}\n{payload}"
     );
     let hash = hex::encode(digest(&SHA256, canonical.as_bytes()));
-    let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
-    let first = format!("AWS4{secret_key}").into_bytes();
-    let key = [date, region, "s3", "aws4_request"].into_iter().fold(first, |key, part| sign(&key, part));
-    let signature = hex::encode(sign(&key, &text));
+    let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
+    let initial_key = format!("AWS4{secret_key}").into_bytes();
+    let key = [date, region, "s3", "aws4_request"].into_iter().fold(initial_key, |key, part| sign(&key, part));
+    let signature = hex::encode(sign(&key, &string_to_sign));
     format!("AWS4-HMAC-SHA256 Credential={access_key}/{scope},SignedHeaders={HEADERS},Signature={signature}")
 }
 

@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 
 type Objects = Arc<Mutex<BTreeMap<String, Bytes>>>;
 
-const PAGE: usize = 2;
+const PAGE_SIZE: usize = 2;
 
 /// Starts the service and returns its configuration.
 async fn start_service(objects: Objects) -> S3Config {
@@ -86,12 +86,15 @@ async fn respond(objects: Objects, config: S3Config, request: Request<Incoming>)
     let page = objects
         .iter()
         .skip(from)
-        .take(PAGE)
+        .take(PAGE_SIZE)
         .map(|(key, content)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", content.len()));
     let page: String = page.collect();
-    let more = from + PAGE < objects.len();
-    let next =
-        if more { format!("<NextContinuationToken>{}</NextContinuationToken>", from + PAGE) } else { String::new() };
+    let has_more = from + PAGE_SIZE < objects.len();
+    let next = if has_more {
+        format!("<NextContinuationToken>{}</NextContinuationToken>", from + PAGE_SIZE)
+    } else {
+        String::new()
+    };
     reply(200, format!("<ListBucketResult>{page}{next}</ListBucketResult>").into())
 }
 
@@ -119,22 +122,22 @@ async fn snapshots_are_uploaded_listed_pruned_and_downloaded() {
     upload("scheduled-4.snapshot", ("c", "b", 4)).await.unwrap();
     upload("manual-5.snapshot", ("c", "a", 5)).await.unwrap();
     assert_eq!(objects.lock()["my cluster/scheduled-1.snapshot"], first);
-    let refused = format!("{:#}", upload("scheduled-1.snapshot", ("other", "a", 6)).await.unwrap_err());
-    assert!(refused.contains("a snapshot of another cluster with this name"), "{refused}");
+    let error = format!("{:#}", upload("scheduled-1.snapshot", ("other", "a", 6)).await.unwrap_err());
+    assert!(error.contains("a snapshot of another cluster with this name"), "{error}");
 
-    let listed = async || {
+    let list_names = async || {
         let entries = bucket.list().await.unwrap();
         let names = entries.iter().map(|entry| entry.name.trim_end_matches(".snapshot").to_owned());
         names.collect::<Vec<_>>().join(" ")
     };
     let all = "manual-5 scheduled-4 scheduled-3 scheduled-2 scheduled-1 other";
-    assert_eq!(listed().await, all, "newest first, from several pages");
+    assert_eq!(list_names().await, all, "newest first, from several pages");
     let entries = bucket.list().await.unwrap();
     assert_eq!((entries[4].size, entries[4].header.as_ref().unwrap().revision), (first.len() as u64, 1));
     assert!(entries[5].header.is_err());
-    let own = SnapshotOwner { cluster: "c".into(), server: "a".into() };
-    assert_eq!(bucket.prune(Some(&own), 1, now()).await.unwrap(), ["scheduled-1.snapshot"]);
-    assert_eq!(listed().await, all.replace(" scheduled-1", ""), "those of others stay");
+    let owner = SnapshotOwner { cluster: "c".into(), server: "a".into() };
+    assert_eq!(bucket.prune(Some(&owner), 1, now()).await.unwrap(), ["scheduled-1.snapshot"]);
+    assert_eq!(list_names().await, all.replace(" scheduled-1", ""), "those of others stay");
 
     let mut file = UnfinishedSnapshot::create(dir.path(), u64::MAX).unwrap();
     bucket.download("scheduled-3.snapshot", &mut file).await.unwrap();
@@ -145,6 +148,6 @@ async fn snapshots_are_uploaded_listed_pruned_and_downloaded() {
     let missing = format!("{:#}", bucket.download("scheduled-1.snapshot", &mut file).await.unwrap_err());
     assert!(missing.contains("404") && missing.contains("NoSuchKey"), "{missing}");
     let wrong_key = Bucket::new(S3Config { secret_key: "other".into(), ..config }).unwrap();
-    let refused = format!("{:#}", wrong_key.list().await.err().unwrap());
-    assert!(refused.contains("SignatureDoesNotMatch: a & b"), "{refused}");
+    let error = format!("{:#}", wrong_key.list().await.err().unwrap());
+    assert!(error.contains("SignatureDoesNotMatch: a & b"), "{error}");
 }
