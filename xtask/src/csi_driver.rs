@@ -5,8 +5,8 @@ use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::process::Command;
 
-/// The packages that tests/e2e/run.sh builds together. Others would give their dependencies other features, and build
-/// them again.
+/// The packages that tests/e2e/run.sh builds together. A different set would change the features of their dependencies
+/// and cause a rebuild.
 const PACKAGES: [&str; 4] = ["kybern", "kybern-csi-example", "kybern-csi-sidecars", "kybern-example-drivers"];
 
 /// Builds the driver with the stand-ins for its sidecars, and returns the path of their image, whose name is
@@ -23,7 +23,7 @@ pub(crate) fn build_image() -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// Creates a volume through the socket of a running driver, and returns the driver's id for it.
+/// Creates a volume through the socket of a running driver, and returns the driver's ID for it.
 pub(crate) fn create_volume(socket: &Path, name: &str) -> Result<String> {
     let mut create = Command::new(program_path("kybern-csi-example")?);
     let output = create.arg("--socket").arg(socket).args(["create-volume", name]).output().context("the driver")?;

@@ -40,7 +40,7 @@ const BANNED: &[(&str, &str)] = &[
 /// Checks every package that is linked on this platform.
 ///
 /// # Errors
-/// Every package that is not allowed.
+/// Fails with a list of all packages that are not allowed.
 pub fn check() -> Result<()> {
     let tree = linked_packages()?;
     let mut problems = Vec::new();

@@ -48,7 +48,7 @@ const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz"];
 /// Reads `cargo metadata` of the workspace.
 ///
 /// # Errors
-/// When cargo fails.
+/// Fails if cargo fails.
 pub fn metadata() -> Result<Value> {
     let out = Command::new("cargo")
         .args(["metadata", "--format-version", "1", "--locked", "--offline"])
@@ -63,7 +63,7 @@ pub fn metadata() -> Result<Value> {
 /// Returns the names of the workspace's packages.
 ///
 /// # Errors
-/// When cargo fails.
+/// Fails if cargo fails.
 pub fn members() -> Result<Vec<String>> {
     let metadata = metadata()?;
     let workspace_packages = packages(&metadata).filter(|p| p["source"].is_null());
@@ -73,7 +73,7 @@ pub fn members() -> Result<Vec<String>> {
 /// Checks every dependency between the workspace's crates.
 ///
 /// # Errors
-/// Every dependency that the table does not allow.
+/// Fails with a list of all dependencies that the table does not allow.
 pub fn check() -> Result<()> {
     let metadata = metadata()?;
     let members: Vec<&Value> = packages(&metadata).filter(|p| p["source"].is_null()).collect();

@@ -49,19 +49,19 @@ enum Task {
         /// The benchmark to run
         #[arg(value_enum, default_value_t = bench::Case::Api)]
         case: bench::Case,
-        /// Length of each load in seconds
+        /// Duration of each load in seconds
         #[arg(long, default_value_t = 5)]
         seconds: u64,
-        /// Simulated nodes of `scale`
+        /// Number of simulated nodes for `scale`
         #[arg(long, default_value_t = 1_000)]
         nodes: usize,
-        /// Pods that run before `scale` measures
+        /// Number of pods that run before `scale` starts to measure
         #[arg(long, default_value_t = 30_000)]
         pods: usize,
-        /// The kube-apiserver of `versus`
+        /// Path of kube-apiserver for `versus`
         #[arg(long, value_name = "PATH")]
         kube_apiserver: Option<PathBuf>,
-        /// The etcd of `versus` [default: Debian's]
+        /// Path of etcd for `versus` [default: Debian's]
         #[arg(long, value_name = "PATH")]
         etcd: Option<PathBuf>,
     },

@@ -9,7 +9,7 @@ use std::path::Path;
 const README: &str = "README.md";
 const REFERENCE: &str = "docs/configuration.md";
 const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
-/// Every flag, environment variable and key that is released.
+/// The list of all released flags, environment variables and configuration keys.
 const RELEASED: &str = "crates/kybern/src/released/names.txt";
 /// Minimum length of the literal parts of a quoted message; shorter ones match by chance.
 const SHORTEST_QUOTE: usize = 6;
@@ -17,7 +17,7 @@ const SHORTEST_QUOTE: usize = 6;
 /// Checks all pages.
 ///
 /// # Errors
-/// Every problem that was found.
+/// Fails with a list of all problems that were found.
 pub fn check() -> Result<()> {
     let mut pages = vec![README.to_owned(), "CONTRIBUTING.md".to_owned()];
     for entry in std::fs::read_dir("docs").context("docs")? {
@@ -87,7 +87,7 @@ fn check_links(page: &str, text: &str, problems: &mut Vec<String>) {
         if !anchor.is_empty() && !anchors(&content).contains(anchor) {
             problems.push(format!("{page}: {target}: there is no such heading"));
         }
-        // `[file.rs](...): `a`, `b`` names items of the file.
+        // Code spans after a link and a colon name items that must occur in the linked file.
         let items = after.strip_prefix(": `").map(|items| items.split(['|', ';', '.']).next().unwrap_or_default());
         for item in items.into_iter().flat_map(|items| items.split("`, `")) {
             let item = item.trim().trim_end_matches('`');
@@ -98,7 +98,7 @@ fn check_links(page: &str, text: &str, problems: &mut Vec<String>) {
     }
 }
 
-/// Returns the flags, variables and keys that the reference does not name.
+/// Returns the flags, variables and keys that the reference does not mention.
 fn missing_names<'a>(released: &'a str, reference: &'a str) -> impl Iterator<Item = &'a str> {
     released.lines().filter(move |line| {
         let name = line.rsplit(' ').next().unwrap_or_default().trim_end_matches('=');

@@ -1,15 +1,15 @@
-//! `cargo xtask protobuf`: makes the table of protobuf field numbers of `kybern-api` from the struct tags
-//! of Kubernetes' Go types (repositories api, apimachinery, apiextensions-apiserver and kube-aggregator,
-//! side by side in one directory) for the definitions of the schema table.
+//! `cargo xtask protobuf`: generates `kybern-api`'s table of protobuf field numbers for the definitions in the schema
+//! table. The numbers come from the struct tags of Kubernetes' Go types (the repositories api, apimachinery,
+//! apiextensions-apiserver and kube-aggregator, side by side in one directory).
 //!
-//! The types themselves stay in the schema table; this one says how its definitions travel. One message
-//! is a line `=NAME` followed by one line per field:
-//! - ` NUMBER NAME [w] [z] [a]`: the field NAME of the definition. `w`: a list that travels inside a
-//!   message of its own, as field 1. `z`: a zero value means that the field is not there (it is no pointer,
-//!   and JSON leaves it out when empty). `a`: JSON always has the field, also when it is zero (it is no
+//! The types themselves stay in the schema table; this table describes their wire encoding. One message is a line
+//! `=NAME` followed by one line per field:
+//! - ` NUMBER NAME [w] [z] [a]`: the field NAME of the definition. `w`: a list that is wrapped in a
+//!   separate message, as field 1. `z`: a zero value means that the field is absent (it is not a pointer,
+//!   and JSON leaves it out when empty). `a`: JSON always has the field, even when it is zero (it is not a
 //!   pointer, and its tag or type does not let the encoder leave it out).
 //! - ` NUMBER >MESSAGE`: a message whose fields belong to the same object in JSON.
-//! - ` NUMBER =TYPE`: the message is a free-form value, and this is one of the ways to say it; `*` is
+//! - ` NUMBER =TYPE`: the message is a free-form value, and this is one of its representations; `*` is
 //!   JSON text, other types are written as in the schema table.
 
 use anyhow::{Context, Result, bail};
@@ -139,7 +139,7 @@ fn parse_field(line: &str) -> Result<Option<TaggedField>> {
     }))
 }
 
-/// Returns the messages of all definitions, and those that occur only inside them.
+/// Returns the messages of all definitions, and the messages that are inlined in them.
 fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, String>> {
     let mut encoded = BTreeMap::new();
     let mut todo: Vec<(String, &str)> = schema.keys().map(|name| ((*name).to_owned(), *name)).collect();
@@ -184,7 +184,7 @@ fn field_line(
     if go_types.wrappers.contains(&format!("{package}.{element}")) {
         line.push_str(" w");
     } else if !field.go_type.starts_with('*') {
-        // `omitempty` omits no structs, and these types are structs.
+        // `omitempty` never omits a struct, and these types are structs.
         let is_struct = ty.starts_with(['@', 'q', 'x', 't', 'u']);
         let always = if is_struct { !field.omit_zero } else { !field.omit_empty };
         if always {
@@ -196,7 +196,7 @@ fn field_line(
     Ok(Some(line))
 }
 
-/// Returns the line for a field of a type that JSON represents by its single field that is set.
+/// Returns the line for a field of a union type, whose JSON is the value of whichever field is set.
 fn free_form_field(go_type: &str, package: &str) -> Result<String> {
     Ok(match go_type {
         "[]byte" => "=*".to_owned(),
@@ -205,7 +205,7 @@ fn free_form_field(go_type: &str, package: &str) -> Result<String> {
         _ => match (go_type.strip_prefix('*'), go_type.strip_prefix("[]")) {
             (Some(name), _) => format!("=@{package}.{name}"),
             (_, Some(name)) => format!("=[@{package}.{name}"),
-            _ => bail!("{package}: {go_type} is no way to say a free-form value"),
+            _ => bail!("{package}: {go_type} cannot represent a free-form value"),
         },
     })
 }

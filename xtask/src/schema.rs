@@ -1,7 +1,7 @@
 //! `cargo xtask schema`: turns an OpenAPI v2 document into the compact schema table of `kybern-api`.
 //!
 //! The table keeps structure only: field names, types, formats, list and map kinds, patch rules and the
-//! defaults of list keys. It keeps the definitions that generally available versions reach.
+//! defaults of list keys. It keeps only the definitions that are reachable from generally available versions.
 //!
 //! One definition is a line `=NAME [atomic] [open] [gvk:GROUP/VERSION/KIND]` followed by one line per
 //! field: ` NAME TYPE [!] [la|ls|lm:KEY,KEY] [ma|mg] [ps:STRATEGY,..] [pk:KEY] [d:DEFAULT]`.

@@ -1,4 +1,5 @@
-//! Checks the tidy rules: file sizes, forbidden texts, blanket allows, kind names outside the table.
+//! Checks the tidy rules: file sizes, forbidden texts, blanket allows, and matches on kind names outside the kind
+//! table.
 
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
@@ -15,14 +16,14 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("FIXME", "file an issue"),
 ];
 
-/// Plurals of kinds, on which only the kind table may decide.
+/// Plural names of kinds that only the kind table may match on.
 const KIND_PLURALS: &[&str] =
     &["deployments", "replicasets", "statefulsets", "daemonsets", "configmaps", "persistentvolumeclaims"];
 
 /// Checks all sources in crates/ and xtask/.
 ///
 /// # Errors
-/// Every violation with its position.
+/// Fails with a list of all violations and their locations.
 pub fn check() -> Result<()> {
     let mut violations = Vec::new();
     for file in sources(&["crates", "xtask/src", "tests"])? {
@@ -38,7 +39,7 @@ pub fn check() -> Result<()> {
 /// Returns every Rust file in some directories.
 ///
 /// # Errors
-/// When a directory cannot be read.
+/// Fails if a directory cannot be read.
 pub fn sources(roots: &[&str]) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for root in roots {
@@ -50,7 +51,7 @@ pub fn sources(roots: &[&str]) -> Result<Vec<PathBuf>> {
 fn check_file(file: &str, text: &str, violations: &mut Vec<String>) {
     let lines = text.lines().count();
     if lines > MAX_FILE_LINES && !file.contains("/tests/") {
-        violations.push(format!("{file}: {lines} lines (at most {MAX_FILE_LINES}); cut it along its duties"));
+        violations.push(format!("{file}: {lines} lines (at most {MAX_FILE_LINES}); split it by responsibility"));
     }
     let outside_table = !file.contains("crates/api/src/kinds") && !file.contains("tests") && file.starts_with("crates");
     for (i, line) in text.lines().enumerate() {
@@ -64,7 +65,7 @@ fn check_file(file: &str, text: &str, violations: &mut Vec<String>) {
             }
         }
         if outside_table && code.contains("=>") && KIND_PLURALS.iter().any(|k| code.starts_with(&format!("\"{k}\""))) {
-            violations.push(format!("{file}:{}: a kind's name decides here; the kind table should know", i + 1));
+            violations.push(format!("{file}:{}: matches on a kind's name; move this to the kind table", i + 1));
         }
     }
 }

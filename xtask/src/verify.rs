@@ -7,10 +7,10 @@ use std::time::Instant;
 
 type Check = (&'static str, fn() -> Result<()>);
 
-/// Runs the gate.
+/// Runs all checks, including the tests if `tests` is true.
 ///
 /// # Errors
-/// At the first check that fails.
+/// Fails at the first check that fails.
 pub fn run(tests: bool) -> Result<()> {
     let mut steps: Vec<Check> = vec![
         ("format", || cargo(&["fmt", "--all", "--check"], &[])),
@@ -42,8 +42,8 @@ fn run_tests() -> Result<()> {
     let settings: Vec<String> = unoptimised.flat_map(|setting| ["--config".to_owned(), setting]).collect();
     let mut args = vec!["test", "--release", "--workspace", "--exclude", "kybern-e2e"];
     args.extend(settings.iter().map(String::as_str));
-    // The tests of its commands build the program too. Without this, that unoptimised one would replace the one that
-    // end-to-end tests and benchmarks run.
+    // The command tests of `kybern` build the program too. Move the optimised program aside, or the unoptimised one
+    // would replace it for end-to-end tests and benchmarks.
     let program = std::env::current_exe()?.with_file_name("kybern");
     let backup = program.with_extension("kept");
     let has_program = std::fs::rename(&program, &backup).is_ok();
@@ -57,7 +57,7 @@ fn run_tests() -> Result<()> {
 /// Formats and applies machine-applicable lint fixes.
 ///
 /// # Errors
-/// When cargo fails.
+/// Fails if cargo fails.
 pub fn fix() -> Result<()> {
     cargo(&["clippy", "--release", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"], &[])?;
     cargo(&["fmt", "--all"], &[])

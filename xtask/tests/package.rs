@@ -27,7 +27,7 @@ fn dpkg_and_tar_read_the_packages() {
     std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
     let mut package = Command::new(env!("CARGO_BIN_EXE_xtask"));
     package.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).arg("package");
-    // The real lower layer of the image is a Debian tree, which takes a minute.
+    // The real lower layer of the image is a Debian tree, which takes a minute to build.
     run("tar", &["-C", dir.to_str().unwrap(), "-czf", base.to_str().unwrap(), "program"]);
     package.arg("--binary").arg(&binary).arg("--out").arg(&out).arg("--base").arg(&base);
     // The sources may have no git history.

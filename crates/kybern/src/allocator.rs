@@ -1,5 +1,5 @@
-//! The memory allocator and its settings: freed memory is returned to the system after half a second, and a small
-//! number of arenas limits what each of them retains. (Without these settings, a burst of 40 MB of objects left 650 MB
+//! The memory allocator and its settings: freed memory is returned to the system after half a second, and using few
+//! arenas limits how much of it is retained. (Without these settings, a burst of 40 MB of objects left 650 MB
 //! allocated.)
 
 use tikv_jemallocator::Jemalloc;

@@ -1,15 +1,15 @@
-//! The clock of a server's API and controllers, and of an agent.
+//! The clock that the API server, the controllers and the agent use.
 //!
-//! Tests of features that take hours (CronJobs, time limits, expiry) or a year (certificates) change this clock: builds
+//! Tests of features that take hours (CronJobs, time limits, expiry) or a year (certificates) shift this clock: builds
 //! with debug assertions or the feature `moved-clock` add the offset in [`OFFSET_VARIABLE`]. Other builds ignore the
-//! variable. The machine's clock is unchanged, and so are the times of the servers' own certificates, which programs
-//! with the machine's clock verify.
+//! variable. The machine's clock is unchanged. The servers' own certificates also use the machine's time, because the
+//! programs that verify them do.
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use kybern_api::environment::{Clock, SystemClock};
 
-/// A duration such as `2h30m` or `-45s`.
+/// The environment variable with the clock offset, a duration such as `2h30m` or `-45s`.
 pub const OFFSET_VARIABLE: &str = "KYBERN_CLOCK_OFFSET";
 
 /// Returns the clock, with the offset if this build supports it.
@@ -28,7 +28,7 @@ pub fn cluster_clock() -> Result<SystemClock> {
     }
 }
 
-/// Returns the creation time of a cluster's CAs, which is early enough for both clocks.
+/// Returns the creation time for a cluster's CAs: the earlier of the two clocks, so that the CAs are valid on both.
 pub fn ca_creation_time(machine: SystemClock, shifted: SystemClock) -> Timestamp {
     machine.now().min(shifted.now())
 }

@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(read_keys_file(data_dir.path()), encrypted, "the same key is not applied twice");
         service.set_key_id("key-2");
         store.encrypt(&service.kms()).await.unwrap();
-        assert!(read_keys_file(data_dir.path()).contains("key-2"), "a new key of the service is used at once");
+        assert!(read_keys_file(data_dir.path()).contains("key-2"), "a new key of the service is used immediately");
         store.save(store.keys().unwrap()).unwrap();
         assert!(!read_keys_file(data_dir.path()).contains("PRIVATE"), "keys that are saved later are encrypted too");
 

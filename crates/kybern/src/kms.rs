@@ -40,7 +40,7 @@ impl Kms {
         &self.endpoint
     }
 
-    /// Returns the id of the service's current key.
+    /// Returns the ID of the service's current key.
     ///
     /// # Errors
     /// Fails if the service does not respond or is not healthy.
@@ -61,7 +61,7 @@ impl Kms {
         Ok(status.key_id)
     }
 
-    /// Creates a data key and lets the service encrypt it.
+    /// Creates a data key and has the service encrypt it.
     ///
     /// # Errors
     /// Fails if the service cannot encrypt the key.
@@ -120,7 +120,7 @@ pub fn decrypt_data_key_blocking(wrapped: &WrappedKey) -> Result<Vec<u8>> {
 
 #[cfg(test)]
 pub mod testing {
-    //! A small service that really encrypts, on its own socket.
+    //! A minimal KMS that performs real encryption and listens on a Unix socket.
 
     use super::*;
     use kybern_authn::seal::KeyRing;
@@ -167,7 +167,7 @@ pub mod testing {
             Kms::new(&self.endpoint, TIMEOUT).unwrap()
         }
 
-        /// Changes the key for encryption.
+        /// Changes the ID of the key that is used for encryption.
         pub fn set_key_id(&self, key: &str) {
             *self.state.key.lock() = key.into();
         }
@@ -195,14 +195,14 @@ pub mod testing {
             let key_id = self.key.lock().clone();
             let sealed = self.ring.seal(&request.into_inner().plaintext, key_id.as_bytes());
             let ciphertext = sealed.map_err(|e| Status::internal(e.to_string()))?.into();
-            let annotations = [("kms.example".to_owned(), bytes::Bytes::from_static(b"\x00told again"))].into();
+            let annotations = [("kms.example".to_owned(), bytes::Bytes::from_static(b"\x00echo this"))].into();
             Ok(Response::new(EncryptResponse { ciphertext, key_id, annotations }))
         }
 
         async fn decrypt(&self, request: Request<DecryptRequest>) -> Result<Response<DecryptResponse>, Status> {
             let request = request.into_inner();
-            if request.annotations.get("kms.example").is_none_or(|a| a.as_ref() != b"\x00told again") {
-                return Err(Status::invalid_argument("the annotations are not those of the answer"));
+            if request.annotations.get("kms.example").is_none_or(|a| a.as_ref() != b"\x00echo this") {
+                return Err(Status::invalid_argument("the annotations differ from the encrypt response"));
             }
             let decrypted = self.ring.open(&request.ciphertext, request.key_id.as_bytes());
             let plaintext = decrypted.map_err(|e| Status::invalid_argument(e.to_string()))?.into();

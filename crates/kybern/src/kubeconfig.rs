@@ -1,5 +1,5 @@
-//! Kubeconfigs: those of administrators, which are created with a server's keys and renewed in place, and those that
-//! commands read.
+//! Kubeconfig files: creates the administrator's kubeconfig from a server's keys, renews it in place, and loads the
+//! kubeconfigs that commands use.
 
 use crate::yaml::parse_yaml;
 use anyhow::{Context, Result};
@@ -19,7 +19,7 @@ use std::str::FromStr;
 /// Path of the administrator's kubeconfig on a server.
 pub const DEFAULT_PATH: &str = "/etc/kybern/kybern.yaml";
 
-/// The kubeconfigs of a command: one file, or several separated by `:`, as in kubectl's variable KUBECONFIG.
+/// The kubeconfigs of a command: one file, or several separated by `:`, as in the KUBECONFIG environment variable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KubeconfigPaths(Vec<PathBuf>);
 
@@ -52,7 +52,7 @@ impl KubeconfigPaths {
         Ok(merged.unwrap_or_default().http_config()?)
     }
 
-    /// Returns the paths as in kubectl's variable KUBECONFIG.
+    /// Returns the paths in the format of the KUBECONFIG environment variable.
     pub fn to_variable(&self) -> OsString {
         self.0.iter().map(|path| path.as_os_str()).collect::<Vec<_>>().join(OsStr::new(":"))
     }
@@ -123,8 +123,8 @@ pub fn renew(path: &Path, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     Ok(true)
 }
 
-/// Renames the kubeconfig of a previous cluster, which has the URL of this server but an unknown CA. Only logs a warning
-/// if the kubeconfig has another URL.
+/// Renames a kubeconfig that is left over from a previous cluster: it has the URL of this server but an unknown CA. If
+/// the URL differs too, only logs a warning.
 ///
 /// # Errors
 /// Fails if the file cannot be read or renamed.
@@ -193,7 +193,7 @@ fn needs_renewal(chain: &str, keys: &ClusterKeys, now: Timestamp) -> bool {
     let Ok(list) = pki::certificates(chain) else { return false };
     let signed_by_current_ca = list.last().is_some_and(|ca| ca == keys.client_ca.der());
     let validity = list.first().and_then(|leaf| pki::validity(leaf).ok());
-    // The clock may have been set back since.
+    // The clock may have been set back since the certificate was issued.
     !signed_by_current_ca || validity.is_some_and(|(from, until)| now < from || renew_at(from, until) <= now)
 }
 
@@ -263,7 +263,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config");
         let (keys, other) = (ClusterKeys::create(at(0)).unwrap(), ClusterKeys::create(at(0)).unwrap());
-        retire_previous(&path, "https://h:1", &keys).expect("there is none");
+        retire_previous(&path, "https://h:1", &keys).expect("a missing file is not an error");
         for (owner, address, is_kept) in [(&keys, "h:1", true), (&other, "elsewhere:1", true), (&other, "h:1", false)] {
             create(&path, "c", &format!("https://{address}"), owner, at(0)).unwrap();
             retire_previous(&path, "https://h:1", &keys).unwrap();

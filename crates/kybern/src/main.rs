@@ -52,7 +52,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns an error and its causes, without those that the previous text already ends with.
+/// Formats an error and its causes on one line. Skips a cause if the text so far already ends with it.
 fn format_error(error: &anyhow::Error) -> String {
     let mut line = String::new();
     for cause in error.chain().map(|c| c.to_string().replace('\n', " ")) {

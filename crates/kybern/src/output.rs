@@ -16,8 +16,8 @@ macro_rules! eprintln {
     ($($argument:tt)*) => { $crate::output::write_error(format_args!($($argument)*)) };
 }
 
-/// Writes text. If the reader has closed the pipe, the command continues silently, since it may have more to do than to
-/// print. Any other error ends the program, because the requested output would be lost.
+/// Writes text to standard output. If the reader has closed the pipe, the command continues silently, since it may have
+/// other work to finish. Any other error ends the program, because the requested output would be lost.
 #[expect(clippy::exit, reason = "callers cannot return the error to `main`")]
 pub fn write(text: Arguments<'_>) {
     let mut out = std::io::stdout().lock();

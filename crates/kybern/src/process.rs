@@ -10,16 +10,17 @@ use tokio::process::Command;
 /// Maximum length of an error in characters.
 const MAX_ERROR: usize = 500;
 
-/// Runs a program to its end, and returns its output.
+/// Runs a program to completion and returns its standard output.
 ///
 /// # Errors
-/// Fails if the program is not installed or takes longer than `limit`, or with the last line of its errors.
+/// Fails if the program is not installed, takes longer than `limit`, or exits with an error. In the last case, the
+/// message is the last line of its standard error.
 pub async fn run(mut command: Command, limit: Duration) -> Result<Vec<u8>> {
     let name = Path::new(command.as_std().get_program()).file_name().unwrap_or_default();
     let name = name.to_string_lossy().into_owned();
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = match tokio::time::timeout(limit, command.output()).await {
-        Err(_) => bail!("{name} has not finished within {} minutes", limit.as_secs().div_ceil(60)),
+        Err(_) => bail!("{name} did not finish within {} minutes", limit.as_secs().div_ceil(60)),
         Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {
             bail!("{name} is not installed on this machine; install it")
         }
@@ -31,9 +32,9 @@ pub async fn run(mut command: Command, limit: Duration) -> Result<Vec<u8>> {
     bail!("{name}: {}", last_line(&String::from_utf8_lossy(&output.stderr)))
 }
 
-/// Returns the last line of a program's errors without control characters.
+/// Returns the last line of a program's standard error, without control characters.
 fn last_line(output: &str) -> String {
-    let line = output.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it has failed without an error");
+    let line = output.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("failed with no error message");
     let line = ["Error: ", "error: ", "E: "].iter().fold(line, |line, prefix| line.trim_start_matches(prefix));
     line.chars().filter(|c| !c.is_control()).take(MAX_ERROR).collect()
 }
@@ -53,8 +54,8 @@ mod tests {
         assert_eq!(shell("echo done", hour).await.unwrap(), b"done\n");
         for (script, limit, expected) in [
             ("echo a >&2; printf 'Error: no\\a\\n\\n' >&2; exit 1", hour, "sh: no"),
-            ("exit 1", hour, "sh: it has failed without an error"),
-            ("exec sleep 100", Duration::ZERO, "sh has not finished within 0 minutes"),
+            ("exit 1", hour, "sh: failed with no error message"),
+            ("exec sleep 100", Duration::ZERO, "sh did not finish within 0 minutes"),
         ] {
             assert_eq!(shell(script, limit).await.unwrap_err().to_string(), expected);
         }

@@ -1,8 +1,8 @@
 //! Releases memory that is only needed during startup.
 //!
-//! The kernel maps pages of code and constants around the ones that are used, and keeps them mapped. The startup uses
-//! most of this program's code, so two thirds of the resident memory is then code that will not run again. After its
-//! release, the kernel only maps the code that is still used, from the page cache.
+//! The kernel maps pages of code and constants around the ones that are used, and keeps them mapped. Startup touches
+//! most of this program's code, so afterwards two thirds of the resident memory is code that will not run again. Once
+//! these pages are released, the kernel maps only the code that is still used, from the page cache.
 
 use nix::sys::mman::{MmapAdvise, madvise};
 use std::ffi::c_void;
@@ -10,14 +10,14 @@ use std::ptr::NonNull;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Time until the first release. The startup is complete then on most machines, but a node may still wait for its
-/// certificate, its container runtime and its images. So the wait only doubles each time.
+/// Delay before the first release. On most machines startup is complete by then, but a node may still be waiting for
+/// its certificate, its container runtime and its images, so the interval grows gradually: it doubles each time.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-/// Longest interval, for code that ran only once. A release takes a millisecond or two, and 20 ms for a process with
-/// 800 MB.
+/// The longest interval. Releases continue at this rate to free code that ran only once. A release takes a millisecond
+/// or two, and 20 ms for a process with 800 MB.
 const MAX_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Releases the code of the startup when that is complete, and later all code that is no longer used.
+/// Spawns a task that releases the startup code, and afterwards periodically releases code that is no longer used.
 pub fn start_reclaim(stop: CancellationToken) {
     tokio::spawn(async move {
         for pause in intervals() {
@@ -41,8 +41,8 @@ fn reclaim_code() {
     }
 }
 
-/// Returns start and length of each mapping of a file that is not writable and has never been written to. Relocated
-/// constants have been.
+/// Returns the start and length of each file mapping that is not writable and has never been written to. This excludes
+/// relocated constants, which the loader has written.
 fn clean_mappings(maps: &str) -> Vec<(usize, usize)> {
     let (mut found, mut mapping) = (Vec::new(), None);
     for line in maps.lines() {

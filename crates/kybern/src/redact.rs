@@ -1,21 +1,21 @@
-//! Removes secrets from text and objects, so that they can be given to others.
+//! Removes secrets from text and objects, so that they can be shared.
 
 use regex::Regex;
 use serde_json::{Map, Value};
 use std::sync::LazyLock;
 
-/// The text in place of a secret.
+/// The text that replaces a secret.
 const HIDDEN: &str = "(hidden)";
-/// Keys of objects whose values are unknown to Kybern, and often secrets.
+/// Fields that hold arbitrary user data, which often includes secrets.
 const DATA_KEYS: [&str; 3] = ["data", "stringData", "binaryData"];
-/// The ends of the names of secret values, such as `--s3-secret`, `dbPassword` and `client-key-data`.
+/// Matches the suffixes of names that hold secrets, such as `--s3-secret`, `dbPassword` and `client-key-data`.
 const NAME: &str = "(?i:pass(?:word|wd|phrase|code)?|pwd|token|secret|credentials?|\
     (?:secret|api|access|private|signing|encryption|client|master|ssh|app)[-_.]?key(?:[-_.]?data)?)";
 
-/// Patterns of secrets in text, and their replacements. `NAME` stands for the ends of names. A secret may contain any
-/// character, so it ends with its quotes, or else with the next space.
+/// Patterns of secrets in text, and their replacements. `NAME` in a pattern stands for the constant above. A secret may
+/// contain any character, so it extends to its closing quote, or else to the next space.
 const SECRETS: [(&str, &str); 11] = [
-    // Private keys in PEM, also if they are quoted in one line. An incomplete one ends with the text.
+    // PEM private keys, even if they are quoted on one line. A truncated key extends to the end of the text.
     (r"(?s)-----BEGIN [A-Z0-9 ]*PRIVATE KEY.*?(?:-----END [A-Z0-9 ]*-----|\z)", "(hidden)"),
     // Join tokens, JSON web tokens, credentials of well-known services, and PEM in base64 except certificates.
     (
@@ -25,10 +25,10 @@ const SECRETS: [(&str, &str); 11] = [
         ),
         "(hidden)",
     ),
-    // Logins in URLs, and in addresses of databases as Go's drivers expect them.
+    // Credentials in URLs, and in database addresses in the format of Go's drivers.
     (r#"(://)(?:[^\s"'/@:]*:[^\s"']*|[^\s"'/@]+)@"#, "$1(hidden)@"),
     (r#"[^\s"'=/@:]+:[^\s"'@]+@((?:tcp|unix)\()"#, "(hidden)@$1"),
-    // Headers of HTTP, whose values have spaces.
+    // HTTP headers, whose values contain spaces.
     (r#"(?i)((?:authorization|cookie)\\*["']?[ \t]*[:=][ \t]*\\*["']?)[^"'\\\r\n{\[][^"'\\\r\n]*"#, "$1(hidden)"),
     (r#"(?-u:\b)(Bearer|Basic)[ \t]+[^\s"']+"#, "$1 (hidden)"),
     // Values with a name: in double quotes, in single quotes, and without quotes.
@@ -41,7 +41,7 @@ const SECRETS: [(&str, &str); 11] = [
 ];
 
 static PATTERNS: LazyLock<Vec<(Regex, &str)>> =
-    LazyLock::new(|| SECRETS.into_iter().map(|(pattern, shown)| (compile(pattern), shown)).collect());
+    LazyLock::new(|| SECRETS.into_iter().map(|(pattern, replacement)| (compile(pattern), replacement)).collect());
 static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| compile("NAME$"));
 
 /// Compiles one of the patterns above, which are all valid.
@@ -56,8 +56,8 @@ pub fn redact_text(text: &str) -> String {
     PATTERNS.iter().fold(text.to_owned(), remove)
 }
 
-/// Removes secrets from an object of the API: data of unknown kind, values of environment variables and headers, copies
-/// of objects in annotations, and everything that looks like a secret.
+/// Removes secrets from an API object: arbitrary user data, values of environment variables and headers, copies of
+/// objects in annotations, and everything that looks like a secret.
 pub fn redact_object(object: &mut Value) {
     if let Some(object) = object.as_object_mut() {
         for key in DATA_KEYS {
@@ -99,7 +99,8 @@ fn redact_arguments(items: &mut [Value]) {
     let mut is_secret = false;
     for item in items {
         let text = item.as_str().unwrap_or_default();
-        // `--password` is followed by its value. That of `--password=...` ends with the argument, and may have spaces.
+        // The value of `--password` is the next argument. The value of `--password=...` is the rest of the argument,
+        // and may contain spaces.
         let next_is_secret = text.starts_with('-') && SECRET_NAME.is_match(text);
         let assigned_name = text.split_once('=').map(|(name, _)| name);
         let assigned_name =
@@ -115,7 +116,7 @@ fn redact_arguments(items: &mut [Value]) {
     }
 }
 
-/// Hides the value of an environment variable or of a header. References to other objects stay.
+/// Hides the value of an environment variable or of a header. References to other objects are kept.
 fn hide_pair(pair: &mut Value) {
     if pair["value"].is_string() {
         pair["value"] = HIDDEN.into();

@@ -16,21 +16,21 @@ pub const VARIABLES: [&str; 2] = ["KYBERN_LOG", "KYBERN_LOG_FORMAT"];
 #[derive(Debug)]
 pub struct Guard {
     traces: Option<SdkTracerProvider>,
-    /// The level of the log.
+    /// Handle for changing the log level.
     pub log_level: LogLevel,
 }
 
-/// Changes the level of the log.
+/// Changes the log level.
 #[derive(Debug, Clone)]
 pub struct LogLevel(reload::Handle<EnvFilter, Registry>);
 
 impl LogLevel {
     /// Turns debug logs on or off, unless `KYBERN_LOG` sets the filter.
     pub fn set_debug(&self, is_debug: bool) {
-        // The filter was valid at the start, and the logger exists as long as the process.
+        // This should not fail: the filter was valid at startup, and the logger lives as long as the process.
         let changed = parse_filter(is_debug).map(|filter| self.0.reload(filter));
         if !matches!(changed, Ok(Ok(()))) {
-            tracing::warn!("cannot change the level of the log");
+            tracing::warn!("cannot change the log level");
         }
     }
 }
@@ -43,7 +43,7 @@ impl Drop for Guard {
     }
 }
 
-/// Returns the log's filter: that in `KYBERN_LOG`, or the default one.
+/// Returns the log filter from `KYBERN_LOG`, or the default filter.
 fn parse_filter(is_debug: bool) -> Result<EnvFilter> {
     // At level info, the consensus library logs every step, and the DNS library every query.
     let default = if is_debug { "debug,openraft=info" } else { "info,openraft=warn,hickory_server=warn" };

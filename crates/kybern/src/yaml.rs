@@ -2,7 +2,7 @@
 
 use serde::de::DeserializeOwned;
 
-/// Parses YAML that may contain secrets. Errors do not quote it.
+/// Parses YAML that may contain secrets. Errors do not quote the input.
 ///
 /// # Errors
 /// Fails if the text is not YAML of this type.

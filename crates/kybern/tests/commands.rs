@@ -56,7 +56,7 @@ fn errors_are_one_line_with_the_remedy() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
     let cases: [(&[&str], &str); 4] = [
-        // The last of several equal flags takes effect, so its value must be in the error.
+        // If a flag is repeated, the last value takes effect, so that value must be in the error.
         (
             &["agent", "--server", "https://a:1", "--server", "http://b:1"],
             "--server http://b:1: must begin with https://",

@@ -30,7 +30,7 @@ pub(crate) struct Connection {
 }
 
 impl ApiClient {
-    /// Returns a client of a server on the loopback address.
+    /// Returns a client for a server on the loopback address.
     pub(super) fn of_local_server(tls: rustls::ClientConfig, port: u16) -> Self {
         Self { tls: Arc::new(tls), servers: vec!["127.0.0.1".into()], port }
     }
@@ -108,13 +108,13 @@ impl Connection {
         self.send.is_closed()
     }
 
-    /// Sends a request and reads the whole response. `media_type` is the media type of the body, or with GET the
-    /// accepted one.
+    /// Sends a request and reads the whole response. `media_type` is the `Content-Type` of the body, or for GET the
+    /// `Accept` header.
     pub(crate) async fn call(&mut self, method: &str, path: &str, media_type: &str, body: Bytes) -> Result<Bytes> {
         Ok(self.send(method, path, media_type, body).await?.collect().await?.to_bytes())
     }
 
-    /// Returns a document of this media type as it is sent: in gzip, which most clients accept.
+    /// Gets a document of this media type with gzip encoding, which most clients accept. Does not decompress it.
     pub(crate) async fn get_compressed(&mut self, path: &str, media_type: &str) -> Result<Bytes> {
         let headers = [("accept", media_type), ("accept-encoding", "gzip")];
         Ok(self.exchange("GET", path, &headers, Bytes::new()).await?.collect().await?.to_bytes())

@@ -1,4 +1,4 @@
-//! The cluster under test, created by the program itself and deleted when the value is dropped.
+//! The cluster under test, created with `kybern dev create` and deleted when the value is dropped.
 
 use super::print_row;
 use crate::programs::program_path;
@@ -24,7 +24,7 @@ impl Cluster {
         Self::create_with(servers, nodes, &[])
     }
 
-    /// The same, with further arguments of `kybern dev create`.
+    /// Like `create`, with additional arguments for `kybern dev create`.
     pub(crate) fn create_with(servers: usize, nodes: usize, extra_args: &[&str]) -> Result<Self> {
         let program = program_path("kybern")?;
         let kybern = |args: &[&str]| -> Result<String> {
@@ -65,7 +65,7 @@ impl Cluster {
         self.kybern(&["image", "import", archive, "--name", NAME]).map(drop)
     }
 
-    /// Returns a command that runs the program in parallel with the bench.
+    /// Returns a command for `kybern`, so that the caller can run it concurrently with the benchmark.
     pub(crate) fn program(&self) -> Command {
         Command::new(&self.program)
     }
@@ -86,7 +86,7 @@ impl Cluster {
         (host_dir("/var/lib/kybern/dev"), host_dir("/run/kybern"))
     }
 
-    /// Returns the process ids by host name.
+    /// Returns the process IDs by host name.
     pub(crate) fn processes(&self) -> Result<Vec<(String, u32)>> {
         let text = self.kybern(&["dev", "list"])?;
         let host_lines = text.lines().skip_while(|l| !l.starts_with(NAME)).skip(1).take_while(|l| l.starts_with("  "));
@@ -99,7 +99,7 @@ impl Cluster {
             .collect())
     }
 
-    /// Returns the process ids of the servers.
+    /// Returns the process IDs of the servers.
     pub(crate) fn server_pids(&self) -> Result<Vec<u32>> {
         Ok(self.processes()?.into_iter().filter(|(host, _)| host.starts_with("server")).map(|(_, pid)| pid).collect())
     }
@@ -124,11 +124,11 @@ impl Cluster {
     }
 }
 
-/// The process of the simulated nodes; it ends when the value is dropped.
+/// The process of the simulated nodes, which is killed when the value is dropped.
 pub(crate) struct Hollow(Child);
 
 impl Hollow {
-    /// Returns its process id.
+    /// Returns the process ID.
     pub(crate) fn pid(&self) -> u32 {
         self.0.id()
     }

@@ -1,5 +1,6 @@
 //! The reference system: Debian's etcd 3.4 with three members on this machine, measured in the same run.
-//! Targets that apply to a quiet machine are scaled by it: writes by its put, reads by its get.
+//! The targets are defined for an idle reference machine and are scaled by etcd's results: write targets by its put
+//! rate, read targets by its get rate.
 
 use super::client::tls_config;
 use super::print_row;
@@ -20,14 +21,14 @@ use tokio::net::TcpStream;
 
 const CLIENTS: usize = 64;
 const VALUE_SIZE: usize = 1024;
-/// The rates of etcd with this number of clients on the quiet machine for which the targets are defined (`put`,
-/// `get`).
+/// The `put` and `get` rates of etcd with `CLIENTS` clients on the idle reference machine for which the targets are
+/// defined.
 const REFERENCE_RATES: (f64, f64) = (6_990.0, 10_000.0);
 /// Client and peer ports of the members, on the loopback address.
 pub(super) const PORTS: [(u16, u16); 3] = [(23_791, 23_801), (23_792, 23_802), (23_793, 23_803)];
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The speed of this machine, relative to the quiet one.
+/// The speed of this machine, relative to the reference machine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MachineSpeed {
     pub(crate) writes: f64,
@@ -53,7 +54,7 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// Returns the process ids.
+    /// Returns the process IDs.
     pub(super) fn pids(&self) -> Vec<u32> {
         self.children.iter().map(Child::id).collect()
     }
@@ -69,7 +70,7 @@ impl Drop for Members {
     }
 }
 
-/// Measures etcd; assumes the speed of the quiet machine when etcd is not available.
+/// Measures etcd. Assumes the speed of the reference machine if etcd is not available.
 pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
     let program = match program() {
         Ok(program) => program,
@@ -97,7 +98,7 @@ pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
     Ok(speed)
 }
 
-/// Returns the installed program, or the one of Debian's package, unpacked next to the build.
+/// Returns the path of etcd. On first use, downloads Debian's package and unpacks it in `KYBERN_CACHE`.
 pub(super) fn program() -> Result<PathBuf> {
     let cache = std::env::var("KYBERN_CACHE").context("KYBERN_CACHE is not set: run through deploy/env.sh")?;
     let dir = Path::new(&cache).join("etcd");
@@ -106,12 +107,12 @@ pub(super) fn program() -> Result<PathBuf> {
         std::fs::create_dir_all(&dir)?;
         let script = "apt-get download etcd-server && dpkg -x etcd-server_*.deb . && rm -f ./*.deb";
         let output = Command::new("sh").args(["-c", script]).current_dir(&dir).output()?;
-        ensure!(output.status.success(), "Debian's etcd-server can't be had");
+        ensure!(output.status.success(), "cannot download Debian's etcd-server package");
     }
     Ok(unpacked)
 }
 
-/// Starts three members. With a certificate, which is its own CA, they and their clients use TLS.
+/// Starts three members. If a self-signed certificate is given, they and their clients use TLS.
 pub(super) fn start(program: &Path, certificate: Option<&CertifiedKey<KeyPair>>) -> Result<Members> {
     let directory = PathBuf::from("/var/lib/kybern/bench-etcd");
     let _ = std::fs::remove_dir_all(&directory);
@@ -139,7 +140,7 @@ pub(super) fn start(program: &Path, certificate: Option<&CertifiedKey<KeyPair>>)
     Ok(members)
 }
 
-/// Writes the certificate to files, and returns the flags with which clients and other members need it too.
+/// Writes the certificate to files, and returns the flags that make etcd require it from clients and peers.
 fn tls_flags(directory: &Path, certificate: &CertifiedKey<KeyPair>) -> Result<Vec<String>> {
     let (cert, key) = (directory.join("tls.crt"), directory.join("tls.key"));
     std::fs::write(&cert, certificate.cert.pem())?;
@@ -219,7 +220,7 @@ async fn open(client: usize) -> Result<Connection> {
     Ok(send)
 }
 
-/// Sends a request to etcd's service for keys, and checks its status.
+/// Sends a request to etcd's KV service, and checks its gRPC status.
 pub(super) async fn call(connection: &mut Connection, method: &str, body: Bytes) -> Result<()> {
     let request = http::Request::post(format!("http://127.0.0.1/etcdserverpb.KV/{method}"))
         .header("content-type", "application/grpc")
@@ -229,12 +230,12 @@ pub(super) async fn call(connection: &mut Connection, method: &str, body: Bytes)
     let response = connection.send_request(request).await?;
     let header_status = response.headers().get("grpc-status").cloned();
     let trailer_status = response.into_body().collect().await?.trailers().and_then(|t| t.get("grpc-status").cloned());
-    let code = trailer_status.or(header_status).context("an answer without a status")?;
+    let code = trailer_status.or(header_status).context("the response has no gRPC status")?;
     ensure!(code == "0", "etcd refused {method}: status {code:?}");
     Ok(())
 }
 
-/// Encodes a key, and a value unless its size is zero, as the first two fields of a message in its gRPC frame.
+/// Encodes a gRPC frame with a key as field 1 and, unless `value_size` is zero, a value as field 2.
 fn message(key: u64, value_size: usize) -> Bytes {
     let (key, mut fields) = (format!("/registry/bench/{key:010}"), BytesMut::new());
     for (tag, bytes) in [(0x0a, key.into_bytes()), (0x12, vec![b'v'; value_size])] {
@@ -242,7 +243,7 @@ fn message(key: u64, value_size: usize) -> Bytes {
             continue;
         }
         fields.put_u8(tag);
-        // A length below 2^14 is two groups of seven bits, the lower one first.
+        // A length below 2^14 as a two-byte varint: seven bits per byte, the lower bits first.
         fields.put_u8((bytes.len() & 0x7f) as u8 | 0x80);
         fields.put_u8((bytes.len() >> 7) as u8);
         fields.put_slice(&bytes);

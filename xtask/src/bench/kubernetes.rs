@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-/// On the same disk as the data of dev clusters.
+/// The data directory, on the same disk as the data of dev clusters.
 const DIRECTORY: &str = "/var/lib/kybern/bench-kubernetes";
 const API_PORT: u16 = 16_443;
 const ETCD_URL: &str = "http://127.0.0.1:23794";
@@ -47,7 +47,7 @@ impl Kubernetes {
         Ok(kubernetes)
     }
 
-    /// Returns the process ids.
+    /// Returns the process IDs.
     pub(super) fn pids(&self) -> Vec<u32> {
         self.children.iter().map(Child::id).collect()
     }

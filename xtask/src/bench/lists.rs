@@ -1,5 +1,5 @@
-//! Lists: complete ones in each format, compared with the limits of the machine, and selective ones among many
-//! objects.
+//! Benchmarks lists: complete lists in each format, compared with the limits of the machine, and lists with a selector
+//! among many objects.
 
 use super::client::ApiClient;
 use super::cluster::Cluster;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use std::time::{Duration, Instant};
 
-/// Concurrent lists whose clients stop reading after the first bytes.
+/// Number of concurrent lists whose clients stop reading after the first bytes.
 const IN_FLIGHT: usize = 32;
 const SEARCHES: usize = 20;
 const FORMATS: [(&str, &str, &str); 3] = [
@@ -26,7 +26,7 @@ pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: 
     let mut largest_size = 0;
     for (name, media_type, target) in FORMATS {
         let (rate, bytes, first_byte) = list_repeatedly(api, media_type, duration).await?;
-        // The time that the machine needs for the bytes alone, and the factor by which the list took longer.
+        // The factor by which the list took longer than the machine needs just to transfer the bytes.
         let factor = max_records_per_second * machine_limits::RECORD as f64 / bytes as f64 / rate;
         let label = format!("lists of all pods as {name} ({:.1} MB), one client", bytes as f64 / 1e6);
         let details = format!("{target}; {factor:.1} x copy + encrypt + socket; first byte {first_byte:.1} ms");

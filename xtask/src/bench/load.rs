@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const CLIENTS: usize = 64;
-/// The number of pods for complete lists, and for selective ones.
+/// The number of pods for complete lists, and for lists with a selector.
 pub(super) const LISTED_PODS: usize = 10_000;
 const SEARCHED_PODS: usize = 100_000;
 const APPLIES: usize = 1_000;
@@ -87,8 +87,8 @@ pub(super) async fn measure_pods(
     Ok([creates, gets, load.run(pids, api, patch).await?])
 }
 
-/// Measures server-side applies of an object with a hundred fields, one of which changes each time: the apply
-/// alone, and with the write that every change costs on three servers.
+/// Measures server-side applies of an object with a hundred fields, one of which changes each time: as a dry run, and
+/// including the replicated write on three servers.
 async fn measure_applies(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let path = "/api/v1/namespaces/bench/configmaps/applied?fieldManager=bench";
     let with_write = cpu_per_apply(cluster, api, path).await?;
@@ -116,7 +116,7 @@ async fn cpu_per_apply(cluster: &Cluster, api: &ApiClient, path: &str) -> Result
 /// Method, path, media type and body of a request.
 pub(super) type Call = (&'static str, String, &'static str, Bytes);
 
-/// Clients that send a request as soon as the previous one is answered.
+/// A set of clients that each send a request as soon as they have the previous response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
     pub(super) clients: usize,
@@ -128,14 +128,15 @@ pub(super) struct Load {
 pub(super) struct LoadResult {
     /// Requests per second.
     pub(super) rate: f64,
-    /// CPU time of all servers for a request, in microseconds. Each process counts its own.
+    /// CPU time of all servers per request, in microseconds, as reported for their processes.
     pub(super) cpu_time: f64,
     /// The duration of each request, sorted.
     times: Vec<Duration>,
 }
 
 impl Load {
-    /// Sends the requests that `build_request` returns for successive numbers. `pids` are the processes that answer them.
+    /// Sends the requests that `build_request` returns for successive numbers. `pids` are the processes that serve
+    /// them.
     pub(super) async fn run<F>(self, pids: &[u32], api: &ApiClient, build_request: F) -> Result<LoadResult>
     where
         F: Fn(usize) -> Call + Clone + Send + 'static,
@@ -184,7 +185,7 @@ impl LoadResult {
     }
 }
 
-/// Creates pods until there are `count`.
+/// Creates pods until there are `count` of them.
 pub(super) async fn create_pods_up_to(api: &ApiClient, created: &Arc<AtomicUsize>, count: usize) -> Result<()> {
     let clients = (0..CLIENTS).map(|c| {
         let (api, created) = (api.clone(), created.clone());
@@ -193,7 +194,7 @@ pub(super) async fn create_pods_up_to(api: &ApiClient, created: &Arc<AtomicUsize
             loop {
                 let i = created.fetch_add(1, Ordering::Relaxed);
                 if i >= count {
-                    // The number was not used, so it is returned.
+                    // The number was not used, so undo the increment.
                     created.fetch_sub(1, Ordering::Relaxed);
                     return anyhow::Ok(());
                 }

@@ -18,7 +18,7 @@ pub(crate) async fn run() -> Result<()> {
         measure_sync()?;
         measure_copy();
         measure_round_trip()?;
-        encrypt()
+        measure_encryption()
     })
     .await?
 }
@@ -120,7 +120,7 @@ fn encrypt_record(encrypter: &mut dyn MessageEncrypter, plain: &[u8], sequence: 
 }
 
 /// Measures AES-256-GCM on 16 KB records, as in TLS.
-fn encrypt() -> Result<()> {
+fn measure_encryption() -> Result<()> {
     let mut encrypter = Cipher::new()?.encrypter();
     let plain = vec![0u8; RECORD];
     let (start_time, mut bytes, mut sequence) = (Instant::now(), 0usize, 0);

@@ -1,5 +1,5 @@
 //! `cargo xtask bench [CASE]`: measures a fresh cluster on this machine and the limits of the machine in the same run.
-//! There are no assertions; compare a figure with the limit or the reference system.
+//! There are no assertions; compare each result with the limit or the reference system.
 
 mod client;
 mod cluster;
@@ -27,7 +27,7 @@ use cluster::Cluster;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Number of runs of which the median counts.
+/// Number of runs whose median is reported.
 const RUNS: usize = 5;
 
 /// Prints a row of the report.
@@ -35,13 +35,13 @@ pub(crate) fn print_row(label: &str, value: impl std::fmt::Display, target: &str
     println!("{label:<58} {value:>16}   {target}");
 }
 
-/// Returns the median; 0 without any values.
+/// Returns the median, or 0 if there are no values.
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-/// Returns the median of a figure that is derived from each run.
+/// Returns the median of a value that is derived from each run.
 fn median_of<R>(runs: &[R], figure: impl Fn(&R) -> f64) -> f64 {
     median(runs.iter().map(figure).collect())
 }
@@ -73,10 +73,10 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
 }
 
-/// Measures a small cluster with real nodes; `seconds` is the length of each load.
+/// Measures a small cluster with real nodes; `seconds` is the duration of each load.
 ///
 /// # Errors
-/// When the cluster cannot be created or a request is refused.
+/// Fails if the cluster cannot be created or a request is rejected.
 pub fn api(seconds: u64) -> Result<()> {
     let runtime = runtime()?;
     let duration = Duration::from_secs(seconds);
@@ -98,10 +98,11 @@ pub fn api(seconds: u64) -> Result<()> {
     runtime.block_on(load::measure_cpu_time(&cluster, &api, duration))
 }
 
-/// Measures a server and a node: pods one at a time, a hundred at once, their idle cost, and pods with CSI volumes.
+/// Measures a server and a node: pods started one at a time and a hundred concurrently, their idle cost, and pods with
+/// CSI volumes.
 ///
 /// # Errors
-/// When the cluster cannot be created or a request is refused.
+/// Fails if the cluster cannot be created or a request is rejected.
 pub fn node() -> Result<()> {
     let (runtime, driver) = (runtime()?, csi_driver::build_image()?);
     let cluster = Cluster::create(1, 1)?;
@@ -117,14 +118,14 @@ pub fn node() -> Result<()> {
 /// Measures authentication, authorisation, handshakes and quotas, in one process.
 ///
 /// # Errors
-/// When the build or the benchmark fails.
+/// Fails if the build or the benchmark fails.
 pub fn identity() -> Result<()> {
-    // Building it together with the program gives the crate the same features, so their common dependencies are
+    // Building the benchmark together with `kybern` gives its crate the same features, so their common dependencies are
     // not rebuilt.
     let packages = ["--package", "kybern", "--package", "kybern-apiserver"];
     let bench = [&["bench", "--locked"], &packages[..], &["--bench", "identity"]].concat();
     let status = std::process::Command::new("cargo").args(bench).status()?;
-    anyhow::ensure!(status.success(), "the bench broke");
+    anyhow::ensure!(status.success(), "the benchmark failed");
     Ok(())
 }
 
@@ -132,7 +133,7 @@ pub fn identity() -> Result<()> {
 /// network over a plain one.
 ///
 /// # Errors
-/// When the cluster cannot be created or a request is refused.
+/// Fails if the cluster cannot be created or a request is rejected.
 pub fn network() -> Result<()> {
     let cluster = Cluster::create(1, 2)?;
     let api = ApiClient::from_cluster(&cluster)?;
@@ -142,7 +143,7 @@ pub fn network() -> Result<()> {
 /// Measures three servers with many simulated nodes, on which `pods` pods run before the first measurement.
 ///
 /// # Errors
-/// When the cluster cannot be created or a request is refused.
+/// Fails if the cluster cannot be created or a request is rejected.
 pub fn scale(nodes: usize, pods: usize) -> Result<()> {
     let runtime = runtime()?;
     let speed = runtime.block_on(etcd::run(Duration::from_secs(5)))?;
@@ -158,7 +159,7 @@ pub fn scale(nodes: usize, pods: usize) -> Result<()> {
 /// Measures three servers with simulated nodes under more load than they can handle.
 ///
 /// # Errors
-/// When the cluster cannot be created or one of the bench's own requests is refused.
+/// Fails if the cluster cannot be created or a request that is not part of the load is rejected.
 pub fn overload() -> Result<()> {
     let cluster = Cluster::create(3, 0)?;
     let _hollow = cluster.hollow(overload::NODES)?;
@@ -167,10 +168,10 @@ pub fn overload() -> Result<()> {
 }
 
 /// Measures three servers with 300 large CustomResourceDefinitions, then custom resources, webhooks and policies;
-/// `seconds` is the length of each load.
+/// `seconds` is the duration of each load.
 ///
 /// # Errors
-/// When the cluster cannot be created or a request is refused.
+/// Fails if the cluster cannot be created or a request is rejected.
 pub fn extend(seconds: u64) -> Result<()> {
     let runtime = runtime()?;
     println!("limits of this machine, now");
@@ -182,21 +183,21 @@ pub fn extend(seconds: u64) -> Result<()> {
     runtime.block_on(extend::run(&cluster, &api, Duration::from_secs(seconds)))
 }
 
-/// Measures the store of three servers and three members of etcd in turns; `seconds` is the time that the five runs of
-/// a load share.
+/// Measures the store of three servers and three members of etcd alternately; `seconds` is the total time of the five
+/// runs of a load.
 ///
 /// # Errors
-/// When the cluster or etcd cannot be started, or a request is refused.
+/// Fails if the cluster or etcd cannot be started, or a request is rejected.
 pub fn store(seconds: u64) -> Result<()> {
     let cluster = Cluster::create_with(3, 0, &["--server-arg=--etcd-listen=0.0.0.0:2379"])?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime()?.block_on(store::run(&cluster, &api, Duration::from_secs(seconds)))
 }
 
-/// Measures three servers and kube-apiserver in turns; `seconds` is the time that the five runs of a load share.
+/// Measures three servers and kube-apiserver alternately; `seconds` is the total time of the five runs of a load.
 ///
 /// # Errors
-/// When one of the programs cannot be started, or a request is refused.
+/// Fails if one of the programs cannot be started, or a request is rejected.
 pub fn versus(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, seconds: u64) -> Result<()> {
     let kube_apiserver = kube_apiserver.context("the path of kube-apiserver is missing: add --kube-apiserver PATH")?;
     let etcd = etcd.map_or_else(etcd::program, Ok)?;

@@ -1,4 +1,4 @@
-//! Pods on a real node, compared with the same work of the runtime without the agent.
+//! Benchmarks pods on a real node, compared with the container runtime doing the same work without the agent.
 
 use super::client::{ApiClient, Connection, Watch};
 use super::cluster::Cluster;
@@ -22,7 +22,7 @@ const CHANGES: usize = 50;
 /// Runs all measurements in order.
 pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let runtime_only = measure_runtime(cluster)?;
-    println!("\npods on one node (image present), beside its runtime alone");
+    println!("\npods on one node (image present), vs. its runtime alone");
     for (step, call) in [("sandbox", "RunPodSandbox"), ("create", "CreateContainer"), ("start", "StartContainer")] {
         print_row(&format!("{call} alone, p50"), format!("{:.0} ms", runtime_only[step]), "");
     }
@@ -30,10 +30,10 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     let (p50, runtime_total) = (quantile(&times, 0.5), runtime_only["whole"]);
     print_row("pod created to Running, one at a time, p50", format!("{p50:.0} ms"), "<= 250 ms");
     print_row("pod created to Running, one at a time, p99", format!("{:.0} ms", quantile(&times, 0.99)), "<= 800 ms");
-    print_row("of that without the runtime, p50", format!("{:.0} ms", p50 - runtime_total), "<= 40 ms");
+    print_row("the same minus the runtime's time, p50", format!("{:.0} ms", p50 - runtime_total), "<= 40 ms");
     let rate = runtime.block_on(start_concurrently(api))?;
     let share = rate / runtime_only["rate"] * 100.0;
-    print_row(&format!("{CONCURRENT_PODS} pods at once"), format!("{rate:.1}/s"), "");
+    print_row(&format!("{CONCURRENT_PODS} concurrent pods"), format!("{rate:.1}/s"), "");
     print_row(
         "of the runtime's rate alone",
         format!("{share:.0} %"),
@@ -63,7 +63,7 @@ pub(super) fn quantile(times: &[Duration], q: f64) -> f64 {
     times.get(index).map_or(0.0, |t| t.as_secs_f64() * 1e3)
 }
 
-/// Returns a pod that the watch of [`watch`] includes.
+/// Returns a pod that matches the label selector of [`watch`].
 pub(super) fn pod(name: &str) -> Value {
     let container = json!({ "name": "c", "image": "kybern.local/web:1", "command": ["/bin/sh", "-c", "sleep 3600"] });
     let spec = json!({ "terminationGracePeriodSeconds": 0, "containers": [container] });
@@ -81,7 +81,7 @@ pub(super) async fn watch(api: &ApiClient) -> Result<Watch> {
     Watch::open(api, &format!("{PODS}?watch=1&labelSelector=app%3Dbench")).await
 }
 
-/// Starts pods one by one; each is created when the node has removed everything of the previous one.
+/// Starts pods one by one; each is created once the node has cleaned up the previous one.
 async fn start_sequentially(api: &ApiClient) -> Result<Vec<Duration>> {
     let mut events = watch(api).await?;
     let mut connection = api.connect(0).await?;
@@ -108,7 +108,7 @@ pub(super) async fn start_alone(connection: &mut Connection, events: &mut Watch,
     Ok(time)
 }
 
-/// Returns the pods per second that become Running when many are created together. They remain.
+/// Returns the pods per second that become Running when many are created together. The pods are left running.
 async fn start_concurrently(api: &ApiClient) -> Result<f64> {
     let mut events = watch(api).await?;
     let mut connection = api.connect(0).await?;

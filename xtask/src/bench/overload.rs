@@ -1,5 +1,5 @@
-//! Ten times the clients that the API has capacity for. Measures whether the nodes' Leases are renewed and the
-//! leaders stay.
+//! Runs ten times as many clients as the API has capacity for. Measures whether the nodes' Leases are still renewed and
+//! whether leaders change.
 
 use super::client::{ApiClient, Watch};
 use super::cluster::Cluster;
@@ -67,7 +67,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     run_clients(&user, CLIENT_COUNTS.1, OVERLOAD_DURATION).await?;
     is_done.store(true, Ordering::Relaxed);
     let leases =
-        tokio::task::spawn_blocking(|| watcher.join()).await?.map_err(|_| anyhow!("the watching thread"))??;
+        tokio::task::spawn_blocking(|| watcher.join()).await?.map_err(|_| anyhow!("the watcher panicked"))??;
     let nodes = leases.longest.iter().filter(|(name, _)| name.starts_with("kube-node-lease/"));
     let longest = nodes.map(|(_, d)| *d).max().unwrap_or_default().as_secs_f64();
     let label = format!("  a node's Lease without renewal, longest of {NODES}");
@@ -76,7 +76,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     Ok(())
 }
 
-/// Creates a user with read permission and without privileges in the queues, and returns its client.
+/// Creates a user with read permission and no special priority in the API's queues, and returns its client.
 fn create_user(cluster: &Cluster, api: &ApiClient) -> Result<ApiClient> {
     let (data, _) = Cluster::directories("server-1");
     let path = data.join("load.yaml");
@@ -100,7 +100,7 @@ fn create_user(cluster: &Cluster, api: &ApiClient) -> Result<ApiClient> {
     api.as_user(&path)
 }
 
-/// Runs clients that repeat a list as soon as they have an answer.
+/// Runs clients that repeat a list request as soon as they have the response.
 async fn run_clients(user: &ApiClient, clients: usize, duration: Duration) -> Result<()> {
     let (counts, start_time) = (Arc::new(RequestCounts::default()), Instant::now());
     let tasks = (0..clients).map(|c| {
@@ -112,7 +112,7 @@ async fn run_clients(user: &ApiClient, clients: usize, duration: Duration) -> Re
                     connection = user.connect(c).await.ok();
                     continue;
                 };
-                // Refused clients retry immediately: that is the load.
+                // Rejected clients retry immediately, which is what keeps up the overload.
                 match open_connection.call("GET", MAPS, "", Bytes::new()).await {
                     Ok(_) => counts.succeeded.fetch_add(1, Ordering::Relaxed),
                     Err(_) => counts.rejected.fetch_add(1, Ordering::Relaxed),
@@ -149,7 +149,7 @@ async fn watch_leases(mut watch: Watch, is_done: Arc<AtomicBool>) -> Result<Leas
         let holder = lease["spec"]["holderIdentity"].clone();
         leases.changes += usize::from(leases.holders.insert(name, holder.clone()).is_some_and(|h| h != holder));
     }
-    // Leases without a later renewal were silent until the end.
+    // Also count the time from each Lease's last renewal to the end.
     for (name, renewed_at) in &leases.last {
         let longest = leases.longest.entry(name.clone()).or_default();
         *longest = (*longest).max(renewed_at.elapsed());

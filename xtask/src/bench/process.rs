@@ -15,7 +15,7 @@ pub(crate) fn rss_mb(pid: u32) -> f64 {
     status_kb(pid, "VmRSS:").unwrap_or(0.0) / 1024.0
 }
 
-/// Returns the bytes of memory that a process has written to, without its code and other files.
+/// Returns the anonymous resident memory of a process in bytes, which excludes its code and other mapped files.
 pub(crate) fn anonymous_bytes(pid: u32) -> Result<f64> {
     Ok(status_kb(pid, "RssAnon:").with_context(|| format!("the memory of process {pid}"))? * 1024.0)
 }
@@ -38,7 +38,7 @@ pub(crate) fn age_seconds(pid: u32) -> Result<f64> {
     Ok(uptime - started / TICKS_PER_SECOND)
 }
 
-/// Returns the fields of /proc/PID/stat after the program's name; 0 for the first one, which is no number.
+/// Returns the fields of /proc/PID/stat after the program's name. The first one is not a number and becomes 0.
 fn stat_ticks(pid: u32) -> Vec<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let after = text.rsplit(')').next().unwrap_or_default();
@@ -86,7 +86,7 @@ pub(crate) fn print_idle_usage(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// Prints the same for the hosts that have a target.
+/// Prints idle memory and CPU of the hosts for which `target` returns a target.
 pub(crate) fn print_idle_usage_of(cluster: &Cluster, target: impl Fn(&str) -> Option<&'static str>) -> Result<()> {
     std::thread::sleep(Duration::from_secs(5));
     let processes = cluster.processes()?;

@@ -7,8 +7,8 @@ use serde_json::Value;
 use std::collections::HashSet;
 use std::time::Instant;
 
-/// Creates the objects of `deploy/first.yaml`; returns the times until its three pods run, and until they are
-/// ready.
+/// Creates the Deployment in `deploy/first.yaml`, and prints the times until its three pods are Running and until they
+/// are Ready.
 pub(crate) async fn measure_first_rollout(api: &ApiClient) -> Result<()> {
     let text = std::fs::read_to_string("deploy/first.yaml").context("deploy/first.yaml")?;
     let documents: Vec<Value> = serde_saphyr::from_multiple(&text)?;

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 const NAMESPACE: &str = "scale";
 /// Number of pods per Deployment while the cluster is filled.
 const PODS_PER_DEPLOYMENT: usize = 3_000;
-/// Number of pods of the measured Deployment, and of those that are created one by one.
+/// Number of pods in the measured Deployment, and also the number of pods that are created one by one.
 const PODS: usize = 10_000;
 /// Capacity of a simulated node in pods.
 const PODS_PER_NODE: usize = 110;
@@ -33,7 +33,7 @@ pub(crate) async fn run(api: &ApiClient, speed: MachineSpeed, nodes: usize, pods
     let (capacity, needed) = (nodes * PODS_PER_NODE, pods + 2 * PODS + STEADY_LOAD.1);
     ensure!(
         capacity >= needed,
-        "{nodes} nodes take {capacity} pods, and {needed} are needed: use more --nodes or fewer --pods"
+        "{nodes} nodes hold {capacity} pods, but {needed} are needed: use more --nodes or fewer --pods"
     );
     let mut connection = api.connect(0).await?;
     let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
@@ -165,10 +165,10 @@ fn pods() -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/pods")
 }
 
-/// The times at which each single pod was first seen, and was seen bound.
+/// For each standalone pod, the time when the watch first reported it, and when it first reported it as bound.
 type PodTimes = HashMap<String, (Instant, Option<Instant>)>;
 
-/// Follows the single pods until `count` of them are bound.
+/// Watches the standalone pods until `count` of them are bound.
 async fn wait_until_bound(mut watch: Watch, count: usize) -> Result<PodTimes> {
     let (mut pod_times, mut bound) = (PodTimes::new(), 0);
     while bound < count {
@@ -216,7 +216,7 @@ async fn measure_single_pods(api: &ApiClient, speed: MachineSpeed) -> Result<()>
         format!("{rate:.0}/s"),
         &MachineSpeed::target_rate(speed.writes, 2_000),
     );
-    print_row("  of these the creates alone", format!("{create_rate:.0}/s"), "");
+    print_row("  only the creates", format!("{create_rate:.0}/s"), "");
     Ok(())
 }
 
@@ -234,6 +234,6 @@ async fn measure_steady_load(api: &ApiClient) -> Result<()> {
     let steady = seen.iter().filter(|(name, _)| name.starts_with("steady-"));
     let times: Vec<Duration> =
         steady.filter_map(|(_, (seen, bound))| Some(bound.as_ref()?.duration_since(*seen))).collect();
-    print_row(&format!("pod seen to seen bound, at {rate}/s"), quantiles(&times), "p99 <= 50 ms");
+    print_row(&format!("pod observed until observed as bound, at {rate}/s"), quantiles(&times), "p99 <= 50 ms");
     Ok(())
 }

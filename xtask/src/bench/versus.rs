@@ -1,5 +1,5 @@
-//! Three servers of Kybern beside one kube-apiserver with one member of etcd. Both get the same requests in turns, and
-//! each rate is the median of [`RUNS`] runs.
+//! Compares three Kybern servers with one kube-apiserver and one etcd member. Both systems get the same requests
+//! alternately, and each rate is the median of [`RUNS`] runs.
 
 use super::client::ApiClient;
 use super::cluster::Cluster;
@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 const LIST_CLIENTS: usize = 4;
-/// Time after the start of both systems until their memory counts as that of an idle one.
+/// Time to wait after both systems have started before their idle memory is measured.
 const WARM_UP: Duration = Duration::from_secs(20);
 
 /// One of the two systems.
@@ -26,7 +26,7 @@ struct System {
     pods: Arc<AtomicUsize>,
 }
 
-/// Runs all measurements in order; `duration` is the time that the runs of a load share.
+/// Runs all measurements in order. `duration` is the total time of all runs of one load.
 pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) -> Result<()> {
     let cluster = Cluster::create(3, 0)?;
     let start_time = Instant::now();
@@ -54,7 +54,7 @@ pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) 
     let duration = duration / RUNS as u32;
     compare_lists(&systems, duration).await?;
     compare_watches(&systems).await?;
-    // The faster system gets more pods from here on.
+    // Measure memory now: from here on, the faster system has more pods.
     print_memory(&systems, "after lists and watches");
     compare_requests(&systems, duration).await
 }
@@ -74,7 +74,8 @@ async fn compare_lists(systems: &[System; 2], duration: Duration) -> Result<()> 
     Ok(())
 }
 
-/// Compares the events that reach watchers. kube-apiserver disconnects slow watchers, so their share is printed too.
+/// Compares the events that reach watchers. kube-apiserver disconnects slow watchers, so the percentage of events that
+/// arrive is printed too.
 async fn compare_watches(systems: &[System; 2]) -> Result<()> {
     let runs =
         measure_alternately(systems, async |system, run| watches::deliver(&system.api, &format!("run-{run}")).await)
@@ -82,7 +83,7 @@ async fn compare_watches(systems: &[System; 2]) -> Result<()> {
     let (watchers, events) = watches::DELIVERY_LOAD;
     let [kybern, kubernetes] =
         medians(&runs, |deliveries| deliveries.events as f64 * 100.0 / (watchers * events) as f64);
-    let details = format!("{kybern:.0} % beside {kubernetes:.0} % of the events arrived");
+    let details = format!("{kybern:.0} % vs. {kubernetes:.0} % of the events arrived");
     print_rates(&format!("{events} events to {watchers} watchers"), medians(&runs, |run| run.rate), &details);
     Ok(())
 }
@@ -118,7 +119,7 @@ fn medians<R>(runs: &[Vec<R>; 2], figure: impl Fn(&R) -> f64) -> [f64; 2] {
 fn print_loads<R>(label: &str, runs: &[Vec<R>; 2], load: impl Fn(&R) -> &LoadResult) {
     let [our_cpu, their_cpu] = medians(runs, |run| load(run).cpu_time);
     let [our_p99, their_p99] = medians(runs, |run| load(run).milliseconds(0.99));
-    let details = format!("p99 {our_p99:.0} beside {their_p99:.0} ms, CPU {our_cpu:.0} beside {their_cpu:.0} us");
+    let details = format!("p99 {our_p99:.0} vs. {their_p99:.0} ms, CPU {our_cpu:.0} vs. {their_cpu:.0} us");
     print_rates(label, medians(runs, |run| load(run).rate), &details);
 }
 
@@ -126,7 +127,7 @@ fn print_rates(label: &str, [kybern, kubernetes]: [f64; 2], details: &str) {
     print_row(
         label,
         format!("{:.1} x", kybern / kubernetes),
-        &format!("{kybern:.1}/s beside {kubernetes:.1}/s, {details}"),
+        &format!("{kybern:.1}/s vs. {kubernetes:.1}/s, {details}"),
     );
 }
 

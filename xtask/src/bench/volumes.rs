@@ -12,16 +12,16 @@ use std::time::Duration;
 const DRIVER: &str = "example.csi.kybern.io";
 const MANIFEST: &str = include_str!("../../../crates/csi-example/deploy.yaml");
 const STORAGE: &str = "/apis/storage.k8s.io/v1";
-/// Number of pods that are started with a volume, and without one.
+/// Number of pairs of pods that are started: one with a volume and one without.
 const PAIRS: usize = 20;
 /// Number of volumes of the pod whose memory is measured.
 const VOLUMES: usize = 100;
-/// Interval between two requests while something is awaited.
+/// Interval between polling requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time until the agent has returned freed memory.
+/// Time until the agent has returned freed memory to the system.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Runs all measurements. `image` is that of the driver.
+/// Runs all measurements. `image` is the path of the driver's image archive.
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, image: &str) -> Result<()> {
     cluster.import_image(image)?;
     let mut connection = api.connect(0).await?;
@@ -136,7 +136,7 @@ async fn wait_until_running(connection: &mut Connection, name: &str) -> Result<(
     Ok(())
 }
 
-/// Starts pods with a volume and without one in turns. Another pod keeps the volume attached.
+/// Alternately starts pods with and without a volume. Another pod keeps the volume attached.
 async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<()> {
     let mut holder = pod_with("holder", [claim_volume(0)].into_iter());
     holder["metadata"]["labels"]["app"] = "holder".into();
@@ -160,7 +160,7 @@ async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<(
     row("pod without a volume to Running, p50", quantile(&without_volume, 0.5), "");
     row("pod with an attached CSI volume, p50", quantile(&with_volume, 0.5), "");
     row("NodePublishVolume in the driver, p50", driver, "");
-    row("later than the pod before it, without the driver, p50", extra_time - driver, "<= 20 ms");
+    row("added by the volume, excluding the driver, p50", extra_time - driver, "<= 20 ms");
     Ok(())
 }
 
@@ -186,7 +186,7 @@ async fn measure_memory(cluster: &Cluster, connection: &mut Connection, is_csi: 
     let before = process::anonymous_bytes(agent)?;
     post(connection, PODS, &pod_with(name, (1..=VOLUMES).map(volume))).await?;
     if is_csi {
-        // One belongs to the pod of the first measurement.
+        // The extra attachment belongs to the holder pod of the first measurement.
         attach(connection, VOLUMES + 1).await?;
     }
     wait_until_running(connection, name).await?;

@@ -80,7 +80,8 @@ pub(super) struct Deliveries {
 }
 
 impl WatchLoad {
-    /// Creates the objects that `build_object` returns for successive numbers, and waits until every watcher has all of them.
+    /// Creates the objects that `build_object` returns for successive numbers, and waits until every watcher has
+    /// received all of them.
     pub(super) async fn run<F>(&self, api: &ApiClient, build_object: F) -> Result<Deliveries>
     where
         F: Fn(usize) -> Bytes + Clone + Send + 'static,
@@ -141,7 +142,8 @@ impl WatchLoad {
     }
 }
 
-/// Sends ConfigMaps with a new value of the label to many watchers. The server may end watches early.
+/// Creates ConfigMaps with `label`, which must be unused, while many clients watch them. The server may end watches
+/// early.
 pub(super) async fn deliver(api: &ApiClient, label: &str) -> Result<Deliveries> {
     let load = WatchLoad { path: MAPS.into(), label: label.into(), size: DELIVERY_LOAD };
     let label = label.to_owned();

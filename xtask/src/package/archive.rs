@@ -33,7 +33,7 @@ impl Tree {
         self.files.insert(path.into(), File { mode: 0o755, content: content.into() });
     }
 
-    /// Returns the same files in a directory.
+    /// Returns the same files, moved into `directory`.
     pub(super) fn below(self, directory: &str) -> Self {
         let add_prefix = |path: String| format!("{directory}/{path}");
         Self {
@@ -59,7 +59,7 @@ impl Tree {
 
     /// Returns the same archive compressed.
     pub(super) fn to_tar_gz(&self, time: u64) -> Result<Vec<u8>> {
-        // The header of the compressed data has no time and no name.
+        // The gzip header has no timestamp and no file name, so the output is reproducible.
         Ok(self.write_tar(time, GzEncoder::new(Vec::new(), Compression::best()))?.finish()?)
     }
 

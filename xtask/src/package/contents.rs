@@ -68,7 +68,7 @@ pub(super) fn image_files(program: &Program, sources: &Sources) -> Tree {
 /// Adds the configuration file and the copyright.
 fn add_settings(tree: &mut Tree, sources: &Sources) {
     tree.add("usr/share/doc/kybern/copyright", sources.get("deploy/debian/copyright"));
-    // It may contain a token.
+    // The configuration file may contain a token, so only root can read it.
     tree.add(CONFIG_FILE, sources.get("deploy/debian/config.yaml"));
     tree.files.entry(CONFIG_FILE.into()).and_modify(|file| file.mode = 0o600);
     tree.private.push("etc/kybern".into());

@@ -5,12 +5,12 @@ use super::archive::Tree;
 use super::contents::{CONFIG_FILE, MAINTAINER_SCRIPTS, Sources};
 use memchr::memmem;
 
-/// The versions of libstdc++6 in which symbol versions `GLIBCXX_3.4.N` appeared: N and the version.
+/// Pairs of N and the version of libstdc++6 that introduced the symbol version `GLIBCXX_3.4.N`.
 const LIBSTDCXX_VERSIONS: [(u32, &str); 7] =
     [(28, "9"), (29, "11"), (30, "12"), (31, "13"), (32, "13.2"), (33, "14"), (34, "15")];
 
-/// The packages that an agent needs. Docker's packages of containerd also contain runc. iproute2 has `ss`, which
-/// messages tell the administrator to use.
+/// The packages that an agent needs. Docker's packages of containerd also contain runc. iproute2 provides `ss`, which
+/// some error messages recommend.
 const RUNTIME_DEPENDENCIES: &str = "containerd (>= 1.6) | containerd.io (>= 1.6), runc | containerd.io, nftables (>= 1.0.1), \
     iproute2, kmod, ca-certificates";
 

@@ -1,6 +1,6 @@
 //! The OCI image: a layer with Debian and the programs that an agent runs, and one with Kybern's files.
 //!
-//! The archive has the layout of OCI images, and also the manifest that Docker reads before version 25.
+//! The archive has the OCI image layout, and also the manifest that Docker needs before version 25.
 
 use super::Program;
 use super::archive::Tree;
@@ -50,10 +50,10 @@ fn config(program: &Program, layers: &[Vec<u8>], time: u64) -> Result<Value> {
         "os": "linux",
         "created": created,
         "config": {
-            // The first process of a container must wait for the processes that containerd leaves behind.
+            // PID 1 of a container must reap the processes that containerd leaves behind.
             "Entrypoint": ["/usr/bin/tini", "--", "/usr/libexec/kybern-entrypoint"],
             "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
-            // containerd cannot stack its file systems on that of a container.
+            // containerd cannot put its overlay file systems on top of a container's overlay.
             "Volumes": {"/var/lib/kybern": {}},
             "WorkingDir": "/",
         },
@@ -62,7 +62,7 @@ fn config(program: &Program, layers: &[Vec<u8>], time: u64) -> Result<Value> {
     }))
 }
 
-/// Returns the digest of a layer's archive without its compression.
+/// Returns the digest of a layer's uncompressed archive.
 fn uncompressed_digest(layer: &[u8]) -> Result<String> {
     let mut hash = Sha256::new();
     std::io::copy(&mut MultiGzDecoder::new(layer), &mut hash).context("a layer of the image is not compressed")?;

@@ -1,6 +1,6 @@
 //! Builds the packages of a release: a `.deb`, an archive with `install.sh` for other distributions, an OCI image, and
-//! their checksums. The same sources and program give the same bytes: entries are sorted, and all times are that of the
-//! last commit. Only the image's lower layer changes, with Debian's updates.
+//! their checksums. The output is reproducible: entries are sorted, and all timestamps are set to the time of the last
+//! commit. Only the image's lower layer changes, with Debian's updates.
 
 mod archive;
 mod contents;
@@ -19,12 +19,12 @@ use std::process::{Command, Stdio};
 
 /// The cargo profile of packaged programs.
 const PROFILE: &str = "dist";
-/// Prints the path of the image's lower layer.
+/// The script that builds the image's lower layer and prints its path.
 const BASE_SCRIPT: &str = "deploy/image/base.sh";
 /// The shells with their names in `kybern completion`.
 const SHELLS: [&str; 3] = ["bash", "fish", "zsh"];
 
-/// The program, and the files that it generates about itself.
+/// The `kybern` binary, and the completion scripts and man pages that it generates.
 struct Program {
     version: String,
     /// The architecture's name in Debian and in archives' names.
@@ -67,7 +67,7 @@ pub struct PackageArgs {
 /// Builds packages.
 ///
 /// # Errors
-/// When the program cannot be built or run, or a file cannot be written.
+/// Fails if the program cannot be built or run, or a file cannot be written.
 pub fn run(args: PackageArgs) -> Result<()> {
     let metadata = deps::metadata()?;
     let target = Path::new(metadata["target_directory"].as_str().context("cargo metadata has no target directory")?);
@@ -139,7 +139,8 @@ fn image_package(
     Ok((name, image::build(program, sources, base, time)?))
 }
 
-/// Returns the lower layer of the image. Without a file, a script makes it, or finds the one that it made before.
+/// Returns the lower layer of the image. If no file is given, a script builds the layer or reuses the one it built
+/// before.
 fn read_base(file: Option<&Path>) -> Result<Vec<u8>> {
     let file = match file {
         Some(file) => file.to_owned(),
@@ -165,7 +166,8 @@ fn build(target: &Path) -> Result<PathBuf> {
     Ok(target.join(PROFILE).join("kybern"))
 }
 
-/// Returns the time of all packaged files: `SOURCE_DATE_EPOCH` as in other build tools, or that of the last commit.
+/// Returns the timestamp of all packaged files: `SOURCE_DATE_EPOCH` as in other build tools, or the time of the last
+/// commit.
 fn source_date() -> Result<u64> {
     let text = match std::env::var("SOURCE_DATE_EPOCH") {
         Ok(text) => text,
@@ -209,7 +211,7 @@ fn read_directory(directory: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
     entries.map(read).collect()
 }
 
-/// Returns what a command prints.
+/// Runs a command and returns its standard output.
 fn output(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let result = command.output().with_context(|| format!("cannot run {name}"))?;

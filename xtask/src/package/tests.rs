@@ -7,7 +7,7 @@ use super::*;
 use serde_json::{Value, json};
 use std::io::Read;
 
-/// An even number of seconds in 2026.
+/// A round Unix time in 2026.
 const TIME: u64 = 1_790_000_000;
 
 fn sources() -> Sources {
@@ -211,5 +211,5 @@ fn an_installation_starts_no_service_and_an_upgrade_restarts_running_ones() {
     assert_eq!(run_script("postinst", &["configure"]), "daemon-reload\n");
     let upgrade = run_script("postinst", &["configure", "1.2.2"]);
     assert_eq!(upgrade, "daemon-reload\ntry-restart kybern-server.service\ntry-restart kybern-agent.service\n");
-    assert_eq!(run_script("prerm", &["upgrade", "1.2.4"]), "", "an upgrade ends nothing");
+    assert_eq!(run_script("prerm", &["upgrade", "1.2.4"]), "", "an upgrade stops no service");
 }

@@ -1,6 +1,6 @@
-//! Tests addresses that move between machines: that of a load balancer when its node fails, that of the API
-//! when its server loses power, and the API's Service in a pod in the meantime. Times are printed but not
-//! checked, since the machine may be busy.
+//! Tests addresses that move between machines: a load balancer's address when its node fails, the API's address when
+//! its server loses power, and meanwhile the API's Service as seen from a pod. Times are printed but not checked, since
+//! the machine may be busy.
 
 use super::cluster::Cluster;
 use super::leftovers::Inventory;

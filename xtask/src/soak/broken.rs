@@ -100,7 +100,7 @@ impl Sample {
     }
 }
 
-/// The figures of one minute: CPU in per cent of a core, sizes in MB.
+/// The statistics of one minute: CPU in per cent of a core, sizes in MB.
 struct MinuteStats {
     writes: f64,
     /// All writes of the server to files, in KB per second.
@@ -174,7 +174,8 @@ fn store_mb(cluster: &Cluster) -> Result<f64> {
     Ok(bytes as f64 / 1e6)
 }
 
-/// Returns the faults by name, with their changes of the container and of the pod. Port 1 has no listener.
+/// Returns the faults: a name, and the fields to merge into the container and into the pod spec. Nothing listens on
+/// port 1.
 fn faults() -> Vec<(&'static str, Value, Value)> {
     let volume = |source: Value| {
         let mut volume = source;
@@ -222,7 +223,7 @@ fn manifest() -> Vec<Value> {
     for (fault, container, pod) in faults() {
         for kind in KINDS {
             items.extend((0..COPIES).map(|copy| {
-                // A pod waits for its volumes first, so every second one has only the variable.
+                // A pod waits for its volumes first, so every second copy has only the environment variable.
                 let pod = if fault == "secret" && copy % 2 == 0 { &json!({}) } else { &pod };
                 workload(kind, fault, copy, &container, pod)
             }));

@@ -1,5 +1,6 @@
-//! Servers and nodes are killed, paused, cut off and powered off at random while Deployments roll, StatefulSets write,
-//! Jobs count and a client watches. Afterwards exactly what is declared must run, and nothing acknowledged may be lost.
+//! Servers and nodes are killed, paused, partitioned and powered off at random while Deployments roll out, StatefulSets
+//! write, Jobs run and a client watches. Afterwards exactly the declared workloads must run, and no acknowledged write
+//! may be lost.
 
 use super::SoakOptions;
 use super::cluster::Cluster;
@@ -43,7 +44,7 @@ struct ExpectedState {
     jobs: usize,
     /// ConfigMaps whose creation was acknowledged.
     maps: BTreeSet<String>,
-    /// Number of attempts to create one.
+    /// Number of attempts to create a ConfigMap.
     attempts: usize,
 }
 
@@ -88,7 +89,7 @@ fn start_fault(cluster: &Cluster, host: &str, fault: Fault) -> Result<()> {
 
 fn end_fault(cluster: &Cluster, host: &str, fault: Fault) -> Result<()> {
     match fault {
-        // It starts again by itself.
+        // A killed program is restarted automatically.
         Fault::Kill => Ok(()),
         Fault::Pause => signal(cluster, host, "-CONT"),
         Fault::Cut => cluster.kybern(&["dev", "heal", host]).map(drop),
@@ -115,7 +116,7 @@ fn start_next_round(cluster: &Cluster, declared: &mut ExpectedState) -> Result<(
     cluster.apply(&manifest)
 }
 
-/// Creates objects for a while, and checks that no pod of the StatefulSet runs twice.
+/// Creates objects for the given time, and checks that no pod of the StatefulSet runs twice.
 fn create_objects_for(cluster: &Cluster, declared: &mut ExpectedState, time: Duration) -> Result<()> {
     let end = Instant::now() + time;
     while Instant::now() < end {
@@ -132,7 +133,7 @@ fn create_objects_for(cluster: &Cluster, declared: &mut ExpectedState, time: Dur
     Ok(())
 }
 
-/// A process of the writer with this ordinal.
+/// Returns the command line of the writer's process with this ordinal.
 fn writer(ordinal: usize) -> String {
     format!("sleep 8700{ordinal}")
 }
@@ -141,12 +142,12 @@ fn is_writer(process: &str) -> bool {
     process.starts_with("sleep 8700")
 }
 
-/// A process of the Deployment's pods in a round.
+/// Returns the command line of the Deployment's processes in a round.
 fn replica(round: usize) -> String {
     format!("sleep 88{round:04}")
 }
 
-/// Returns how often each of the workloads' processes runs on this machine, which has all nodes.
+/// Returns the number of processes for each of the workloads' command lines. All nodes run on this machine.
 fn running_processes() -> Result<BTreeMap<String, usize>> {
     let table = Command::new("ps").args(["-eo", "args"]).output().context("ps")?;
     let mut running = BTreeMap::new();
@@ -158,7 +159,7 @@ fn running_processes() -> Result<BTreeMap<String, usize>> {
     Ok(running)
 }
 
-/// Returns a Deployment whose pods show the round in their process.
+/// Returns a Deployment whose pods have the round in their command line.
 fn deployment(round: usize) -> String {
     let process = replica(round);
     format!(
@@ -178,7 +179,8 @@ spec:
     )
 }
 
-/// Returns a StatefulSet whose pods count in a file of their own volume. Each has a process with its ordinal.
+/// Returns a StatefulSet whose pods increment a counter in their own volume. Each runs a process that has the pod's
+/// ordinal in its command line.
 fn writers() -> String {
     format!(
         r#"
@@ -215,10 +217,10 @@ spec:
     )
 }
 
-/// Waits until exactly what is declared runs. Otherwise fails with all differences.
+/// Waits until exactly the declared workloads run. On timeout, fails with all differences.
 fn check(cluster: &Cluster, declared: &ExpectedState, watch: &Watch) -> Result<()> {
     let healed_at = Instant::now();
-    cluster.retry("what is declared runs", || {
+    cluster.retry("the declared workloads run", || {
         let differences = differences(cluster, declared, watch)?;
         ensure!(differences.is_empty(), "{} differences:\n  {}", differences.len(), differences.join("\n  "));
         Ok(())
@@ -275,7 +277,7 @@ fn delete_all(cluster: &Cluster, idle: &BTreeMap<String, usize>) -> Result<()> {
     })
 }
 
-/// Counts what pods use on the nodes.
+/// Counts the resources that pods use on the nodes.
 fn pod_resources(cluster: &Cluster) -> BTreeMap<String, usize> {
     let entries = |path: &Path| std::fs::read_dir(path).map_or(0, Iterator::count);
     let mut found = BTreeMap::new();
@@ -300,7 +302,7 @@ fn count_addresses(directory: &Path) -> usize {
     names.filter(|name| name.parse::<Ipv4Addr>().is_ok()).count()
 }
 
-/// `kubectl get --watch`, which starts again whenever it ends. Its output goes to a file.
+/// `kubectl get --watch`, restarted whenever it exits. Its output goes to a file.
 struct Watch {
     process: Child,
     output: PathBuf,
@@ -319,7 +321,7 @@ impl Watch {
         Ok(Self { process, output })
     }
 
-    /// Returns the names of all objects so far.
+    /// Returns the names of all objects that the watch has reported so far.
     fn reported_names(&self) -> Result<BTreeSet<String>> {
         Ok(std::fs::read_to_string(&self.output)?.lines().map(str::to_owned).collect())
     }

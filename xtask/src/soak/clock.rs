@@ -1,5 +1,5 @@
-//! Tests CronJobs and times to live on a cluster with a shifted clock: the year ends seconds after its start,
-//! then half an hour passes while it is off, then three hours. The machine's clock is not changed.
+//! Tests CronJobs and Job TTLs on a cluster with a shifted clock: the year ends seconds after the cluster starts, then
+//! half an hour passes while the server is off, then three hours. The machine's clock is not changed.
 
 use super::cluster::{Cluster, ClusterConfig};
 use super::leftovers::Inventory;
@@ -14,7 +14,7 @@ const SECONDS_TO_NEW_YEAR: i64 = 30;
 const SERVER: &str = "server-1";
 /// The error when the cluster was not ready before the end of the year.
 const TOO_LATE_MESSAGE: &str =
-    "the cluster took longer than expected: the year had ended before its CronJobs were made";
+    "the cluster took longer than expected: the year had ended before its CronJobs were created";
 
 pub(super) fn run() -> Result<()> {
     let program = build()?;
@@ -29,15 +29,15 @@ pub(super) fn run() -> Result<()> {
     println!("    the year ended: the yearly job ran once");
     cluster.move_clock(SERVER, &seconds(offset + 35 * 60))?;
     check_after_half_an_hour(&cluster)?;
-    println!("    half an hour off: missed starts are made up for once, or not at all where that is too late");
+    println!("    half an hour off: a missed schedule runs once, or not at all if its deadline has passed");
     cluster.move_clock(SERVER, &seconds(offset + 4 * 3600))?;
     check_after_hours(&cluster)?;
-    println!("    hours off: too many missed starts are told, the last is made up for, old jobs are gone");
+    println!("    hours off: too many missed schedules are reported, the last one runs, old jobs are gone");
     drop(cluster);
     before.check_no_leftovers()
 }
 
-/// Builds a program whose clock can be shifted, in addition to the usual one.
+/// Builds a `kybern` whose clock can be shifted, in addition to the regular one. Returns its path.
 pub(super) fn build() -> Result<PathBuf> {
     let (regular, shiftable) = (program_path("kybern")?, program_path("kybern-moved-clock")?);
     let cargo = |extra_args: &[&str]| -> Result<()> {
@@ -49,7 +49,7 @@ pub(super) fn build() -> Result<PathBuf> {
     };
     cargo(&["--features", "moved-clock"])?;
     std::fs::copy(&regular, &shiftable).with_context(|| format!("cannot copy {}", regular.display()))?;
-    // Restores the usual program.
+    // Restore the regular program.
     cargo(&[])?;
     Ok(shiftable)
 }
@@ -65,7 +65,7 @@ fn now() -> Result<i64> {
     date(&["+%s"])
 }
 
-/// Returns the start of the next year. Later ones would exceed the lifetime of the cluster's certificates.
+/// Returns the start of the next year. A later year would exceed the lifetime of the cluster's certificates.
 fn new_year() -> Result<i64> {
     date(&["-d", &format!("{}-01-01", date(&["+%Y"])? + 1), "+%s"])
 }
@@ -154,7 +154,7 @@ fn check_after_hours(cluster: &Cluster) -> Result<()> {
         Ok(times)
     })?;
     if job_times.len() > 2 {
-        bail!("more than the last missed start is made up for: {job_times:?}");
+        bail!("more than the last missed schedule has run: {job_times:?}");
     }
     Ok(())
 }

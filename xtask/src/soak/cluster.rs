@@ -25,16 +25,16 @@ pub(super) struct ClusterConfig {
     pub(super) name: &'static str,
     /// The program under test.
     pub(super) program: PathBuf,
-    /// The offset of all clocks in seconds (`-5s`); empty for none. Only a program built for it supports this.
+    /// The offset of all clocks in seconds (`-5s`); empty for none. Requires a program with the feature `moved-clock`.
     pub(super) clock_offset: String,
     pub(super) servers: u32,
     pub(super) nodes: u32,
-    /// Further arguments of `kybern dev create`.
+    /// Additional arguments for `kybern dev create`.
     pub(super) arguments: &'static [&'static str],
 }
 
 impl ClusterConfig {
-    /// Returns a configuration with one server and one node of the usual program.
+    /// Returns a configuration with one server and one node that run the regular program.
     pub(super) fn new(name: &'static str) -> Result<Self> {
         let program = program_path("kybern")?;
         Ok(Self { name, program, clock_offset: String::new(), servers: 1, nodes: 1, arguments: &[] })
@@ -103,7 +103,7 @@ impl Cluster {
         PathBuf::from("/var/lib/kybern/dev").join(self.name).join(host)
     }
 
-    /// Returns the process id of a host's program.
+    /// Returns the process ID of a host's program.
     pub(super) fn process_id(&self, host: &str) -> Result<u32> {
         let clusters = run(Command::new(&self.program).args(["dev", "list"]), &["dev", "list"])?;
         let mut hosts = clusters.lines().skip_while(|l| l.split(' ').next() != Some(self.name)).skip(1);
@@ -133,13 +133,13 @@ impl Cluster {
         Ok(serde_json::from_str(&self.kubectl(&args)?)?)
     }
 
-    /// Retries until the attempt succeeds: while servers are killed, single calls fail.
+    /// Retries until the attempt succeeds, because individual calls fail while servers are being killed.
     pub(super) fn retry<T>(&self, description: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             match attempt() {
                 Err(e) if Instant::now() > deadline => {
-                    return Err(e.context(format!("{description}: not within {RETRY_TIMEOUT:?}")));
+                    return Err(e.context(format!("{description}: timed out after {RETRY_TIMEOUT:?}")));
                 }
                 Err(_) => std::thread::sleep(Duration::from_millis(300)),
                 result => return result,
@@ -147,7 +147,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the leading server: its controllers hold this Lease.
+    /// Returns the leader, whose controllers hold the kube-controller-manager Lease.
     pub(super) fn leader(&self) -> Result<String> {
         let lease = self.retry("a leader", || self.get(&["lease", "-n", "kube-system", "kube-controller-manager"]))?;
         let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();

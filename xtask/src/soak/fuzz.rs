@@ -20,7 +20,7 @@ pub(super) fn run() -> Result<()> {
             .env("KYBERN_FUZZ_SECONDS", &seconds)
             .env("KYBERN_FUZZ_SEED", &seed)
             .status()?;
-        ensure!(status.success(), "an input that breaks something is printed above, with the seed that led to it");
+        ensure!(status.success(), "a fuzzer failed; the failing input and its seed are printed above");
     }
     Ok(())
 }

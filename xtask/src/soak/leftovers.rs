@@ -56,7 +56,7 @@ impl Inventory {
     }
 }
 
-/// Returns the ids and names of the clusters' processes.
+/// Returns the IDs and names of the clusters' processes.
 pub(super) fn processes() -> Result<Vec<String>> {
     let describe = |pid: &str| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;

@@ -1,4 +1,4 @@
-//! Long tests on demand: `cargo xtask soak NAME`. Each leaves the machine as it found it.
+//! Long-running tests, started on demand with `cargo xtask soak NAME`. Each leaves the machine as it found it.
 
 mod addresses;
 mod broken;
@@ -34,32 +34,32 @@ const SOAKS: &[Soak] = &[
     },
     Soak {
         name: "workloads",
-        about: "Jobs and rollouts while leaders and agents are killed; everything counts once (about 2 minutes)",
+        about: "Jobs and rollouts while leaders and agents are killed; each pod is counted once (about 2 minutes)",
         run: workloads::run,
     },
     Soak {
         name: "addresses",
-        about: "machines lose their power: how long until load balancers and the API answer again (about 2 minutes)",
+        about: "machines lose power: how long until load balancers and the API respond again (about 2 minutes)",
         run: addresses::run,
     },
     Soak {
         name: "rules",
-        about: "a node's service rules after kills, a deleted table and a cut (about 2 minutes)",
+        about: "a node's service rules after kills, a deleted table and a network partition (about 2 minutes)",
         run: service_rules::run,
     },
     Soak {
         name: "clock",
-        about: "CronJobs and times to live under a moved clock, on a running cluster (builds for 2 minutes, runs 1)",
+        about: "CronJobs and Job TTLs with a shifted clock, on a running cluster (builds for 2 minutes, runs 1)",
         run: clock::run,
     },
     Soak {
         name: "offline",
-        about: "a node loses its power and comes up without a server: what may run, runs (about 2 minutes)",
+        about: "a node loses power and restarts without a server: pods that may run must run (about 2 minutes)",
         run: offline::run,
     },
     Soak {
         name: "power-off",
-        about: "everything is off for longer than its certificates live, and heals (builds for 2 minutes, runs 1)",
+        about: "the cluster is off until its certificates expire, then recovers (builds for 2 minutes, runs 1)",
         run: power_off::run,
     },
     Soak {
@@ -69,7 +69,7 @@ const SOAKS: &[Soak] = &[
     },
     Soak {
         name: "volumes",
-        about: "agent, CSI driver, node and leader die while volumes are in every step of their life (10 minutes)",
+        about: "agent, CSI driver, node and leader die while volumes are in each lifecycle step (10 minutes)",
         run: volumes::run,
     },
     Soak {
@@ -90,7 +90,7 @@ pub(crate) struct SoakOptions {
     /// Minutes that `store`, `simulation` and `chaos` run
     #[arg(long, default_value_t = 10)]
     minutes: u64,
-    /// The seed of the first run with random faults [default: another one each time]
+    /// The seed of the first run with random faults [default: a different one each time]
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -114,12 +114,12 @@ struct RandomSoak {
 const RANDOM_SOAKS: &[RandomSoak] = &[
     RandomSoak {
         name: "store",
-        about: "members of the store under random faults; every answer and event is checked (--minutes)",
+        about: "members of the store under random faults; every response and event is checked (--minutes)",
         run: store::histories,
     },
     RandomSoak {
         name: "power-loss",
-        about: "50 runs in which members lose their power; no acknowledged write may be lost (about 10 minutes)",
+        about: "50 runs in which members lose power; no acknowledged write may be lost (about 10 minutes)",
         run: store::power_losses,
     },
     RandomSoak {
@@ -129,7 +129,7 @@ const RANDOM_SOAKS: &[RandomSoak] = &[
     },
     RandomSoak {
         name: "known-bugs",
-        about: "bugs of other stores, and how many simulations each takes to be found (about 5 minutes)",
+        about: "bugs known from other stores, and how many simulations it takes to find each (about 5 minutes)",
         run: store::known_bugs,
     },
     RandomSoak {
@@ -142,7 +142,7 @@ const RANDOM_SOAKS: &[RandomSoak] = &[
 /// Runs a soak test by name.
 ///
 /// # Errors
-/// When it fails, or when the name is unknown: then the message lists the names.
+/// Fails if the test fails, or if the name is unknown, in which case the message lists all names.
 pub(crate) fn run(name: &str, options: SoakOptions) -> Result<()> {
     if let Some(soak) = RANDOM_SOAKS.iter().find(|s| s.name == name) {
         println!("==> {}: {}", soak.name, soak.about);

@@ -76,7 +76,7 @@ pub(super) fn run() -> Result<()> {
     let uid = uid(&cluster)?;
     cluster.kybern(&["dev", "stop", "server-1"])?;
     cluster.kybern(&["dev", "poweroff", "node-1"])?;
-    ensure!(running_workloads()?.is_empty(), "the node is off");
+    ensure!(running_workloads()?.is_empty(), "pods still run although the node is off");
     cluster.kybern(&["dev", "start", "node-1"])?;
     cluster.retry("pods run without a server", || {
         let running = running_workloads()?;
@@ -84,7 +84,7 @@ pub(super) fn run() -> Result<()> {
         Ok(())
     })?;
     std::thread::sleep(START_WAIT);
-    ensure!(running_workloads()? == ["deployment", "static"], "a set's pod may have a new one elsewhere: it waits");
+    ensure!(running_workloads()? == ["deployment", "static"], "a StatefulSet's pod must wait: it may be replaced");
     println!("    without a server: the Deployment's and the static pod run, the StatefulSet's waits");
     cluster.kybern(&["dev", "start", "server-1"])?;
     cluster.retry("all pods run again", || {
@@ -92,7 +92,7 @@ pub(super) fn run() -> Result<()> {
         ensure!(running == ["deployment", "set", "static"], "{running:?}");
         Ok(())
     })?;
-    ensure!(self::uid(&cluster)? == uid, "it is the same pod");
+    ensure!(self::uid(&cluster)? == uid, "the Deployment's pod was replaced");
     cluster.retry("its token is there", || {
         let token = ["exec", "deployment/web", "--", "ls", "/var/run/secrets/kubernetes.io/serviceaccount/token"];
         cluster.kubectl(&token)

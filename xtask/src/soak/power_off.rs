@@ -1,6 +1,6 @@
-//! Tests a cluster that was off for longer than the lifetime of its certificates: it is created in the past,
-//! turned off, and turned on today. Servers, nodes, the administrator and the pods' accounts must all recover
-//! by themselves. While the cluster runs it is under load, and no request may fail.
+//! Tests a cluster that was off for longer than the lifetime of its certificates: it is created in the past, turned
+//! off, and turned on today. The credentials of servers, nodes, the administrator and service accounts must all recover
+//! automatically. While the cluster runs it is under load, and no request may fail.
 
 use super::clock::build;
 use super::cluster::{Cluster, ClusterConfig};
@@ -22,7 +22,7 @@ pub(super) fn run() -> Result<()> {
     cluster.restart_all("0s")?;
     println!("    today: servers and nodes are ready");
     cluster.retry("nodes", || cluster.kubectl(&["wait", "node", "--all", "--for=condition=Ready"]))?;
-    cluster.retry("a way into the pod", || cluster.kubectl(&["exec", "client", "--", "true"]))?;
+    cluster.retry("exec in the pod", || cluster.kubectl(&["exec", "client", "--", "true"]))?;
     cluster.retry("a new token for the pod", || {
         let token = cluster.kubectl(&["exec", "client", "--", "cat", TOKEN])?;
         let no_credentials = ["--kubeconfig=/dev/null", "--insecure-skip-tls-verify", "--server", &server(&cluster)?];
@@ -30,7 +30,7 @@ pub(super) fn run() -> Result<()> {
         ensure!(whoami.contains(ACCOUNT), "{whoami}");
         Ok(())
     })?;
-    println!("    the pod's account is known by its new token; {}", run_load(&cluster)?);
+    println!("    the pod's new token authenticates its service account; {}", run_load(&cluster)?);
     drop(cluster);
     before.check_no_leftovers()
 }
@@ -39,7 +39,7 @@ pub(super) fn run() -> Result<()> {
 const WORKERS: usize = 3;
 const ROUNDS: usize = 25;
 
-/// Repeats reads, writes and a request through a node; returns the results.
+/// Repeats reads, writes and a request through a node. Returns a summary.
 fn run_load(cluster: &Cluster) -> Result<String> {
     let work = |worker: usize| {
         let map = format!("w{worker}");
@@ -54,7 +54,7 @@ fn run_load(cluster: &Cluster) -> Result<String> {
     };
     let failed: Vec<String> = std::thread::scope(|threads| {
         let workers: Vec<_> = (0..WORKERS).map(|worker| threads.spawn(move || work(worker))).collect();
-        workers.into_iter().flat_map(|w| w.join().unwrap_or_else(|_| vec!["a worker broke".into()])).collect()
+        workers.into_iter().flat_map(|w| w.join().unwrap_or_else(|_| vec!["a worker panicked".into()])).collect()
     });
     ensure!(failed.is_empty(), "{} requests failed: {failed:#?}", failed.len());
     Ok(format!("{} requests, none failed", WORKERS * ROUNDS * 4))

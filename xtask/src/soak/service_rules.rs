@@ -1,6 +1,6 @@
-//! Tests the service rules of a node whose agent is killed during changes, whose table is deleted manually, and
-//! which is disconnected while Services are created and deleted. Each time the rules must converge to the
-//! cluster's state, without stale ones.
+//! Tests the service rules of a node whose agent is killed during changes, whose table is deleted manually, and which
+//! is disconnected while Services are created and deleted. Each time the rules must converge to the cluster's state,
+//! with no stale rules left.
 
 use super::cluster::Cluster;
 use super::leftovers::Inventory;
@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const NODE: &str = "node-1";
-/// Number of Services that change at once.
+/// Number of Services that are replaced in each round.
 const SERVICES: usize = 300;
 const KILLS: usize = 5;
 /// Time within which the node notices that it has no server.
@@ -59,7 +59,7 @@ fn run_nft(args: &[&str]) -> Result<String> {
 fn wait_until_converged(cluster: &Cluster, scenario: &str) -> Result<()> {
     let start_time = Instant::now();
     cluster.retry(scenario, || {
-        // The node itself answers DNS queries.
+        // kube-dns has no rule, because the node itself answers DNS queries.
         let field_selector = "--field-selector=metadata.name!=kube-dns";
         let ips = "jsonpath={.items[*].spec.clusterIP}";
         let services = cluster.kubectl(&["get", "services", "-A", field_selector, "-o", ips])?;

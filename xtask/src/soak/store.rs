@@ -1,5 +1,5 @@
-//! Runs the store's own tests with random faults for longer than with all other tests. Reports of failures are kept in
-//! `reports` in the cache.
+//! Runs the store's fault injection tests for longer than the regular test suite does. Reports of failures are kept in
+//! `$KYBERN_CACHE/reports`.
 
 use super::SoakOptions;
 use anyhow::{Context, Result, ensure};

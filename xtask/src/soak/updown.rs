@@ -14,7 +14,7 @@ pub(super) fn run() -> Result<()> {
     if !others.is_empty() {
         bail!("other clusters run here, and this soak kills everything: {}", others.join(", "));
     }
-    run_script("up.sh", "on nothing")?;
+    run_script("up.sh", "without a cluster")?;
     run_script("up.sh", "on the running cluster")?;
     let killed = kill_all()?;
     println!("    SIGKILL to {killed} processes");

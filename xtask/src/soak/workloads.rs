@@ -38,7 +38,7 @@ pub(super) fn run() -> Result<()> {
         check_job(&cluster, job)?;
     }
     check_deployment(&cluster)?;
-    println!("    all ended {:.1} s after the last kill", last_kill.elapsed().as_secs_f64());
+    println!("    all finished {:.1} s after the last kill", last_kill.elapsed().as_secs_f64());
     drop(cluster);
     before.check_no_leftovers()
 }
@@ -86,7 +86,7 @@ spec:
     )
 }
 
-/// Checks that every index has succeeded once, and that the Job's status says so.
+/// Checks that every index has succeeded once, and that the Job's status reflects this.
 pub(super) fn check_job(cluster: &Cluster, n: usize) -> Result<()> {
     let name = format!("count-{n}");
     let job = cluster.retry(&name, || {
@@ -98,7 +98,7 @@ pub(super) fn check_job(cluster: &Cluster, n: usize) -> Result<()> {
     if status["succeeded"].as_u64() != Some(COMPLETIONS)
         || status["completedIndexes"] != format!("0-{}", COMPLETIONS - 1)
     {
-        bail!("{name} counts wrong: {status}");
+        bail!("{name} has wrong counts: {status}");
     }
     if status["uncountedTerminatedPods"].as_object().is_some_and(|u| u.values().any(|v| !v.is_null())) {
         bail!("{name} leaves pods uncounted: {status}");

@@ -1,7 +1,7 @@
 //! `kybern bench runtime`: measures how fast a container runtime starts pods when this program is its only client.
 //!
-//! The result is the baseline for an agent. A pod takes the calls RunPodSandbox, CreateContainer and StartContainer,
-//! with the pod network and an existing image. The requests are the same as those of an agent.
+//! The result is the baseline for an agent. Starting a pod takes the calls RunPodSandbox, CreateContainer and
+//! StartContainer, with the pod network and an image that is already pulled. The requests are identical to an agent's.
 
 use crate::cli::RuntimeArgs;
 use crate::roles;

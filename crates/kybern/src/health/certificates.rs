@@ -6,9 +6,9 @@ use jiff::{SignedDuration, Timestamp};
 use kybern_authn::pki;
 use serde_json::Value;
 
-/// Remaining lifetime below which nobody seems to renew a certificate.
+/// A certificate with less remaining lifetime than this is probably not being renewed.
 const MIN_LIFETIME: SignedDuration = SignedDuration::from_hours(14 * 24);
-/// The same as a part of the whole lifetime, for certificates that are only valid for days or hours.
+/// For certificates that are valid only for days or hours, the threshold is their total lifetime divided by this.
 const LIFETIME_DIVISOR: i32 = 5;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
@@ -25,7 +25,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     state.list("secrets").iter().filter_map(explain).collect()
 }
 
-/// Returns the beginning and the end of the validity of a Secret's certificate.
+/// Returns the start and the end of the validity period of a Secret's certificate.
 fn validity(secret: &Value) -> Option<(Timestamp, Timestamp)> {
     let chain = String::from_utf8(STANDARD.decode(text(&secret["data"]["tls.crt"])).ok()?).ok()?;
     let chain = pki::certificates(&chain).ok()?;

@@ -1,4 +1,4 @@
-//! Problems of API extensions: extension API servers, and webhooks that block requests because they do not run.
+//! Problems of API extensions: extension API servers, and webhooks that block requests because they are not running.
 
 use super::{ClusterState, Problem, condition, items, shorten, text};
 use serde_json::Value;
@@ -36,7 +36,7 @@ fn check_api_service(service: &Value) -> Option<Problem> {
     ))
 }
 
-/// Returns the Service of a webhook that is needed for requests, if it has no ready pods.
+/// Returns the Service of a webhook with `failurePolicy: Fail`, if that Service has no ready pods.
 fn unready_service(webhook: &Value, state: &ClusterState) -> Option<String> {
     let service = Some(&webhook["clientConfig"]["service"]).filter(|service| !service.is_null())?;
     let (namespace, name) = (text(&service["namespace"]), text(&service["name"]));

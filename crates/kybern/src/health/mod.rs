@@ -17,7 +17,7 @@ pub use state::{ClusterState, ServerState};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-/// Time in which something new may be incomplete without being a problem.
+/// Time that a new object has to become ready before it is reported as a problem.
 const GRACE: SignedDuration = SignedDuration::from_mins(2);
 
 /// A problem of the cluster.
@@ -27,7 +27,7 @@ pub struct Problem {
     pub subject: String,
     /// The problem and its cause, as the predicate of the sentence.
     pub cause: String,
-    /// The way to solve it.
+    /// How to solve the problem.
     pub remedy: String,
 }
 
@@ -40,13 +40,13 @@ impl Problem {
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let line = format!("{} {}; {}", self.subject, self.cause, self.remedy);
-        // Messages of the cluster's users must not control the terminal.
+        // Text written by the cluster's users must not inject terminal escape sequences.
         let line: String = line.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
         f.write_str(&line)
     }
 }
 
-/// Returns all problems, in the order in which to solve them.
+/// Returns all problems, in the order in which they should be solved.
 pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let find: [fn(&ClusterState) -> Vec<Problem>; 7] = [
         servers::find_problems,
@@ -85,7 +85,7 @@ fn condition<'a>(object: &'a Value, r#type: &str) -> Option<&'a Value> {
     items(&object["status"]["conditions"]).iter().find(|condition| condition["type"] == r#type)
 }
 
-/// Returns the first part of a message of a component, which may be long.
+/// Truncates a component's message, which may be long.
 fn shorten(message: &str) -> String {
     const MAX: usize = 300;
     let message = message.trim().trim_end_matches('.');
@@ -93,7 +93,7 @@ fn shorten(message: &str) -> String {
     if short.len() < message.len() { format!("{short}...") } else { short }
 }
 
-/// Returns the cause and the remedy of the only problem as text.
+/// Returns the only problem as text, or an empty string if there is none.
 #[cfg(test)]
 fn only(problems: &[Problem]) -> String {
     let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();

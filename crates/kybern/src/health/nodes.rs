@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// Namespace of the nodes' Leases, which they renew every ten seconds.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-/// The conditions of a node that are problems, with the cause and the remedy.
+/// The node conditions that indicate a problem, each with the cause and the remedy.
 const PRESSURES: [(&str, &str, &str); 4] = [
     (
         "DiskPressure",
@@ -57,7 +57,8 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-/// Returns the seconds by which a node's clock is ahead. It writes its own time into its Lease.
+/// Returns how many seconds a node's clock is ahead of the servers', if that exceeds the tolerance. The node writes its
+/// own time into its Lease.
 fn clock_ahead(node: &str, state: &ClusterState) -> Option<i64> {
     let is_node_lease =
         |lease: &&Value| lease["metadata"]["namespace"] == LEASE_NAMESPACE && lease["metadata"]["name"] == node;

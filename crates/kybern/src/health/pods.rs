@@ -1,5 +1,5 @@
-//! Problems of pods: those that wait for a node or a volume, those whose containers do not start or keep ending, and
-//! those that do not end.
+//! Finds problems with pods: pods that wait for a node or a volume, pods whose containers do not start or keep
+//! crashing, and pods that are stuck terminating.
 
 use super::nodes::is_ready as is_node_ready;
 use super::state::last_failure;
@@ -7,7 +7,7 @@ use super::volumes::explain_claim;
 use super::{ClusterState, GRACE, Problem, condition, items, name, shorten, text, time};
 use serde_json::Value;
 
-/// Parts of the scheduler's messages with their remedies.
+/// Substrings of the scheduler's messages, each with its remedy.
 const SCHEDULING_REMEDIES: [(&str, &str); 10] = [
     ("Insufficient", "lower the requests of its containers, or add a node"),
     ("disk-pressure", "free some disk space on these nodes"),
@@ -20,7 +20,7 @@ const SCHEDULING_REMEDIES: [(&str, &str); 10] = [
     ("untolerated taint", "give it a toleration, or remove a taint with `kubectl taint`"),
     ("nodes are available", "see `kubectl describe nodes`"),
 ];
-/// Reasons for which an image is missing.
+/// The waiting reasons of a container whose image is missing.
 const IMAGE_REASONS: [&str; 6] = [
     "ErrImagePull",
     "ImagePullBackOff",
@@ -29,12 +29,12 @@ const IMAGE_REASONS: [&str; 6] = [
     "ImageInspectError",
     "RegistryUnavailable",
 ];
-/// Parts of errors about images with their remedies.
+/// Substrings of image pull errors, each with its remedy.
 const IMAGE_REMEDIES: [(&str, &str); 7] = [
     ("not found", "check the name and the tag of the image"),
     ("InvalidImageName", "correct the name of the image"),
-    ("denied", "check the name of the image, or add a login to imagePullSecrets"),
-    ("authoriz", "check the name of the image, or add a login to imagePullSecrets"),
+    ("denied", "check the name of the image, or add credentials to imagePullSecrets"),
+    ("authoriz", "check the name of the image, or add credentials to imagePullSecrets"),
     ("x509", "add the registry's CA to /etc/kybern/registries.yaml on the node"),
     ("NeverPull", "copy an archive with the image to /var/lib/kybern/images on the node, or change imagePullPolicy"),
     ("", "check whether the node reaches the registry"),
@@ -44,9 +44,9 @@ const IMAGE_REMEDIES: [(&str, &str); 7] = [
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum PodState {
     Ready,
-    /// It has completed, or is being deleted.
+    /// The pod has completed or is being deleted.
     Ended,
-    /// It is new.
+    /// The pod is new and not ready yet.
     Starting,
     Failing {
         cause: String,
@@ -67,7 +67,7 @@ pub struct PodCounts {
     pub failing: usize,
 }
 
-/// Counts the pods.
+/// Counts the pods by state.
 pub fn count_pods(state: &ClusterState) -> PodCounts {
     let mut counts = PodCounts::default();
     for pod in state.list("pods") {
@@ -81,7 +81,7 @@ pub fn count_pods(state: &ClusterState) -> PodCounts {
     counts
 }
 
-/// Returns the problems. Pods with the same cause are one problem.
+/// Returns the problems of all pods. Pods with the same cause are reported as one problem.
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut found: Vec<(Problem, usize)> = Vec::new();
     for pod in state.list("pods") {
@@ -141,7 +141,7 @@ fn unready_node<'a>(pod: &'a Value, state: &ClusterState) -> Option<&'a str> {
 
 fn explain_deletion(pod: &Value, state: &ClusterState) -> PodState {
     if let Some(node) = unready_node(pod, state) {
-        let cause = format!("cannot end, because its node {node} is not Ready");
+        let cause = format!("cannot terminate, because its node {node} is not Ready");
         return failing(cause, "repair the node; if it is gone for good, `kubectl delete node`");
     }
     match items(&pod["metadata"]["finalizers"]).first() {
@@ -149,11 +149,11 @@ fn explain_deletion(pod: &Value, state: &ClusterState) -> PodState {
             format!("cannot be deleted, because it waits for {}", text(finalizer)),
             "check the program that sets this finalizer",
         ),
-        None => failing("does not end", "see `journalctl -u kybern-agent` on its node"),
+        None => failing("is stuck terminating", "see `journalctl -u kybern-agent` on its node"),
     }
 }
 
-/// Explains why a pod has no node. The reason can be a volume.
+/// Explains why a pod is not scheduled. The reason can be one of its volumes.
 fn explain_scheduling(pod: &Value, message: &str, state: &ClusterState) -> PodState {
     let claims = items(&pod["spec"]["volumes"]).iter();
     for claim_name in claims.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str()) {
@@ -173,14 +173,14 @@ fn explain_scheduling(pod: &Value, message: &str, state: &ClusterState) -> PodSt
     if message.is_empty() {
         return PodState::Starting;
     }
-    // The rest of the message is about pods with a lower priority.
+    // The rest of the message is about preempting pods with a lower priority.
     let message = message.split(" preemption:").next().unwrap_or_default();
     let remedy =
         SCHEDULING_REMEDIES.iter().find(|(substring, _)| message.contains(substring)).map(|(_, remedy)| *remedy);
     failing(format!("waits for a node: {}", shorten(message)), remedy.unwrap_or("change its spec"))
 }
 
-/// Explains why a container does not run. None if it runs, or will soon run.
+/// Explains why a container is not running. Returns None if it is running or about to start.
 fn explain_container(pod: &Value, status: &Value, state: &ClusterState) -> Option<PodState> {
     let (container, waiting) = (text(&status["name"]), &status["state"]["waiting"]);
     let (reason, message) = (text(&waiting["reason"]), text(&waiting["message"]));
@@ -201,11 +201,11 @@ fn explain_container(pod: &Value, status: &Value, state: &ClusterState) -> Optio
     Some(failing(cause, "correct the container in its spec, or create what is missing"))
 }
 
-/// Explains why a container has ended.
+/// Explains why a container has terminated.
 fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &ClusterState) -> PodState {
     if terminated["reason"] == "OOMKilled" {
         let cause = format!("has a container {container} that needs more memory than its limit");
-        return failing(cause, "raise resources.limits.memory, or let the program use less");
+        return failing(cause, "raise resources.limits.memory, or reduce the program's memory use");
     }
     let is_probe_failure = |warning: &&str| warning.contains("iveness probe") || warning.contains("tartup probe");
     if let Some(warning) = state.last_warning(pod).filter(is_probe_failure) {
@@ -219,7 +219,7 @@ fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &Clu
     failing(format!("has a container {container} that keeps ending with code {code}{last_line}"), remedy)
 }
 
-/// Returns the arguments that name a pod for kubectl.
+/// Returns the kubectl arguments that identify a pod.
 fn kubectl_name(pod: &Value) -> String {
     let metadata = &pod["metadata"];
     format!("-n {} {}", text(&metadata["namespace"]), text(&metadata["name"]))
@@ -302,7 +302,7 @@ mod tests {
         assert!(found.starts_with("pod shop/web (and 1 more) runs on the node lost, which is not Ready"), "{found}");
         let mut deleted = pod("lost", json!({}));
         deleted["metadata"]["deletionTimestamp"] = "2026-01-01T00:30:00Z".into();
-        assert!(explain(vec![deleted.clone()]).contains("cannot end, because its node lost is not Ready"));
+        assert!(explain(vec![deleted.clone()]).contains("cannot terminate, because its node lost is not Ready"));
         deleted["spec"]["nodeName"] = "good".into();
         deleted["metadata"]["finalizers"] = json!(["example.org/wait"]);
         assert!(explain(vec![deleted]).contains("it waits for example.org/wait"));

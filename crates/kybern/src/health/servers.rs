@@ -3,7 +3,7 @@
 use super::{ClusterState, Problem, ServerState};
 use crate::roles::members::{DIFFERS, INCOMPLETE_LOG};
 
-/// Difference between two clocks in milliseconds from which on certificates, tokens and Leases can fail.
+/// Clock skew in milliseconds above which certificates, tokens and Leases can fail.
 pub(super) const MAX_CLOCK_OFFSET: i64 = 2_000;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
@@ -14,7 +14,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
         let majority = voters / 2 + 1;
         problems.push(Problem::new(
             "the cluster",
-            format!("is not available: {failed} of its {voters} servers do not work"),
+            format!("is not available: {failed} of its {voters} servers are not working"),
             format!("start at least {majority} of them; if they are lost for good, see `kybern server recover`"),
         ));
     }
@@ -23,15 +23,16 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-/// Names the servers whose data differs while it is unknown whose is damaged: only a comparison can tell.
+/// Reports servers whose data differs when it is unknown which of them is damaged. The administrator has to compare
+/// their snapshots.
 fn find_differences(servers: &[ServerState]) -> Option<Problem> {
     let differing = servers.iter().filter(|server| server.entry.disk == DIFFERS);
     let names: Vec<&str> = differing.map(|server| server.entry.name.as_str()).collect();
-    let remedy = "start all servers; if it stays so, save a snapshot on each with `kybern snapshot save --local FILE`, \
+    let remedy = "start all servers; if it persists, save a snapshot on each with `kybern snapshot save --local FILE`, \
                   compare them with `kybern snapshot diff FILE --to FILE`, and remove the server with the wrong data";
     let problem = || {
         let subject = format!("the servers {}", names.join(" and "));
-        Problem::new(subject, "have different data, and it is unknown whose is damaged", remedy)
+        Problem::new(subject, "have different data, and it is unknown which copy is damaged", remedy)
     };
     (!names.is_empty()).then(problem)
 }
@@ -57,14 +58,14 @@ fn check_server(server: &ServerState, all: &[ServerState]) -> Vec<Problem> {
     }
     if entry.log.ends_with(INCOMPLETE_LOG) {
         add(
-            "has a log that is too short for a server that is away",
+            "has a log that is too short for a server that is down",
             "start that server, and do not lose the other one",
         );
     }
     if !failed_upgrade.is_empty() {
         add(
             &format!("has its old version, because the last upgrade failed: {failed_upgrade}"),
-            "solve this, and run `kybern upgrade` again",
+            "fix the cause, and run `kybern upgrade` again",
         );
     }
     // Only the servers are compared with each other: the clock of this machine may be wrong.
@@ -134,7 +135,7 @@ mod tests {
         let lost = ServerState { problem: "does not respond".into(), ..server("b", "votes") };
         let servers = vec![server("a", "votes"), lost.clone(), lost];
         let found = find_problems(&ClusterState { servers, ..ClusterState::default() });
-        let expected = "the cluster is not available: 2 of its 3 servers do not work; start at least 2 of them";
+        let expected = "the cluster is not available: 2 of its 3 servers are not working; start at least 2 of them";
         assert!(found[0].to_string().starts_with(expected), "{}", found[0]);
     }
 }

@@ -15,7 +15,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The kinds that are read: group, version, plural, and a selector of fields.
+/// The kinds that are read: group, version, plural and field selector.
 const KINDS: [(&str, &str, &str, &str); 11] = [
     ("", "v1", "nodes", ""),
     ("", "v1", "pods", ""),
@@ -34,14 +34,14 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of containers whose logs are read.
 const MAX_LOGS: usize = 20;
 
-/// A server.
+/// The state of a server.
 #[derive(Debug, Clone, Default)]
 pub struct ServerState {
-    /// Its part in the cluster.
+    /// The server's entry in the member list.
     pub entry: ServerEntry,
     /// The reason why it is not ready. Empty if it is ready, and for a witness.
     pub problem: String,
-    /// The reason why its last upgrade failed, or an empty text.
+    /// The reason why its last upgrade failed, or an empty string.
     pub failed_upgrade: String,
     /// Milliseconds by which its clock is ahead of this machine's.
     pub clock_offset: i64,
@@ -54,13 +54,13 @@ pub struct ClusterState {
     pub now: Timestamp,
     /// The servers.
     pub servers: Vec<ServerState>,
-    /// True if the servers have a majority. Otherwise there are no objects here.
+    /// True if the servers have a quorum. If false, `objects` is empty.
     pub has_quorum: bool,
-    /// The objects by the plural of their kind.
+    /// The objects, keyed by the plural name of their resource.
     pub objects: BTreeMap<&'static str, Vec<Value>>,
     /// The state of all manifests.
     pub manifests: Vec<ManifestRecord>,
-    /// The last lines of the logs of containers that have failed, by `NAMESPACE/POD/CONTAINER`.
+    /// The last log line of each failed container, keyed by `NAMESPACE/POD/CONTAINER`.
     pub logs: BTreeMap<String, String>,
 }
 
@@ -68,12 +68,12 @@ impl ClusterState {
     /// Reads the state.
     ///
     /// # Errors
-    /// Fails if no server responds, or if the user is no administrator.
+    /// Fails if no server responds, or if the user is not an administrator.
     pub async fn load(connection: &HttpConfig) -> Result<Self> {
         let api = HttpTransport::new(connection.clone())?;
         let (members, has_quorum) = match find_members(&api, false).await {
             Ok(members) => (members, true),
-            // Without a majority, a server only knows what it has seen last.
+            // Without a quorum, a server can only return its possibly stale copy of the member list.
             Err(error) => (find_members(&api, true).await.map_err(|_| error)?, false),
         };
         let servers = join_all(members.into_iter().map(|entry| load_server(connection, entry))).await;
@@ -97,7 +97,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Reads the end of the logs of containers that have failed. Without them, the explanations are shorter.
+    /// Reads the last log line of failed containers. Errors are ignored: a missing log only shortens the explanation.
     async fn load_logs(&mut self, api: &HttpTransport) {
         let failed = self.list("pods").iter().flat_map(|pod| {
             let statuses = ["initContainerStatuses", "containerStatuses"].map(|key| items(&pod["status"][key]));
@@ -133,7 +133,7 @@ impl ClusterState {
     }
 }
 
-/// Returns the state in which a container has ended with an error, if it is restarted for this reason.
+/// Returns the `terminated` state of a container that exited with an error and is not running again.
 pub(super) fn last_failure(status: &Value) -> Option<&Value> {
     let terminated = [&status["state"]["terminated"], &status["lastState"]["terminated"]];
     let terminated = terminated.into_iter().find(|terminated| !terminated.is_null())?;
@@ -143,8 +143,7 @@ pub(super) fn last_failure(status: &Value) -> Option<&Value> {
 
 async fn find_members(api: &HttpTransport, is_stale: bool) -> Result<Vec<ServerEntry>> {
     let request = serde_json::to_vec(&ServersRequest { is_stale, ..ServersRequest::default() })?;
-    let members =
-        api.post_raw(members::PATH, request.into()).await.context("cannot ask the cluster for its servers")?;
+    let members = api.post_raw(members::PATH, request.into()).await.context("cannot list the cluster's servers")?;
     serde_json::from_slice(&members).context("cannot read the server's response")
 }
 
@@ -171,21 +170,21 @@ async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus,
     let api = HttpTransport::new(config)?;
     let problem = match api.get_raw("/readyz").await {
         Ok(_) => String::new(),
-        // Only a server that responds lists its checks.
+        // A message without failed checks means that the server did not respond.
         Err(status) => failed_checks(&status.message).with_context(|| status.message.clone())?,
     };
     let request = HostRequest { node: None, action: HostAction::Health };
     let clock = SystemClock::default();
     let sent_at = clock.now();
     let response = match api.post_raw(upgrade::PATH, upgrade::encode(&request, &[])?).await {
-        // Not every administrator may read it, and not every version has it.
+        // Some administrators lack the permission for this endpoint, and some versions do not have it.
         Err(status) if matches!(status.reason, Reason::Forbidden | Reason::NotFound) => {
             return Ok((HostStatus::default(), 0, problem));
         }
         response => response?,
     };
     let status: HostStatus = serde_json::from_slice(&response).context("cannot read the response")?;
-    // The server has read its clock between these two times.
+    // The server read its clock between sending the request and receiving the response.
     let midpoint = (sent_at.as_millisecond() + clock.now().as_millisecond()) / 2;
     let clock_offset = status.time - midpoint;
     Ok((status, clock_offset, problem))

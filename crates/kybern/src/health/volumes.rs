@@ -37,11 +37,11 @@ pub(super) fn explain_claim(claim: &Value, state: &ClusterState) -> Option<(Stri
     let Some(class) = class else {
         return explain(
             format!("waits for the StorageClass {class_name}, which does not exist"),
-            "create it, or name one of `kubectl get storageclass`",
+            "create it, or choose one from `kubectl get storageclass`",
         );
     };
     if let Some(warning) = warning {
-        return explain(format!("has no volume: {warning}"), "solve this; the claim is tried again");
+        return explain(format!("has no volume: {warning}"), "fix the cause; provisioning is retried");
     }
     let is_new = time(&claim["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE);
     // These volumes are created for the first pod that uses them.
@@ -69,7 +69,7 @@ mod tests {
             (json!({"storageClassName": ""}), "Pending", "", "waits for a PersistentVolume that fits"),
             (json!({"storageClassName": "none"}), "Pending", "", "the StorageClass none, which does not exist"),
             (json!({"storageClassName": "late"}), "Pending", "", ""),
-            (json!({"storageClassName": "late"}), "Pending", "no space.", "has no volume: no space; solve this"),
+            (json!({"storageClassName": "late"}), "Pending", "no space.", "has no volume: no space; fix the cause"),
             (json!({"storageClassName": "now"}), "Pending", "", "waits for the provisioner example.org"),
         ] {
             let metadata = json!({"namespace": "shop", "name": "data", "uid": "u", "creationTimestamp": created});

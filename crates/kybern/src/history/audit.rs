@@ -1,4 +1,4 @@
-//! Finds the users who have changed an object in the audit log of this server. Each server only logs its own requests.
+//! Searches this server's audit log for the users who changed an object. A server logs only the requests it handled.
 
 use super::{Change, ChangeKind};
 use crate::snapshot::objects::ObjectId;
@@ -17,14 +17,15 @@ struct AuditedWrite {
     manager: String,
     subresource: String,
     time: String,
-    /// Seconds since 1970 in which the request was received, and in which it was answered.
+    /// Unix times, in seconds, at which the request was received and the response was sent.
     seconds: (i64, i64),
 }
 
-/// Adds users and ids of requests to the changes, where the log leaves no doubt.
+/// Adds the user and the audit ID to each change for which the log is unambiguous.
 pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
     let mut writes: Vec<AuditedWrite> = files(log).iter().flat_map(|file| read(file, id)).collect();
-    // The requests of changes without a time are found between those of the others.
+    // Match changes with a timestamp first. The requests of the other changes must lie between those of their
+    // neighbours.
     for has_time in [true, false] {
         for index in 0..changes.len() {
             if changes[index].second().is_some() != has_time {
@@ -59,7 +60,7 @@ impl AuditedWrite {
         let is_write = ["create", "update", "patch", "delete"].contains(&verb);
         let is_successful = tree::int(&event, "responseStatus.code").is_some_and(|code| (200..300).contains(&code));
         let resource = (text("objectRef.apiGroup"), text("objectRef.resource"), text("objectRef.namespace"));
-        // The path of a creation does not contain the name.
+        // The URL of a create request does not contain the name.
         let name = text("objectRef.name");
         let name_matches = name == id.name || (name.is_empty() && verb == "create");
         if !is_write || !is_successful || resource != (id.group, id.plural, id.namespace) || !name_matches {
@@ -81,7 +82,8 @@ impl AuditedWrite {
         })
     }
 
-    /// Returns true if this request may have made a change, which happened between two times if its own is unknown.
+    /// Returns true if this request may have made the change. A change without a timestamp happened between `earliest`
+    /// and `latest`.
     fn matches(&self, change: &Change, (earliest, latest): (i64, i64)) -> bool {
         let (received, responded) = self.seconds;
         let time_matches = match change.second() {
@@ -99,7 +101,7 @@ impl AuditedWrite {
     }
 }
 
-/// Returns the manager of a write: the parameter of the request, or the beginning of the user agent.
+/// Returns the field manager of a write: the `fieldManager` parameter, or else the user agent up to the first slash.
 fn manager(uri: &str, user_agent: &str) -> String {
     let query = uri.split_once('?').map_or("", |(_, query)| query);
     let mut parameters = form_urlencoded::parse(query.as_bytes());
@@ -119,7 +121,7 @@ fn files(log: &Path) -> Vec<PathBuf> {
     siblings.map(|entry| entry.path()).filter(is_rotated).chain([log.to_owned()]).collect()
 }
 
-/// Returns the writes of an object in one file. A user who may not read the log gets none.
+/// Returns the writes to an object that are logged in one file, or an empty list if the file cannot be read.
 fn read(file: &Path, id: ObjectId<'_>) -> Vec<AuditedWrite> {
     let Ok(file) = File::open(file) else { return Vec::new() };
     let lines = BufReader::new(file).split(b'\n').map_while(Result::ok);

@@ -1,11 +1,11 @@
-//! The differences of two states of an object, field by field.
+//! Compares two states of an object, field by field.
 
 use crate::snapshot::objects::remove_noise;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The fields by which items of a list are recognised.
+/// The fields that can identify the items of a list.
 const ITEM_KEYS: [&str; 5] = ["name", "type", "uid", "key", "ip"];
 
 /// A field that was changed.
@@ -13,7 +13,7 @@ const ITEM_KEYS: [&str; 5] = ["name", "type", "uid", "key", "ip"];
 pub struct FieldChange {
     /// Path of the field, for example `spec.containers[name="web"].image`.
     pub path: String,
-    /// The former value. None if the field was absent, or if it is not known.
+    /// The previous value. None if the field was absent, or if the value is not known.
     #[serde(rename = "from", skip_serializing_if = "Option::is_none")]
     pub old: Option<Value>,
     /// The new value. None if the field was removed, or if it is not known.
@@ -59,7 +59,7 @@ fn compare(path: String, old: Option<&Value>, new: Option<&Value>, changes: &mut
     }
 }
 
-/// Compares the items of two lists, which the field `key` distinguishes.
+/// Compares the items of two lists, pairing them by the field `key`.
 fn compare_items(path: &str, key: &str, (old, new): (&[Value], &[Value]), changes: &mut Vec<FieldChange>) {
     let position = |items: &[Value], id: &Value| items.iter().position(|item| item[key] == *id);
     let added = new.iter().filter(|item| position(old, &item[key]).is_none());
@@ -71,7 +71,7 @@ fn compare_items(path: &str, key: &str, (old, new): (&[Value], &[Value]), change
     }
 }
 
-/// Returns the field that distinguishes the items of both lists. None if there is no such field.
+/// Returns a field that uniquely identifies the items of both lists, or None if there is no such field.
 fn item_key(old: &[Value], new: &[Value]) -> Option<&'static str> {
     let is_unique = |items: &[Value], key: &str| {
         let ids: Vec<&str> = items.iter().filter_map(|item| item.get(key)?.as_str()).collect();

@@ -1,7 +1,7 @@
 //! The history of an object: who has changed which fields, and when.
 //!
-//! It follows from past states of the object, which come from the API and from snapshots, and from their managed fields.
-//! [`fields`] compares two states, and [`audit`] finds the users in the audit log.
+//! The history is derived from past states of the object, which come from the API and from snapshots, and from their
+//! managed fields. [`fields`] compares two states, and [`audit`] finds the users in the audit log.
 
 pub mod audit;
 mod fields;
@@ -18,9 +18,10 @@ use serde_json::Value;
 /// A state of an object.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PastState {
-    /// The revision of the write that led to it. For an object that did not exist, a revision at which it was missing.
+    /// The revision of the write that produced this state. If the object did not exist, a revision at which it was
+    /// missing.
     pub revision: u64,
-    /// The object was still in this state at this revision.
+    /// The latest revision at which the object is known to have been in this state.
     pub until: u64,
     /// The object as the API shows it. None if it did not exist.
     pub object: Option<Value>,
@@ -38,7 +39,7 @@ pub enum ChangeKind {
     Deleted,
 }
 
-/// A manager that has written the object.
+/// A field manager that has written the object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Writer {
@@ -53,28 +54,29 @@ pub struct Writer {
     pub time: String,
 }
 
-/// A change of an object. Between two snapshots, it combines all writes.
+/// A change to an object. All writes between two snapshots are combined into one change.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Change {
     /// The revision of the write. None if it is no longer known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// Its kind.
+    /// The kind of the change.
     pub change: ChangeKind,
-    /// Its time, if it is known.
+    /// The time of the change, or empty if it is not known.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time: String,
-    /// The managers that wrote. Managed fields do not show who has deleted an object or removed fields.
+    /// The field managers that made the change. Managed fields do not show who deleted an object or removed fields.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub writers: Vec<Writer>,
     /// The user, if the audit log has the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// The id of the request in the audit log.
+    /// The ID of the request in the audit log.
     #[serde(rename = "auditID", skip_serializing_if = "Option::is_none")]
     pub audit_id: Option<String>,
-    /// The changed fields. Without a revision, those that the manager has set, without their values.
+    /// The changed fields. If `revision` is None, these are the fields that the manager owns, and the values are
+    /// missing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<FieldChange>,
 }
@@ -85,12 +87,12 @@ impl Change {
         Self { revision, change, time: time.to_owned(), writers, user: None, audit_id: None, fields }
     }
 
-    /// Returns its time in seconds since 1970.
+    /// Returns the time of the change as Unix time in seconds.
     fn second(&self) -> Option<i64> {
         self.time.parse().ok().map(Timestamp::as_second)
     }
 
-    /// Adds the managers, whose last write is the time of the change.
+    /// Sets the managers, which must be sorted newest first. The newest write gives the time of the change.
     fn written_by(mut self, entries: Vec<ManagedFieldsEntry>) -> Self {
         if let Some(newest) = entries.first() {
             self.time.clone_from(&newest.time);
@@ -107,8 +109,8 @@ impl From<ManagedFieldsEntry> for Writer {
     }
 }
 
-/// Returns the changes between past states, which are sorted newest first. Changes before the first known state follow
-/// from its managed fields.
+/// Returns the changes between past states, which are sorted newest first. Changes before the first known state are
+/// derived from its managed fields.
 pub fn changes(states: &[PastState], is_secret: bool) -> Vec<Change> {
     let pairs = states.iter().zip(states.iter().skip(1));
     let mut changes: Vec<Change> = pairs.filter_map(|(newer, older)| change(older, newer, is_secret)).collect();
@@ -142,8 +144,8 @@ fn change(older: &PastState, newer: &PastState, is_secret: bool) -> Option<Chang
     }
 }
 
-/// Returns the managers that wrote between two states, the last one first. `sets_fields` is true if fields were added or
-/// changed, which always has a manager.
+/// Returns the managers that wrote between two states, newest first. `sets_fields` is true if fields were added or
+/// changed; such a change always has a manager.
 fn writers(old: Option<&Value>, new: &Value, sets_fields: bool) -> Vec<ManagedFieldsEntry> {
     let before = old.map(read_entries).unwrap_or_default();
     let mut entries = read_entries(new);
@@ -162,7 +164,7 @@ fn writers(old: Option<&Value>, new: &Value, sets_fields: bool) -> Vec<ManagedFi
     if !found.is_empty() || !sets_fields {
         return found;
     }
-    // Two writes of the same fields within a second have equal entries. The manager is the one that wrote last.
+    // Two writes of the same fields within a second leave the entries unchanged. Assume the most recent manager.
     entries.truncate(1);
     entries
 }
@@ -179,10 +181,10 @@ fn earlier_changes(object: &Value) -> Vec<Change> {
     updates.chain([created]).collect()
 }
 
-/// Returns the paths of the fields in a set, without those that contain others.
+/// Returns the paths of the leaf fields in a set.
 fn paths(fields: &FieldSet) -> Vec<String> {
     let all = fields.common_paths(fields);
-    // A path is followed by those below it.
+    // Each path is directly followed by the paths of its children.
     let contains_next = |index: usize| {
         let suffix = all.get(index + 1).and_then(|next: &String| next.strip_prefix(all[index].as_str()));
         suffix.is_some_and(|suffix| suffix.starts_with(['.', '[']))

@@ -5,7 +5,7 @@ use super::{DEFAULTS, KindMetrics, add_resources, items, text};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
-/// The beginning of the labels with the roles of a node.
+/// The prefix of the labels that hold a node's roles.
 const ROLE_LABEL_PREFIX: &str = "node-role.kubernetes.io/";
 
 pub(super) const KINDS: &[KindMetrics] = &[

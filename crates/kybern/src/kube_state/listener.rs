@@ -1,4 +1,4 @@
-//! Serves the metrics over HTTPS, for clients whose token may read them.
+//! Serves the metrics over HTTPS to clients whose token is authorized to read them.
 
 use super::{all_kinds, encode_kind};
 use bytes::Bytes;
@@ -29,17 +29,18 @@ use tokio_util::task::TaskTracker;
 
 /// The path of the metrics.
 const PATH: &str = "/metrics";
-/// The path that a client's role must allow. The names of all objects are more than the server's own metrics reveal.
+/// The path that a client's role must allow. It differs from `PATH` because these metrics reveal the names of all
+/// objects, which the server's own metrics do not.
 const ALLOWED_PATH: &str = "/metrics/kube-state";
 const ACCESS_REVIEW_PATH: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-/// Maximum number of responses at a time. Each can need the text of all pods in memory.
+/// Maximum number of concurrent responses. Each can hold the metrics of all pods in memory.
 const MAX_RESPONSES: usize = 8;
-/// Number of newer connections after which one without an authorized request is closed.
+/// A connection without an authorized request is closed once this many newer connections have been accepted.
 const MAX_UNAUTHORIZED: usize = 64;
 /// Time limits for a TLS handshake and for the header of a request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(90);
-/// Pause after a failed accept, which usually means that there are no file descriptors.
+/// Pause after a failed accept, which usually means that the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
@@ -94,7 +95,7 @@ impl KubeStateListener {
         connections.wait().await;
     }
 
-    /// Serves a connection. `displaced` closes it, unless it has had an authorized request.
+    /// Serves a connection. Cancelling `displaced` closes it, unless it has had an authorized request.
     async fn serve_until_displaced(&self, stream: TcpStream, displaced: CancellationToken) {
         let is_authorized = Arc::new(AtomicBool::new(false));
         let mut connection = std::pin::pin!(self.serve_connection(stream, is_authorized.clone()));
@@ -133,7 +134,7 @@ impl KubeStateListener {
             StatusCode::UNAUTHORIZED => {
                 return error_response(StatusCode::UNAUTHORIZED, "send the token of a ServiceAccount");
             }
-            code => return error_response(code, "a role must allow to get the path /metrics/kube-state"),
+            code => return error_response(code, "a role must allow the verb get on the path /metrics/kube-state"),
         }
         // The semaphore is never closed.
         let permit = self.responses.clone().acquire_owned().await.ok();
@@ -145,7 +146,7 @@ impl KubeStateListener {
         response
     }
 
-    /// Asks the API, with the client's own token, whether the client may read the metrics.
+    /// Checks with a SelfSubjectAccessReview, sent with the client's token, whether the client may read the metrics.
     async fn check_access(&self, token: Option<&HeaderValue>) -> StatusCode {
         let Some(token) = token else { return StatusCode::UNAUTHORIZED };
         let attributes = json!({"verb": "get", "path": ALLOWED_PATH});
@@ -245,9 +246,9 @@ mod tests {
             newest.flush().await.unwrap();
             newest.read_exact(&mut status).await.unwrap();
             assert_eq!(&status, b"HTTP/1.1 200");
-            assert!(connections[0].read_u8().await.is_err(), "the oldest one is closed");
+            assert!(connections[0].read_u8().await.is_err(), "the oldest connection is closed");
         };
-        tokio::time::timeout(HEADER_TIMEOUT, scrape).await.expect("no wait for idle connections");
+        tokio::time::timeout(HEADER_TIMEOUT, scrape).await.expect("the scrape does not wait for idle connections");
         stop.cancel();
     }
 }

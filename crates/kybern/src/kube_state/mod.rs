@@ -1,6 +1,6 @@
-//! Metrics about the state of the cluster's objects, under the names of kube-state-metrics. They are computed from the
-//! server's watch caches, and only for requests. Metrics whose labels are an object's own labels are left out, as
-//! kube-state-metrics does by default.
+//! Metrics about the state of the cluster's objects, with the same names as in kube-state-metrics. They are computed on
+//! request from the server's watch caches. Metrics that export an object's labels are left out, as kube-state-metrics
+//! does by default.
 
 mod cluster;
 mod listener;
@@ -23,19 +23,19 @@ pub struct KindMetrics {
     pub group: &'static str,
     /// Plural name.
     pub resource: &'static str,
-    /// The label with the name of an object. Objects with a namespace also have the label `namespace`.
+    /// The label that holds an object's name. Namespaced objects also have the label `namespace`.
     pub label: &'static str,
-    /// True if the uid is a label too.
+    /// True if the samples also have a `uid` label.
     pub has_uid: bool,
-    /// Metrics whose value is a field: name and JSON pointer. A missing number counts as zero.
+    /// Metrics whose value is a field, as pairs of metric name and JSON pointer. A missing field counts as zero.
     pub counts: &'static [(&'static str, &'static str)],
-    /// Such metrics that are left out if the field is missing.
+    /// Like `counts`, but the metric is left out if the field is missing.
     pub values: &'static [(&'static str, &'static str)],
     /// Adds the other metrics.
     pub add: fn(&Value, &mut ObjectSamples<'_>),
 }
 
-/// The values of most kinds.
+/// Defaults for the fields that a kind does not set.
 const DEFAULTS: KindMetrics =
     KindMetrics { group: "", resource: "", label: "", has_uid: false, counts: &[], values: &[], add: |_, _| {} };
 
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Returns the samples of an object of a kind, without the labels that name the object.
+    /// Returns an object's samples as text, without the labels for its namespace and name.
     pub fn encode(resource: &str, object: &Value) -> String {
         let kind = all_kinds().find(|kind| kind.resource == resource).expect("a kind with metrics");
         let mut samples = Samples::default();
@@ -158,7 +158,7 @@ mod tests {
             for (metric, _) in kind.counts.iter().chain(kind.values) {
                 assert!(metrics.insert(*metric), "{metric} has two definitions");
             }
-            // An empty object must not stop the others.
+            // An empty object must not cause a panic.
             encode(kind.resource, &serde_json::json!({}));
         }
     }

@@ -17,7 +17,7 @@ pub(super) const KINDS: &[KindMetrics] = &[KindMetrics {
     ..DEFAULTS
 }];
 
-/// The metrics of containers, and those of init containers.
+/// The metric names for one type of container: regular or init.
 struct ContainerMetrics {
     field: &'static str,
     info: &'static str,

@@ -1,4 +1,4 @@
-//! The text format of Prometheus.
+//! Writes samples in the Prometheus text format.
 
 use jiff::Timestamp;
 use kybern_api::meta::quantity::Quantity;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The samples of one kind by metric, since all samples of a metric must follow each other.
+/// The samples of one kind, grouped by metric because the format requires a metric's samples to be contiguous.
 #[derive(Debug, Default)]
 pub struct Samples(BTreeMap<&'static str, String>);
 
@@ -23,19 +23,19 @@ impl Samples {
 /// Adds the samples of one object.
 pub struct ObjectSamples<'a> {
     samples: &'a mut Samples,
-    /// The labels of all samples.
+    /// The encoded labels that all samples of the object share.
     labels: String,
 }
 
 impl<'a> ObjectSamples<'a> {
-    /// Begins an object. `labels` name it.
+    /// Starts the samples of an object. `labels` identify the object.
     pub fn new(samples: &'a mut Samples, labels: &[(&str, &str)]) -> Self {
         let mut text = String::new();
         labels.iter().for_each(|label| write_label(&mut text, *label));
         Self { samples, labels: text }
     }
 
-    /// Adds a sample with further labels.
+    /// Adds a sample with `labels` in addition to the object's labels.
     pub fn add(&mut self, metric: &'static str, labels: &[(&str, &str)], value: f64) {
         let text = self.samples.0.entry(metric).or_default();
         text.push_str(metric);
@@ -46,26 +46,26 @@ impl<'a> ObjectSamples<'a> {
         _ = writeln!(text, "}} {value}");
     }
 
-    /// Adds a sample whose labels are the information.
+    /// Adds an info sample: its value is always 1, and the labels carry the information.
     pub fn info(&mut self, metric: &'static str, labels: &[(&str, &str)]) {
         self.add(metric, labels, 1.0);
     }
 
-    /// Adds a number, a quantity, a boolean value or a time, if the object has it.
+    /// Adds a sample if `value` is a number, a quantity, a boolean or a timestamp.
     pub fn value(&mut self, metric: &'static str, value: &Value) {
         if let Some(value) = to_number(value) {
             self.add(metric, &[], value);
         }
     }
 
-    /// Adds a sample for each possible value of a label. That of the current one is 1.
+    /// Adds a sample for each possible value of a label: 1 for the current value and 0 for the others.
     pub fn state(&mut self, metric: &'static str, label: &str, possible_values: &[&str], current: &str) {
         for value in possible_values {
             self.add(metric, &[(label, value)], f64::from(u8::from(*value == current)));
         }
     }
 
-    /// Adds a sample for each possible status of a condition. `labels` name the condition.
+    /// Adds a sample for each possible status of a condition. `labels` identify the condition.
     pub fn condition(&mut self, metric: &'static str, labels: &[(&str, &str)], key: &str, status: &str) {
         for value in ["true", "false", "unknown"] {
             let labels = [labels, &[(key, value)]].concat();
@@ -88,7 +88,7 @@ fn write_label(text: &mut String, (name, value): (&str, &str)) {
     text.push_str("\",");
 }
 
-/// Returns a value as a number. Times are seconds since 1970.
+/// Converts a value to a number. Timestamps become Unix time in seconds.
 pub fn to_number(value: &Value) -> Option<f64> {
     match value {
         Value::Number(number) => number.as_f64(),

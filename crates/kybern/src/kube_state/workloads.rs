@@ -166,7 +166,7 @@ fn add_deployment(object: &Value, samples: &mut ObjectSamples<'_>) {
     }
 }
 
-/// Returns a number, or a percentage of the replicas.
+/// Resolves an IntOrString, which is either a number or a percentage of `replicas`.
 fn resolve_int_or_percent(value: &Value, replicas: f64, round: fn(f64) -> f64) -> Option<f64> {
     match value.as_str() {
         Some(text) => text.strip_suffix('%')?.parse::<f64>().ok().map(|percent| round(percent * replicas / 100.0)),
@@ -219,7 +219,7 @@ fn add_cron_job(object: &Value, samples: &mut ObjectSamples<'_>) {
     }
 }
 
-/// Returns the time after the last run, or after the creation.
+/// Returns the first scheduled time after the last run, or after the creation if the CronJob has never run.
 fn next_schedule(object: &Value, schedule: &str, zone: &str) -> Option<Timestamp> {
     let last = object["status"]["lastScheduleTime"].as_str();
     let after = last.or_else(|| object["metadata"]["creationTimestamp"].as_str())?.parse().ok()?;
@@ -233,7 +233,7 @@ fn add_autoscaler(object: &Value, samples: &mut ObjectSamples<'_>) {
         samples.condition("kube_horizontalpodautoscaler_status_condition", &labels, "status", status);
     }
     for metric in items(&object["status"]["currentMetrics"]) {
-        // The other fields have the name of the type.
+        // The metric's only field of type object is its source, whose field name depends on the metric's type.
         let Some(source) = metric.as_object().and_then(|fields| fields.values().find(|field| field.is_object())) else {
             continue;
         };

@@ -13,14 +13,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Annotation of an object that a manifest has created: the path of the file. All other objects are never pruned, also
-/// if a manifest has changed them.
+/// Annotation on objects that a manifest created; its value is the path of the file. Objects without it are never
+/// pruned, even if a manifest has changed them.
 const OWNER_ANNOTATION: &str = "kybern.io/manifest";
 /// Field manager.
 pub const MANAGER: &str = "kybern-manifests";
-/// Time for which a manifest waits until the custom resources that it defines are served.
+/// How long to wait for the custom resources that a manifest defines to be served.
 const KIND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of attempts to delete an object that others change at the same time.
+/// Number of attempts to delete an object that other clients are modifying concurrently.
 const DELETE_ATTEMPTS: usize = 10;
 /// Fields that the server sets. Exported objects have them.
 const SYSTEM_FIELDS: [&str; 6] =
@@ -30,7 +30,7 @@ const SYSTEM_FIELDS: [&str; 6] =
 pub struct Applier<'a> {
     /// Sends requests with all permissions.
     pub api: &'a dyn Transport,
-    /// The custom resources.
+    /// The custom resources that are currently served.
     pub custom_kinds: watch::Receiver<Arc<[Arc<KindDef>]>>,
 }
 
@@ -38,7 +38,7 @@ impl Applier<'_> {
     /// Applies all objects. Continues after an error.
     ///
     /// # Errors
-    /// Fails with the first error, and the number of further ones.
+    /// Fails with the first error and the number of additional errors.
     pub async fn apply(&self, file: &str, objects: Vec<ManifestObject>) -> Result<()> {
         let deadline = Instant::now() + KIND_TIMEOUT;
         let mut errors = Vec::new();
@@ -51,7 +51,7 @@ impl Applier<'_> {
         match errors.as_slice() {
             [] => Ok(()),
             [only_error] => bail!("{only_error}"),
-            [first, others @ ..] => bail!("{first} (and {} further errors)", others.len()),
+            [first, others @ ..] => bail!("{first} (and {} more errors)", others.len()),
         }
     }
 
@@ -59,11 +59,11 @@ impl Applier<'_> {
         let ManifestObject { id, mut content } = object;
         let kind = self.wait_for_kind(&id, deadline).await?;
         let namespace = namespace_of(&id, &kind);
-        // An object that somebody else has created stays when the manifest is removed.
+        // An object that was not created by a manifest is kept when the manifest is removed.
         let is_owned = match self.api.get(&kind.resource, &namespace, &id.name).await {
-            // Changes to this object would be lost when it is gone.
+            // Changes to this object would be lost when its deletion completes.
             Ok(existing) if existing.metadata.deletion_timestamp.is_some() => {
-                bail!("the former object is still being deleted")
+                bail!("the previous object is still being deleted")
             }
             Ok(existing) => owner(&existing)?.is_some(),
             Err(status) if status.reason == Reason::NotFound => true,
@@ -78,8 +78,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Returns an id that is equal for all ways to name an object: in any version of its group, with or without the
-    /// default namespace.
+    /// Returns a canonical ID, which is the same for every version of the object's group, and whether or not the
+    /// default namespace is spelled out.
     pub fn identity(&self, id: &ObjectId) -> ObjectId {
         let current = self.custom_kinds.borrow().clone();
         let namespace = find_kind(id, &current).map_or_else(|| id.namespace.clone(), |kind| namespace_of(id, &kind));
@@ -103,7 +103,7 @@ impl Applier<'_> {
         tokio::time::timeout_at(deadline, wait).await.map_err(|_| unknown_kind())
     }
 
-    /// Deletes those objects that this file has created. Continues after an error.
+    /// Deletes the given objects if this file created them. Continues after an error.
     ///
     /// # Errors
     /// Fails with the first error.
@@ -118,7 +118,7 @@ impl Applier<'_> {
         result
     }
 
-    /// Lets another file own an object of `file`, so that it is deleted with that one.
+    /// Transfers the ownership of an object from `file` to `new_owner`, so that it is pruned with that file instead.
     ///
     /// # Errors
     /// Fails if the object cannot be read or changed.
@@ -162,7 +162,7 @@ impl Applier<'_> {
             }
             let options = DeleteOptions {
                 uid: Some(existing.metadata.uid.to_string()),
-                // Another server may just now take the object over for another file.
+                // Another server may be transferring the object to another file right now.
                 revision: Some(existing.revision),
                 propagation: Some(Propagation::Background),
                 ..DeleteOptions::default()
@@ -173,10 +173,10 @@ impl Applier<'_> {
                 _ => return Ok(()),
             }
         }
-        bail!("it changes all the time")
+        bail!("it keeps being modified")
     }
 
-    /// Returns true if there is a definition of this custom resource.
+    /// Returns true if a CustomResourceDefinition exists for the object's kind.
     async fn is_defined(&self, id: &ObjectId) -> Result<bool> {
         let definitions = Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
         let list = self.api.list(&definitions, &Selection::default()).await?;
@@ -195,7 +195,7 @@ fn namespace_of(id: &ObjectId, kind: &ServedKind) -> String {
     }
 }
 
-/// Returns the file that has created an object.
+/// Returns the file that created an object.
 fn owner(object: &Object) -> Result<Option<String>> {
     let tree = object.tree().context("cannot read the existing object")?;
     Ok(tree["metadata"]["annotations"][OWNER_ANNOTATION].as_str().map(str::to_owned))
@@ -210,7 +210,7 @@ fn prepare(content: &mut Value, owner: Option<&str>) {
     if annotations.is_null() {
         *annotations = json!({});
     }
-    // The server refuses annotations of another type.
+    // If `annotations` is not an object, the API server rejects the request anyway.
     if let Some(annotations) = annotations.as_object_mut() {
         annotations.insert(OWNER_ANNOTATION.to_owned(), owner.into());
     }

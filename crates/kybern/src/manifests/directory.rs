@@ -16,9 +16,9 @@ use std::time::UNIX_EPOCH;
 const MAX_SIZE: u64 = 32 << 20;
 /// Maximum number of files in the directory.
 const MAX_FILES: usize = 10_000;
-/// Maximum depth of subdirectories, which also ends loops of links.
+/// Maximum depth of subdirectories, which also stops symlink loops.
 const MAX_DEPTH: usize = 8;
-/// The end of the names of files with values for a chart beside them.
+/// File name suffix of a chart's values file, which lies next to the chart.
 const VALUES_SUFFIX: &str = ".values.yaml";
 /// The file that makes a directory a chart.
 const CHART_FILE: &str = "Chart.yaml";
@@ -26,7 +26,7 @@ const CHART_FILE: &str = "Chart.yaml";
 /// A manifest or a chart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManifestFile {
-    /// Its path.
+    /// Path of the file, or of the chart's directory.
     pub path: PathBuf,
     /// True for a Helm chart.
     pub is_chart: bool,
@@ -42,13 +42,13 @@ impl ManifestFile {
     /// Returns the content of a manifest.
     ///
     /// # Errors
-    /// Fails if it cannot be read, or no longer has its hash. A program may be writing it then.
+    /// Fails if the file cannot be read, or if its hash has changed, which can mean that it is being written.
     pub fn read(&self) -> Result<Vec<u8>> {
         let content = fs::read(&self.path)?;
         let mut digest = FileDigest::default();
         digest.add_content(&content);
         if hex::encode(digest.hash.finalize()) != self.hash {
-            bail!("it has changed while it was read");
+            bail!("it changed while it was being read");
         }
         Ok(content)
     }
@@ -57,12 +57,12 @@ impl ManifestFile {
 /// The content of the directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct DirectoryContent {
-    /// The files by their path below the directory.
+    /// The files, keyed by their path relative to the directory.
     pub files: BTreeMap<String, ManifestFile>,
-    /// Files and directories that are neither applied nor pruned: those with a `.skip` file, empty manifests, and those
+    /// Paths that are neither applied nor pruned: files and directories with a `.skip` file, empty manifests, and files
     /// that cannot be read.
     skipped: BTreeSet<String>,
-    /// All directories, which have to be watched.
+    /// All directories that have to be watched.
     pub directories: Vec<PathBuf>,
 }
 
@@ -70,7 +70,7 @@ impl DirectoryContent {
     /// Reads the directory with its subdirectories.
     ///
     /// # Errors
-    /// Fails if a directory cannot be read. Nothing is known about its files then.
+    /// Fails if a directory cannot be read, because it is then unknown which files exist.
     pub fn read(root: &Path) -> Result<Self> {
         let mut content = Self::default();
         content.add_directory(root, "", 0)?;
@@ -117,7 +117,7 @@ impl DirectoryContent {
         let hashed = digest.add(&path, 0).and_then(|()| values.iter().try_for_each(|values| digest.add(values, 0)));
         self.directories.append(&mut digest.directories);
         match hashed {
-            // `command > file` empties the file first, and leaves it so if the command fails.
+            // `command > file` truncates the file first, and leaves it empty if the command fails.
             Ok(()) if !is_chart && digest.size == 0 => {
                 self.skipped.insert(name);
             }
@@ -134,8 +134,8 @@ impl DirectoryContent {
     }
 }
 
-/// Returns true if `--disable NAME` applies to a file. As in k3s, the name is that of the file without its extension,
-/// or the path of a directory above it. An archive of a chart also has the name of its release.
+/// Returns true if `--disable NAME` applies to a file. As in k3s, NAME is the file name without its extension, or the
+/// path of a parent directory. A chart archive also matches the name of its release.
 pub fn has_name(file: &str, name: &str) -> bool {
     let path = Path::new(file);
     let is_inside = file.strip_prefix(name).is_some_and(|rest| rest.starts_with('/'));
@@ -144,7 +144,7 @@ pub fn has_name(file: &str, name: &str) -> bool {
         || (file.ends_with(".tgz") && release_name(path) == name)
 }
 
-/// Returns true if a file or one of the directories above it is among `names`.
+/// Returns true if a file or one of its parent directories is in `names`.
 fn contains_path_or_parent(names: &BTreeSet<String>, file: &str) -> bool {
     names.contains(file) || file.match_indices('/').any(|(end, _)| names.contains(&file[..end]))
 }
@@ -206,8 +206,8 @@ impl FileDigest {
     }
 }
 
-/// Creates the directory if it is missing, and returns its id. A new directory gets a new id, so that the files of a
-/// lost one do not count as removed.
+/// Creates the directory if it is missing, and returns its ID. A new directory gets a new ID, so that the files of a
+/// lost directory do not count as removed.
 ///
 /// # Errors
 /// Fails if the file system returns an error.

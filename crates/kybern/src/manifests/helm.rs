@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Time for an installation, including its hooks.
+/// Timeout of an installation, including its hooks.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The identity of releases among the objects of a manifest.
+/// The `apiVersion` and `kind` that identify a Helm release among the objects of a manifest.
 const API_VERSION: &str = "helm.sh/v3";
 const KIND: &str = "Release";
 /// The group of k3s' HelmChart objects.
@@ -23,7 +23,7 @@ const HELM_CHART_GROUP: &str = "helm.cattle.io";
 /// The address at which k3s serves charts from its directory `static`.
 const STATIC_CHARTS: &str = "https://%{KUBERNETES_API}%/static/";
 
-/// Fields of a HelmChart's spec that only concern k3s' own way to run `helm`.
+/// Fields of a HelmChart's spec that only affect how k3s runs `helm`.
 const IGNORED_FIELDS: [&str; 9] = [
     "backOffLimit",
     "bootstrap",
@@ -51,11 +51,11 @@ pub struct ChartRelease {
     pub version: String,
     /// File with values.
     pub values_file: Option<PathBuf>,
-    /// Further values as YAML.
+    /// Additional values as YAML.
     pub values: String,
-    /// Single values.
+    /// Individual values, as for `helm --set`.
     pub set: BTreeMap<String, Value>,
-    /// The chart itself, instead of `chart`.
+    /// The chart's archive. If not empty, it is used instead of `chart`.
     pub archive: Vec<u8>,
 }
 
@@ -71,7 +71,7 @@ impl ChartRelease {
         }
     }
 
-    /// Reads a HelmChart object of k3s. Charts with relative paths are in `static_dir`.
+    /// Reads a k3s HelmChart object. Charts that k3s would serve itself are looked up in `static_dir`.
     ///
     /// # Errors
     /// Fails if a field is invalid or unsupported.
@@ -88,7 +88,7 @@ impl ChartRelease {
         if chart.is_empty() && spec.chart_content.is_empty() {
             bail!("spec.chart is missing");
         }
-        // As in k3s, the chart is installed beside its object by default.
+        // As in k3s, the chart is installed in the HelmChart's namespace by default.
         let namespaces = [&spec.target_namespace, &object.id.namespace];
         let namespace = namespaces.into_iter().find(|namespace| !namespace.is_empty()).cloned();
         Ok(Self {
@@ -132,7 +132,7 @@ pub fn is_helm_chart(id: &ObjectId) -> bool {
     id.kind == "HelmChart" && id.group() == HELM_CHART_GROUP
 }
 
-/// Returns true for a release among the objects of a manifest.
+/// Returns true if the ID refers to a Helm release.
 pub fn is_release(id: &ObjectId) -> bool {
     id.kind == KIND && id.api_version == API_VERSION
 }
@@ -159,7 +159,7 @@ pub fn release_name(path: &Path) -> String {
     name[..version.map_or(name.len(), |(index, _)| index)].to_owned()
 }
 
-/// Returns a flag of `helm` for a single value. As in k3s, texts stay texts, except truth values and null.
+/// Returns the `helm` flag for one value. As in k3s, strings stay strings, except for `true`, `false` and `null`.
 fn to_flag(key: &str, value: &Value) -> (&'static str, String) {
     match value {
         Value::String(text) if !["true", "false", "null"].contains(&text.to_lowercase().as_str()) => {
@@ -186,11 +186,11 @@ fn escape_commas(text: &str) -> String {
 /// Runs `helm`.
 #[derive(Debug, Clone)]
 pub struct Helm {
-    /// The program.
+    /// Path of the `helm` executable.
     pub program: PathBuf,
     /// Kubeconfig of an administrator.
     pub kubeconfig: PathBuf,
-    /// Directory of its files.
+    /// Home directory for `helm`, which holds its caches and temporary files.
     pub home: PathBuf,
 }
 
@@ -198,10 +198,10 @@ impl Helm {
     /// Installs or upgrades a release.
     ///
     /// # Errors
-    /// Fails if `helm` is missing, or with its error.
+    /// Fails if `helm` is missing or reports an error.
     pub async fn install(&self, release: &ChartRelease) -> Result<()> {
         let mut files = TemporaryFiles::default();
-        // Otherwise, helm keeps the values of the last time if there are none now.
+        // Without `--reset-values`, helm reuses the previous values if none are given.
         let base_arguments = ["upgrade", "--install", "--create-namespace", "--reset-values"];
         let mut arguments: Vec<String> = base_arguments.map(str::to_owned).into();
         let mut flag = |name: &str, value: &str| {
@@ -233,7 +233,7 @@ impl Helm {
         self.run(&arguments).await
     }
 
-    /// Uninstalls a release. One that does not exist is no error.
+    /// Uninstalls a release. Succeeds if the release does not exist.
     ///
     /// # Errors
     /// Fails like [`Self::install`].
@@ -247,7 +247,7 @@ impl Helm {
 
     async fn run(&self, arguments: &[String]) -> Result<()> {
         let mut command = Command::new(&self.program);
-        // Services have no home directory, and helm would write its caches to the root directory.
+        // A systemd service has no home directory, so helm would write its caches to the root directory.
         command.args(arguments).env("KUBECONFIG", &self.kubeconfig).env("HOME", &self.home);
         for (variable, directory) in [("CACHE", "cache"), ("CONFIG", "config"), ("DATA", "data")] {
             command.env(format!("HELM_{variable}_HOME"), self.home.join(directory));
@@ -333,13 +333,13 @@ mod tests {
             ..ChartRelease::default()
         };
         assert!(helm.install(&release).await.unwrap_err().to_string().contains("helm is not installed"));
-        let script = "#!/bin/sh\nsaid=$(dirname \"$0\")/said\necho \"$KUBECONFIG $*\" > \"$said\"\n\
-            cat \"$HOME\"/*.yaml >> \"$said\"\n\
+        let script = "#!/bin/sh\nlog=$(dirname \"$0\")/log\necho \"$KUBECONFIG $*\" > \"$log\"\n\
+            cat \"$HOME\"/*.yaml >> \"$log\"\n\
             [ \"$1\" = upgrade ] || { echo 'Error: no\u{7}' >&2; exit 1; }\n";
         std::fs::write(&program, script).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
         helm.install(&release).await.unwrap();
-        let log = std::fs::read_to_string(dir.path().join("said")).unwrap();
+        let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
         let expected =
             "/k upgrade --install --create-namespace --reset-values --namespace=shop --history-max=5 --values=";
         assert!(log.starts_with(expected), "{log}");

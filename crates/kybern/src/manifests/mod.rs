@@ -1,10 +1,10 @@
-//! Applies the manifests and Helm charts in a directory of every server.
+//! Applies the manifests and Helm charts in each server's manifests directory.
 //!
-//! Each server publishes which files it has ([`record`]). If the copies of a file differ, the newest one counts, and a
-//! server that has it applies it. So a file works on any server, on one or on all. When the last server has removed a
-//! file, the leader deletes the objects that came from it, unless they are in another file now. If a server is removed
-//! from the cluster, or loses its disk, the objects of its files stay. Invalid manifests are tried again with a growing
-//! delay; the record, an event and the log name them.
+//! Each server publishes which files it has ([`record`]). If the copies of a file differ, the newest copy wins, and a
+//! server that has it applies it. So a file can be placed on one server, on several or on all. When the last server has
+//! removed a file, the leader deletes the objects that came from it, unless they are in another file now. If a server
+//! is removed from the cluster or loses its disk, the objects of its files are kept. Invalid manifests are retried with
+//! exponential backoff and are reported in the record, in an event and in the log.
 
 mod apply;
 mod directory;
@@ -47,16 +47,17 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Time after a change of a file before it is read, since programs often write several files.
+/// Delay between a change to a file and reading it, since programs often write several files.
 const DEBOUNCE: Duration = Duration::from_millis(200);
-/// Delay before a failed manifest is tried again. It doubles up to [`MAX_BACKOFF`].
+/// Delay before a failed manifest is retried. It doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// Time after which the objects of a removed file are deleted: programs may replace a file by removing it first.
 const PRUNE_DELAY: Duration = Duration::from_secs(2);
-/// The same while another file has yet to be applied, which may be the removed one under another name.
+/// The prune delay while another file has yet to be applied: that file may be the removed one under a new name.
 const MAX_PRUNE_DELAY: Duration = Duration::from_secs(15);
-/// Number of manifests that are applied at the same time. As many with charts can be applied beside them.
+/// Maximum number of manifests that are applied concurrently. Manifests with charts have a separate limit of the same
+/// size.
 const MAX_CONCURRENT: usize = 4;
 
 /// Returns the manifests directory of a server.
@@ -81,15 +82,15 @@ pub struct ManifestController {
     pub disabled: Vec<String>,
     /// Sends requests with all permissions.
     pub api: Arc<dyn Transport>,
-    /// The custom resources.
+    /// The custom resources that are currently served.
     pub custom_kinds: watch::Receiver<Arc<[Arc<KindDef>]>>,
     /// The cluster's servers.
     pub members: watch::Receiver<Arc<Vec<MemberInfo>>>,
-    /// Tells whether this server is the leader.
+    /// Whether this server is the leader.
     pub leadership: watch::Receiver<Leadership>,
     /// Installs charts.
     pub helm: Helm,
-    /// Records events about the records of manifests.
+    /// Emits events for the Secrets that hold the manifests' records.
     pub events: EventRecorder,
 }
 
@@ -104,11 +105,11 @@ struct Failure {
 /// A task that is due.
 struct DueTask {
     record: ManifestRecord,
-    /// The own copy to apply. None prunes the objects.
+    /// This server's copy, which is to be applied. None means that the objects are to be pruned.
     file: Option<ManifestFile>,
 }
 
-/// A task whose objects are created. Those that are no longer in the file still exist.
+/// A task whose objects have been applied. Objects that are no longer in the file have not been deleted yet.
 struct StartedTask {
     task: DueTask,
     created: Result<CreatedFile>,
@@ -116,24 +117,25 @@ struct StartedTask {
     recorded: BTreeSet<ObjectId>,
 }
 
-/// The content of a file whose objects are created.
+/// The content of a file whose objects have been applied.
 struct CreatedFile {
     ids: BTreeSet<ObjectId>,
     releases: Vec<ChartRelease>,
-    /// The first error.
+    /// The result of applying the objects.
     objects: Result<()>,
 }
 
-/// The file of a task, the hash of the copy, and the revision of the result.
+/// The file name of a task, the hash of the copy, and the revision at which the result was recorded.
 type CompletedTask = (String, String, Result<u64>);
 
-/// The state that one pass passes on to the next one.
+/// The state that is carried over from one reconcile pass to the next.
 #[derive(Default)]
 struct Progress<'a> {
     failures: BTreeMap<String, Failure>,
-    /// Times since when a copy has not been applied, by file, with its hash. Removed files have none.
+    /// For each file, the hash of the pending copy and the time since which it has been pending. The hash of a removed
+    /// file is empty.
     waiting: BTreeMap<String, (String, Instant)>,
-    /// The tasks with charts. No pass waits for them, since `helm` can take minutes.
+    /// The running tasks with charts. Reconcile passes do not wait for them, since `helm` can take minutes.
     charts: FuturesUnordered<BoxFuture<'a, CompletedTask>>,
     /// The releases in these tasks, by file.
     releases: BTreeMap<String, BTreeSet<ObjectId>>,
@@ -159,7 +161,7 @@ impl ManifestController {
             let next = match self.reconcile(records, &mut files, &mut progress).await {
                 Ok(next) => next,
                 Err(error) => {
-                    tracing::warn!("cannot apply the manifests: {error:#}; trying again");
+                    tracing::warn!("cannot apply the manifests: {error:#}; retrying");
                     Some(Instant::now() + MIN_BACKOFF * 10)
                 }
             };
@@ -186,7 +188,7 @@ impl ManifestController {
         }
     }
 
-    /// Reads the directory, publishes the own copies, and runs the due tasks. Returns the time of the next task.
+    /// Reads the directory, publishes this server's copies, and runs the due tasks. Returns the time of the next task.
     async fn reconcile<'a>(
         &'a self,
         records: &Informer,
@@ -211,7 +213,7 @@ impl ManifestController {
         content.files.retain(|file, _| !self.disabled.iter().any(|name| has_name(file, name)));
         self.publish(records, &content, &id).await?;
         let (due, mut next) = self.find_due(records, &content, progress);
-        // Objects can move from one file to another. So nothing is deleted before all files are applied.
+        // Objects can move from one file to another, so nothing is deleted until all files are applied.
         let start_tasks = futures::stream::iter(due).map(|task| self.start(task)).buffer_unordered(MAX_CONCURRENT);
         let started: Vec<_> = start_tasks.collect().await;
         let (charts, others): (Vec<_>, Vec<_>) = started.into_iter().partition(StartedTask::has_charts);
@@ -230,7 +232,7 @@ impl ManifestController {
         Ok(next)
     }
 
-    /// Publishes the own copies of all files, and those that were removed.
+    /// Publishes this server's copies of all files, and withdraws the copies of files that were removed.
     async fn publish(&self, records: &Informer, content: &DirectoryContent, id: &str) -> Result<()> {
         let (records_by_file, servers) = (known_records(records), self.servers());
         let mut revision = 0;
@@ -252,7 +254,7 @@ impl ManifestController {
                 if copy.server == self.server {
                     return is_removed && copy.directory == id;
                 }
-                // This server has taken over the file of one that is gone.
+                // This server has taken over the file from a server that has left the cluster.
                 is_present && !servers.contains(&copy.server)
             };
             for copy in record.copies.values().filter(is_outdated) {
@@ -325,8 +327,8 @@ impl ManifestController {
         StartedTask { task, created, recorded }
     }
 
-    /// Creates the objects of a copy. `recorded` are the objects that the file may have created. It stays complete
-    /// after an error.
+    /// Creates the objects of a copy. `recorded` is the set of objects that the file may have created; it is kept up to
+    /// date even if an error occurs.
     async fn create(
         &self,
         record: &ManifestRecord,
@@ -344,7 +346,7 @@ impl ManifestController {
         }
         if !ids.is_subset(recorded) {
             recorded.extend(ids.iter().cloned());
-            // Before anything is created, so that nothing is forgotten if this server stops now.
+            // Record the objects before creating them, so that none is leaked if this server stops now.
             let planned = ApplyResult { objects: recorded.clone(), ..ApplyResult::default() };
             self.patch_record(&record.file, &result_patch(&planned)).await?;
         }
@@ -352,7 +354,7 @@ impl ManifestController {
         Ok(CreatedFile { ids, releases, objects })
     }
 
-    /// Returns true if a release exists, and no file has installed it.
+    /// Returns true if a release exists but was not installed by any file.
     async fn is_foreign_release(&self, id: &ObjectId) -> Result<bool> {
         let secrets = Resource::new("", "v1", "secrets");
         if self.api.list(&secrets, &revisions_of(id)).await?.items.is_empty() {
@@ -416,7 +418,7 @@ impl ManifestController {
             return Ok((Vec::new(), vec![ChartRelease::of_file(&file.path, file.values.clone())]));
         }
         let parsed = objects::parse(&file.read()?)?;
-        // A cluster that was imported from k3s has this custom resource, but no controller for it.
+        // A cluster that was imported from k3s has the HelmChart resource, but no controller for it.
         let (charts, objects): (Vec<_>, Vec<_>) = parsed.into_iter().partition(|object| is_helm_chart(&object.id));
         let static_dir = self.data_dir.join("server/static");
         let release =
@@ -458,7 +460,7 @@ impl ManifestController {
         applier.prune(file, objects).await
     }
 
-    /// Returns the identities of the objects and charts in all other files that a server has, each with its file.
+    /// Returns the objects and releases of all other files that are still on a server, each mapped to its file.
     async fn objects_of_other_files(&self, file: &str) -> Result<BTreeMap<ObjectId, String>> {
         let records = self.load_records().await?;
         let (applier, mut found) = (self.applier(), BTreeMap::new());
@@ -535,7 +537,7 @@ impl StartedTask {
 }
 
 impl<'a> Progress<'a> {
-    /// Returns the time since when this copy has not been applied.
+    /// Returns the time since which this copy has been pending.
     fn waiting_since(&mut self, file: &str, hash: &str, now: Instant) -> Instant {
         let waiting = self.waiting.entry(file.to_owned()).or_insert_with(|| (hash.to_owned(), now));
         if waiting.0 != hash {
@@ -544,8 +546,8 @@ impl<'a> Progress<'a> {
         waiting.1
     }
 
-    /// Completes a task with charts beside the passes. If too many run, or one with the same release, which `helm`
-    /// cannot change twice at a time, the task stays due until one of them has ended.
+    /// Completes a task with charts concurrently with later passes. If too many are running, or one with the same
+    /// release, which `helm` cannot change concurrently, the task stays due until one of them has finished.
     fn add_charts(&mut self, controller: &'a ManifestController, task: StartedTask) {
         let releases = task.releases();
         let is_free = self.releases.values().all(|running| running.is_disjoint(&releases));
@@ -555,7 +557,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// Takes over the result of a task. Returns the revision of its record.
+    /// Records the result of a task. Returns the revision of its record.
     ///
     /// # Errors
     /// Returns the time of the next attempt if the task has failed.
@@ -570,7 +572,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// Returns the time of the next attempt.
+    /// Counts a failure and returns the time of the next attempt.
     fn record_failure(&mut self, file: &str, hash: String, error: &anyhow::Error) -> Instant {
         let count = self.failures.get(file).filter(|failure| failure.hash == hash).map_or(0, |failure| failure.count);
         let delay = MIN_BACKOFF.saturating_mul(1 << count.min(16)).min(MAX_BACKOFF);
@@ -580,7 +582,7 @@ impl<'a> Progress<'a> {
         next
     }
 
-    /// Tries all failed manifests again: their kinds may be served now.
+    /// Retries all failed manifests immediately: their kinds may be served now.
     fn retry_now(&mut self) {
         self.failures.values_mut().for_each(|failure| failure.next = Instant::now());
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// Maximum number of objects in a file.
 const MAX_OBJECTS: usize = 10_000;
 
-/// Identifies an object, also of a kind that is not served at the moment.
+/// Identifies an object, even if its kind is not currently served.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ObjectId {
@@ -52,7 +52,7 @@ pub struct ManifestObject {
 /// Returns the objects of a manifest in the order in which they must be created.
 ///
 /// # Errors
-/// Fails with the document that is invalid. The error quotes no values, which may be secrets.
+/// Fails with the number of the invalid document. The error quotes no values, because they may be secrets.
 pub fn parse(bytes: &[u8]) -> Result<Vec<ManifestObject>> {
     let text = decode(bytes)?;
     let mut objects = Vec::new();
@@ -106,12 +106,12 @@ fn add_objects(document: Value, objects: &mut Vec<ManifestObject>) -> Result<()>
     Ok(())
 }
 
-/// Returns the place of a kind in the order of creation. Objects of the same place keep their order.
+/// Returns the rank of a kind in the creation order. Objects of the same rank keep their order.
 pub fn creation_rank(kind: &str) -> u8 {
     match kind {
         "Namespace" => 0,
         "CustomResourceDefinition" => 1,
-        // They may need pods of the same file.
+        // These may depend on pods from the same file.
         "APIService" | "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => 3,
         _ => 2,
     }
@@ -120,13 +120,13 @@ pub fn creation_rank(kind: &str) -> u8 {
 /// A served kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServedKind {
-    /// Its resource in the version of an object.
+    /// The kind's resource, in the API version that the object uses.
     pub resource: Resource,
     /// True if its objects are in namespaces.
     pub is_namespaced: bool,
 }
 
-/// Returns the kind of an object. `custom` are the custom resources. None if it is not served.
+/// Returns the kind of an object, or None if it is not served. `custom` lists the custom resources.
 pub fn find_kind(id: &ObjectId, custom: &[Arc<KindDef>]) -> Option<ServedKind> {
     let group = id.group();
     let version = id.api_version.rsplit('/').next().unwrap_or_default();

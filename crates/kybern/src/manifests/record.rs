@@ -1,8 +1,8 @@
 //! The state of a manifest in the cluster: one Secret in kube-system for each file. Every server writes its own entry,
 //! and the server that applies the manifest writes the result.
 //!
-//! The servers delete what a record says, with all permissions. So only administrators may change it, and nobody else
-//! can write Secrets of this namespace.
+//! The servers delete the objects that a record lists, with all permissions, so only administrators may be able to
+//! change a record. That is why it is a Secret in kube-system, where nobody else can write Secrets.
 
 use super::objects::ObjectId;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -38,8 +38,8 @@ pub struct FileCopy {
     pub hash: String,
     /// Time of the last change, in milliseconds since 1970.
     pub modified: i64,
-    /// The id of the server's manifests directory. A file that is missing in another directory was not removed by
-    /// anybody: the old directory may be on a disk that has failed.
+    /// The ID of the server's manifests directory. A file that is missing from a directory with a different ID does not
+    /// count as removed: the old directory may be on a disk that has failed.
     pub directory: String,
 }
 
@@ -58,20 +58,20 @@ pub struct ApplyResult {
 /// The state of a manifest.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ManifestRecord {
-    /// Path of the file below the manifests directory.
+    /// Path of the file, relative to the manifests directory.
     pub file: String,
-    /// The servers' copies by name.
+    /// The copies of the file, keyed by server name.
     pub copies: BTreeMap<String, FileCopy>,
     /// The result of the last attempt.
     pub result: ApplyResult,
 }
 
-/// The task of one server for a manifest.
+/// The action that one server has to take for a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
-    /// Nothing, or another server has the task.
+    /// There is nothing to do, or another server is responsible.
     None,
-    /// Apply the own copy after this delay, unless another server is faster.
+    /// Apply this server's copy after the delay, unless another server applies it first.
     Apply(Duration),
     /// Delete the objects of the file, which no server has any more.
     Prune,
@@ -93,7 +93,7 @@ impl ManifestRecord {
         format!("manifest-{}", hash(file))
     }
 
-    /// Reads a Secret. Entries that are damaged are ignored: the servers write them again.
+    /// Parses a Secret. Damaged entries are ignored, because the servers rewrite them.
     pub fn parse(secret: &Value) -> Self {
         let data = secret["data"].as_object();
         let copies = data.into_iter().flatten().filter(|(key, _)| key.starts_with(COPY_KEY_PREFIX));
@@ -105,7 +105,7 @@ impl ManifestRecord {
         }
     }
 
-    /// Returns the newest copy among those of the cluster's servers.
+    /// Returns the newest copy on any of the cluster's servers.
     pub fn current_copy(&self, servers: &BTreeSet<String>) -> Option<&FileCopy> {
         let copies = self.copies.values().filter(|copy| servers.contains(&copy.server));
         copies.max_by_key(|copy| (copy.modified, &copy.hash))
@@ -118,7 +118,7 @@ impl ManifestRecord {
         copies.map(|copy| copy.server.as_str()).collect()
     }
 
-    /// Returns true if the current copy has yet to be applied, also after an error.
+    /// Returns true if the current copy has not been applied successfully yet.
     pub fn is_pending(&self, servers: &BTreeSet<String>) -> bool {
         self.current_copy(servers).is_some_and(|copy| !self.has_applied(copy))
     }
@@ -127,7 +127,7 @@ impl ManifestRecord {
         self.result.hash == copy.hash && self.result.error.is_empty()
     }
 
-    /// Returns the task of a server. `is_leader` is true on the leader, which prunes.
+    /// Returns the action that a server has to take. Only the leader prunes.
     pub fn duty(&self, server: &str, servers: &BTreeSet<String>, is_leader: bool) -> Duty {
         let Some(current) = self.current_copy(servers) else {
             // The objects stay if a server with the file was removed from the cluster.
@@ -142,7 +142,7 @@ impl ManifestRecord {
     }
 }
 
-/// Returns the patch with which a server publishes its copy of a file, or that it has none any more.
+/// Returns the patch that publishes a server's copy of a file, or withdraws it if `copy` is None.
 pub fn copy_patch(file: &str, server: &str, copy: Option<&FileCopy>) -> Value {
     let key = format!("{COPY_KEY_PREFIX}{}", hash(server));
     let value = copy.map_or(Value::Null, |copy| encode(&json!(copy).to_string()));
@@ -158,7 +158,7 @@ fn encode(text: &str) -> Value {
     STANDARD.encode(text).into()
 }
 
-/// Returns the bytes of a Secret's value, or none if it is missing or invalid.
+/// Returns the bytes of a Secret's value, or an empty vector if it is missing or invalid.
 fn decode(value: &Value) -> Vec<u8> {
     value.as_str().and_then(|value| STANDARD.decode(value).ok()).unwrap_or_default()
 }
@@ -196,7 +196,7 @@ mod tests {
         let same = [("a", "1", 5), ("b", "1", 7), ("c", "1", 6)];
         assert_eq!(actions(&record(&same, "", "")), ["now", "later", "later"]);
         assert_eq!(actions(&record(&same, "1", "")), ["-", "-", "-"]);
-        assert_eq!(actions(&record(&same, "1", "invalid")), ["now", "later", "later"], "it is tried again");
+        assert_eq!(actions(&record(&same, "1", "invalid")), ["now", "later", "later"], "a failure is retried");
         let newer_on_b = record(&[("a", "1", 5), ("b", "2", 7)], "1", "");
         assert_eq!(actions(&newer_on_b), ["-", "now", "-"]);
         assert!(newer_on_b.is_pending(&servers) && !record(&same, "1", "").is_pending(&servers));

@@ -1,4 +1,4 @@
-//! The controllers of one or two servers apply files through an API server in memory.
+//! Runs the manifest controllers of one or two servers against an in-memory API server.
 
 use super::*;
 use kybern_api::environment::SystemIdGenerator;
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 struct Fixture {
     test_server: TestServer,
     members: watch::Sender<Arc<Vec<MemberInfo>>>,
-    /// The first server leads.
+    /// The first server is the leader.
     leadership: [watch::Sender<Leadership>; 2],
     stop: CancellationToken,
 }
@@ -35,7 +35,7 @@ impl Fixture {
         }
     }
 
-    /// Starts a server, and returns its data directory with the manifests directory.
+    /// Starts a server's controller, and returns its data directory, which contains the manifests directory.
     fn run(&self, index: usize, server: &str) -> TempDir {
         let data_dir = tempfile::tempdir().unwrap();
         directory::open(&directory(data_dir.path())).unwrap();
@@ -81,14 +81,14 @@ impl Fixture {
         self.wait_until(ManifestRecord::resource(), |store| store.get(&name).is_none()).await;
     }
 
-    /// Returns the uid of a ConfigMap.
+    /// Returns the UID of a ConfigMap.
     async fn uid(&self, name: &str) -> String {
         let path = format!("/api/v1/namespaces/default/configmaps/{name}");
         let found = self.test_server.call("GET", &path, &Value::Null).await.json();
         found["metadata"]["uid"].as_str().expect("a ConfigMap").to_owned()
     }
 
-    /// Waits until the record of a file has this error. An empty one means that the file is applied.
+    /// Waits until the record of a file has this error. An empty `error` waits until the file is applied.
     async fn wait_for_error(&self, file: &str, error: &str) {
         let name = NamespacedName::new(NAMESPACE, ManifestRecord::name(file));
         let has_error = |store: &Store| {
@@ -99,7 +99,7 @@ impl Fixture {
         self.wait_until(ManifestRecord::resource(), has_error).await;
     }
 
-    /// Waits until the record of a file names what it is going to create.
+    /// Waits until the record of a file lists the objects that are about to be created.
     async fn wait_until_started(&self, file: &str) {
         let name = NamespacedName::new(NAMESPACE, ManifestRecord::name(file));
         let is_started = |store: &Store| {
@@ -232,7 +232,8 @@ async fn other_manifests_do_not_wait_for_a_slow_chart() {
     let (bin, pipe) = (program.parent().unwrap(), program.with_file_name("pipe"));
     std::fs::create_dir(bin).unwrap();
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
-    // Helm ends when it can read a line. A pipe that is open for both directions blocks nobody who opens it.
+    // The fake helm exits once it has read a line. While the pipe is open for reading and writing, opening it does not
+    // block.
     let mut pipe = std::fs::File::options().read(true).write(true).open(pipe).unwrap();
     std::fs::write(&program, "#!/bin/sh\nread line < \"$(dirname \"$0\")/pipe\"\n").unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -240,7 +241,7 @@ async fn other_manifests_do_not_wait_for_a_slow_chart() {
     fixture.wait_until_started("slow-1.0.0.tgz").await;
     write(&a, "web.yaml", "web", "1");
     fixture.wait_for("web", Some("1")).await;
-    // A new version of the same chart waits for its turn.
+    // A new version of the same chart waits for the first installation to finish.
     std::fs::write(directory(a.path()).join("slow-1.1.0.tgz"), "").unwrap();
     fixture.wait_until_started("slow-1.1.0.tgz").await;
     pipe.write_all(b"\n\n").unwrap();

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, Value, json};
 
-/// Fields of v1beta1 that belong to each version in v1.
+/// Top-level fields of v1beta1 that move into each version in v1, with their new names.
 const SHARED_FIELDS: [(&str, &str); 4] = [
     ("validation", "schema"),
     ("subresources", "subresources"),
@@ -11,7 +11,7 @@ const SHARED_FIELDS: [(&str, &str); 4] = [
     ("selectableFields", "selectableFields"),
 ];
 
-/// Converts a definition, unless it has version v1.
+/// Converts a v1beta1 definition to v1. Other definitions are left unchanged.
 pub(super) fn upgrade(definition: &mut Value) {
     if definition["apiVersion"] != "apiextensions.k8s.io/v1beta1" {
         return;
@@ -49,7 +49,8 @@ fn upgrade_columns(version: &mut Map<String, Value>) {
     }
 }
 
-/// Adds a schema if there is none. `preserves_unknown` is true if undeclared fields are kept, which the schema says in v1.
+/// Adds a schema if there is none. `preserves_unknown` is true if undeclared fields are kept, which v1 expresses in the
+/// schema.
 fn upgrade_schema(version: &mut Map<String, Value>, preserves_unknown: bool) {
     let schema = version.entry("schema").or_insert_with(|| json!({}));
     let is_missing = schema.get("openAPIV3Schema").is_none_or(Value::is_null);

@@ -12,7 +12,8 @@ use serde_json::Value;
 use std::borrow::Cow;
 use std::path::Path;
 
-/// Begins all encrypted values. The provider, its version and the name of the key follow, each closed by a colon.
+/// Prefix of all encrypted values. It is followed by the provider, its version and the key name, each ending in a
+/// colon.
 const PREFIX: &[u8] = b"k8s:enc:";
 
 #[derive(Deserialize)]
@@ -70,7 +71,7 @@ struct Key {
     secret: Vec<u8>,
 }
 
-/// The keys of a configuration. Without keys, it only reads values that are not encrypted.
+/// The keys of a configuration. With no keys, only unencrypted values can be read.
 #[derive(Default)]
 pub struct Decryptor {
     keys: Vec<Key>,
@@ -108,10 +109,10 @@ impl Decryptor {
         Ok(Self { keys })
     }
 
-    /// Returns the plain value of a key in etcd.
+    /// Returns the plaintext of the value that is stored under `key` in etcd.
     ///
     /// # Errors
-    /// Fails if the value cannot be decrypted. The message has the remedy.
+    /// Fails if the value cannot be decrypted. The message includes the remedy.
     pub fn decrypt<'v>(&self, key: &[u8], value: &'v [u8]) -> Result<Cow<'v, [u8]>> {
         let Some(sealed) = value.strip_prefix(PREFIX) else { return Ok(Cow::Borrowed(value)) };
         let mut parts = sealed.splitn(4, |byte| *byte == b':');
@@ -139,7 +140,7 @@ impl Decryptor {
     }
 }
 
-/// Returns true for the start of an object. A wrong key of aescbc can go unnoticed otherwise.
+/// Returns true if the plaintext starts like an object. Without this check, a wrong aescbc key could go unnoticed.
 fn is_object(plain: &[u8]) -> bool {
     plain.starts_with(b"k8s\0") || plain.starts_with(b"{")
 }
@@ -252,7 +253,10 @@ resources:
                 assert_eq!(decryptor.decrypt(KEY, &sealed).unwrap(), plain);
             }
         }
-        assert!(decryptor.decrypt(b"/registry/secrets/default/b", &encrypt_gcm(b"{}")).is_err(), "a moved value");
+        assert!(
+            decryptor.decrypt(b"/registry/secrets/default/b", &encrypt_gcm(b"{}")).is_err(),
+            "GCM binds to the key"
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Writes the objects of a cluster to a snapshot of etcd, with the keys and values of kube-apiserver.
+//! Writes the objects of a cluster to an etcd snapshot, with the keys and values that kube-apiserver uses.
 
 use super::files::{UnfinishedFile, create_unnamed, directory_of};
 use super::report::{Report, resource_name};
@@ -23,8 +23,8 @@ use std::io::{BufWriter, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// Writes the objects of a snapshot of Kybern to a snapshot of etcd. `open` opens the former, which is read twice. The
-/// file is replaced only when it is complete.
+/// Converts a Kybern snapshot to an etcd snapshot. `open` opens the Kybern snapshot, which is read twice. The output
+/// file is replaced only when the new one is complete.
 ///
 /// # Errors
 /// Fails if the snapshot or one of its objects cannot be read, or if the file system returns an error.
@@ -70,14 +70,14 @@ fn for_each_row(
 
 struct Exporter {
     selection: Selection,
-    /// The storage formats of custom resources, by their names.
+    /// The storage formats of custom resources, keyed by resource name.
     custom_resources: HashMap<String, StorageFormat>,
     include_secrets: bool,
     report: Report,
 }
 
 impl Exporter {
-    /// Takes note of the objects that determine how others are converted.
+    /// Collects the objects that determine how other objects are converted.
     fn collect_context(&mut self, row: &KeyValue) -> Result<()> {
         let Some((group, plural, _)) = parse_object_key(&row.key) else { return Ok(()) };
         if (group, plural) == ("", "services") {
@@ -91,7 +91,7 @@ impl Exporter {
         Ok(())
     }
 
-    /// Returns an object as in etcd, or None if it stays behind.
+    /// Returns an object as etcd stores it, or None if it is not exported.
     fn convert(&mut self, keys: &ClusterKeys, row: &KeyValue) -> Result<Option<EtcdKeyValue>> {
         let Some((group, plural, name)) = parse_object_key(&row.key) else { return Ok(None) };
         let resource = resource_name(group, plural);
@@ -135,7 +135,8 @@ impl Exporter {
     }
 }
 
-/// Sorts entries by revision. The store has them in the order of their keys, and not all fit into memory.
+/// Sorts entries by revision, using a temporary file: the store returns them in key order, and they may not fit into
+/// memory.
 struct Spool {
     file: BufWriter<File>,
     size: u64,

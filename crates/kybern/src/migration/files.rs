@@ -36,12 +36,12 @@ impl TemporaryPath {
 
 impl Drop for TemporaryPath {
     fn drop(&mut self) {
-        // It may not exist yet.
+        // The file may not exist yet.
         let _ = fs::remove_file(&self.0);
     }
 }
 
-/// Creates a file without a name in a directory. Its space is free again when it is closed.
+/// Creates an unlinked file in a directory. Its space is freed when it is closed.
 pub fn create_unnamed(dir: &Path) -> Result<File> {
     let temporary = TemporaryPath::within(dir);
     create(temporary.path())
@@ -52,7 +52,7 @@ pub(super) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// A file that replaces the one at its path when it is complete. It is removed if it is dropped before.
+/// A temporary file that replaces the file at `path` once it is complete. It is removed if it is dropped before that.
 pub(super) struct UnfinishedFile {
     path: PathBuf,
     temporary: TemporaryPath,
@@ -66,7 +66,7 @@ impl UnfinishedFile {
         Ok((Self { path: path.to_owned(), temporary }, file))
     }
 
-    /// Syncs the file and gives it its name.
+    /// Syncs the file and renames it to its final path.
     pub(super) fn finish(self, file: &File) -> Result<()> {
         let error_context = || format!("cannot write {}", self.path.display());
         file.sync_all().with_context(error_context)?;

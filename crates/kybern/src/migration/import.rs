@@ -1,7 +1,7 @@
-//! Creates the data directory of a new cluster's first server from a snapshot of etcd.
+//! Creates the data directory of a new cluster's first server from an etcd snapshot.
 //!
-//! Objects go directly into the store, as in a restore, and not through the API. So they keep their uids, times, status
-//! and field ownership, and nothing else can write while they are incomplete.
+//! Objects go directly into the store, as in a restore, and not through the API. This way they keep their UIDs,
+//! timestamps, status and field ownership, and nothing else can write while the import is incomplete.
 
 use super::definition;
 use super::encryption::Decryptor;
@@ -56,14 +56,14 @@ pub struct ImportOptions {
 
 /// The result of an import.
 pub struct Imported {
-    /// The objects.
+    /// The objects that were imported and those that were skipped.
     pub report: Report,
     /// The ranges of Service addresses, if they are known.
     pub service_cidrs: Vec<String>,
 }
 
-/// Imports the objects of a snapshot into a data directory without a cluster. Changes nothing if it fails. Without a
-/// directory, it only returns what an import would do.
+/// Imports the objects of a snapshot into a data directory that holds no cluster yet. Changes nothing if it fails. If
+/// `data_dir` is None, this is a dry run.
 ///
 /// # Errors
 /// Fails if the directory holds a cluster, if the snapshot, one of its objects or a key cannot be read, or if the file
@@ -94,7 +94,7 @@ pub fn import<F: Read + Seek>(
     })
 }
 
-/// Returns the keys of a new cluster, with those of the old one that it accepts.
+/// Creates the keys of the new cluster, and adds the old cluster's keys that it should accept.
 fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> {
     let mut keys = ClusterKeys::create(now)?;
     if let Some(key) = &options.service_account_key {
@@ -106,7 +106,7 @@ fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> 
             authorities.contains("-----BEGIN CERTIFICATE-----"),
             "cannot use the certificate authority: no certificate"
         );
-        // Only the first certificate issues others.
+        // Only the first CA in the bundle issues certificates.
         let trusted = keys.client_ca.certificate_pem() + authorities;
         let client_ca = Authority::from_pem(&trusted, &keys.client_ca.key_pem());
         keys.client_ca = client_ca.context("cannot use the certificate authority")?;
@@ -118,7 +118,7 @@ struct Importer<'a> {
     decryptor: &'a Decryptor,
     keys: ClusterKeys,
     selection: Selection,
-    /// The storage formats of custom resources, by their names.
+    /// The storage formats of custom resources, keyed by resource name.
     custom_resources: HashMap<String, StorageFormat>,
     report: Report,
     service_cidrs: Vec<String>,
@@ -142,7 +142,7 @@ impl<'a> Importer<'a> {
         Imported { report: self.report, service_cidrs: self.service_cidrs }
     }
 
-    /// Takes note of the objects that determine how others are converted.
+    /// Collects the objects that determine how other objects are converted.
     fn collect_context(&mut self, kv: &EtcdKeyValue) -> Result<()> {
         let Ok(key) = std::str::from_utf8(&kv.key) else { return Ok(()) };
         if key == SERVICE_IPS && self.service_cidrs.is_empty() {
@@ -201,7 +201,7 @@ impl<'a> Importer<'a> {
         }
     }
 
-    /// Returns the entries of an object in the store, or the reason why it stays behind.
+    /// Returns the store entries for an object, or the reason why it is skipped.
     fn convert(&self, kv: &EtcdKeyValue, etcd_key: EtcdKey<'_>) -> Result<Result<Vec<KeyValue>, &'static str>> {
         let EtcdKey { group, plural, object: name } = etcd_key;
         if let Some(reason) = left_resource(group, plural) {
@@ -215,7 +215,7 @@ impl<'a> Importer<'a> {
         };
         let Some(mut object) = object else { return Ok(Err("Kybern does not know its stored version")) };
         if key_of(&object) != name {
-            bail!("the object has another name");
+            bail!("the object's name does not match its key");
         }
         if let Err(reason) = self.selection.prepare(group, plural, &mut object) {
             return Ok(Err(reason));
@@ -263,7 +263,7 @@ impl<'a> Importer<'a> {
     }
 }
 
-/// Returns an entry of the store with the revisions of a key in etcd.
+/// Builds a store entry that has the revisions of the etcd key `kv`.
 fn store_entry(kv: &EtcdKeyValue, key: Bytes, value: Bytes, revision_offset: Option<u32>) -> Result<KeyValue> {
     let mod_revision = u64::try_from(kv.mod_revision)?;
     let value = match revision_offset {

@@ -1,7 +1,7 @@
-//! Moves clusters from Kubernetes to Kybern and back, with snapshots of etcd.
+//! Migrates clusters from Kubernetes to Kybern and back, using etcd snapshots.
 //!
-//! [`source`] opens the snapshot of an import, [`import`] creates the data of a new cluster from it, and [`export`]
-//! writes one. [`selection`] decides which objects move.
+//! [`source`] opens the snapshot to import, [`import`] creates the data of a new cluster from it, and [`export`] writes
+//! an etcd snapshot. [`selection`] decides which objects are migrated.
 
 mod definition;
 pub mod encryption;

@@ -1,4 +1,4 @@
-//! The report of a migration: which objects were taken over, which ones stayed behind, and why.
+//! The report of a migration: which objects were migrated, which were skipped, and why.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,27 +9,27 @@ const MAX_NAMES: usize = 3;
 /// The report of a migration.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Number of objects by resource.
+    /// Number of migrated objects by resource.
     taken: BTreeMap<String, usize>,
-    /// Objects by resource and reason.
+    /// Skipped objects by resource and reason.
     skipped: BTreeMap<(String, String), SkippedObjects>,
 }
 
-/// Objects that stayed behind for the same reason.
+/// Objects that were skipped for the same reason.
 #[derive(Debug, Default)]
 struct SkippedObjects {
     count: usize,
-    /// The first names.
+    /// The names of the first few objects.
     names: Vec<String>,
 }
 
 impl Report {
-    /// Counts an object that was taken over.
+    /// Counts an object that was migrated.
     pub(super) fn take(&mut self, resource: &str) {
         *self.taken.entry(resource.to_owned()).or_default() += 1;
     }
 
-    /// Records an object that stayed behind.
+    /// Records an object that was skipped.
     pub(super) fn leave(&mut self, resource: &str, name: &str, reason: &str) {
         let group = self.skipped.entry((resource.to_owned(), reason.to_owned())).or_default();
         group.count += 1;
@@ -38,7 +38,7 @@ impl Report {
         }
     }
 
-    /// Returns the number of objects that were taken over.
+    /// Returns the number of objects that were migrated.
     pub fn taken(&self) -> usize {
         self.taken.values().sum()
     }

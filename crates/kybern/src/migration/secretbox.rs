@@ -1,5 +1,5 @@
-//! Opens boxes of NaCl's `secretbox` (XSalsa20 and Poly1305), which the cryptography library does not support. It only
-//! reads copies of old data, so it makes no effort to run in constant time.
+//! Decrypts NaCl's `secretbox` (XSalsa20 and Poly1305), which aws-lc-rs does not support. This code only reads copies
+//! of old data, so it makes no effort to run in constant time.
 
 use std::array::from_fn;
 
@@ -21,7 +21,7 @@ pub(super) fn open(key: &[u8; KEY_SIZE], nonce: &[u8; NONCE_SIZE], sealed: &[u8]
     is_authentic.then(|| ciphertext.iter().zip(stream).map(|(byte, key)| byte ^ key).collect())
 }
 
-/// Returns the key of the tag, and the stream that encrypts the message.
+/// Returns the Poly1305 key and the key stream that encrypts the message.
 fn key_stream(key: &[u8; KEY_SIZE], nonce: &[u8; NONCE_SIZE]) -> ([u8; 32], impl Iterator<Item = u8> + use<>) {
     let (first, rest) = nonce.split_at(16);
     let key = derive_key(&words(key), &words(first));
@@ -51,7 +51,7 @@ fn salsa20(key: &[u32; 8], input: [u32; 4]) -> [u8; BLOCK_SIZE] {
     from_fn(|at| mixed[at / 4].wrapping_add(initial[at / 4]).to_le_bytes()[at % 4])
 }
 
-/// Derives the key for the rest of a long nonce from its start: HSalsa20.
+/// HSalsa20: derives a subkey from the key and the first 16 bytes of the nonce.
 fn derive_key(key: &[u32; 8], nonce: &[u32; 4]) -> [u32; 8] {
     let mixed = mix(initial_state(key, *nonce));
     [0, 5, 10, 15, 6, 7, 8, 9].map(|word: usize| mixed[word])
@@ -78,7 +78,7 @@ fn poly1305(key: &[u8], message: &[u8]) -> [u8; TAG_SIZE] {
     let factor = digits(factor & 0x0fff_fffc_0fff_fffc_0fff_fffc_0fff_ffff, 0);
     let mut sum = [0; 5];
     for block in message.chunks(16) {
-        // Each block is followed by a one.
+        // Each block is padded with a byte of value 1.
         let byte = |at: usize| block.get(at).copied().unwrap_or(u8::from(at == block.len()));
         let block = digits(u128::from_le_bytes(from_fn(byte)), byte(16));
         let sums: [u64; 5] = from_fn(|digit| sum[digit] + block[digit]);
@@ -91,7 +91,7 @@ fn poly1305(key: &[u8], message: &[u8]) -> [u8; TAG_SIZE] {
     sum.wrapping_add(summand).to_le_bytes()
 }
 
-/// Divides a number into its digits. `top` are the bits above the 128th.
+/// Splits a number into 26-bit digits. `top` holds the bits above the lowest 128.
 fn digits(value: u128, top: u8) -> [u64; 5] {
     let digit = |at: usize| (value >> (26 * at)) as u64 & DIGIT_MASK;
     [digit(0), digit(1), digit(2), digit(3), digit(4) | u64::from(top) << 24]
@@ -103,7 +103,7 @@ fn multiply(a: &[u64; 5], b: &[u64; 5]) -> [u64; 5] {
     let mut product = [0; 5];
     for (i, a) in a.iter().enumerate() {
         for (j, b) in b.iter().enumerate() {
-            // 2^130 is 5.
+            // 2^130 is congruent to 5 modulo 2^130 - 5.
             product[(i + j) % 5] += a * b * if i + j < 5 { 1 } else { 5 };
         }
     }

@@ -1,5 +1,5 @@
-//! Decides which objects move to another cluster. Those that belong to the nodes and the control plane of the old one
-//! stay behind, and so does everything that the new cluster creates itself.
+//! Decides which objects are migrated to another cluster. Objects that belong to the nodes or the control plane of the
+//! old cluster are skipped, and so is everything that the new cluster creates itself.
 
 use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_api::net::{GROUP, IP_ADDRESSES, IP_ALLOCATOR, MANAGED_BY_LABEL};
@@ -19,7 +19,7 @@ pub(super) enum Direction {
 const RECREATED: &str = "the new cluster creates it itself";
 const BUILT_IN: &str = "Kybern has this built in";
 
-/// Resources whose objects all stay behind: group, plural name and reason.
+/// Resources whose objects are all skipped: group, plural name and reason.
 const SKIPPED_RESOURCES: &[(&str, &str, &str)] = &[
     ("", "nodes", "nodes register themselves when they join the new cluster"),
     ("", "events", "they expire within an hour"),
@@ -30,7 +30,7 @@ const SKIPPED_RESOURCES: &[(&str, &str, &str)] = &[
     ("storage.k8s.io", "csistoragecapacities", "the CSI drivers publish them again"),
 ];
 
-/// Single objects that stay behind: group, plural name, `NAMESPACE/NAME` and reason.
+/// Individual objects that are skipped: group, plural name, `NAMESPACE/NAME` and reason.
 const SKIPPED_OBJECTS: &[(&str, &str, &str, &str)] = &[
     ("", "configmaps", "kube-public/cluster-info", RECREATED),
     ("", "configmaps", "kube-system/extension-apiserver-authentication", RECREATED),
@@ -44,8 +44,8 @@ const SKIPPED_OBJECTS: &[(&str, &str, &str, &str)] = &[
     ("", "services", "kube-system/kube-dns", RECREATED),
 ];
 
-/// Single objects of Kubernetes' distributions that an import leaves out, because they would compete with the parts of
-/// Kybern.
+/// Objects of Kubernetes distributions that an import skips, because they would conflict with Kybern's built-in
+/// components.
 const REPLACED_BY_BUILT_INS: &[(&str, &str, &str)] = &[
     ("", "configmaps", "kube-system/coredns"),
     ("", "configmaps", "kube-system/kube-proxy"),
@@ -60,19 +60,19 @@ const REPLACED_BY_BUILT_INS: &[(&str, &str, &str)] = &[
     ("apps", "deployments", "kube-system/metrics-server"),
 ];
 
-/// Objects that stay behind because of the end of their names: plural name, end and reason.
+/// Objects that are skipped because of the suffix of their name: plural name, suffix and reason.
 const SKIPPED_SUFFIXES: &[(&str, &str, &str)] = &[
     ("configmaps", "/kube-root-ca.crt", RECREATED),
     ("secrets", ".node-password.k3s", "it belongs to a node of the old cluster"),
 ];
 
-/// The controllers of EndpointSlices, which create them again.
+/// The controllers that recreate their EndpointSlices in the new cluster.
 const SLICE_CONTROLLERS: [&str; 2] = ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
 
 /// The selection of objects for one migration.
 pub(super) struct Selection {
     direction: Direction,
-    /// Service accounts' tokens in Secrets stay valid in the new cluster.
+    /// True if the service account tokens in Secrets stay valid in the new cluster.
     keeps_tokens: bool,
     /// Services without a selector, as `NAMESPACE/NAME`. Users write their Endpoints.
     manual_services: HashSet<String>,
@@ -83,7 +83,7 @@ impl Selection {
         Self { direction, keeps_tokens, manual_services: HashSet::new() }
     }
 
-    /// Takes note of a Service. All must be known before the first call of [`Self::prepare`].
+    /// Registers a Service. All Services must be registered before the first call to [`Self::prepare`].
     pub(super) fn add_service(&mut self, service: &Value) {
         let key = key_of(service);
         let is_left_out = SKIPPED_OBJECTS.iter().any(|(_, plural, name, _)| *plural == "services" && *name == key);
@@ -95,7 +95,7 @@ impl Selection {
     /// Prepares an object for the new cluster.
     ///
     /// # Errors
-    /// Returns the reason if it stays behind.
+    /// Returns the reason if the object is skipped.
     pub(super) fn prepare(&self, group: &str, plural: &str, object: &mut Value) -> Result<(), &'static str> {
         let key = key_of(object);
         if let Some((.., reason)) =
@@ -134,7 +134,7 @@ impl Selection {
             "pods" => prepare_pod(object),
             "endpoints" if !self.manual_services.contains(key) => Err(RECREATED),
             "secrets" => self.prepare_secret(object),
-            // The usage is counted again when it differs from the status.
+            // Clear the status, so that the new cluster recalculates the usage.
             "resourcequotas" => {
                 object["status"] = json!({});
                 Ok(())
@@ -159,7 +159,7 @@ impl Selection {
     }
 }
 
-/// Returns the reason if all objects of a resource stay behind.
+/// Returns the reason if all objects of a resource are skipped.
 pub(super) fn left_resource(group: &str, plural: &str) -> Option<&'static str> {
     SKIPPED_RESOURCES.iter().find(|(g, p, _)| (*g, *p) == (group, plural)).map(|(.., reason)| *reason)
 }
@@ -170,7 +170,7 @@ pub(super) fn key_of(object: &Value) -> String {
     if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") }
 }
 
-/// Lets a pod start anew on a node of the new cluster.
+/// Resets a pod so that it is scheduled again in the new cluster.
 fn prepare_pod(pod: &mut Value) -> Result<(), &'static str> {
     if !pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null() {
         return Err("static pods belong to their node");
@@ -180,7 +180,7 @@ fn prepare_pod(pod: &mut Value) -> Result<(), &'static str> {
     }
     let is_deleted = !text(pod, "metadata.deletionTimestamp").is_empty();
     if is_deleted || matches!(text(pod, "status.phase"), "Succeeded" | "Failed") {
-        return Err("they have ended");
+        return Err("they have terminated");
     }
     if text(pod, "spec.nodeName").is_empty() {
         return Ok(());
@@ -201,7 +201,7 @@ fn prepare_pod(pod: &mut Value) -> Result<(), &'static str> {
 mod tests {
     use super::*;
 
-    /// Prepares an object with this metadata.
+    /// Prepares an object for a migration from a cluster with three Services.
     fn prepare(direction: Direction, resource: (&str, &str), object: &Value) -> Result<Value, &'static str> {
         let mut selection = Selection::new(direction, false);
         for (name, selector) in [("manual", json!(null)), ("web", json!({"app": "web"})), ("kubernetes", json!(null))] {

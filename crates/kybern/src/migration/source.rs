@@ -1,4 +1,4 @@
-//! Opens the snapshot of an import: a file, or one that a running etcd sends.
+//! Opens the snapshot to import: either a file, or a snapshot that is downloaded from a running etcd.
 
 use super::files::create_unnamed;
 use anyhow::{Context, Result, anyhow, bail};
@@ -16,12 +16,12 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time after which an etcd that sends nothing counts as stalled. The whole snapshot may take longer.
+/// The download counts as stalled if etcd sends nothing for this long. The whole download may take longer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The method that sends a member's database, followed by its SHA-256.
+/// The gRPC method that streams a member's database, followed by its SHA-256.
 const METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
 
-/// Starts of files that are easily taken for a snapshot, and the remedies.
+/// Magic bytes of files that are easily mistaken for a snapshot, each with its remedy.
 const OTHER_FILES: [(&[u8], &str); 2] = [
     (
         b"SQLite format 3\0",
@@ -42,10 +42,11 @@ pub struct Credentials {
     pub cacert: Option<PathBuf>,
 }
 
-/// Opens a snapshot file, or asks the etcd at a URL for a snapshot. That is in `scratch` until it is closed.
+/// Opens a snapshot file, or downloads a snapshot from the etcd at a URL. A download is stored in an unlinked file in
+/// the directory `scratch`.
 ///
 /// # Errors
-/// Fails if the file is no snapshot, or if etcd does not send one.
+/// Fails if the file is not a snapshot, or if the download fails.
 pub fn open(source: &str, credentials: &Credentials, scratch: &Path) -> Result<Snapshot<File>> {
     if !source.starts_with("http://") && !source.starts_with("https://") {
         return open_file(Path::new(source)).with_context(|| format!("cannot import {source}"));
@@ -119,7 +120,7 @@ async fn connect(url: &str, credentials: &Credentials) -> Result<Channel> {
         return Ok(Endpoint::from_shared(url.to_owned())?.connect_timeout(CONNECT_TIMEOUT).connect().await?);
     };
     let read = |path: &Path| std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
-    let ca = credentials.cacert.as_deref().context("name the file with the CA of its certificate with --cacert")?;
+    let ca = credentials.cacert.as_deref().context("pass the CA of etcd's certificate with --cacert")?;
     let ca = read(ca)?;
     let identity = match (&credentials.cert, &credentials.key) {
         (Some(cert), Some(key)) => Some((read(cert)?, read(key)?)),

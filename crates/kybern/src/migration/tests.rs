@@ -1,4 +1,4 @@
-//! Moves objects from an API server through a snapshot of etcd to another one.
+//! Migrates objects from one API server to another through an etcd snapshot.
 
 use super::encryption::Decryptor;
 use super::encryption::tests::{CONFIGURATION, encrypt_cbc};
@@ -25,7 +25,7 @@ use tempfile::TempDir;
 
 const WIDGETS: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.org";
 
-/// Returns the collections and names of objects that move, with their content.
+/// Returns the collection path, name and content of the objects that are migrated.
 fn objects() -> Vec<(&'static str, &'static str, Value)> {
     let pod = json!({"containers": [{"name": "c", "image": "i", "resources": {"limits": {"cpu": "100m"}}}]});
     let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": pod});
@@ -167,7 +167,7 @@ async fn secrets_are_exported_only_on_request() {
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file is left");
 }
 
-/// Writes a snapshot of etcd with these keys.
+/// Writes an etcd snapshot with these keys.
 fn etcd_snapshot(path: &Path, entries: &[(&str, Vec<u8>)]) {
     let file = File::options().read(true).write(true).create(true).truncate(true).open(path).unwrap();
     let mut snapshot = SnapshotWriter::new(file).unwrap();
@@ -236,7 +236,7 @@ async fn kubernetes_cluster_is_imported() {
         let widget = stored(&format!("/registry/example.org/widgets/default/{name}"));
         serde_json::from_slice::<Value>(&widget.value).unwrap()["apiVersion"].clone()
     };
-    assert_eq!((version("v1"), version("v2")), (Value::Null, json!("example.org/v2")), "only the first one is implied");
+    assert_eq!((version("v1"), version("v2")), (Value::Null, json!("example.org/v2")), "the first version is implied");
     let definition: Value = serde_json::from_slice(&stored(WIDGETS).value).unwrap();
     assert_eq!(definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["type"], "object");
     store.shutdown().await;
@@ -268,7 +268,7 @@ fn a_failed_import_changes_nothing() {
         "/registry/configmaps/default/a",
     );
     let moved = codec::etcd_value("v1", "ConfigMap", br#"{"metadata":{"name":"b","namespace":"default"}}"#).unwrap();
-    assert_rejected(&[("/registry/configmaps/default/a", moved)], &options, "another name");
+    assert_rejected(&[("/registry/configmaps/default/a", moved)], &options, "does not match its key");
     let options = ImportOptions { service_account_key: Some("no key".into()), ..ImportOptions::default() };
     assert_rejected(&[], &options, "cannot use the service account key");
     let options = ImportOptions { client_ca: Some("no certificate".into()), ..ImportOptions::default() };

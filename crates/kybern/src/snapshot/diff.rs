@@ -1,4 +1,4 @@
-//! Compares the objects of two snapshots. Both have them in the order of their keys, so one object of each is in memory.
+//! Compares the objects of two snapshots. Both are sorted by key, so they can be compared one object at a time.
 
 mod lines;
 
@@ -18,11 +18,11 @@ const VOLATILE: [(&str, &str); 2] = [("", "events"), ("coordination.k8s.io", "le
 /// Selects the objects to compare, and their fields.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DiffOptions<'a> {
-    /// Group and plural of the only resource.
+    /// If set, compares only this resource, given as group and plural name.
     pub resource: Option<(&'a str, &'a str)>,
-    /// Name of the only object.
+    /// If set, compares only objects with this name.
     pub name: Option<&'a str>,
-    /// The only namespace.
+    /// If set, compares only objects in this namespace.
     pub namespace: Option<&'a str>,
     /// Compares the status too.
     pub status: bool,
@@ -46,9 +46,9 @@ impl DiffOptions<'_> {
 pub struct Difference<'a> {
     /// The object.
     pub id: ObjectId<'a>,
-    /// Its former state. None if it was created since.
+    /// The object in the old snapshot. None if it was created later.
     pub old: Option<Value>,
-    /// Its later state. None if it was deleted.
+    /// The object in the new snapshot. None if it was deleted.
     pub new: Option<Value>,
 }
 
@@ -78,7 +78,7 @@ impl Difference<'_> {
 /// Calls `report` for each selected object that differs, in the order of their keys.
 ///
 /// # Errors
-/// Fails if a snapshot is incomplete, damaged or was changed, or with the error of `report`.
+/// Fails if a snapshot is incomplete, damaged or was tampered with, or if `report` fails.
 pub fn compare(
     old: SnapshotReader,
     new: SnapshotReader,
@@ -146,7 +146,7 @@ impl Objects {
     }
 }
 
-/// Replaces the values of a Secret as `kubectl diff` does: only whether they differ can be seen.
+/// Masks the values of a Secret as `kubectl diff` does: the result only shows whether they differ.
 fn hide_values(old: &mut Option<Value>, new: &mut Option<Value>) {
     for field in ["data", "stringData"] {
         let values = |secret: &Option<Value>| secret.as_ref().and_then(|secret| secret.get(field)).cloned();
@@ -213,7 +213,7 @@ mod tests {
         call(&server, "PATCH", &format!("{MAPS}/changed"), json!({"data": {"a": "2"}})).await;
         call(&server, "DELETE", &format!("{MAPS}/deleted"), Value::Null).await;
         call(&server, "POST", MAPS, json!({"metadata": {"name": "created"}})).await;
-        // These changes leave nothing but higher revisions.
+        // These changes cancel out and only increase the revision.
         for value in ["2", "1"] {
             call(&server, "PATCH", &format!("{MAPS}/same"), json!({"data": {"a": value}})).await;
         }

@@ -1,4 +1,4 @@
-//! The files of snapshots: written under another name and renamed when they are complete, listed and pruned.
+//! Writes, lists and prunes snapshot files. A file is written under a temporary name and renamed when it is complete.
 
 use super::format::{Header, SnapshotFile};
 use super::retention::{SnapshotOwner, outdated};
@@ -13,20 +13,20 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The directory of a server's snapshots in its data directory. It is not in `server`, which is removed when a server
-/// joins again.
+/// The name of the snapshot directory in a server's data directory. It is not inside `server`, which is removed when a
+/// server rejoins.
 pub const NAME: &str = "snapshots";
 /// The default path of that directory.
 pub const DEFAULT_PATH: &str = "/var/lib/kybern/snapshots";
-/// Begins the names of scheduled snapshots.
+/// File name prefix of scheduled snapshots.
 pub const SCHEDULED: &str = "scheduled-";
 /// The extension of snapshots.
 pub(super) const EXTENSION: &str = "snapshot";
 /// The extension of files that are being written.
 const UNFINISHED_EXTENSION: &str = "unfinished";
 
-/// Returns the name of a new snapshot. `prefix` begins it and ends with a hyphen. Clusters that share a directory or a
-/// bucket may save snapshots in the same second, so the name contains the cluster's id.
+/// Returns the name of a new snapshot. `prefix` must end with a hyphen. Clusters that share a directory or a bucket may
+/// save snapshots in the same second, so the name contains the cluster's ID.
 pub fn new_name(prefix: &str, header: &Header) -> String {
     let cluster: String = header.cluster.chars().filter(char::is_ascii_alphanumeric).take(8).collect();
     format!("{prefix}{cluster}-{}.{EXTENSION}", header.created.strftime("%Y%m%dT%H%M%SZ"))
@@ -50,8 +50,8 @@ pub fn create(dir: &Path) -> Result<()> {
     result.with_context(|| format!("cannot create {}", dir.display()))
 }
 
-/// A snapshot that is being written. When it is complete and on disk, it gets its name and replaces a file of that name.
-/// If it is dropped before, the file is removed.
+/// A snapshot that is being written. Once it is complete and synced, it is renamed, replacing any file of that name. If
+/// it is dropped before that, the file is removed.
 pub struct UnfinishedSnapshot {
     dir: PathBuf,
     unfinished: PathBuf,
@@ -68,11 +68,12 @@ impl UnfinishedSnapshot {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
         let error_context = || format!("cannot write a snapshot to {}", dir.display());
         loop {
-            // Processes that save at the same time have a file each.
+            // Each process gets a unique file, so that concurrent saves do not interfere.
             let unfinished = dir.join(format!("{}.{UNFINISHED_EXTENSION}", SystemIdGenerator.uid()));
             let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished);
             let file = file.with_context(error_context)?;
-            // The lock distinguishes files in use from those of interrupted processes. Some file systems have no locks.
+            // The lock distinguishes files in use from files that interrupted processes left behind. Some file systems
+            // do not support locks.
             let _ = file.lock();
             // `prune` may have deleted the file before it was locked.
             if file.metadata().with_context(error_context)?.nlink() > 0 {
@@ -81,7 +82,7 @@ impl UnfinishedSnapshot {
         }
     }
 
-    /// Appends a piece.
+    /// Appends data to the file.
     ///
     /// # Errors
     /// Fails if there is not enough space, or if the file system returns an error.
@@ -92,7 +93,8 @@ impl UnfinishedSnapshot {
         self.file.write_all(piece).with_context(error_context)
     }
 
-    /// Syncs and checks the file, and gives it the name that `name` returns for its header. Returns its path.
+    /// Syncs and verifies the file, and renames it to the name that `name` returns for its header. Returns the new path
+    /// and the header.
     ///
     /// # Errors
     /// Fails if the snapshot is incomplete, or if the file system returns an error.
@@ -140,7 +142,7 @@ pub fn list(dir: &Path) -> Result<Vec<Entry>> {
     let error_context = || format!("cannot read {}", dir.display());
     let mut found = Vec::new();
     for file in files(dir, EXTENSION).with_context(error_context)? {
-        // The file may have been pruned since.
+        // The file may have been pruned in the meantime.
         let Ok(metadata) = fs::metadata(&file) else { continue };
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let header = SnapshotFile::open(&file).map(|snapshot| snapshot.header().clone());
@@ -150,8 +152,8 @@ pub fn list(dir: &Path) -> Result<Vec<Entry>> {
     Ok(found)
 }
 
-/// Deletes all but the newest snapshots, see [`outdated`], and files of interrupted processes. Returns the names of the
-/// deleted snapshots.
+/// Deletes all but the newest snapshots (see [`outdated`]), and files that interrupted processes left behind. Returns
+/// the names of the deleted snapshots.
 ///
 /// # Errors
 /// Fails if the file system returns an error.
@@ -171,7 +173,7 @@ pub fn prune(dir: &Path, owner: Option<&SnapshotOwner>, keep: usize, now: Timest
     Ok(deleted)
 }
 
-/// Deletes a file. Another process may have been faster.
+/// Deletes a file. Succeeds if another process has already deleted it.
 fn remove(file: &Path) -> Result<()> {
     match fs::remove_file(file) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -289,7 +291,7 @@ mod tests {
         ];
         assert_eq!(remaining, expected);
         assert_eq!(names(dir.path()).len(), 5, "the file in use stays");
-        assert_eq!(prune(dir.path(), None, 1, at(4)).unwrap().len(), 2, "of any name");
+        assert_eq!(prune(dir.path(), None, 1, at(4)).unwrap().len(), 2, "without an owner, all names count");
         drop(in_use);
         assert_eq!(names(dir.path()), ["scheduled-old-20300317T204640Z.snapshot", "scheduled-x.snapshot"]);
     }

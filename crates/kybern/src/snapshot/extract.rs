@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use kybern_api::codec;
 use std::path::Path;
 
-/// Fields of the metadata that belong to the stored object. Without them it can be created or applied again.
+/// Metadata fields that the server sets. They are removed so that the object can be created or applied again.
 const SYSTEM_FIELDS: [&str; 5] = ["resourceVersion", "uid", "creationTimestamp", "generation", "managedFields"];
 
 /// Returns an object as YAML, ready for `kubectl apply`.

@@ -1,6 +1,6 @@
 //! The file format of snapshots, which docs/backup.md describes.
 //!
-//! Checksums find damage without the key. Encryption with authentication finds changes that were made on purpose.
+//! Checksums detect corruption without the key. Authenticated encryption detects tampering.
 
 use super::secret::{FileKey, KeyDerivation, SnapshotSecret};
 use anyhow::{Context, Result, anyhow, bail};
@@ -19,7 +19,7 @@ use std::io::{BufReader, ErrorKind, Read, Write};
 use std::path::Path;
 
 const MAGIC: &[u8; 8] = b"KYBSNAP\n";
-/// Number of the format. All formats begin with the magic bytes, their number and a header of the same form.
+/// The format version. All versions begin with the magic bytes, the version and a header with the same layout.
 const FORMAT: u32 = 1;
 const MAX_HEADER: usize = 64 << 10;
 /// Maximum number of bytes before the first block.
@@ -41,7 +41,7 @@ mod kind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Header {
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster: String,
     /// The server that created the snapshot.
     pub server: String,
@@ -49,17 +49,17 @@ pub struct Header {
     pub created: Timestamp,
     /// The store's revision.
     pub revision: u64,
-    /// True if the snapshot has the data of its server alone, because the cluster had no quorum.
+    /// True if the snapshot was taken from one server's local data, because the cluster had no quorum.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_quorum: bool,
-    /// The derivation of the file's key.
+    /// How the file's key is derived.
     pub encryption: KeyDerivation,
 }
 
 /// The pieces of a snapshot file in order.
 pub type Pieces = Box<dyn Iterator<Item = Result<Bytes>> + Send>;
 
-/// Creates a snapshot file. Each piece is created when it is read.
+/// Encodes a snapshot file. The pieces are produced lazily.
 ///
 /// # Errors
 /// Fails if the key cannot be used.
@@ -130,8 +130,8 @@ impl BlockCipher {
         Ok(Self { key: LessSafeKey::new(key), header: hash, next: 0 })
     }
 
-    /// Returns the number of the next block as its nonce, and its authenticated context. The key belongs to one file, so
-    /// no nonce is used twice.
+    /// Returns the nonce of the next block, which is its sequence number, and its additional authenticated data. Each
+    /// file has its own key, so no nonce is used twice.
     fn advance(&mut self, kind: u8) -> (Nonce, Aad<Vec<u8>>) {
         let mut nonce = [0; NONCE_LEN];
         nonce[NONCE_LEN - 8..].copy_from_slice(&self.next.to_be_bytes());
@@ -156,7 +156,7 @@ pub struct SnapshotFile {
     input: Box<dyn Read + Send>,
     /// Offset of the next block.
     position: u64,
-    /// The checksum of everything before it.
+    /// The checksum of everything before `position`.
     checksum: digest::Context,
     /// The first bytes, up to the first block.
     start: Vec<u8>,
@@ -172,7 +172,7 @@ impl SnapshotFile {
     /// Opens a file and reads its header.
     ///
     /// # Errors
-    /// Fails if the file is no snapshot, is damaged there, or was written by a newer version.
+    /// Fails if the file is not a snapshot, has a damaged header, or was written by a newer version.
     pub fn open(path: &Path) -> Result<Self> {
         Self::from_reader(BufReader::new(File::open(path)?))
     }
@@ -194,16 +194,16 @@ impl SnapshotFile {
         start.extend(format.into_iter().chain(length));
         let (format, length) = (u32::from_be_bytes(format), u32::from_be_bytes(length) as usize);
         if length > MAX_HEADER {
-            bail!("it is damaged at its start");
+            bail!("it is damaged in its header");
         }
         start.resize(MAGIC.len() + 8 + length + 4, 0);
         read_exact(&mut input, &mut start[MAGIC.len() + 8..])?;
         let (covered, checksum) = start.split_at(start.len() - 4);
         if crc32fast::hash(covered).to_be_bytes() != checksum {
-            bail!("it is damaged at its start");
+            bail!("it is damaged in its header");
         }
         if format > FORMAT {
-            bail!("it has format {format}, this version knows {FORMAT}: it was written by a newer version");
+            bail!("it has format {format}, but this version supports {FORMAT}: it was written by a newer version");
         }
         let header = serde_json::from_slice(&covered[MAGIC.len() + 8..]).context("its header cannot be read")?;
         let mut checksum = digest::Context::new(&SHA256);
@@ -216,7 +216,7 @@ impl SnapshotFile {
         &self.header
     }
 
-    /// Checks all checksums and the end of the file, for which no key is needed.
+    /// Verifies all checksums and the end of the file. Needs no key.
     ///
     /// # Errors
     /// Fails if the file is incomplete or damaged.
@@ -243,7 +243,8 @@ impl SnapshotFile {
         Ok(SnapshotReader { file: self, cipher, keys })
     }
 
-    /// Reads a block and checks its checksum. With the last one, also checks the rest of the file.
+    /// Reads a block and verifies its checksum. After the last block, also verifies the checksum of the whole file and
+    /// that no data follows.
     fn next_block(&mut self) -> Result<Block> {
         let offset = self.position;
         let mut start = [0; 9];
@@ -285,7 +286,7 @@ pub struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    /// Returns the header, which is authentic.
+    /// Returns the header, which the decryption has authenticated.
     pub fn header(&self) -> &Header {
         &self.file.header
     }
@@ -392,7 +393,7 @@ mod tests {
         found
     }
 
-    /// Writes correct checksums into a file, as somebody would who changes it on purpose.
+    /// Recomputes the checksums of a file, as an attacker would after changing it.
     fn repair_checksums(file: &mut Vec<u8>) {
         let header = blocks(file)[0].0;
         let checksum = crc32fast::hash(&file[..header - 4]).to_be_bytes();

@@ -10,27 +10,27 @@ use kybern_authn::pki::ClusterKeys;
 use kybern_raftstore::backup::MemberData;
 use std::path::Path;
 
-/// The data of a server that runs or is stopped, and the keys that decrypt it.
+/// The data of a running or stopped server, and the keys that decrypt it.
 pub struct LocalServer {
     data: MemberData,
     keys: ClusterKeys,
 }
 
 impl LocalServer {
-    /// Reads a server's data directory, and changes nothing there.
+    /// Reads a server's data directory without modifying it.
     ///
     /// # Errors
     /// Fails if the directory holds no server, or if its data is damaged.
     pub fn read(data_dir: &Path) -> Result<Self> {
         let no_data_error = || {
             let remedy = "run this command on a server, with its --data-dir";
-            format!("{} holds no data of a server; {remedy}", data_dir.display())
+            format!("{} holds no server data; {remedy}", data_dir.display())
         };
         let data = MemberData::read(&data_dir.join("server/store"))?.with_context(no_data_error)?;
         Ok(Self { data, keys: keys::load(data_dir)?.with_context(no_data_error)? })
     }
 
-    /// Returns true if the server refuses all requests, because its data differs from that of the others.
+    /// Returns true if the server rejects all requests because its data differs from the other servers' data.
     pub fn is_damaged(&self) -> bool {
         self.data.damage.is_some()
     }
@@ -84,7 +84,7 @@ mod tests {
         let sample = Sample::of(&store, &keys);
         let data_dir = tempfile::tempdir().unwrap();
         let missing = LocalServer::read(data_dir.path()).err().unwrap().to_string();
-        assert!(missing.contains("holds no data of a server"), "{missing}");
+        assert!(missing.contains("holds no server data"), "{missing}");
         let restored = restore(&sample.path, Some(&passphrase()), data_dir.path(), now()).unwrap();
 
         let server = LocalServer::read(data_dir.path()).unwrap();

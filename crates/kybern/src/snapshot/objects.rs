@@ -31,7 +31,7 @@ pub struct ObjectId<'a> {
 }
 
 impl<'a> ObjectId<'a> {
-    /// Parses the key of a stored object. Returns None for other data of the API server.
+    /// Parses the key of a stored object. Returns None for keys that hold other API server data.
     pub fn from_key(key: &'a [u8]) -> Option<Self> {
         let (group, plural, suffix) = parse_object_key(key)?;
         let (namespace, name) = suffix.split_once('/').unwrap_or(("", suffix));
@@ -51,7 +51,7 @@ impl fmt::Display for ObjectId<'_> {
     }
 }
 
-/// Returns the resource under which a resource's objects are stored: two API groups may share them.
+/// Returns the resource under which a resource's objects are stored: two API groups may share the same objects.
 pub fn storage_resource<'a>(group: &'a str, plural: &'a str) -> (&'a str, &'a str) {
     let stored = kinds::find(group, plural).and_then(|def| def.storage_resource.as_ref());
     stored.map_or((group, plural), |(group, plural)| (group.as_str(), plural.as_str()))
@@ -73,7 +73,7 @@ pub fn decode(row: &KeyValue, def: Option<&KindDef>, keys: &ClusterKeys) -> Resu
     Ok(object)
 }
 
-/// Removes the fields of the metadata that change with every write, and the copy of the object that `kubectl apply` adds.
+/// Removes the metadata fields that change with every write, and the copy of the object that `kubectl apply` adds.
 pub fn remove_noise(object: &mut Value) {
     let Some(metadata) = object.get_mut("metadata") else { return };
     for field in ["resourceVersion", "generation", "managedFields"] {
@@ -91,7 +91,7 @@ pub fn remove_noise(object: &mut Value) {
 pub struct FoundObject {
     /// The object as the API shows it, if the snapshot has it.
     pub object: Option<Value>,
-    /// The uid of the namespace kube-system, which identifies the cluster, also after a restore.
+    /// The UID of the kube-system namespace, which identifies the cluster even after a restore.
     pub cluster_uid: String,
 }
 
@@ -101,7 +101,7 @@ pub struct FoundObject {
 /// Fails if the snapshot is incomplete, damaged or was changed, or if the object cannot be decoded.
 pub fn find_object(reader: &mut SnapshotReader, id: ObjectId<'_>) -> Result<FoundObject> {
     let (group, plural) = storage_resource(id.group, id.plural);
-    // Only one of them can exist.
+    // Look up both the namespaced and the cluster-scoped key; at most one of them exists.
     let [namespaced, cluster_scoped] =
         [true, false].map(|is_namespaced| Keys::new(group, plural, is_namespaced).object(id.namespace, id.name));
     let definitions = Keys::new("apiextensions.k8s.io", "customresourcedefinitions", false);

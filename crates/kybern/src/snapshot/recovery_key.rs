@@ -1,5 +1,5 @@
-//! The recovery key of a cluster, which opens its scheduled snapshots. It is in a Secret of the cluster, so every server
-//! can use it, and is the content of a key file.
+//! The cluster's recovery key, which decrypts its scheduled snapshots. It is stored in a Secret, so that every server
+//! can use it, and has the same format as a key file.
 
 use super::objects::decode;
 use super::secret::SnapshotSecret;
@@ -23,7 +23,7 @@ const FIELD: &str = "key";
 /// Returns the cluster's recovery key as text, and creates it if there is none.
 ///
 /// # Errors
-/// Fails if the API returns an error, or if the Secret has another form.
+/// Fails if the API returns an error, or if the Secret is malformed.
 pub async fn get_or_create(api: &dyn Transport) -> Result<String> {
     let error_context = || format!("cannot read the recovery key in the Secret {NAMESPACE}/{NAME}");
     if let Some(key) = get(api).await.with_context(error_context)? {
@@ -32,7 +32,7 @@ pub async fn get_or_create(api: &dyn Transport) -> Result<String> {
     let key = STANDARD.encode(random_key()?);
     match create(api, &key).await {
         Ok(()) => Ok(key),
-        // Another server was faster.
+        // Another server created the key first.
         Err(status) if status.reason == Reason::AlreadyExists => {
             get(api).await.with_context(error_context)?.with_context(error_context)
         }
@@ -40,7 +40,7 @@ pub async fn get_or_create(api: &dyn Transport) -> Result<String> {
     }
 }
 
-/// Returns the secret for new snapshots with the recovery key.
+/// Returns the recovery key as the secret for new snapshots, and creates it if there is none.
 ///
 /// # Errors
 /// Fails like [`get_or_create`].
@@ -48,10 +48,10 @@ pub async fn secret(api: &dyn Transport) -> Result<SnapshotSecret> {
     Ok(SnapshotSecret::Key(get_or_create(api).await?.into_bytes()))
 }
 
-/// Returns the secret of snapshots with the recovery key, if the cluster has one.
+/// Returns the recovery key as a snapshot secret, if the cluster has one.
 ///
 /// # Errors
-/// Fails if the API returns an error, or if the Secret has another form.
+/// Fails if the API returns an error, or if the Secret is malformed.
 pub async fn existing(api: &dyn Transport) -> Result<Option<SnapshotSecret>> {
     Ok(get(api).await?.map(|key| SnapshotSecret::Key(key.into_bytes())))
 }
@@ -59,7 +59,7 @@ pub async fn existing(api: &dyn Transport) -> Result<Option<SnapshotSecret>> {
 /// Returns the recovery key from the data of a single server, if the cluster has one.
 ///
 /// # Errors
-/// Fails if the Secret cannot be decrypted or has another form.
+/// Fails if the Secret cannot be decrypted or is malformed.
 pub fn of_server(data: &MemberData, keys: &ClusterKeys) -> Result<Option<SnapshotSecret>> {
     let Some(row) = data.get(&Keys::new("", "secrets", true).object(NAMESPACE, NAME)) else { return Ok(None) };
     let key = read_field(&decode(&row, kinds::find("", "secrets"), keys)?)?;

@@ -20,8 +20,8 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Revisions are raised by this number, plus [`WRITES_PER_SECOND`] since the time of the data. Neither the old cluster
-/// nor one from an earlier restore of its data can have reached the new revisions.
+/// Revisions are raised by this number, plus [`WRITES_PER_SECOND`] for every second since the snapshot was taken. That
+/// way neither the old cluster nor an earlier restore of the same data can have reached the new revisions.
 const MIN_RAISE: u64 = 1_000_000_000;
 const WRITES_PER_SECOND: u64 = 10_000;
 
@@ -39,7 +39,7 @@ pub struct Restored {
     pub old_servers: Vec<SocketAddr>,
 }
 
-/// Writes the content of a snapshot to a data directory without a cluster. Changes nothing if it fails.
+/// Restores a snapshot into a data directory that holds no cluster yet. Changes nothing if it fails.
 ///
 /// # Errors
 /// Fails if the directory holds a cluster, if the snapshot or its secret cannot be used, or if the file system returns
@@ -51,8 +51,8 @@ pub fn restore(file: &Path, secret: Option<&SnapshotSecret>, data_dir: &Path, no
     create_server_data(data_dir, |dir| fill(dir, reader, now).with_context(error_context))
 }
 
-/// Creates the data of a new cluster's first server in a data directory without a cluster. `fill` writes the store and
-/// the keys to a temporary directory, as `store` and `tls`. Changes nothing if it fails.
+/// Creates the data of a new cluster's first server in a data directory that holds no cluster yet. `fill` writes the
+/// store and the keys to the subdirectories `store` and `tls` of a temporary directory. Changes nothing if it fails.
 ///
 /// # Errors
 /// Fails if the data directory holds a cluster, if `fill` fails, or if the file system returns an error.
@@ -60,7 +60,7 @@ pub fn create_server_data<T>(data_dir: &Path, fill: impl FnOnce(&Path) -> Result
     let server = data_dir.join("server");
     directory::create(&server)?;
     let error_context = || format!("cannot write {}", server.display());
-    // Two restores at the same time would mix their files. Some file systems have no locks.
+    // Two concurrent restores would mix their files. Some file systems do not support locks.
     let lock = File::open(&server).with_context(error_context)?;
     if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
         bail!("another process restores a snapshot to {}", data_dir.display());
@@ -91,7 +91,7 @@ fn check_unused(server: &Path, data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A directory that is removed when this value is dropped, with its parent if that is empty.
+/// A directory that is removed when this value is dropped. Its parent is removed too if it is then empty.
 struct Staging(PathBuf);
 
 impl Staging {
@@ -153,20 +153,21 @@ fn fill(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<Re
     Ok(Restored { header, keys, old_servers })
 }
 
-/// Returns the id of a new cluster. It differs from that of the old one, whose servers may have the same keys.
+/// Returns the ID for a new cluster. It must differ from the old cluster's ID, because the old servers may have the
+/// same keys.
 pub fn new_cluster_id() -> String {
     SystemIdGenerator.uid().chars().filter(char::is_ascii_hexdigit).take(16).collect()
 }
 
-/// Returns the number by which the revisions of a new cluster are raised whose data is that of another one at the time
-/// `created`.
+/// Returns the amount by which to raise the revisions of a new cluster whose data was copied from another cluster at
+/// the time `created`.
 pub fn revision_raise(created: Timestamp, now: Timestamp) -> u64 {
     let age = u64::try_from(now.as_second() - created.as_second()).unwrap_or_default();
     MIN_RAISE + age * WRITES_PER_SECOND
 }
 
-/// Lets the taints of a node begin now. A node that was unreachable at the time of the snapshot may have recovered since,
-/// and its pods would be evicted before it can report.
+/// Sets `timeAdded` of a node's taints to now. A node that was unreachable at the time of the snapshot may have
+/// recovered since, and its pods would otherwise be evicted before it can report its status.
 fn reset_taint_times(mut row: KeyValue, now: Timestamp) -> KeyValue {
     let Ok(mut node) = serde_json::from_slice::<Value>(&row.value) else { return row };
     let mut is_changed = false;
@@ -208,7 +209,7 @@ mod tests {
         "/api/v1/nodes/away",
     ];
 
-    /// Creates one object of each path.
+    /// Creates an object for each path in `OBJECTS`.
     async fn create_objects(test_server: &TestServer) {
         let taint = json!({
             "key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z",
@@ -261,7 +262,7 @@ mod tests {
         assert_eq!(store.get(&lease), None, "the old servers are gone");
         let test_server = Builder::default().store(store.clone()).encryptor(sealer).start().await;
         let after = objects(&test_server).await;
-        // The toleration of the node's pods begins anew.
+        // The toleration period of the node's pods starts again.
         before[2].0["spec"]["taints"][0]["timeAdded"] = rfc3339(now()).into();
         for ((old_object, old), (new_object, new)) in before.iter().zip(&after) {
             assert_eq!(new_object, old_object);

@@ -1,7 +1,8 @@
 //! Selects scheduled snapshots, and the snapshots that are old enough to be deleted.
 //!
-//! The order does not depend on clocks, which may be set back: revisions of a cluster only rise. Clusters may share a
-//! directory or a bucket, even with equal names of servers, so the header of a snapshot decides to which it belongs.
+//! Snapshots are ordered by revision, which only increases, and not by time, since clocks may be set back. Clusters may
+//! share a directory or a bucket, and may even have servers of the same name, so the header of a snapshot determines
+//! its owner.
 
 use super::directory::{Entry, SCHEDULED};
 use super::format::Header;
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 /// A server that saves snapshots on schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotOwner {
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster: String,
     /// The server's name.
     pub server: String,
@@ -26,16 +27,16 @@ impl SnapshotOwner {
         header.filter(|header| header.cluster == self.cluster && header.server == self.server)
     }
 
-    /// Returns this server's last scheduled snapshot. Those with a later time than now are ignored: the clock was set
-    /// back since, so it is unknown when they were saved.
+    /// Returns this server's last scheduled snapshot. Snapshots dated in the future are ignored: the clock has been set
+    /// back, so it is unknown when they were saved.
     pub fn last<'a>(&self, entries: &'a [Entry], now: Timestamp) -> Option<&'a Entry> {
         let created = |entry: &&Entry| Some(self.header_of(entry)?.created).filter(|created| *created <= now);
         entries.iter().filter(|entry| created(entry).is_some()).max_by_key(created)
     }
 }
 
-/// Returns the names of all but the newest snapshots: those that `owner` has saved, or without it, those of each
-/// cluster by itself. Files that cannot be read are not selected.
+/// Returns the names of all but the newest `keep` snapshots. With an `owner`, only its scheduled snapshots are
+/// considered; otherwise the limit applies to each cluster separately. Files that cannot be read are never selected.
 ///
 /// # Errors
 /// Fails if none would be kept.
@@ -58,7 +59,8 @@ pub fn outdated(
     }
     let mut names = Vec::new();
     for mut snapshots in clusters.into_values() {
-        // Snapshots of one revision have the same content, and the time of the last one determines the next.
+        // Snapshots of the same revision have the same content. Prefer the latest that is not dated in the future,
+        // because the next snapshot is scheduled from its time.
         snapshots.sort_by_key(|(header, _)| Reverse((header.revision, header.created <= now, header.created)));
         names.extend(snapshots.into_iter().skip(keep).map(|(_, name)| name));
     }
@@ -101,7 +103,7 @@ mod tests {
         };
         let all = entries();
         assert_eq!(owner().last(&all, at(3)).unwrap().name, "scheduled-same");
-        assert!(owner().last(&all[..5], at(3)).is_none(), "the next one is due at once");
+        assert!(owner().last(&all[..5], at(3)).is_none(), "the next one is due immediately");
         let mut remaining: Vec<String> = entries().into_iter().map(|entry| entry.name).collect();
         let deleted = outdated(entries(), Some(&owner()), 3, at(3)).unwrap();
         remaining.retain(|name| !deleted.contains(name));

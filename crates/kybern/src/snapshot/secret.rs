@@ -1,6 +1,6 @@
-//! The secrets that open snapshots, and the keys that are derived from them.
+//! The secrets that decrypt snapshots, and the keys that are derived from them.
 //!
-//! Each file has a random salt and therefore a key of its own, so its blocks can be numbered for their nonces.
+//! Each file has a random salt and therefore a unique key, so block numbers can serve as nonces.
 
 use anyhow::{Context, Result, anyhow, bail};
 use aws_lc_rs::{hkdf, pbkdf2, rand};
@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// Iterations of PBKDF2 for new files, as OWASP recommends for HMAC-SHA-256.
 const ITERATIONS: u32 = 600_000;
-/// Maximum number of iterations that a file may demand: a few seconds of work.
+/// Maximum number of iterations that a file's header may specify: a few seconds of work.
 const MAX_ITERATIONS: u32 = 10_000_000;
 const MIN_PASSPHRASE_BYTES: usize = 8;
 const MIN_KEY_BYTES: usize = 16;
@@ -58,13 +58,14 @@ impl fmt::Display for KeyDerivation {
     }
 }
 
-/// The key of one file. Serialised, it tells a server how to encrypt a snapshot. It has no `Debug`, because it is secret.
+/// The key of one file. It is serialised and sent to the server that encrypts the snapshot. It has no `Debug`, because
+/// it is secret.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FileKey {
-    /// Its derivation.
+    /// How the key was derived.
     pub derivation: KeyDerivation,
-    /// The key of AES-256-GCM.
+    /// The AES-256-GCM key.
     pub key: [u8; 32],
 }
 
@@ -116,7 +117,7 @@ impl SnapshotSecret {
         let key = match (self, derivation) {
             (Self::Passphrase(passphrase), KeyDerivation::Passphrase { iterations, salt }) => {
                 let iterations = NonZeroU32::new(*iterations).filter(|n| n.get() <= MAX_ITERATIONS);
-                let iterations = iterations.context("the snapshot demands an invalid number of iterations")?;
+                let iterations = iterations.context("the snapshot specifies an invalid number of iterations")?;
                 let mut key = [0; 32];
                 pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, &decode_salt(salt)?, passphrase, &mut key);
                 key
@@ -134,7 +135,7 @@ impl SnapshotSecret {
     }
 }
 
-/// Returns the error for a command without the right kind of secret.
+/// Returns the error message for a command that was not given the right kind of secret.
 pub fn missing_secret(derivation: &KeyDerivation) -> String {
     match derivation {
         KeyDerivation::Passphrase { .. } => {

@@ -32,7 +32,7 @@ pub fn cluster_keys() -> ClusterKeys {
     ClusterKeys::create(now()).unwrap()
 }
 
-/// A snapshot file that the [`passphrase`] opens.
+/// A snapshot file that is encrypted with the [`passphrase`].
 pub struct Sample {
     _dir: TempDir,
     pub path: PathBuf,
@@ -67,7 +67,7 @@ impl Sample {
         std::fs::write(&self.path, self.file(snapshot, |_| {})).unwrap();
     }
 
-    /// Returns the file with another header.
+    /// Returns the content of the file with a modified header.
     pub fn file_with(&self, change: impl FnOnce(&mut Header)) -> Vec<u8> {
         self.file(self.store.snapshot(), change)
     }

@@ -9,7 +9,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Number of starts of a new program after which the host returns to its old one.
+/// Number of starts of a new program after which the host rolls back to the old program.
 const MAX_STARTS: u32 = 3;
 /// Maximum size of an uploaded file in bytes.
 const MAX_UPLOAD: u64 = 1 << 30;
@@ -22,22 +22,23 @@ const UPLOAD_PREFIX: &str = "upload-";
 struct TrialRecord {
     /// Number of starts of the new program.
     starts: u32,
-    /// The error with which it ended last.
+    /// The error with which the new program last exited.
     error: String,
     /// The hash of the new program. None before its first start.
     program: Option<FileHash>,
 }
 
-/// The reason for which the last upgrade failed.
+/// Why the last upgrade failed.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FailureRecord {
     /// The reason.
     pub reason: String,
-    /// The program that the host has kept or restored. If another one runs, the upgrade was completed by hand.
+    /// The program that the host kept or restored. If a different program is running, the upgrade was completed
+    /// manually.
     pub program: FileHash,
 }
 
-/// The files of one role.
+/// The upgrade files of one role, such as server or agent.
 #[derive(Debug, Clone)]
 pub struct ProgramFiles {
     /// Directory of all files except the program.
@@ -99,7 +100,7 @@ impl ProgramFiles {
     /// Returns the path of a complete upload.
     ///
     /// # Errors
-    /// Fails if the file is missing or damaged. It has to be uploaded again then.
+    /// Fails if the file is missing or damaged, in which case it has to be uploaded again.
     pub fn find_upload(&self, hash: &FileHash) -> Result<PathBuf> {
         let path = self.upload_path(hash);
         if FileHash::of_file(&path).context("the file is missing; upload it again")? != *hash {
@@ -114,7 +115,7 @@ impl ProgramFiles {
         self.record_path().exists()
     }
 
-    /// Begins a trial before a new program is installed. Keeps the running program, unless it is on trial itself.
+    /// Begins a trial before a new program is installed. Backs up the running program, unless it is itself on trial.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
@@ -141,11 +142,12 @@ impl ProgramFiles {
     /// Counts a start of the running program. Returns true if it is on trial.
     ///
     /// # Errors
-    /// Fails if it has ended too often. The old program is installed again then.
+    /// Fails if the program has exited too often, after restoring the old program.
     pub fn count_start(&self, running: &Path) -> Result<bool> {
         let Some(TrialRecord { starts, error, program }) = self.load_record()? else { return Ok(false) };
         let running = FileHash::of_file(running).with_context(|| format!("cannot read {}", running.display()))?;
-        // After a power failure, the new program may not be there, or the old one may be back already.
+        // After a power failure, the new program may not have been installed, or the old one may already have been
+        // restored.
         let is_old = FileHash::of_file(&self.old_program()).is_ok_and(|old| old == running);
         let is_replaced_by_hand = program.is_some_and(|program| program != running);
         if is_old || is_replaced_by_hand {
@@ -165,7 +167,7 @@ impl ProgramFiles {
         Ok(true)
     }
 
-    /// Records the error with which a program on trial has ended.
+    /// Records the error with which a program on trial exited.
     ///
     /// # Errors
     /// Fails if the record cannot be written.
@@ -176,7 +178,7 @@ impl ProgramFiles {
         }
     }
 
-    /// Ends the trial. The new program stays.
+    /// Ends the trial and keeps the new program.
     ///
     /// # Errors
     /// Fails if a file cannot be removed.
@@ -187,7 +189,7 @@ impl ProgramFiles {
         if self.directory.exists() { self.remove_uploads() } else { Ok(()) }
     }
 
-    /// Ends the trial, installs the old program again, and records the reason. Without a trial, it does nothing.
+    /// Ends the trial, restores the old program, and records the reason. Does nothing if there is no trial.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
@@ -195,7 +197,7 @@ impl ProgramFiles {
         if !self.is_on_trial() {
             return Ok(());
         }
-        // A full disk may be the reason for the failure. Only the old program is essential then.
+        // The failure may be due to a full disk, so only restoring the old program has to succeed.
         let old = self.old_program();
         let _ = self.remove_uploads();
         if let Err(error) = self.record_failure(reason, &old) {
@@ -209,7 +211,7 @@ impl ProgramFiles {
         remove(&old)
     }
 
-    /// Records the reason for which an upgrade failed. `program` is the one that the host keeps.
+    /// Records why an upgrade failed. `program` is the program that the host keeps.
     ///
     /// # Errors
     /// Fails if a file cannot be read or written.
@@ -219,12 +221,12 @@ impl ProgramFiles {
         Ok(write_private(&self.failure_file(), &serde_json::to_vec(&record)?, false)?)
     }
 
-    /// Returns the reason for which the last upgrade failed. None if it has not failed.
+    /// Returns why the last upgrade failed, or None if it did not fail.
     pub fn failure(&self) -> Option<FailureRecord> {
         serde_json::from_slice(&fs::read(self.failure_file()).ok()?).ok()
     }
 
-    /// Removes the reason for which the last upgrade failed.
+    /// Removes the record of the last failed upgrade.
     ///
     /// # Errors
     /// Fails if the file cannot be removed.
@@ -242,13 +244,13 @@ fn remove(path: &Path) -> Result<()> {
     }
 }
 
-/// Replaces a program atomically. It may be running.
+/// Replaces a program atomically, even while it is running.
 ///
 /// # Errors
-/// Fails if the file system returns an error. The program is unchanged then.
+/// Fails if the file system returns an error, and leaves the program unchanged.
 pub fn replace_program(from: &Path, program: &Path) -> Result<()> {
     let error_context = || format!("cannot write {}", program.display());
-    // `kybern uninstall` removes files with this name, which a power failure may leave.
+    // A power failure may leave this file behind, so `kybern uninstall` removes files with this name.
     let name = program.file_name().with_context(error_context)?.to_string_lossy();
     let new = program.with_file_name(format!("{name}.new"));
     let replaced = fs::copy(from, &new)
@@ -257,7 +259,7 @@ pub fn replace_program(from: &Path, program: &Path) -> Result<()> {
         .and_then(|file| file.sync_all())
         .and_then(|()| fs::rename(&new, program));
     if replaced.is_err() {
-        // It would keep a full disk full.
+        // Remove the partial copy, which may be filling the disk.
         let _ = fs::remove_file(&new);
     }
     replaced.with_context(error_context)
@@ -373,7 +375,7 @@ mod tests {
         assert!(files.count_start(&files.program).unwrap());
         files.confirm().unwrap();
         assert!(!files.count_start(&files.program).unwrap() && !files.old_program().exists());
-        // The time of the trial may end at this moment.
+        // The trial may time out just as it is confirmed.
         files.roll_back("too late").unwrap();
         assert!(installed(&files) == "new" && files.failure().is_none());
     }

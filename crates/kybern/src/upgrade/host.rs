@@ -19,11 +19,12 @@ use tokio::process::Command;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// Variable with the path of the installed program. `kybern dev` sets it, since its hosts share one program.
+/// Environment variable with the path of the installed program. `kybern dev` sets it, since its hosts share one
+/// program.
 pub const PROGRAM_VARIABLE: &str = "KYBERN_PROGRAM";
 /// Time within which `kybern upgrade` must confirm a new version.
 pub const TRIAL_TIME: Duration = Duration::from_secs(600);
-/// Time after which a program that does not end is killed.
+/// Time after which the process kills itself if it has not shut down.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for the package manager, and for a check of the new program.
 const PACKAGE_TIMEOUT: Duration = Duration::from_secs(900);
@@ -41,27 +42,27 @@ struct Inner {
     files: ProgramFiles,
     /// Hash of the running program.
     sha256: OnceLock<String>,
-    /// The start of this process, in seconds since 1970.
+    /// Start time of this process, as Unix time in seconds.
     started: i64,
     is_installing: AtomicBool,
     /// Cancelled when the new version is confirmed.
     confirmed: CancellationToken,
-    /// Ends this process.
+    /// Cancelled to shut down this process.
     stop: CancellationToken,
 }
 
 impl HostProgram {
-    /// Starts the trial of this program if it is new. `stop` ends this process.
+    /// Starts the trial of this program if it is new. Cancelling `stop` shuts down this process.
     ///
     /// # Errors
-    /// Fails if the trial is over. The old program is installed again then.
+    /// Fails if the new program has used up its starts, after restoring the old program.
     pub fn start(role: &str, data_dir: &Path, stop: CancellationToken) -> Result<Self> {
         let files = ProgramFiles { directory: data_dir.join(role).join("upgrade"), program: installed_program()? };
         let is_on_trial = files.count_start(Path::new(SELF_EXE))?;
         let host = Self(Arc::new(Inner {
             files,
             sha256: OnceLock::new(),
-            // A node's conditions have the times of this clock.
+            // Use the same clock as the timestamps of node conditions.
             started: crate::clock::cluster_clock()?.now().as_second(),
             is_installing: AtomicBool::new(false),
             confirmed: CancellationToken::new(),
@@ -73,7 +74,7 @@ impl HostProgram {
         Ok(host)
     }
 
-    /// Returns to the old program if nobody confirms this one in time.
+    /// Rolls back to the old program unless this one is confirmed in time.
     async fn roll_back_unless_confirmed(self) {
         let Inner { files, confirmed, stop, .. } = &*self.0;
         if tokio::time::timeout(TRIAL_TIME, confirmed.cancelled()).await.is_ok() {
@@ -90,7 +91,7 @@ impl HostProgram {
         let _ = raise(Signal::SIGKILL);
     }
 
-    /// Records the result of this program, which explains a failed trial.
+    /// Records the error with which this program exits, to explain a failed trial.
     pub fn record_end(&self, result: &Result<()>) {
         let Err(error) = result else { return };
         if let Err(error) = self.0.files.record_error(format!("{error:#}")) {
@@ -137,7 +138,7 @@ impl HostProgram {
         })
     }
 
-    /// Returns the reason for which the last upgrade failed. Empty if another program was installed since then.
+    /// Returns why the last upgrade failed. Empty if it did not fail, or if another program has been installed since.
     fn failure(&self) -> Result<String> {
         match self.0.files.failure() {
             Some(failure) if failure.program.as_str() == self.running_hash()? => Ok(failure.reason),
@@ -153,7 +154,7 @@ impl HostProgram {
         Ok(self.0.sha256.get_or_init(|| hash.into()).clone())
     }
 
-    /// Installs a version in the background, and then ends this process.
+    /// Installs a version in the background, and then shuts down this process.
     fn start_installation(&self, version: NewVersion) -> Result<()> {
         if !is_service() {
             bail!(
@@ -163,7 +164,7 @@ impl HostProgram {
         if self.0.is_installing.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
-        // Otherwise, the command would wait for ever for an installation that has not started.
+        // Reset the flag on error, or the command would wait forever for an installation that has not started.
         self.0.files.clear_failure().inspect_err(|_| self.0.is_installing.store(false, Ordering::Release))?;
         let host = self.clone();
         tokio::task::spawn_blocking(move || match host.install(&version) {
@@ -200,7 +201,7 @@ impl HostProgram {
             NewVersion::Program(_) => replace_program(&upload, &files.program),
             NewVersion::Package(_) => install_package(upload.into()),
             NewVersion::PackageVersion(version) => {
-                // Outdated lists of packages may be enough, so an error does not matter.
+                // Ignore errors: outdated package lists may be good enough.
                 let _ = run(package_tool("apt-get", &["--quiet".into(), "update".into()]), PACKAGE_TIMEOUT);
                 install_package(format!("kybern={version}").into())
             }
@@ -231,8 +232,8 @@ fn installed_program() -> Result<PathBuf> {
     Ok(text.strip_suffix(" (deleted)").map_or_else(|| path.clone(), PathBuf::from))
 }
 
-/// Returns true if this process runs the installed program. `running` is its hash. A server and an agent on the same
-/// machine share the program, and the upgrade of one replaces the file of the other by an equal one.
+/// Returns true if this process runs the installed program. `running` is the hash of the running program. A server and
+/// an agent on the same machine share the program, and upgrading one replaces the other's file with an identical copy.
 fn is_running(program: &Path, running: &str) -> Result<bool> {
     let Ok(installed) = std::fs::metadata(program) else { return Ok(true) };
     let own_metadata = std::fs::metadata(SELF_EXE).with_context(|| format!("cannot read {SELF_EXE}"))?;
@@ -243,13 +244,13 @@ fn is_running(program: &Path, running: &str) -> Result<bool> {
     Ok(installed.as_str() == running)
 }
 
-/// Returns true if the program is started again after it has ended.
+/// Returns true if a supervisor restarts the program after it exits.
 fn is_service() -> bool {
     let is_unit = std::env::var_os("INVOCATION_ID").is_some() && nix::unistd::getppid().as_raw() == 1;
     is_unit || std::env::var_os(PROGRAM_VARIABLE).is_some()
 }
 
-/// Returns the version of the Debian package to which a program belongs, or an empty text.
+/// Returns the version of the Debian package to which a program belongs, or an empty string.
 fn package_version(program: &Path) -> String {
     let query = |arguments: &[&str]| {
         let mut command = std::process::Command::new("dpkg-query");
@@ -275,7 +276,8 @@ fn install_package(package: OsString) -> Result<()> {
 fn package_tool(program: &str, arguments: &[OsString]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments);
-    // This process ends by itself. Others, such as the agent of this machine, are upgraded later.
+    // The package must not restart services: this process exits by itself, and others, such as this machine's agent,
+    // are upgraded later.
     let variables = [("KYBERN_SKIP_RESTART", "1"), ("NEEDRESTART_SUSPEND", "1"), ("DEBIAN_FRONTEND", "noninteractive")];
     command.envs(variables);
     command
@@ -291,7 +293,7 @@ fn check_program(program: &Path) -> Result<()> {
     run(validate, CHECK_TIMEOUT).context("the new version rejects the settings of this machine")
 }
 
-/// Runs a program from a thread for blocking tasks.
+/// Runs a program. Must be called from a `spawn_blocking` thread.
 fn run(command: Command, limit: Duration) -> Result<()> {
     Handle::current().block_on(process::run(command, limit)).map(drop)
 }

@@ -1,6 +1,6 @@
-//! The feature level that a cluster has agreed on. Stored data and messages that older versions do not know need a
-//! higher level. `kybern upgrade` raises it after all servers have the new version, since until then, each of them may
-//! have to return to its old one.
+//! The feature level that a cluster has agreed on. Stored data and messages that older versions cannot read require a
+//! higher level. `kybern upgrade` raises it only after all servers have the new version, because until then each of
+//! them may have to roll back.
 
 use anyhow::{Context, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -10,8 +10,8 @@ use serde_json::json;
 
 /// The highest level that this version supports.
 pub const LEVEL: u32 = 1;
-/// The Secret with the agreed level. Without it, the level is 1. Everybody may know the level. But a wrong one keeps
-/// servers from starting, and only administrators can write Secrets of this namespace.
+/// The Secret with the agreed level. If it is missing, the level is 1. The level is not confidential, but a wrong value
+/// keeps servers from starting, and only administrators can write Secrets in this namespace.
 const NAME: &str = "kybern-feature-level";
 const NAMESPACE: &str = "kube-system";
 /// The Secret's only field.
@@ -71,7 +71,7 @@ pub async fn check(api: &dyn Transport) -> Result<()> {
     check_known(agreed_level)
 }
 
-/// Checks whether this version knows the level of a cluster.
+/// Checks whether this version supports the level of a cluster.
 ///
 /// # Errors
 /// Fails if it does not.

@@ -1,9 +1,9 @@
 //! Replaces the programs of all servers and nodes, for `kybern upgrade`.
 //!
-//! The command asks one host after the other: servers through their API, nodes through their connection to a server,
-//! and the witness through a server and its peer port. A host installs the new version and ends, and systemd starts it
-//! again. The new version is on trial until the command has seen that it works. If it ends several times, or if the
-//! command does not confirm it in time, the host returns to its old program.
+//! The command upgrades one host after another. It reaches servers through their API, nodes through their connection to
+//! a server, and the witness through a server and its peer port. A host installs the new version and exits, and systemd
+//! restarts it. The new version is on trial until the command has verified that it works. If it exits several times, or
+//! if the command does not confirm it in time, the host rolls back to its old program.
 
 mod files;
 mod host;
@@ -22,8 +22,8 @@ use std::path::Path;
 
 /// Path of the requests to servers. Only administrators are allowed to use it.
 pub const PATH: &str = "/kybern/v1/upgrade";
-/// Path of the requests that a server passes on to the witness. Older servers do not know it; at the other path, they
-/// would carry out such a request themselves.
+/// Path of the requests that a server forwards to the witness. It is separate because older servers, which do not serve
+/// it, would carry out such a request themselves if it were sent to `PATH`.
 pub const WITNESS_PATH: &str = "/kybern/v1/upgrade-witness";
 /// Maximum size of a part of a file.
 pub const PART_SIZE: usize = 1 << 20;
@@ -31,14 +31,14 @@ pub const PART_SIZE: usize = 1 << 20;
 /// A request to a host. With [`HostAction::Upload`], a part of the file follows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRequest {
-    /// The node that the server passes the request on to. None for the server itself.
+    /// The node that the server forwards the request to. None for the server itself.
     #[serde(default)]
     pub node: Option<String>,
     /// The request itself.
     pub action: HostAction,
 }
 
-/// An action of a host. The response is the host's status.
+/// An action for a host to perform. The response is the host's status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum HostAction {
@@ -46,8 +46,8 @@ pub enum HostAction {
     Status,
     /// Return only the clock and the last failure, because the rest of the status takes a while.
     Health,
-    /// Store a part of a file. Nothing is stored if the host does not have exactly the bytes before `offset`. The
-    /// status only has the size of the file.
+    /// Store a part of a file. Nothing is stored unless the host has exactly `offset` bytes of it. The response
+    /// contains only the size of the file.
     Upload {
         /// Hash of the whole file.
         sha256: FileHash,
@@ -84,17 +84,17 @@ pub struct HostStatus {
     pub package: String,
     /// True if the running program is the installed one.
     pub is_current: bool,
-    /// The number of bytes that the host has of the uploaded file.
+    /// The number of bytes of the uploaded file that the host has received.
     pub uploaded: u64,
     /// True while a version is being installed, and until the restart.
     pub is_installing: bool,
     /// True until the command confirms the new version.
     pub is_on_trial: bool,
-    /// The reason why the last upgrade failed. The host has its old program then.
+    /// Why the last upgrade failed, in which case the host runs its old program.
     pub failure: String,
     /// The host's clock, in milliseconds since 1970.
     pub time: i64,
-    /// The start of the running program by the host's clock, in seconds since 1970. 0 from older versions.
+    /// Start time of the running program on the host's clock, as Unix time in seconds. Older versions report 0.
     pub started: i64,
 }
 
@@ -109,7 +109,7 @@ impl FileHash {
         Self(hex::encode(Sha256::digest(content)))
     }
 
-    /// Returns the hash of a file, without having all of it in memory.
+    /// Returns the hash of a file, without loading all of it into memory.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
@@ -145,7 +145,7 @@ impl From<FileHash> for String {
     }
 }
 
-/// Returns a request with the part of a file as one message.
+/// Encodes a request and a part of a file as one message.
 ///
 /// # Errors
 /// Fails if the request cannot be encoded.
@@ -157,12 +157,12 @@ pub fn encode(request: &HostRequest, part: &[u8]) -> Result<Bytes> {
     Ok(message.freeze())
 }
 
-/// Returns the request and the part of a file in a message.
+/// Decodes a message into the request and the part of a file.
 ///
 /// # Errors
 /// Fails if the message is invalid.
 pub fn decode(message: &Bytes) -> Result<(HostRequest, Bytes)> {
-    let end = message.iter().position(|byte| *byte == b'\n').context("the request has no end")?;
+    let end = message.iter().position(|byte| *byte == b'\n').context("no newline ends the request")?;
     let part = message.slice(end + 1..);
     if part.len() > PART_SIZE {
         bail!("the part of the file is larger than {PART_SIZE} bytes");

@@ -1,16 +1,16 @@
-//! The order of an upgrade: first the servers, the leader last, then the witness and the nodes. A host is only upgraded
-//! while all servers and the witness work, since the cluster needs a majority of them.
+//! The order of an upgrade: first the servers, with the leader last, then the witness and the nodes. A host is only
+//! upgraded while all servers and the witness are healthy, since the cluster needs a majority of them.
 
 use anyhow::{Context, Result, bail};
 
-/// The part that a host has in the cluster, in the order of the upgrade.
+/// The role of a host in the cluster. The variants are in the order of the upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HostPart {
-    /// A server that does not lead.
+    /// A server that is not the leader.
     Follower,
     /// The leader. It comes last, so that the leadership moves only once.
     Leader,
-    /// The witness. It comes after the servers, because older ones cannot pass requests on to it.
+    /// The witness. It comes after the servers, because older servers cannot forward requests to it.
     Witness,
     /// A node.
     Node,
@@ -21,13 +21,13 @@ pub enum HostPart {
 pub struct Host {
     /// Its name.
     pub name: String,
-    /// Its part in the cluster.
+    /// Its role in the cluster.
     pub part: HostPart,
     /// Its version. Empty if it is not known.
     pub version: String,
-    /// True if it has the new version, and for a witness that can only be upgraded by hand.
+    /// True if the host has the new version, or if it is a witness that can only be upgraded manually.
     pub is_done: bool,
-    /// True until its new version is confirmed. Without that, it soon returns to its old one.
+    /// True until its new version is confirmed. A host that is not confirmed soon rolls back.
     pub is_on_trial: bool,
     /// The problem that prevents its upgrade, with the remedy. Empty if there is none.
     pub problem: String,
@@ -45,7 +45,7 @@ impl Host {
     }
 }
 
-/// Returns the next host to upgrade to a version. None if all have it, except nodes with a problem.
+/// Returns the next host to upgrade to `version`. None if all hosts have it, apart from nodes with a problem.
 ///
 /// # Errors
 /// Fails if a server or the witness has a problem, or if a host cannot be upgraded to this version.
@@ -54,7 +54,8 @@ pub fn next_host<'a>(hosts: &'a [Host], version: &str) -> Result<Option<&'a Host
         bail!("{}: {}", server.describe(), server.problem);
     }
     let mut remaining: Vec<&Host> = hosts.iter().filter(|host| !host.is_done && host.problem.is_empty()).collect();
-    // A host that an interrupted upgrade has left on trial restarts soon, and no other server may be away then.
+    // Hosts that an interrupted upgrade left on trial come first: they restart soon, and no other server may be down
+    // then.
     remaining.sort_by(|a, b| (!a.is_on_trial, a.part, &a.name).cmp(&(!b.is_on_trial, b.part, &b.name)));
     for host in &remaining {
         check_skew(&host.version, version).with_context(|| host.describe())?;
@@ -62,8 +63,8 @@ pub fn next_host<'a>(hosts: &'a [Host], version: &str) -> Result<Option<&'a Host
     Ok(remaining.first().copied())
 }
 
-/// Returns true if no host returns to its old version by itself any more. Until then, older versions must be able to
-/// read the cluster's data: a node and a server on the same machine share the program.
+/// Returns true if no host can still roll back automatically. Until then, older versions must be able to read the
+/// cluster's data: a node and a server on the same machine share the program.
 pub fn is_settled(hosts: &[Host]) -> bool {
     hosts.iter().all(|host| host.is_done || !host.is_on_trial)
 }

@@ -1,4 +1,4 @@
-//! The time that webhooks and policies add to a request.
+//! Measures the latency that webhooks and policies add to a request.
 
 use super::super::client::ApiClient;
 use super::super::cluster::Cluster;
@@ -35,15 +35,15 @@ async fn request_in(api: &ApiClient, namespace: &str, map: &Bytes) -> Result<Rep
     RepeatedRequest::dry_run(api, &maps_path(namespace), map.clone()).await
 }
 
-/// Returns what a webhook or policy is about: ConfigMaps that are created in a namespace. `rules_field` is the name of the
-/// field with the rules.
+/// Returns the match criteria of a webhook or policy: creation of ConfigMaps in a namespace. `rules_field` is the name
+/// of the field that holds the rules.
 fn match_criteria(namespace: &str, rules_field: &str) -> Value {
     let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
     json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}, rules_field: [rule]})
 }
 
-/// Calls the same webhook by its URL and through a Service. What remains without the request and without a plain call
-/// of the webhook is the server's own time. (It includes the cluster's bridge, which a plain call does not cross.)
+/// Calls the same webhook by its URL and through a Service. Subtracting a request without a webhook and a direct call
+/// to the webhook leaves the server's overhead. (It includes the cluster's bridge, which a direct call does not cross.)
 async fn measure_webhooks(cluster: &Cluster, api: &ApiClient, map: &Bytes) -> Result<()> {
     let network = cluster.servers[0].rsplit_once('.').context("an address")?.0;
     // This machine's own address in the cluster's network.
@@ -61,7 +61,7 @@ async fn measure_webhooks(cluster: &Cluster, api: &ApiClient, map: &Bytes) -> Re
     let direct_time = median_of(&runs, |run| run[3]);
     for (index, description) in [(1, "at a URL"), (2, "behind a Service (through a node)")] {
         let added = median_of(&runs, |run| run[index] - run[0] - run[3]) / 1e3;
-        let target = format!("<= 0.3 ms besides a plain HTTPS call of {direct_time:.0} us");
+        let target = format!("<= 0.3 ms on top of a direct HTTPS call of {direct_time:.0} us");
         print_row(&format!("a webhook {description} adds"), format!("{added:.2} ms"), &target);
     }
     Ok(())
@@ -118,7 +118,7 @@ async fn measure_policies(api: &ApiClient, map: &Bytes) -> Result<()> {
             "mutations": [mutation]});
         create_policy(api, "Mutating", i, spec, json!({})).await?;
     }
-    // The last policy is in effect when it refuses this object, or labels the other one.
+    // The last policies are in effect once this object is denied and the other one is labelled.
     let last = POLICIES - 1;
     let refused = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "refused"},
         "data": {format!("refused-{last}"): "yes"}});

@@ -1,4 +1,4 @@
-//! CustomResourceDefinitions as large operators install them, and their installation.
+//! Generates and installs CustomResourceDefinitions that resemble those of large operators.
 
 use super::super::client::{ApiClient, Watch};
 use super::super::rollout::is_condition_true;
@@ -29,7 +29,7 @@ const WORDS: &str = "\
     number seconds status condition label selector policy storage restart update failure traffic empty unset \
     ignored required supported created deleted changed";
 
-/// Generates definitions, always the same ones.
+/// Generates definitions deterministically.
 pub(super) struct Generator {
     component: Value,
     status: Value,
@@ -41,7 +41,8 @@ impl Generator {
         Ok(Self { component, status })
     }
 
-    /// Returns the definition with this number. Every fifth has two versions and every third has rules, as is usual.
+    /// Returns the definition with this number. Every fifth has two versions and every third has CEL rules, which is
+    /// typical.
     pub(super) fn definition(&self, number: usize) -> Value {
         let names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
         let (plural, kind) = (plural(number), format!("Application{number}"));
@@ -114,7 +115,7 @@ fn plural(number: usize) -> String {
     format!("application{number}s")
 }
 
-/// Removes the CEL rules of a schema's uppermost level.
+/// Removes the CEL rules at the top level of a schema.
 pub(super) fn remove_rules(schema: &mut Value) {
     if let Some(fields) = schema.as_object_mut() {
         fields.remove("x-kubernetes-validations");
@@ -135,7 +136,7 @@ fn add_descriptions(schema: &mut Value, words: &mut Words) {
     }
 }
 
-/// A sequence of words that depends on the initial number alone.
+/// A pseudo-random sequence of words that depends only on the seed.
 struct Words {
     state: u64,
     all: Vec<&'static str>,
@@ -152,7 +153,7 @@ impl Words {
         (self.state >> 33) as usize % end
     }
 
-    /// Returns a text of 8 to 31 words: about 120 bytes, as descriptions have on average.
+    /// Returns a sentence of 8 to 31 words: about 120 bytes, the average length of a description.
     fn sentence(&mut self) -> String {
         let count = 8 + self.next_below(24);
         let indexes: Vec<usize> = (0..count).map(|_| self.next_below(self.all.len())).collect();
@@ -161,7 +162,7 @@ impl Words {
 }
 
 /// Applies definitions one after another, as kubectl does, and waits until all are established. They get the label
-/// `set`. Returns their number per second.
+/// `set`. Returns the number of definitions per second.
 pub(super) async fn apply(api: &ApiClient, set: &str, definitions: Vec<Value>) -> Result<f64> {
     let count = definitions.len();
     let request = |mut definition: Value| {

@@ -1,5 +1,6 @@
-//! Extensions of the API: definitions, custom resources, CEL rules, webhooks and policies. Each figure is compared
-//! with a built-in kind, or with the same work alone, in the same run. Figures are medians of [`RUNS`] runs.
+//! Benchmarks API extensions: CustomResourceDefinitions, custom resources, CEL rules, webhooks and policies. Each
+//! result is compared in the same run with a built-in kind, or with the same work without the extension. Results are
+//! medians of [`RUNS`] runs.
 
 mod admission;
 mod definitions;
@@ -25,7 +26,7 @@ const NAMESPACE: &str = "extend";
 /// Time limit for a change to take effect.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs all measurements in order; `duration` is that of each load, all runs together.
+/// Runs all measurements in order. `duration` is the total time of all runs of one load.
 pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     create_namespace(api, NAMESPACE).await?;
     let duration = duration / RUNS as u32;

@@ -1,4 +1,4 @@
-//! The documents about all kinds, as kubectl asks for them.
+//! Requests the OpenAPI and discovery documents as kubectl does.
 
 use super::super::client::Connection;
 use super::TIMEOUT;
@@ -40,7 +40,7 @@ pub(super) async fn get_changed(connection: &mut Connection, old: &Bytes) -> Res
     }
 }
 
-/// Returns the size of a document without compression in bytes, and the milliseconds that its compression alone takes.
+/// Returns the uncompressed size of a document in bytes, and the milliseconds that compressing it takes.
 pub(super) fn compress(document: &[u8]) -> Result<(usize, f64)> {
     let mut plain = Vec::new();
     GzDecoder::new(document).read_to_end(&mut plain)?;

@@ -12,19 +12,20 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The namespace of the ConfigMaps for comparison. Later measurements list others.
+/// The namespace of the ConfigMaps for comparison. It is separate because later measurements list the ConfigMaps of
+/// another namespace.
 const NAMESPACE: &str = "definitions";
 const COUNT: usize = 300;
 /// Number of definitions in one run.
 const BATCH: usize = COUNT / RUNS;
-/// The server that is restarted, and its place among the cluster's addresses.
+/// The server that is restarted, and its index in the cluster's addresses.
 const SERVER: (&str, usize) = ("server-3", 2);
-/// Time after which a server has returned the memory that it needed only for a while.
+/// Time after which a server has released the memory that it needed only temporarily.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Pause between requests to a server that is not ready.
 const READY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Runs all measurements in order, and deletes the definitions. `duration` is that of one run of a load.
+/// Runs all measurements in order, and deletes the definitions. `duration` is the time of one run of a load.
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     println!("\n{COUNT} definitions");
     create_namespace(api, NAMESPACE).await?;
@@ -45,15 +46,15 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
         &format!(">= 30/s; ConfigMaps of this size {map_rate:.0}/s"),
     );
     let memory = median_of(&with_definitions, |run| run.memory) - median_of(&without_definitions, |run| run.memory);
-    print_row("memory of a definition besides its own size", kb(memory), "<= 60 KB, in a restarted server");
+    print_row("memory of a definition beyond its own size", kb(memory), "<= 60 KB, in a restarted server");
     print_row(
-        "  in a server that ran meanwhile, the most of all",
+        "  in servers that kept running, the maximum",
         kb(growth),
-        "with what the store keeps of recent writes",
+        "including the store's history of recent writes",
     );
     let [ready_with, ready] = [&with_definitions, &without_definitions].map(|runs| median_of(runs, |run| run.ready));
     print_row(
-        "start of a server with them until ready",
+        "server start until ready, with the definitions",
         format!("{ready_with:.2} s"),
         &format!("<= 1.5 s; {ready:.2} s without them"),
     );
@@ -64,7 +65,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
 
 /// The result of a restart.
 struct Restart {
-    /// Seconds from the start of the process until the server is ready and answers a list.
+    /// Seconds from the start of the process until the server is ready and responds to a list request.
     ready: f64,
     /// Memory in bytes.
     memory: f64,
@@ -102,7 +103,7 @@ async fn connect_when_ready(api: &ApiClient, path: &str) -> Result<Connection> {
     Ok(connection)
 }
 
-/// Returns the process id of the server that is restarted.
+/// Returns the process ID of the server that is restarted.
 fn pid(cluster: &Cluster) -> Result<u32> {
     let processes = cluster.processes()?;
     processes.into_iter().find(|(host, _)| host == SERVER.0).map(|(_, pid)| pid).context("the server does not run")
@@ -135,7 +136,7 @@ async fn mean_size(api: &ApiClient) -> Result<f64> {
     Ok(list.len() as f64 / COUNT as f64)
 }
 
-/// Applies ConfigMaps of this size; returns their number per second in each run.
+/// Applies ConfigMaps of this size. Returns the number applied per second in each run.
 async fn apply_large_maps(api: &ApiClient, size: usize) -> Result<Vec<f64>> {
     const FIELDS: usize = 100;
     let data: Value = (0..FIELDS).map(|i| (format!("field-{i}"), "x".repeat(size / FIELDS))).collect();
@@ -157,7 +158,7 @@ async fn apply_large_maps(api: &ApiClient, size: usize) -> Result<Vec<f64>> {
     Ok(rates)
 }
 
-/// Prints the times of the first request after a start, and measures those after the change of one definition.
+/// Prints the duration of the first request after a start, and measures requests after one definition has changed.
 async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions]: [f64; 2]) -> Result<()> {
     let mut connection = api.connect(SERVER.1).await?;
     let (mut document, _) = openapi::get(&mut connection).await?;
@@ -217,7 +218,7 @@ async fn measure_maps(
     maps: &Objects,
     duration: Duration,
 ) -> Result<[Vec<LoadResult>; 2]> {
-    // Controllers that watch every kind have work when definitions come or go.
+    // Wait for the controllers that watch every kind, which are busy after definitions are added or removed.
     tokio::time::sleep(SETTLE_TIME).await;
     let mut results = [Vec::new(), Vec::new()];
     for _ in 0..RUNS {

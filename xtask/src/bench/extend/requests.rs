@@ -10,17 +10,17 @@ use super::{RUNS, median_of};
 use anyhow::Result;
 use std::time::Duration;
 
-/// Number of clients that list, and of those that send other requests.
+/// Number of clients for lists, and for all other requests.
 const CLIENTS: (usize, usize) = (4, 64);
 
-/// Measures requests and watches of both kinds alternately; `duration` is that of one run.
+/// Measures requests and watches of both kinds alternately. `duration` is the time of one run.
 pub(super) async fn run(
     cluster: &Cluster,
     api: &ApiClient,
     (gadgets, maps): (&Objects, &Objects),
     duration: Duration,
 ) -> Result<()> {
-    println!("\ncustom resources beside ConfigMaps of the same size ({} B), {} clients", gadgets.size(), CLIENTS.1);
+    println!("\ncustom resources vs. ConfigMaps of the same size ({} B), {} clients", gadgets.size(), CLIENTS.1);
     let list = format!("lists of {LISTED}, {} clients", CLIENTS.0);
     for (operation, description, target) in [
         (Operation::Create, "creates", ">= 70 %"),
@@ -39,9 +39,8 @@ pub(super) async fn run(
         };
         let ([custom, built_in], cpu_times) = (medians(|load| load.rate), medians(|load| load.cpu_time));
         let [custom_cpu, built_in_cpu] = cpu_times;
-        let details = format!(
-            "{target}; {custom:.0}/s beside {built_in:.0}/s, CPU {custom_cpu:.0} us beside {built_in_cpu:.0} us"
-        );
+        let details =
+            format!("{target}; {custom:.0}/s vs. {built_in:.0}/s, CPU {custom_cpu:.0} us vs. {built_in_cpu:.0} us");
         print_row(&format!("{description}: of the ConfigMaps' rate"), format!("{share:.0} %"), &details);
     }
     compare_watches(api, gadgets, maps).await
@@ -75,6 +74,6 @@ async fn compare_watches(api: &ApiClient, gadgets: &Objects, maps: &Objects) -> 
     let share = median_of(&runs, |rates| rates[0] / rates[1]) * 100.0;
     let [custom, built_in] = [0, 1].map(|kind| median_of(&runs, |rates| rates[kind]));
     let description = format!("watch by {} connections: of the ConfigMaps' rate", DELIVERY_LOAD.0);
-    print_row(&description, format!("{share:.0} %"), &format!(">= 95 %; {custom:.0}/s beside {built_in:.0}/s"));
+    print_row(&description, format!("{share:.0} %"), &format!(">= 95 %; {custom:.0}/s vs. {built_in:.0}/s"));
     Ok(())
 }

@@ -8,7 +8,7 @@ use super::{NAMESPACE, definitions, median_of};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-/// Number of items in an object. Each is a gadget's specification, with 30 fields and two rules of ten operators.
+/// Number of items in an object. Each is the spec of a gadget, with 30 fields and two rules of ten operators.
 const ITEMS: usize = 100;
 const RULES_PER_ITEM: usize = 2;
 const REPETITIONS: usize = 200;
@@ -42,14 +42,14 @@ pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) 
     let schema = median_of(&runs, |[_, typed, loose]| (typed - loose) / ITEMS as f64);
     print_row("a CEL rule of 10 operators", format!("{rule:.2} us"), &format!("<= 2 us; {:.0}/s", 1e6 / rule));
     print_row(
-        "  beside it: the schema check of 30 fields alone",
+        "  for comparison: the schema check of 30 fields alone",
         format!("{schema:.2} us"),
         &format!("{:.0}/s", 1e6 / schema),
     );
     Ok(())
 }
 
-/// Returns a definition whose objects have a specification with this schema.
+/// Returns a definition whose objects have a `spec` with this schema.
 fn list_definition(kind: &str, spec: &Value) -> Value {
     let singular = kind.to_lowercase();
     let schema = json!({"type": "object", "properties": {"spec": spec}});

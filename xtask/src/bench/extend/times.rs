@@ -1,4 +1,4 @@
-//! The duration of single requests that are compared with each other.
+//! Measures the latency of single requests, to compare them with each other.
 
 use super::super::client::{ApiClient, Connection};
 use super::super::median;
@@ -38,8 +38,8 @@ impl RepeatedRequest {
     }
 }
 
-/// Returns the duration of each request in microseconds, one median for each run. In a run the requests take turns, so
-/// that all meet the same conditions.
+/// Returns the median duration of each request in microseconds, for each run. Within a run the requests are
+/// interleaved, so that all of them see the same conditions.
 pub(super) async fn measure<const N: usize>(
     mut requests: [RepeatedRequest; N],
     repetitions: usize,

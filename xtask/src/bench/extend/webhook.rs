@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 /// The number of reviews so far, and the last one.
 type Reviews = Arc<watch::Sender<(usize, Bytes)>>;
 
-/// A running webhook. It ends when the value is dropped.
+/// A running webhook, which stops when the value is dropped.
 pub(super) struct Webhook {
     pub(super) host: String,
     pub(super) port: u16,
@@ -32,7 +32,7 @@ pub(super) struct Webhook {
 }
 
 impl Webhook {
-    /// Starts the webhook at an address of this machine. `service` is a further name in its certificate.
+    /// Starts the webhook at an address of this machine. `service` is an additional name in its certificate.
     pub(super) async fn start(host: &str, service: &str) -> Result<Self> {
         let issued = rcgen::generate_simple_self_signed([host.to_owned(), service.to_owned()])?;
         let certificate = issued.cert.der().clone();
@@ -64,7 +64,7 @@ impl Webhook {
         self.reviews.borrow().1.clone()
     }
 
-    /// Connects as any HTTPS client does.
+    /// Opens a direct HTTPS connection to the webhook.
     pub(super) async fn connect(&self) -> Result<Connection> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.certificate.clone())?;
@@ -86,7 +86,7 @@ impl Drop for Webhook {
 async fn serve(listener: TcpListener, tls: TlsAcceptor, reviews: Reviews) {
     while let Ok((stream, _)) = listener.accept().await {
         let (tls, reviews) = (tls.clone(), reviews.clone());
-        // A failed connection is the client's to report.
+        // Errors are ignored here, because the client reports them.
         tokio::spawn(async move {
             stream.set_nodelay(true)?;
             let stream = tls.accept(stream).await?;

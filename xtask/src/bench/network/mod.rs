@@ -1,5 +1,5 @@
-//! The pod network: each figure is compared with a reference taken in the same run. The machine may be busy
-//! with other work, so only ratios are meaningful, and CPU time where it can be attributed.
+//! Benchmarks the pod network. Each result is compared with a reference from the same run. The machine may be busy with
+//! other work, so only ratios are meaningful, and CPU time where it can be attributed.
 
 mod services;
 mod speed;
@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 /// Runs all measurements in order.
 pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let testbed = runtime.block_on(Testbed::create(cluster, api))?;
-    println!("\npods' traffic beside plain links (ratios by CPU time)");
+    println!("\npod traffic vs. plain links (ratios by CPU time)");
     speed::measure_pods(cluster, &testbed)?;
     runtime.block_on(speed::measure_policies(cluster, api, &testbed))?;
     let mut web_server = cluster.program();
@@ -25,7 +25,7 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     let _web_server = spawn(web_server)?;
     println!("\nServices, the kernel of one node");
     services::run(runtime, cluster, api, &testbed)?;
-    println!("\nnames and pages");
+    println!("\nDNS and Ingress");
     speed::measure_dns(cluster, &testbed)?;
     runtime.block_on(speed::measure_ingress(cluster, api, &testbed))
 }
@@ -50,7 +50,7 @@ fn spawn(mut command: Command) -> Result<ChildGuard> {
     Ok(ChildGuard(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?))
 }
 
-/// Returns the process id of the agent on the node under test.
+/// Returns the process ID of the agent on the node under test.
 fn agent(cluster: &Cluster) -> Result<u32> {
     let processes = cluster.processes()?;
     processes.into_iter().find(|(host, _)| host == testbed::NODE).map(|(_, pid)| pid).context("the node's agent")
@@ -60,7 +60,7 @@ fn number(value: &Value, key: &str) -> f64 {
     value[key].as_f64().unwrap_or_default()
 }
 
-/// Returns the CPU seconds of the agent during `work`, and the result of `work`.
+/// Returns the result of `work`, and the CPU seconds that the agent used meanwhile.
 fn with_cpu_time<T>(cluster: &Cluster, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
     let pid = agent(cluster)?;
     let before = process::cpu_seconds(pid);

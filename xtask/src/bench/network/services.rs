@@ -1,5 +1,5 @@
-//! The cost of ten thousand Services for a node: memory, the time of a change, of a complete rewrite, and of a
-//! first packet.
+//! The cost of ten thousand Services for a node: memory, the time to apply a change, the time to rewrite all rules, and
+//! the latency of a first packet.
 
 use super::super::client::{ApiClient, Connection};
 use super::super::cluster::Cluster;
@@ -58,7 +58,7 @@ impl Client {
     }
 }
 
-/// Returns a Service without a selector and its slice, with the page's pod alone or with another one.
+/// Returns a Service without a selector, and an EndpointSlice with these addresses.
 fn objects(name: &str, addresses: &[&str]) -> [(&'static str, Value); 2] {
     let endpoints: Vec<Value> = addresses.iter().map(|a| json!({"addresses": [a]})).collect();
     let labels = json!({"kubernetes.io/service-name": name});
@@ -109,7 +109,7 @@ pub(super) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient, testbed
         "<= 2 KB",
     );
     let share = client.first_packet(&page)? / baseline * 100.0;
-    print_row("first packet to a Service, beside 10 Services", format!("{share:.0} %"), "<= 120 %");
+    print_row("first packet to a Service, relative to 10 Services", format!("{share:.0} %"), "<= 120 %");
     measure_changes(runtime, cluster, &mut connection, &mut client, testbed)?;
     measure_resync(cluster, &mut client, &page)
 }
@@ -158,6 +158,10 @@ fn measure_resync(cluster: &Cluster, client: &mut Client, page: &str) -> Result<
         client.read_line()?;
         Ok(seconds)
     })?;
-    print_row("all rules anew after they were deleted", format!("{seconds:.1} s"), &format!("<= 2 s (CPU {cpu:.1} s)"));
+    print_row(
+        "all rules restored after they were deleted",
+        format!("{seconds:.1} s"),
+        &format!("<= 2 s (CPU {cpu:.1} s)"),
+    );
     Ok(())
 }

@@ -9,11 +9,11 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Number of alternating measurements of two things that are compared.
+/// Number of times that the two sides of a comparison are measured, alternately.
 const ROUNDS: usize = 5;
 /// Number of rules in the policy that a connection is matched against.
 const RULES: usize = 1_000;
-/// Time for rules to reach the node, since clients cannot observe that.
+/// Time to wait for rules to reach the node, since clients cannot observe when they do.
 const SYNC_WAIT: Duration = Duration::from_secs(3);
 
 fn measure_throughput(cluster: &Cluster, from: &Endpoint, to: &Endpoint) -> Result<[f64; 2]> {
@@ -21,7 +21,7 @@ fn measure_throughput(cluster: &Cluster, from: &Endpoint, to: &Endpoint) -> Resu
     Ok([number(&output, "gbit"), number(&output, "gbit_per_cpu")])
 }
 
-/// Prints a figure and its ratio to the plain one; both are measured alternately.
+/// Prints the throughput between two pods and its ratio to that of a plain link. Both are measured alternately.
 fn compare(cluster: &Cluster, label: &str, pods: (&Endpoint, &Endpoint), plain: (&Endpoint, &Endpoint)) -> Result<()> {
     let (mut pod_results, mut plain_results) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
@@ -35,7 +35,7 @@ fn compare(cluster: &Cluster, label: &str, pods: (&Endpoint, &Endpoint), plain: 
         &format!("plain {:.1} Gbit/s", column_median(&plain_results, 0)),
     );
     let share = column_median(&pod_results, 1) / column_median(&plain_results, 1) * 100.0;
-    print_row("  of the plain one, by CPU time", format!("{share:.0} %"), ">= 90 %");
+    print_row("  relative to the plain link, by CPU time", format!("{share:.0} %"), ">= 90 %");
     Ok(())
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed
     Ok(())
 }
 
-/// Measures the answers of the node's own DNS, with the Services that exist by now.
+/// Measures the node's DNS server, with the Services that exist by now.
 pub(super) fn measure_dns(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
     let query = |extra_args: &[&str]| {
         let args = ["names", &testbed.client.netns, "10.43.0.10:53", "kubernetes.default.svc.cluster.local"];
@@ -79,7 +79,7 @@ pub(super) fn measure_dns(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
     let (output, cpu) = with_cpu_time(cluster, || query(&[]))?;
     // Each measurement lasts two seconds.
     let per_core = number(&output, "answers") * 2.0 / cpu;
-    print_row("DNS answers for a second of CPU", format!("{per_core:.0}"), ">= 30,000");
+    print_row("DNS answers per CPU second", format!("{per_core:.0}"), ">= 30,000");
     let steady = query(&["--rate", "10000"])?;
     let (p50, p99) = (number(&steady, "p50"), number(&steady, "p99"));
     print_row("DNS at 10,000/s, p99", format!("{p99:.0} us"), &format!("<= 1,000 us (p50 {p50:.0} us)"));

@@ -105,7 +105,7 @@ fn create_tunnel(cluster: &Cluster) -> Result<[Endpoint; 2]> {
 fn create_veth() -> Result<[Endpoint; 2]> {
     let names = ["kybern-bench-v0", "kybern-bench-v1"];
     for name in names {
-        // Removes one that a killed run has left.
+        // Remove a namespace that a killed run has left behind.
         let _ = run_ip(&format!("netns del {name}"));
         run_ip(&format!("netns add {name}"))?;
     }

@@ -21,7 +21,7 @@ pub(super) struct System {
     pub(super) tls: Arc<rustls::ClientConfig>,
 }
 
-/// A request for a key with this number.
+/// Builds the request for the key with this number.
 pub(super) type Request = fn(usize) -> (&'static str, Bytes);
 
 /// The speed of a system under a load.
@@ -35,7 +35,7 @@ pub(super) struct Speed {
 }
 
 impl System {
-    /// Opens a connection; `client` selects the member, in turns.
+    /// Opens a connection; `client` selects the member, round robin.
     pub(super) async fn open(&self, client: usize) -> Result<Connection> {
         let (host, port) = &self.members[client % self.members.len()];
         let stream = TcpStream::connect((host.as_str(), *port)).await?;
@@ -46,7 +46,8 @@ impl System {
         Ok(send)
     }
 
-    /// Sends requests from several clients for a while, each as soon as its previous one is answered.
+    /// Sends requests from several clients for `duration`. Each client sends its next request as soon as it has a
+    /// response.
     pub(super) async fn load(&self, clients: usize, duration: Duration, request: Request) -> Result<Speed> {
         let start_time = Instant::now();
         self.send(clients, request, move |_| start_time.elapsed() < duration).await
@@ -73,15 +74,15 @@ impl System {
                         return anyhow::Ok(times);
                     }
                     let (method, body) = request(number);
-                    let sent = Instant::now();
+                    let sent_at = Instant::now();
                     call(&mut connection, method, body).await?;
-                    times.push(sent.elapsed().as_secs_f64() * 1e3);
+                    times.push(sent_at.elapsed().as_secs_f64() * 1e3);
                 }
             })
         });
         let mut times = Vec::new();
-        for sent in try_join_all(clients).await? {
-            times.extend(sent?);
+        for client_times in try_join_all(clients).await? {
+            times.extend(client_times?);
         }
         let rate = times.len() as f64 / start_time.elapsed().as_secs_f64();
         times.sort_unstable_by(f64::total_cmp);

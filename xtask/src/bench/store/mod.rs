@@ -1,5 +1,6 @@
-//! The replicated store: puts and reads through etcd's API beside three members of Debian's etcd, memory, restarts,
-//! snapshots and lost leaders. Each figure is the median of five runs; both systems take turns.
+//! Benchmarks the replicated store: puts and reads through etcd's API compared with three members of Debian's etcd,
+//! memory, restarts, snapshots and leader failures. Each result is the median of five runs; the systems are measured
+//! alternately.
 
 mod client;
 
@@ -21,7 +22,7 @@ const LARGE_VALUES: usize = 1_000;
 const KILLS: usize = 10;
 /// The longest election timeout of the servers in milliseconds.
 const ELECTION_TIMEOUT: f64 = 750.0;
-/// Timeout of a request to a server that may not run.
+/// Timeout of a request to a server that may not be running.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time for which the writes of the idle servers are measured.
 const IDLE_TIME: Duration = Duration::from_secs(30);
@@ -74,7 +75,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     measure_snapshot(cluster, &kybern).await
 }
 
-/// Measures what the servers write to files without any client. The file system's journal is not included.
+/// Measures how much the servers write to disk when there are no clients. The file system's journal is not included.
 async fn measure_idle_writes(cluster: &Cluster) -> Result<()> {
     // A new cluster first creates its built-in objects.
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -93,7 +94,7 @@ fn latency(speed: Speed) -> String {
     format!("p50 {:.2} ms, p99 {:.1} ms", speed.p50, speed.p99)
 }
 
-/// Returns the medians of both systems, which take turns.
+/// Returns the medians of both systems, which are measured alternately.
 async fn compare(systems: [&System; 2], clients: usize, duration: Duration, request: Request) -> Result<[Speed; 2]> {
     let mut runs: [Vec<Speed>; 2] = Default::default();
     for _ in 0..RUNS {
@@ -109,7 +110,7 @@ async fn compare(systems: [&System; 2], clients: usize, duration: Duration, requ
     }))
 }
 
-/// Sends a request on a new connection. Fails after a while.
+/// Sends a request on a new connection, with a timeout.
 async fn try_once(system: &System, member: usize, (method, body): (&'static str, Bytes)) -> Result<()> {
     let request = async { etcd::call(&mut system.open(member).await?, method, body).await };
     tokio::time::timeout(ATTEMPT_TIMEOUT, request).await?
@@ -131,13 +132,13 @@ async fn measure_restarts(cluster: &Cluster, system: &System) -> Result<()> {
     Ok(())
 }
 
-/// Measures how long nobody can write after the leader was killed.
+/// Measures how long writes are unavailable after the leader is killed.
 async fn measure_lost_leaders(cluster: &Cluster, api: &ApiClient, system: &System) -> Result<()> {
     let mut outages = Vec::new();
     for _ in 0..KILLS {
         let leader = leader(api).await?;
         let other = usize::from(leader == "server-1");
-        // Writes one value after the other on another server, and returns the longest time between two.
+        // Writes values continuously through another server, and returns the longest gap between two successful writes.
         let writer = tokio::spawn({
             let system = system.clone();
             async move {
@@ -164,7 +165,7 @@ async fn measure_lost_leaders(cluster: &Cluster, api: &ApiClient, system: &Syste
     Ok(())
 }
 
-/// Returns the leading server: its controllers hold this Lease. Retries while the servers elect another one.
+/// Returns the leader, whose controllers hold the kube-controller-manager Lease. Tries each server until one responds.
 async fn leader(api: &ApiClient) -> Result<String> {
     let path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
     // The new leader's controllers renew the Lease every few seconds.
@@ -181,10 +182,10 @@ async fn leader(api: &ApiClient) -> Result<String> {
             Err(error) => last_error = Some(error),
         }
     }
-    Err(last_error.context("no server was asked")?)
+    Err(last_error.context("no server was tried")?)
 }
 
-/// Measures a snapshot of 1 GB, and the puts of some clients before it and meanwhile.
+/// Measures a snapshot of 1 GB, and the latency of puts before and during it.
 async fn measure_snapshot(cluster: &Cluster, system: &System) -> Result<()> {
     system.fill(4, LARGE_VALUES, |number| put(KEYS + number, 1 << 20)).await?;
     let baseline = system.load(16, Duration::from_secs(3), PUT).await?;
@@ -200,7 +201,7 @@ async fn measure_snapshot(cluster: &Cluster, system: &System) -> Result<()> {
     let time = save_task.await??;
     std::fs::remove_file(&file)?;
     print_row("snapshot of 1 GB", format!("{:.1} s", time.as_secs_f64()), "<= 10 s");
-    let target = format!("<= {:.1} ms (twice as without it)", baseline.p99 * 2.0);
+    let target = format!("<= {:.1} ms (twice the baseline)", baseline.p99 * 2.0);
     print_row("  p99 of puts meanwhile, 16 clients", format!("{:.1} ms", during_snapshot.p99), &target);
     Ok(())
 }

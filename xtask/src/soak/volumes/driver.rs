@@ -1,4 +1,4 @@
-//! The CSI driver of the test: its installation, its late answers and its death.
+//! The test's CSI driver: installs it, delays its responses and kills it.
 
 use super::NODES;
 use crate::soak::cluster::Cluster;
@@ -14,7 +14,7 @@ const MANIFEST: &str = include_str!("../../../../tests/csi-sidecars/deploy.yaml"
 
 /// The installed driver.
 pub(super) struct Driver {
-    /// The directory of its volumes, which all nodes have.
+    /// The directory of its volumes, which all nodes share.
     pub(super) data: PathBuf,
 }
 
@@ -22,11 +22,12 @@ impl Driver {
     /// Installs the driver, and waits until both nodes use it.
     pub(super) fn install(cluster: &Cluster, image: &str) -> Result<Self> {
         cluster.kybern(&["image", "import", image])?;
-        // It is deleted with the cluster.
+        // This directory is deleted with the cluster.
         let data = cluster.host_dir("disks");
         cluster.apply(DEFINITIONS)?;
         cluster.apply(&MANIFEST.replace("NAMESPACE", "default").replace("DATA", &data.display().to_string()))?;
-        // The first node loses its power. The volumes need this part of the driver meanwhile.
+        // Run the controller on the second node: the first node loses power, and the volumes need the controller
+        // meanwhile.
         let placement = json!({"template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": NODES[1]}}}});
         cluster.kubectl(&["patch", "deployment", "csi-controller", "-p", &json!({"spec": placement}).to_string()])?;
         for workload in ["deployment/csi-controller", "daemonset/csi-node"] {
@@ -42,7 +43,7 @@ impl Driver {
         Ok(Self { data })
     }
 
-    /// Delays the answers to a call from now on.
+    /// Delays the responses to a CSI call from now on.
     pub(super) fn delay(&self, call: &str) -> Result<()> {
         let (file, list) = (self.fault_file(call), self.delayed_calls_file(call));
         std::fs::create_dir_all(self.data.join("faults"))?;
@@ -52,12 +53,12 @@ impl Driver {
         std::fs::write(&file, "late").with_context(|| format!("cannot write {}", file.display()))
     }
 
-    /// Returns the number of delayed answers to a call.
+    /// Returns the number of delayed responses to a call.
     pub(super) fn count_delayed(&self, call: &str) -> usize {
         std::fs::read_to_string(self.delayed_calls_file(call)).map_or(0, |list| list.lines().count())
     }
 
-    /// Lets the driver answer a call.
+    /// Stops delaying the responses to a call.
     pub(super) fn answer(&self, call: &str) -> Result<()> {
         let file = self.fault_file(call);
         std::fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))

@@ -1,4 +1,4 @@
-//! Finds what is left of volumes in the cluster, on its nodes and in the driver's directory.
+//! Finds leftovers of volumes in the cluster, on its nodes and in the driver's directory.
 
 use super::driver::DRIVER;
 use super::{CLUSTER, LABEL, NODES};
@@ -27,7 +27,7 @@ pub(super) fn list(cluster: &Cluster, data: &Path) -> Result<BTreeSet<String>> {
         for path in [dir.join("csi"), dir.join("pods"), dir.join("kubelet/pods"), plugins.join(DRIVER)] {
             found.extend(entries(&path));
         }
-        // The first two directories stay, because drivers mount them.
+        // The directories `publish` and `staging` themselves stay, because drivers mount them.
         let shared = ["publish", "staging"].map(|name| devices.join(name));
         found.extend(shared.iter().flat_map(|dir| entries(dir)));
         found.extend(entries(&devices).filter(|entry| shared.iter().all(|dir| dir.as_os_str() != entry.as_str())));
@@ -45,7 +45,8 @@ fn entries(dir: &Path) -> impl Iterator<Item = String> + use<> {
     entries.map(|entry| entry.path().display().to_string())
 }
 
-/// Returns the devices that show a volume of the driver. Their files have the paths that the driver sees.
+/// Returns the loop devices that are backed by a volume of the driver. The paths of their backing files are as the
+/// driver sees them.
 fn loop_devices() -> impl Iterator<Item = String> {
     entries(Path::new("/sys/block")).filter_map(|device| {
         let file = std::fs::read_to_string(Path::new(&device).join("loop/backing_file")).ok()?;

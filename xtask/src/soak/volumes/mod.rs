@@ -1,7 +1,8 @@
-//! Kills the agent, the driver, a whole node and the leading server while volumes of a CSI driver are in every step of
-//! their life. All volumes must recover by themselves with their data, and nothing may be left of them in the end.
+//! Kills the agent, the driver, a whole node and the leader while volumes of a CSI driver are in every step of their
+//! lifecycle. All volumes must recover automatically with their data, and nothing may be left of them in the end.
 //!
-//! The driver delays its answers. So the victim dies when a step has had its effect, and nobody knows of it.
+//! The driver delays its responses, so the victim dies after a step has taken effect but before the caller has seen the
+//! result.
 
 mod driver;
 mod leftovers;
@@ -20,15 +21,15 @@ const CLUSTER: &str = "volumes";
 /// The node of the victims, and the one to which the volumes move in the end.
 const NODES: [&str; 2] = ["node-1", "node-2"];
 
-/// A step in the life of a volume.
+/// A step in the lifecycle of a volume.
 struct Step {
     name: &'static str,
-    /// The driver's call whose answer is late. Empty if the volume is in use and nothing happens.
+    /// The CSI call whose response is delayed. Empty if the volume is simply in use.
     call: &'static str,
     begin: Begin,
 }
 
-/// The change that lets a volume reach its step.
+/// The change that moves a volume to its step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Begin {
     /// The claim and its first pod are created.
@@ -41,8 +42,8 @@ enum Begin {
     DeletedClaim,
 }
 
-/// All steps in their order. Volumes reach them in reverse order, because a late answer would stop those that must
-/// still pass the step.
+/// All steps in lifecycle order. Volumes are moved to them in reverse order, because a delayed response would block the
+/// volumes that still have to pass that step.
 static STEPS: [Step; 11] = [
     Step { name: "provision", call: "CreateVolume", begin: Begin::FirstPod },
     Step { name: "attach", call: "ControllerPublishVolume", begin: Begin::FirstPod },
@@ -63,9 +64,9 @@ enum Victim {
     Agent,
     /// All processes of the driver.
     Driver,
-    /// The node loses its power, and starts again.
+    /// The node loses power, and starts again.
     Node,
-    /// The server that leads.
+    /// The leader of the servers.
     Leader,
 }
 
@@ -150,7 +151,7 @@ fn run_round(
     Ok(Round { victim: name, recovery, problems })
 }
 
-/// Brings each volume to its step, in which the driver's answer is late.
+/// Brings each volume to its step, where the driver's response is delayed.
 fn start_all_steps(cluster: &Cluster, driver: &Driver, volumes: &mut [Volume]) -> Result<()> {
     let needs_pod = |volume: &Volume| volume.step.begin != Begin::FirstPod;
     let manifests = volumes.iter().filter(|volume| needs_pod(volume)).map(Volume::manifest);
@@ -206,7 +207,7 @@ impl Victim {
             Self::Agent => cluster.kybern(&["dev", "kill", NODES[0]]).map(drop),
             Self::Driver => driver::kill(CLUSTER),
             Self::Node => {
-                // An agent that is only asked to end could finish its work.
+                // Kill the agent first: in a graceful shutdown it could finish its work.
                 for verb in ["kill", "poweroff", "start"] {
                     cluster.kybern(&["dev", verb, NODES[0]])?;
                 }
@@ -222,7 +223,7 @@ fn delete(cluster: &Cluster, kinds: &str) -> Result<()> {
     cluster.kubectl(&["delete", kinds, "--selector", LABEL, "--wait=false"]).map(drop)
 }
 
-/// Returns the time in which all volumes of a step have recovered. None if one has not.
+/// Returns the time that it took all volumes of a step to recover. None if any of them did not.
 fn recovery_time(volumes: &[Volume], step: &Step) -> Option<Duration> {
     let step_volumes = volumes.iter().filter(|volume| volume.step.name == step.name);
     let times: Option<Vec<Duration>> =
@@ -230,7 +231,7 @@ fn recovery_time(volumes: &[Volume], step: &Step) -> Option<Duration> {
     times?.into_iter().max()
 }
 
-/// Prints how long the volumes of each step have taken to recover from each death.
+/// Prints how long the volumes of each step took to recover, for each victim.
 fn print_table(rounds: &[Round]) {
     let print_row = |name: &str, cells: Vec<String>| {
         println!("    {name:<16}{}", cells.iter().map(|cell| format!("{cell:>10}")).collect::<String>());

@@ -1,4 +1,4 @@
-//! The volumes of the test, and what must be true of them.
+//! The test's volumes, and the states that they must reach.
 
 use super::{Begin, NODES, Step};
 use crate::soak::cluster::Cluster;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 pub(super) const LABEL: &str = "soak=volumes";
 /// Time within which volumes must reach a goal.
 const TIMEOUT: Duration = Duration::from_secs(100);
-/// Interval between two looks at all volumes.
+/// Interval between checks of all volumes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A volume with its claim, which has the same name.

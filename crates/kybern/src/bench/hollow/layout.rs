@@ -27,7 +27,7 @@ impl Layout {
             bail!("--nodes must be at least 1");
         }
         if u64::from(nodes) > max_nodes {
-            bail!("--pod-cidr {range} has room for {max_nodes} nodes of a /{NODE_PREFIX} each, not for {nodes}");
+            bail!("--pod-cidr {range} has room for {max_nodes} nodes with a /{NODE_PREFIX} each, not for {nodes}");
         }
         Ok(Self { nodes, base_address: u32::from(range.network()) })
     }
@@ -64,7 +64,7 @@ impl Layout {
         Ipv4Addr::from(self.base_address + (node << 8) + 2 + host)
     }
 
-    /// Returns the index of a node's pod with this address.
+    /// Returns the index of the pod that has `address`, or None if the address is not one of the node's pod addresses.
     pub(super) fn pod_index(self, node: u32, address: &str) -> Option<u32> {
         let address = u32::from(address.parse::<Ipv4Addr>().ok()?);
         address.checked_sub(self.base_address + (node << 8) + 2).filter(|host| *host < PODS_PER_NODE)

@@ -1,9 +1,9 @@
 //! `kybern bench hollow`: many nodes in one process, whose pods become Ready without containers.
 //!
 //! All communication uses the API: registration, leases, one watch of all pods, status updates and deletions. Like
-//! kwok, the process has one credential that may act for all nodes, instead of an identity for each node: a thousand
-//! connections and watches would measure this process rather than the servers, and the permissions of a node's identity
-//! are covered by the tests of the real agents.
+//! kwok, the process uses one credential for all nodes instead of an identity for each node: a thousand connections and
+//! watches would measure this process rather than the servers, and the tests of the real agents already cover the
+//! permissions of node identities.
 
 mod layout;
 mod nodes;
@@ -56,7 +56,7 @@ pub fn run(args: &HollowArgs) -> Result<()> {
         println!("{} nodes are registered after {:.2} s", args.nodes, start.elapsed().as_secs_f64());
         hollow.keep_leases(uids, &stop);
         let (queue, work) = mpsc::channel(QUEUE_CAPACITY);
-        // Abort the remaining tasks with this function: without a server, they would retry forever.
+        // Abort the remaining tasks when this function returns: without a server, they would retry forever.
         let _worker = AbortOnDropHandle::new(tokio::spawn(work::run(work, writer, clock)));
         stop.run_until_cancelled(watch_pods(&watch_transport, layout, queue)).await;
         Ok(())

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Capacity of each node, that of a common machine.
+/// Capacity of each node, modelled on a typical machine.
 const CAPACITY: Capacity =
     Capacity { cpu_milli: 32_000, memory: 256 << 30, disk: 1 << 40, huge_pages: BTreeMap::new() };
-/// Renewal interval of the Leases, over which the nodes are spread evenly.
+/// Renewal interval of the Leases. The nodes' renewals are spread evenly over it.
 const LEASE_PERIOD: Duration = Duration::from_secs(10);
 
 /// All simulated nodes.
@@ -31,7 +31,7 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Creates every node with its status, or adopts existing ones. Returns their uids by number.
+    /// Creates every node with its status, or adopts existing ones. Returns their UIDs, indexed by node number.
     pub(super) async fn register(&self) -> Result<Vec<String>, Status> {
         let register_node = |node| self.register_one(node);
         futures::stream::iter(self.layout.numbers()).map(register_node).buffered(CONCURRENT).try_collect().await

@@ -1,4 +1,4 @@
-//! The state of the nodes' pods, which is minimal so that many pods fit in memory.
+//! Tracks the pods of the simulated nodes. Little is stored per pod, so that many pods fit in memory.
 
 use super::layout::{Layout, PODS_PER_NODE};
 use super::work::PodTask;
@@ -8,7 +8,7 @@ use serde::Deserialize;
 use smol_str::SmolStr;
 use std::collections::HashMap;
 
-/// The used addresses of one node's pods.
+/// A bitmap of the pod addresses that are in use on one node.
 #[derive(Debug, Clone, Copy, Default)]
 struct AddressSet([u64; 4]);
 
@@ -48,7 +48,7 @@ pub(super) struct PodTable {
     relist_generation: u32,
 }
 
-/// The parts of a pod that are read.
+/// The fields of a pod that the table needs.
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct PodFields {
@@ -78,12 +78,12 @@ impl PodTable {
         Self { layout, used_addresses, pods: HashMap::new(), relist_generation: 0 }
     }
 
-    /// Starts a new watch, which sends all existing pods again.
+    /// Call this before a watch that sends all existing pods again.
     pub(super) fn start_relist(&mut self) {
         self.relist_generation += 1;
     }
 
-    /// Ends the initial events of a watch. Removes the pods that were not among them.
+    /// Call this after the initial events of a watch. Removes the pods that were not among them.
     pub(super) fn finish_relist(&mut self) {
         let gone: Vec<NamespacedName> = self
             .pods
@@ -128,7 +128,8 @@ impl PodTable {
                 used_addresses.set(host);
                 Some(host)
             }
-            // No address is left. The scheduler does not assign more pods than the node accepts.
+            // Allocation fails if no address is left, but the scheduler does not assign more pods than the node
+            // accepts.
             None => Some(used_addresses.allocate()?),
         };
         let uid = object.metadata.uid.clone();
@@ -191,14 +192,14 @@ mod tests {
         let terminating = || json!({"metadata.deletionTimestamp": "2026-01-01T00:00:00Z"});
         assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", terminating())), "end");
         assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", terminating())), "-");
-        assert_eq!(
-            apply_and_describe(&mut t, Added, pod("b", "2", none())),
-            "10.0.1.3",
-            "a's address is still its own"
-        );
+        assert_eq!(apply_and_describe(&mut t, Added, pod("b", "2", none())), "10.0.1.3", "a's address is still in use");
         assert_eq!(apply_and_describe(&mut t, Deleted, pod("a", "1", none())), "-");
         assert_eq!(apply_and_describe(&mut t, Added, pod("a", "3", none())), "10.0.1.2");
-        assert_eq!(apply_and_describe(&mut t, Added, pod("a", "4", none())), "10.0.1.2", "another pod of that name");
+        assert_eq!(
+            apply_and_describe(&mut t, Added, pod("a", "4", none())),
+            "10.0.1.2",
+            "a new pod with the same name"
+        );
     }
 
     #[test]

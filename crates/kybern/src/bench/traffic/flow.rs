@@ -38,7 +38,7 @@ pub(super) fn run(from: &Path, to: &Path, address: IpAddr) -> Result<()> {
     Ok(())
 }
 
-/// Returns the CPU time of this process in seconds, including the kernel's.
+/// Returns the CPU time (user and system) of this process in seconds.
 fn cpu_seconds() -> Result<f64> {
     let usage = getrusage(UsageWho::RUSAGE_SELF)?;
     Ok((usage.user_time().num_microseconds() + usage.system_time().num_microseconds()) as f64 * 1e-6)

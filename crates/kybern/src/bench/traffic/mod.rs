@@ -1,5 +1,5 @@
 //! `kybern bench traffic`: clients and servers in network namespaces, which measure the pod network. Each measurement
-//! takes [`LENGTH`] and prints a JSON object.
+//! takes [`MEASUREMENT_DURATION`] and prints a JSON object.
 
 mod flow;
 mod names;

@@ -67,7 +67,7 @@ async fn run_client(server: SocketAddr, request: &[u8], start: Instant) -> io::R
         while !page.ends_with(PAGE_BODY) {
             if stream.read_buf(&mut page).await? == 0 {
                 return Err(io::Error::other(format!(
-                    "the server closed the connection within a response: {}",
+                    "the server closed the connection in the middle of a response: {}",
                     String::from_utf8_lossy(&page)
                 )));
             }

@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const CONNECTIONS: usize = 500;
-/// Timeout of one attempt. A packet that arrives before its rule is lost, and the next attempt must not wait for it.
+/// Timeout of one attempt. A packet sent before the rule exists is dropped, and the next attempt must not wait for it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(5);
-/// Timeout of a connection. Slower ones count with this duration.
+/// Timeout of a measured connection. A connection that times out is recorded with this duration.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(super) fn run(netns: &Path) -> Result<()> {

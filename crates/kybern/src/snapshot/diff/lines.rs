@@ -1,9 +1,9 @@
-//! The differences of two YAML texts, line by line.
+//! Compares two YAML texts line by line.
 
 /// Number of unchanged lines before and after a difference.
 const CONTEXT: usize = 3;
-/// Maximum number of pairs of lines that are compared, which takes some milliseconds. Beyond it, all lines between the
-/// first and the last difference count as changed.
+/// Maximum number of line pairs that are compared, which takes a few milliseconds. Above this limit, all lines between
+/// the first and the last difference count as changed.
 const MAX_PAIRS: usize = 4 << 20;
 /// Maximum length of a list item's first field in a path.
 const MAX_ITEM: usize = 40;
@@ -15,8 +15,8 @@ enum Line<'a> {
     Added(&'a str),
 }
 
-/// Returns the changed lines after `-` and `+`, with their surroundings. Each part begins with the path of the fields that
-/// contain it.
+/// Returns the changed lines, prefixed with `-` or `+`, with context lines. Each hunk starts with the path of its
+/// parent fields.
 pub(super) fn differences(old: &str, new: &str) -> String {
     let lines = compare(&old.lines().collect::<Vec<_>>(), &new.lines().collect::<Vec<_>>());
     let is_changed = |line: &Line<'_>| !matches!(line, Line::Unchanged(_));
@@ -56,7 +56,7 @@ fn compare<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<Line<'a>> {
     lines
 }
 
-/// Appends the lines of both texts. Finds their longest common subsequence.
+/// Appends the diff of both texts to `lines`, based on their longest common subsequence.
 fn compare_middle<'a>(old: &[&'a str], new: &[&'a str], lines: &mut Vec<Line<'a>>) {
     let (mut i, mut j) = (0, 0);
     if old.len().saturating_mul(new.len()) <= MAX_PAIRS {
@@ -87,12 +87,12 @@ fn compare_middle<'a>(old: &[&'a str], new: &[&'a str], lines: &mut Vec<Line<'a>
     lines.extend(new[j..].iter().copied().map(Line::Added));
 }
 
-/// The current field and those that contain it, with their depths.
+/// The current field and its parents, with their depths.
 #[derive(Default)]
 struct FieldPath(Vec<(usize, String)>);
 
 impl FieldPath {
-    /// Continues with the next line.
+    /// Updates the path for the next line.
     fn enter(&mut self, line: &str) {
         let content = line.trim_start();
         // The items of a list may have the indentation of the field that contains them.
@@ -107,7 +107,7 @@ impl FieldPath {
         self.0.push((depth, name));
     }
 
-    /// Returns the path of the fields that contain the current one.
+    /// Returns the path of the current field's parent.
     fn parents(&self) -> String {
         let parents = self.0.split_last().map_or(&[][..], |(_, parents)| parents);
         let path: String = parents.iter().map(|(_, name)| name.as_str()).collect();

@@ -28,11 +28,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio_util::io::ReaderStream;
 
-/// Time for the response to a request, and for each part of a response.
+/// Timeout for the response to a request, and for each part of a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for an upload, which is answered at its end.
+/// Timeout of an upload, whose response arrives only when it is complete.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Number of headers that are read at the same time.
+/// Number of snapshot headers that are read concurrently.
 const CONCURRENT_READS: usize = 8;
 /// Maximum size of a list or an error message in bytes.
 const MAX_DOCUMENT: usize = 4 << 20;
@@ -119,7 +119,7 @@ impl<'a> S3Request<'a> {
 }
 
 impl Bucket {
-    /// Creates a client. Connects with the first request.
+    /// Creates a client, which connects on its first request.
     ///
     /// # Errors
     /// Fails if the endpoint or the CAs are invalid.
@@ -226,7 +226,7 @@ impl Bucket {
         let key = self.key(name);
         let request = S3Request { first_bytes: Some(MAX_START), ..S3Request::new(Method::GET, &key, "") };
         let (mut body, mut start) = (self.request(request).await?.into_body(), Vec::new());
-        // The service may ignore the limit.
+        // The service may ignore the `Range` header.
         while start.len() < MAX_START
             && let Some(frame) = tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await?
         {
@@ -314,14 +314,14 @@ async fn read_document(response: Response<Incoming>) -> Result<String> {
     Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
 }
 
-/// Returns true for the name of a snapshot, which is also a valid file name.
+/// Returns true if `name` is a valid snapshot name, and therefore safe to use as a file name.
 pub fn is_name(name: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(stem, extension)| !stem.is_empty() && extension == EXTENSION)
         && !name.contains(['/', '\0'])
 }
 
-/// Returns the contents of all XML elements with this name. S3's documents have no nested elements of the same name and
-/// no attributes in them.
+/// Returns the contents of all XML elements with this name. In S3's responses, these elements have no attributes and
+/// are not nested in elements of the same name.
 fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
     let (start, end) = (format!("<{name}>"), format!("</{name}>"));
     xml.split(start.as_str()).skip(1).filter_map(|rest| Some(rest.split_once(end.as_str())?.0)).collect()
@@ -332,7 +332,7 @@ fn unescape(text: &str) -> String {
     entities.iter().fold(text.to_owned(), |text, (entity, character)| text.replace(entity, character))
 }
 
-/// Encodes all characters but letters, digits, `-_.~` and those in `keep`.
+/// Percent-encodes all characters except letters, digits, `-_.~` and those in `keep`.
 fn encode(text: &str, keep: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {

@@ -9,7 +9,7 @@ pub(super) const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 /// The signed headers.
 const HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 
-/// The account that signs.
+/// The credentials that sign a request.
 pub(super) struct Credentials<'a> {
     pub(super) access_key: &'a str,
     pub(super) secret_key: &'a str,
@@ -28,7 +28,7 @@ pub(super) struct SignedRequest<'a> {
     pub(super) time: &'a str,
 }
 
-/// Returns the header `Authorization`.
+/// Returns the value of the `Authorization` header.
 pub(super) fn authorization(credentials: &Credentials<'_>, request: &SignedRequest<'_>) -> String {
     let Credentials { access_key, secret_key, region } = credentials;
     let SignedRequest { method, host, path, query, payload, time } = request;

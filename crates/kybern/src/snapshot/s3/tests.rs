@@ -115,7 +115,7 @@ async fn snapshots_are_uploaded_listed_pruned_and_downloaded() {
         std::fs::write(dir.path().join(name), &file).unwrap();
         bucket.upload(&dir.path().join(name)).await.map(|()| file)
     };
-    // Two clusters with equal names of servers share the folder.
+    // Two clusters whose servers have the same names share the folder.
     let first = upload("scheduled-1.snapshot", ("c", "a", 1)).await.unwrap();
     upload("scheduled-2.snapshot", ("c", "a", 2)).await.unwrap();
     upload("scheduled-3.snapshot", ("other", "a", 3)).await.unwrap();
@@ -137,7 +137,7 @@ async fn snapshots_are_uploaded_listed_pruned_and_downloaded() {
     assert!(entries[5].header.is_err());
     let owner = SnapshotOwner { cluster: "c".into(), server: "a".into() };
     assert_eq!(bucket.prune(Some(&owner), 1, now()).await.unwrap(), ["scheduled-1.snapshot"]);
-    assert_eq!(list_names().await, all.replace(" scheduled-1", ""), "those of others stay");
+    assert_eq!(list_names().await, all.replace(" scheduled-1", ""), "other owners' snapshots are kept");
 
     let mut file = UnfinishedSnapshot::create(dir.path(), u64::MAX).unwrap();
     bucket.download("scheduled-3.snapshot", &mut file).await.unwrap();
