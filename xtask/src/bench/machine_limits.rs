@@ -103,10 +103,10 @@ impl Cipher {
         rustls::crypto::cipher::AeadKey::from([7u8; 32])
     }
     fn encrypter(&self) -> Box<dyn MessageEncrypter> {
-        self.0.aead_alg.encrypter(Self::key(), Iv::measure_copy(&[0; 12]))
+        self.0.aead_alg.encrypter(Self::key(), Iv::copy(&[0; 12]))
     }
     fn decrypter(&self) -> Box<dyn MessageDecrypter> {
-        self.0.aead_alg.decrypter(Self::key(), Iv::measure_copy(&[0; 12]))
+        self.0.aead_alg.decrypter(Self::key(), Iv::copy(&[0; 12]))
     }
 }
 

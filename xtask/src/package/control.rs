@@ -11,7 +11,7 @@ const LIBSTDCXX_VERSIONS: [(u32, &str); 7] =
 
 /// The packages that an agent needs. Docker's packages of containerd also contain runc. iproute2 provides `ss`, which
 /// some error messages recommend.
-const RUNTIME_DEPENDENCIES: &str = "containerd (>= 1.6) | containerd.io (>= 1.6), runc | containerd.io, nftables (>= 1.0.1), \
+const DEPENDS: &str = "containerd (>= 1.6) | containerd.io (>= 1.6), runc | containerd.io, nftables (>= 1.0.1), \
     iproute2, kmod, ca-certificates";
 
 /// Returns the control files.
@@ -33,7 +33,7 @@ fn control(program: &Program, data: &Tree) -> String {
          Architecture: {}\n\
          Maintainer: Kybern project\n\
          Installed-Size: {}\n\
-         Depends: {}, {RUNTIME_DEPENDENCIES}\n\
+         Depends: {}, {DEPENDS}\n\
          Suggests: kubernetes-client, nfs-common\n\
          Section: admin\n\
          Priority: optional\n\

@@ -77,7 +77,7 @@ fn item_key(old: &[Value], new: &[Value]) -> Option<&'static str> {
         let ids: Vec<&str> = items.iter().filter_map(|item| item.get(key)?.as_str()).collect();
         ids.len() == items.len() && ids.iter().collect::<BTreeSet<_>>().len() == items.len()
     };
-    ITEM_KEYS.into_iter().describe_changes(|key| is_unique(old, key) && is_unique(new, key))
+    ITEM_KEYS.into_iter().find(|key| is_unique(old, key) && is_unique(new, key))
 }
 
 #[cfg(test)]

@@ -137,7 +137,7 @@ impl Objects {
 
     /// Returns an object without the fields that change with every write.
     fn decode(&self, row: &KeyValue, id: ObjectId<'_>, with_status: bool) -> Result<Value> {
-        let mut object = decode(row, kinds::diff_samples(id.group, id.plural), &self.reader.keys)?;
+        let mut object = decode(row, kinds::find(id.group, id.plural), &self.reader.keys)?;
         remove_noise(&mut object);
         if !with_status {
             tree::remove(&mut object, "status");

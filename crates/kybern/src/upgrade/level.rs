@@ -75,11 +75,9 @@ pub async fn check(api: &dyn Transport) -> Result<()> {
 ///
 /// # Errors
 /// Fails if it does not.
-pub fn check_known(agreed_level: u32) -> Result<()> {
-    if agreed_level > LEVEL {
-        bail!(
-            "the cluster uses feature level {agreed_level}, but this version only knows {LEVEL}; install a newer version"
-        );
+pub fn check_known(level: u32) -> Result<()> {
+    if level > LEVEL {
+        bail!("the cluster uses feature level {level}, but this version only knows {LEVEL}; install a newer version");
     }
     Ok(())
 }

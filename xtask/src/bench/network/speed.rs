@@ -93,8 +93,8 @@ pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed:
     let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});
     let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "page"},
         "spec": {"rules": [{"host": "page.test", "http": {"paths": [path]}}]}});
-    let results = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
-    connection.call("POST", results, "application/json", ingress.to_string().into()).await?;
+    let ingresses = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+    connection.call("POST", ingresses, "application/json", ingress.to_string().into()).await?;
     tokio::time::sleep(SYNC_WAIT).await;
     let direct = format!("{}:8080", testbed.same_node.address);
     let host = Cluster::netns(super::testbed::NODE).display().to_string();
