@@ -68,16 +68,16 @@ async fn accept_all_pods(table: &nft::NftTable, pods: ClusterCidrs) {
 /// # Errors
 /// When `nft` cannot be run, or its output cannot be parsed.
 pub(crate) async fn list_tables() -> io::Result<Vec<Table>> {
-    let found = list_table_names().await?;
+    let table_names = list_table_names().await?;
     let mut tables = Vec::new();
-    for (family, program) in iptables_in_use(&found) {
+    for (family, program) in iptables_in_use(&table_names) {
         // nft lists these rules too, but not all of their conditions.
-        let listed = run_iptables(program.as_ref(), &["-S"]).await;
-        tables.extend(listed.map(|l| iptables::parse(family, program, &String::from_utf8_lossy(&l.stdout))));
+        let listing = run_iptables(program.as_ref(), &["-S"]).await;
+        tables.extend(listing.map(|l| iptables::parse(family, program, &String::from_utf8_lossy(&l.stdout))));
     }
-    for (family, name) in found.iter().filter(|(_, name)| !name.starts_with(OWN_PREFIX)) {
+    for (family, name) in table_names.iter().filter(|(_, name)| !name.starts_with(OWN_PREFIX)) {
         match nft_list(&["table", family, name]).await {
-            Ok(listed) => tables.extend(nftables::parse(&listed)),
+            Ok(listing) => tables.extend(nftables::parse(&listing)),
             Err(e) => tracing::debug!(family, name, "cannot list a table; it may have been deleted: {e}"),
         }
     }
@@ -89,20 +89,20 @@ pub(crate) async fn list_tables() -> io::Result<Vec<Table>> {
 /// # Errors
 /// When the rules cannot be listed or removed.
 pub(crate) async fn stop_accepting_pod_traffic() -> io::Result<()> {
-    let found = match list_table_names().await {
+    let table_names = match list_table_names().await {
         // Without nft, no agent has run on this machine.
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-        found => found?,
+        table_names => table_names?,
     };
-    for (_, program) in iptables_in_use(&found) {
-        let listed = match run_iptables(program.as_ref(), &["-S", FORWARD_CHAIN]).await {
+    for (_, program) in iptables_in_use(&table_names) {
+        let listing = match run_iptables(program.as_ref(), &["-S", FORWARD_CHAIN]).await {
             Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
-            listed => listed?,
+            listing => listing?,
         };
-        for deletion in own_rule_deletions(&String::from_utf8_lossy(&listed.stdout)) {
-            let done = run_iptables(program.as_ref(), &deletion).await?;
-            if !done.status.success() {
-                return Err(failure(&done));
+        for deletion in own_rule_deletions(&String::from_utf8_lossy(&listing.stdout)) {
+            let output = run_iptables(program.as_ref(), &deletion).await?;
+            if !output.status.success() {
+                return Err(failure(&output));
             }
         }
     }
@@ -110,56 +110,58 @@ pub(crate) async fn stop_accepting_pod_traffic() -> io::Result<()> {
 }
 
 /// Returns iptables' arguments that delete Kybern's rules in the output of `iptables -S`.
-fn own_rule_deletions(listed: &str) -> Vec<Vec<&str>> {
-    let rules = listed.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let own = rules.filter(|words| words.windows(2).any(|pair| pair == ["--comment", OWN_PREFIX]));
+fn own_rule_deletions(listing: &str) -> Vec<Vec<&str>> {
+    let rules = listing.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let own_rules = rules.filter(|words| words.windows(2).any(|pair| pair == ["--comment", OWN_PREFIX]));
     let delete = |words: Vec<_>| std::iter::once("-D").chain(words.into_iter().skip(1)).collect();
-    own.map(delete).collect()
+    own_rules.map(delete).collect()
 }
 
 /// Returns the families and names of all nftables tables.
 async fn list_table_names() -> io::Result<Vec<(String, String)>> {
-    let listed = nft_list(&["tables"]).await?;
-    let named = |table: &Value| Some((table["family"].as_str()?.to_owned(), table["name"].as_str()?.to_owned()));
-    let entries = listed["nftables"].as_array().into_iter().flatten();
-    Ok(entries.filter_map(|entry| named(entry.get("table")?)).collect())
+    let listing = nft_list(&["tables"]).await?;
+    let family_and_name =
+        |table: &Value| Some((table["family"].as_str()?.to_owned(), table["name"].as_str()?.to_owned()));
+    let entries = listing["nftables"].as_array().into_iter().flatten();
+    Ok(entries.filter_map(|entry| family_and_name(entry.get("table")?)).collect())
 }
 
 /// Returns the iptables programs that have rules on this node. `tables` are the nftables tables.
 fn iptables_in_use(tables: &[(String, String)]) -> Vec<(IpFamily, &'static str)> {
     let mut found = Vec::new();
     for family in IpFamily::ALL {
-        let is_theirs = |(of, name): &(String, String)| of == family.table_family() && name == TABLE;
-        let programs = iptables_programs(family, tables.iter().any(is_theirs));
+        let is_iptables_table =
+            |(table_family, name): &(String, String)| table_family == family.table_family() && name == TABLE;
+        let programs = iptables_programs(family, tables.iter().any(is_iptables_table));
         found.extend(programs.into_iter().map(|program| (family, program)));
     }
     found
 }
 
 /// Returns the output of `nft -j list`.
-async fn nft_list(what: &[&str]) -> io::Result<Value> {
-    let listed = Command::new("nft").args(["-j", "list"]).args(what).kill_on_drop(true).output().await?;
-    if !listed.status.success() {
-        return Err(failure(&listed));
+async fn nft_list(arguments: &[&str]) -> io::Result<Value> {
+    let listing = Command::new("nft").args(["-j", "list"]).args(arguments).kill_on_drop(true).output().await?;
+    if !listing.status.success() {
+        return Err(failure(&listing));
     }
-    Ok(serde_json::from_slice(&listed.stdout)?)
+    Ok(serde_json::from_slice(&listing.stdout)?)
 }
 
 /// Returns the iptables programs that have rules of a family: `iptables` for those in nftables (`in_nftables`),
 /// `iptables-legacy` for those that nft does not show. Others are not run, because listing may create empty chains.
 fn iptables_programs(family: IpFamily, in_nftables: bool) -> Vec<&'static str> {
-    let (program, old_program, old_tables) = match family {
+    let (program, legacy_program, legacy_tables) = match family {
         IpFamily::V4 => ("iptables", "iptables-legacy", "/proc/thread-self/net/ip_tables_names"),
         IpFamily::V6 => ("ip6tables", "ip6tables-legacy", "/proc/thread-self/net/ip6_tables_names"),
     };
-    let has_old = std::fs::read_to_string(old_tables).is_ok_and(|names| names.lines().any(|name| name == TABLE));
+    let has_legacy = std::fs::read_to_string(legacy_tables).is_ok_and(|names| names.lines().any(|name| name == TABLE));
     let path = std::env::var_os("PATH").unwrap_or_default();
     // On systems with only the legacy variant, its program is called `iptables`.
-    let has_both = std::env::split_paths(&path).any(|directory| directory.join(old_program).exists());
-    let old = has_old.then_some(if has_both { old_program } else { program });
-    let mut all: Vec<_> = in_nftables.then_some(program).into_iter().chain(old).collect();
-    all.dedup();
-    all
+    let has_both = std::env::split_paths(&path).any(|directory| directory.join(legacy_program).exists());
+    let legacy = has_legacy.then_some(if has_both { legacy_program } else { program });
+    let mut programs: Vec<_> = in_nftables.then_some(program).into_iter().chain(legacy).collect();
+    programs.dedup();
+    programs
 }
 
 /// Returns true if the firewall drops packets that match none of its rules. Rules that block certain addresses do not
@@ -172,9 +174,9 @@ fn drops_by_default(table: &Table) -> bool {
     };
     let [source, destination] = addresses;
     [(BRIDGE, OVERLAY), (OVERLAY, BRIDGE)].into_iter().any(|(input, output)| {
-        let route = PacketPath::Forward;
+        let path = PacketPath::Forward;
         let packet =
-            Packet { path: route, input, output, source, destination, protocol: "tcp", port: 8080, translated: false };
+            Packet { path, input, output, source, destination, protocol: "tcp", port: 8080, translated: false };
         table.blocking_chain(&packet, Unknown::False).is_some()
     })
 }
@@ -182,11 +184,11 @@ fn drops_by_default(table: &Table) -> bool {
 /// Accepts packets from and to these addresses if the firewall drops unknown ones. Returns true if it has added
 /// rules.
 async fn accept_range(program: &Path, range: IpNet) -> io::Result<bool> {
-    let listed = match run_iptables(program, &["-S"]).await {
+    let listing = match run_iptables(program, &["-S"]).await {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
-        listed => listed?,
+        listing => listing?,
     };
-    let rules = String::from_utf8_lossy(&listed.stdout);
+    let rules = String::from_utf8_lossy(&listing.stdout);
     if !drops_by_default(&iptables::parse(IpFamily::of(range.addr()), "iptables", &rules)) {
         return Ok(false);
     }
@@ -198,9 +200,9 @@ async fn accept_range(program: &Path, range: IpNet) -> io::Result<bool> {
         if run_iptables(program, &rule("-C")).await?.status.success() {
             continue;
         }
-        let done = run_iptables(program, &rule("-I")).await?;
-        if !done.status.success() {
-            return Err(failure(&done));
+        let output = run_iptables(program, &rule("-I")).await?;
+        if !output.status.success() {
+            return Err(failure(&output));
         }
         changed = true;
     }
@@ -209,8 +211,8 @@ async fn accept_range(program: &Path, range: IpNet) -> io::Result<bool> {
 
 /// Returns the first line of a failed program's error output.
 fn failure(output: &Output) -> io::Error {
-    let printed = String::from_utf8_lossy(&output.stderr);
-    io::Error::other(printed.lines().next().map_or_else(|| output.status.to_string(), str::to_owned))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    io::Error::other(stderr.lines().next().map_or_else(|| output.status.to_string(), str::to_owned))
 }
 
 async fn run_iptables(program: &Path, arguments: &[&str]) -> io::Result<Output> {

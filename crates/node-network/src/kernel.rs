@@ -37,34 +37,34 @@ fn sysctls(dual_stack: bool) -> impl Iterator<Item = (&'static str, &'static str
 /// Returns the settings that have other values.
 pub(crate) fn wrong_sysctls(dual_stack: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
     sysctls(dual_stack).filter(|(name, value)| {
-        let set = std::fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap_or_default();
+        let current = std::fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap_or_default();
         // No source filter at all is fine, too.
-        set.trim() != *value && !(name.ends_with("rp_filter") && set.trim() == "0")
+        current.trim() != *value && !(name.ends_with("rp_filter") && current.trim() == "0")
     })
 }
 
 /// Returns the modules that a machine with this root directory lacks.
 fn missing_modules(root: &Path) -> impl Iterator<Item = &'static str> {
-    MODULES.into_iter().filter(|(_, mark)| !root.join(mark).exists()).map(|(module, _)| module)
+    MODULES.into_iter().filter(|(_, marker)| !root.join(marker).exists()).map(|(module, _)| module)
 }
 
 /// Returns the modules that pods may need and that the kernel neither has nor can load.
 pub fn unavailable_modules() -> Vec<&'static str> {
     let can_load = |module: &str| {
-        let tried = Command::new("modprobe").args(["--dry-run", "--quiet", module]).output();
-        tried.is_ok_and(|done| done.status.success())
+        let result = Command::new("modprobe").args(["--dry-run", "--quiet", module]).output();
+        result.is_ok_and(|output| output.status.success())
     };
     missing_modules(Path::new("/")).filter(|module| !can_load(module)).collect()
 }
 
 fn load_modules() {
     for module in missing_modules(Path::new("/")) {
-        let why = match Command::new("modprobe").arg(module).output() {
-            Ok(done) if done.status.success() => continue,
-            Ok(done) => String::from_utf8_lossy(&done.stderr).trim().to_owned(),
+        let reason = match Command::new("modprobe").arg(module).output() {
+            Ok(output) if output.status.success() => continue,
+            Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             Err(e) => format!("modprobe: {e}"),
         };
-        tracing::warn!(module, why, "cannot load a kernel module that pods may need; load it with modprobe");
+        tracing::warn!(module, reason, "cannot load a kernel module that pods may need; load it with modprobe");
     }
 }
 
@@ -86,14 +86,15 @@ fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
     });
     let nft = match nft {
         None => Some("nft is not installed: install the package nftables".to_owned()),
-        Some(said) => {
-            let own = said.trim_start_matches(|c: char| !c.is_ascii_digit()).split(' ').next().unwrap_or_default();
-            (parse_version(own) < MIN_NFT_VERSION)
-                .then(|| format!("nft {own} is older than {a}.{b}.{c}: install a newer package nftables"))
+        Some(output) => {
+            let version =
+                output.trim_start_matches(|c: char| !c.is_ascii_digit()).split(' ').next().unwrap_or_default();
+            (parse_version(version) < MIN_NFT_VERSION)
+                .then(|| format!("nft {version} is older than {a}.{b}.{c}: install a newer package nftables"))
         }
     };
-    let all: Vec<String> = kernel.into_iter().chain(nft).collect();
-    (!all.is_empty()).then(|| all.join("; "))
+    let problems: Vec<String> = kernel.into_iter().chain(nft).collect();
+    (!problems.is_empty()).then(|| problems.join("; "))
 }
 
 /// Returns which of this machine's kernel and nft is too old or missing for Services and network policies, with the
@@ -101,13 +102,13 @@ fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
 pub fn find_old_versions() -> Option<String> {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let nft = Command::new("nft").arg("--version").output().ok();
-    let nft = nft.map(|done| String::from_utf8_lossy(&done.stdout).into_owned());
+    let nft = nft.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     version_problems(kernel.trim(), nft.as_deref())
 }
 
 fn check_versions() {
-    if let Some(why) = find_old_versions() {
-        tracing::error!("Services and network policies may not work on this machine: {why}");
+    if let Some(reason) = find_old_versions() {
+        tracing::error!("Services and network policies may not work on this machine: {reason}");
     }
 }
 
@@ -154,14 +155,14 @@ mod tests {
         for kernel in ["5.13.0", "6.1.0-18-amd64", "6.18.44-fc-v4990", "10.0"] {
             assert_eq!(version_problems(kernel, Some(&good)), None, "{kernel}");
         }
-        for (kernel, nft, said) in [
+        for (kernel, nft, expected) in [
             ("5.10.0-28-amd64", Some(good), "kernel 5.10.0-28-amd64 is older than 5.13"),
             ("6.1.0", Some(nft("0.9.8")), "nft 0.9.8 is older than 1.0.1"),
             ("6.1.0", None, "nft is not installed"),
             ("4.19.0", None, "5.13: install a newer one; nft is not installed"),
         ] {
             let found = version_problems(kernel, nft.as_deref()).unwrap_or_default();
-            assert!(found.contains(said), "{kernel} {nft:?}: {found}");
+            assert!(found.contains(expected), "{kernel} {nft:?}: {found}");
         }
     }
 
@@ -169,8 +170,8 @@ mod tests {
     fn missing_modules_are_found() {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(missing_modules(root.path()).count(), MODULES.len());
-        for (_, mark) in &MODULES[1..] {
-            std::fs::create_dir_all(root.path().join(mark)).unwrap();
+        for (_, marker) in &MODULES[1..] {
+            std::fs::create_dir_all(root.path().join(marker)).unwrap();
         }
         assert_eq!(missing_modules(root.path()).collect::<Vec<_>>(), ["br_netfilter"]);
         std::fs::create_dir_all(root.path().join("proc/sys/net/bridge")).unwrap();

@@ -96,14 +96,14 @@ struct NetworkInformers {
 impl NetworkInformers {
     fn start(informers: &SharedInformerFactory, node_pods: Arc<Informer>) -> Self {
         let (namespace, name) = CUSTOM_CONFIG_MAP;
-        let one =
+        let custom_dns_selection =
             Selection { namespace: namespace.into(), fields: format!("metadata.name={name}"), ..Selection::default() };
         Self {
             services: informers.all(&Resource::new("", "v1", "services")),
             slices: informers.all(&Resource::new("discovery.k8s.io", "v1", "endpointslices")),
             nodes: informers.all(&Resource::new("", "v1", "nodes")),
             node_pods,
-            custom_dns: informers.informer(&Resource::new("", "v1", "configmaps"), &one),
+            custom_dns: informers.informer(&Resource::new("", "v1", "configmaps"), &custom_dns_selection),
         }
     }
 }
@@ -112,36 +112,42 @@ impl NodeNetwork {
     /// Starts the tasks on the node's informers. `node_pods` is the informer for the node's pods.
     pub fn start(
         config: NetworkConfig,
-        informers: &SharedInformerFactory,
+        factory: &SharedInformerFactory,
         node_pods: Arc<Informer>,
         cancel: &CancellationToken,
     ) -> Self {
-        let (ready, watched) = watch::channel(false);
-        let (found, own) = watch::channel(None);
-        let all = NetworkInformers::start(informers, node_pods);
-        let (pods, address, feed) = (config.cluster_cidr, config.address, config.api.clone());
-        let tasks = NetworkTasks { cancel, context: (config, all, own) };
-        tasks.spawn("pod network", move |(config, all, _)| watch_pod_cidr(all.nodes, config, found.clone()));
-        tasks.spawn("routes to other nodes", move |(config, all, own)| {
-            run_overlay(config, all.nodes, own, ready.clone())
+        let (ready, ready_rx) = watch::channel(false);
+        let (own_node_tx, own_node) = watch::channel(None);
+        let informers = NetworkInformers::start(factory, node_pods);
+        let (pods, address, api) = (config.cluster_cidr, config.address, config.api.clone());
+        let tasks = NetworkTasks { cancel, context: (config, informers, own_node) };
+        tasks.spawn("pod network", move |(config, informers, _)| {
+            watch_pod_cidr(informers.nodes, config, own_node_tx.clone())
         });
-        tasks.spawn("load balancer addresses", move |(_, all, _)| {
-            let (feed, balanced) = (feed.clone(), [all.services, all.nodes, all.slices]);
-            async move { Announcer::new(address, feed, balanced).await.run().await }
+        tasks.spawn("routes to other nodes", move |(config, informers, own_node)| {
+            run_overlay(config, informers.nodes, own_node, ready.clone())
+        });
+        tasks.spawn("load balancer addresses", move |(_, informers, _)| {
+            let (api, sources) = (api.clone(), [informers.services, informers.nodes, informers.slices]);
+            async move { Announcer::new(address, api, sources).await.run().await }
         });
         tasks.spawn("firewall", move |_| firewall::accept_pod_traffic(pods));
-        tasks.spawn("service proxy", |(config, all, own)| run_proxy(config, all, own));
-        tasks.spawn("service proxy health", |(config, all, _)| config.proxy_health.serve(config.node, all.nodes));
-        let closed = watched.clone();
-        tasks.spawn("network policies", move |(config, _, own)| run_policies(config, closed.clone(), own));
+        tasks.spawn("service proxy", |(config, informers, own_node)| run_proxy(config, informers, own_node));
+        tasks.spawn("service proxy health", |(config, informers, _)| {
+            config.proxy_health.serve(config.node, informers.nodes)
+        });
+        let network_ready = ready_rx.clone();
+        tasks.spawn("network policies", move |(config, _, own_node)| {
+            run_policies(config, network_ready.clone(), own_node)
+        });
         if tasks.context.0.external_runtime {
-            let ready = watched.clone();
+            let ready = ready_rx.clone();
             tasks.spawn("external container runtime", move |(config, ..)| {
                 cni::publish_network(config.plugin_dirs, ready.clone())
             });
         }
-        tasks.start_dns(watched.clone());
-        Self { ready: watched }
+        tasks.start_dns(ready_rx.clone());
+        Self { ready: ready_rx }
     }
 
     /// Returns whether pods can get a network. Becomes true when the node has its podCIDR and the overlay is up.
@@ -166,30 +172,31 @@ impl NetworkTasks<'_> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let parts = self.context.clone();
-        supervise::spawn(self.cancel, task, move || run(parts.clone()));
+        let context = self.context.clone();
+        supervise::spawn(self.cancel, task, move || run(context.clone()));
     }
 }
 
 /// Determines the node's podCIDR. Uses the stored one while the API cannot be reached.
-async fn watch_pod_cidr(nodes: Arc<Informer>, config: NetworkConfig, found: watch::Sender<Option<PeerNode>>) {
+async fn watch_pod_cidr(nodes: Arc<Informer>, config: NetworkConfig, own_node_tx: watch::Sender<Option<PeerNode>>) {
     let name = NamespacedName::new("", config.node.clone());
     let peer = |n: &NamespacedName| nodes.get(n).and_then(|i| PeerNode::from_node(&i.object));
-    let known = nodes.wait_until(|store| store.get(&name).is_some_and(|i| PeerNode::from_node(&i.object).is_some()));
-    tokio::pin!(known);
-    if tokio::time::timeout(API_TIMEOUT, &mut known).await.is_err() {
+    let assigned = nodes.wait_until(|store| store.get(&name).is_some_and(|i| PeerNode::from_node(&i.object).is_some()));
+    tokio::pin!(assigned);
+    if tokio::time::timeout(API_TIMEOUT, &mut assigned).await.is_err() {
         if let Some(pods) = load_pod_cidr(&config.pod_cidr_file) {
             tracing::info!(%pods, "cannot reach the API; using the stored pod network");
-            found.send_replace(Some(PeerNode { pods, address: config.address }));
+            own_node_tx.send_replace(Some(PeerNode { pods, address: config.address }));
         }
-        known.await;
+        assigned.await;
     }
-    let Some(own) = peer(&name) else { return };
-    if let Err(e) = save_pod_cidr(&config.pod_cidr_file, own.pods) {
+    let Some(own_node) = peer(&name) else { return };
+    if let Err(e) = save_pod_cidr(&config.pod_cidr_file, own_node.pods) {
         tracing::warn!("cannot store the pod network for a start without the API: {e}");
     }
-    let is_news = |known: &mut Option<PeerNode>| known.replace(own).is_none_or(|k| k.pods != own.pods);
-    found.send_if_modified(is_news);
+    let update_own_node =
+        |assigned: &mut Option<PeerNode>| assigned.replace(own_node).is_none_or(|k| k.pods != own_node.pods);
+    own_node_tx.send_if_modified(update_own_node);
 }
 
 fn load_pod_cidr(file: &Path) -> Option<ClusterCidrs> {
@@ -209,45 +216,45 @@ fn save_pod_cidr(file: &Path, pods: ClusterCidrs) -> io::Result<()> {
     std::fs::rename(fresh, file)
 }
 
-async fn wait_for_own_node(own: &mut OwnNode) -> Option<PeerNode> {
-    own.wait_for(Option::is_some).await.ok().and_then(|p| *p)
+async fn wait_for_own_node(own_node: &mut OwnNode) -> Option<PeerNode> {
+    own_node.wait_for(Option::is_some).await.ok().and_then(|p| *p)
 }
 
-async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own: OwnNode, ready: watch::Sender<bool>) {
+async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own_node: OwnNode, ready: watch::Sender<bool>) {
     loop {
-        let Some(me) = wait_for_own_node(&mut own).await else { return };
+        let Some(this_node) = wait_for_own_node(&mut own_node).await else { return };
         let overlay = loop {
-            match set_up_network(&config, me).await {
+            match set_up_network(&config, this_node).await {
                 Ok(o) => break o,
                 Err(e) => tracing::error!("cannot set up the pod network: {e}; retrying"),
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         };
         ready.send_replace(true);
-        tracing::info!(pods = %me.pods, "the pod network is up");
+        tracing::info!(pods = %this_node.pods, "the pod network is up");
         // Routes do not wait for these steps.
         let check = async {
             if let Err(e) = config.check.remove_leftovers().await {
                 tracing::warn!("cannot remove what an interrupted network check has left: {e}");
             }
-            if let Err(e) = warn_of_firewalls(&config.check, &nodes).await {
+            if let Err(e) = warn_about_firewalls(&config.check, &nodes).await {
                 tracing::warn!("cannot check the firewalls on this node: {e}");
             }
             std::future::pending::<Infallible>().await
         };
         tokio::select! {
-            followed = sync_peers(&config.node, &nodes, overlay) => match followed {
+            result = sync_peers(&config.node, &nodes, overlay) => match result {
                 Ok(()) => return,
                 Err(e) => tracing::warn!("setting up the pod network again: {e}"),
             },
-            Ok(()) = own.changed() => tracing::warn!("the node's pod network has changed"),
+            Ok(()) = own_node.changed() => tracing::warn!("the node's pod network has changed"),
             never = check => match never {},
         }
     }
 }
 
 /// Logs the required traffic that firewalls on the node block now. `kybern net check` reports the same on request.
-async fn warn_of_firewalls(check: &NetCheck, nodes: &Informer) -> io::Result<()> {
+async fn warn_about_firewalls(check: &NetCheck, nodes: &Informer) -> io::Result<()> {
     let peers =
         nodes.list().into_iter().filter_map(|node| Some(IpAddr::V4(PeerNode::from_node(&node.object)?.address)));
     let traffic = check.required_traffic(peers).await?;
@@ -259,16 +266,16 @@ async fn warn_of_firewalls(check: &NetCheck, nodes: &Informer) -> io::Result<()>
 /// Keeps the routes to the other nodes' pods until the overlay's device is lost.
 async fn sync_peers(node: &str, nodes: &Informer, mut overlay: Overlay) -> io::Result<()> {
     let mut deltas = nodes.subscribe();
-    let mut swept = false;
+    let mut removed_stale = false;
     loop {
         let delta = tokio::select! {
             delta = deltas.recv() => delta,
-            () = nodes.wait_for_sync(), if !swept => {
-                let all: Vec<PeerNode> = nodes.list().iter().filter_map(|i| PeerNode::from_node(&i.object)).collect();
-                if let Err(e) = overlay.remove_stale_routes(&all).await {
+            () = nodes.wait_for_sync(), if !removed_stale => {
+                let peers: Vec<PeerNode> = nodes.list().iter().filter_map(|i| PeerNode::from_node(&i.object)).collect();
+                if let Err(e) = overlay.remove_stale_routes(&peers).await {
                     tracing::warn!("cannot remove the routes to deleted nodes: {e}");
                 }
-                swept = true;
+                removed_stale = true;
                 continue;
             }
             () = overlay.wait_for_repair() => {
@@ -286,31 +293,31 @@ async fn sync_peers(node: &str, nodes: &Informer, mut overlay: Overlay) -> io::R
 }
 
 /// Enforces network policies once the pod network is up.
-async fn run_policies(config: NetworkConfig, mut closed: watch::Receiver<bool>, mut own: OwnNode) {
-    if closed.wait_for(|closed| *closed).await.is_err() {
+async fn run_policies(config: NetworkConfig, mut network_ready: watch::Receiver<bool>, mut own_node: OwnNode) {
+    if network_ready.wait_for(|network_ready| *network_ready).await.is_err() {
         return;
     }
     let directory = cni::ipam::store_dir(&config.data_dir);
-    while let Some(me) = wait_for_own_node(&mut own).await {
+    while let Some(this_node) = wait_for_own_node(&mut own_node).await {
         tokio::select! {
-            () = policy::run(&*config.api, me.pods, &directory) => return,
+            () = policy::run(&*config.api, this_node.pods, &directory) => return,
             // Each pod network has its own table.
-            Ok(()) = own.changed() => {}
+            Ok(()) = own_node.changed() => {}
         }
     }
 }
 
-async fn set_up_network(config: &NetworkConfig, me: PeerNode) -> io::Result<Overlay> {
-    let under = Links::open()?.find_by_address(IpAddr::V4(config.address)).await?;
-    policy::install_default_deny(me.pods).await.map_err(io::Error::other)?;
-    let overlay = Overlay::start(PeerNode { address: config.address, ..me }, config.backend).await?;
+async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Result<Overlay> {
+    let underlay = Links::open()?.find_by_address(IpAddr::V4(config.address)).await?;
+    policy::install_default_deny(this_node.pods).await.map_err(io::Error::other)?;
+    let overlay = Overlay::start(PeerNode { address: config.address, ..this_node }, config.backend).await?;
     let conf = NetConf {
         cni_version: "1.0.0".into(),
         name: "kybern".into(),
         plugin: "kybern".into(),
-        pod_cidr: me.pods.v4,
-        pod_cidr6: me.pods.v6,
-        mtu: Overlay::pod_mtu(under.mtu, config.backend),
+        pod_cidr: this_node.pods.v4,
+        pod_cidr6: this_node.pods.v6,
+        mtu: Overlay::pod_mtu(underlay.mtu, config.backend),
         data_dir: config.data_dir.clone(),
         runtime_config: RuntimeConfig::default(),
     };
@@ -328,14 +335,14 @@ async fn set_up_network(config: &NetworkConfig, me: PeerNode) -> io::Result<Over
 /// An informer for the proxy's model, and the function that applies its objects.
 type ModelSource = (Arc<Informer>, fn(&mut Model, EventType, &Object) -> Result<(), serde_json::Error>);
 
-async fn run_proxy(config: NetworkConfig, all: NetworkInformers, mut own: OwnNode) {
+async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_node: OwnNode) {
     let sources: [ModelSource; 4] = [
-        (all.services, Model::apply_service),
-        (all.slices, Model::apply_slice),
-        (all.node_pods, Model::apply_pod),
-        (all.nodes, Model::apply_node),
+        (informers.services, Model::apply_service),
+        (informers.slices, Model::apply_slice),
+        (informers.node_pods, Model::apply_pod),
+        (informers.nodes, Model::apply_node),
     ];
-    let own_pods = wait_for_own_node(&mut own).await.map(|p| p.pods);
+    let own_pods = wait_for_own_node(&mut own_node).await.map(|p| p.pods);
     let network = NetworkCidrs {
         pod_cidrs: config.cluster_cidr,
         own_pod_cidrs: own_pods,
@@ -345,7 +352,7 @@ async fn run_proxy(config: NetworkConfig, all: NetworkInformers, mut own: OwnNod
     let table = open_table().await;
     let mut proxy = Proxy::new(&config.node, network, table);
     let mut checks = HealthChecks::default();
-    let mut lost = config.api.unreachable_servers();
+    let mut unreachable = config.api.unreachable_servers();
     for (informer, _) in &sources {
         informer.wait_for_sync().await;
     }
@@ -356,7 +363,7 @@ async fn run_proxy(config: NetworkConfig, all: NetworkInformers, mut own: OwnNod
                 apply_delta(&d, |event, object| update(proxy.model(), event, object));
             }
         }
-        let servers = lost.borrow_and_update().clone();
+        let servers = unreachable.borrow_and_update().clone();
         proxy.model().set_unreachable_servers(servers);
         config.proxy_health.begin_update();
         match proxy.sync().await {
@@ -378,7 +385,7 @@ async fn run_proxy(config: NetworkConfig, all: NetworkInformers, mut own: OwnNod
             },
             () = proxy.wait_for_external_change() => proxy.invalidate(),
             // The connection owns the sender.
-            Ok(()) = lost.changed() => {}
+            Ok(()) = unreachable.changed() => {}
         }
     }
 }
@@ -403,12 +410,12 @@ pub(crate) fn apply_delta(delta: &Delta, apply: impl FnOnce(EventType, &Object) 
         (None, _) => EventType::Added,
         _ => EventType::Modified,
     };
-    let why = match supervise::catch_unwind("cluster objects", || apply(event, &item.object)) {
+    let reason = match supervise::catch_unwind("cluster objects", || apply(event, &item.object)) {
         Some(Ok(())) => return,
         Some(Err(e)) => e.to_string(),
         None => "a panic".to_owned(),
     };
-    tracing::warn!(object = %item.object.metadata.key(), "cannot read an object for the network; skipping it: {why}");
+    tracing::warn!(object = %item.object.metadata.key(), "cannot read an object for the network; skipping it: {reason}");
 }
 
 #[cfg(test)]

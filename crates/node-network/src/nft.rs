@@ -49,8 +49,8 @@ impl NftTable {
     /// When the kernel does not open the socket.
     #[expect(deprecated, reason = "its replacement is unsafe because descriptors may change; this one is owned")]
     pub fn open(name: &'static str) -> io::Result<Self> {
-        let news = AsyncFd::new(Socket::subscribe(NFTABLES_GROUP, RECEIVE_BUFFER_SIZE)?)?;
-        Ok(Self { program: "nft".into(), name, events: news, changed_externally: false })
+        let events = AsyncFd::new(Socket::subscribe(NFTABLES_GROUP, RECEIVE_BUFFER_SIZE)?)?;
+        Ok(Self { program: "nft".into(), name, events, changed_externally: false })
     }
 
     /// Applies a transaction as a whole.
@@ -66,13 +66,13 @@ impl NftTable {
             .kill_on_drop(true)
             .spawn()
             .map_err(NftError::Run)?;
-        let own = child.id();
+        let own_pid = child.id();
         if let Some(mut input) = child.stdin.take() {
             input.write_all(text.as_bytes()).await.map_err(NftError::Run)?;
         }
         let output = child.wait_with_output().await.map_err(NftError::Run)?;
         // This transaction's own notifications have all arrived by now.
-        self.read_events(own).await?;
+        self.read_events(own_pid).await?;
         if output.status.success() {
             return Ok(());
         }
@@ -113,34 +113,34 @@ impl NftTable {
         self.read_events(None).await
     }
 
-    /// Reads the pending notifications, except those of the process `own`.
-    async fn read_events(&mut self, own: Option<u32>) -> Result<(), NftError> {
+    /// Reads the pending notifications, except those of the process `own_pid`.
+    async fn read_events(&mut self, own_pid: Option<u32>) -> Result<(), NftError> {
         let mut buffer = vec![0; 64 * 1024];
-        let mut lost = false;
+        let mut overflowed = false;
         loop {
             match self.events.get_ref().receive(&mut buffer) {
                 Ok(bytes) => {
-                    let foreign = |m: NetlinkMessage<'_>| Some(m.port) != own && self.is_about_table(m);
+                    let foreign = |m: NetlinkMessage<'_>| Some(m.port) != own_pid && self.is_about_table(m);
                     self.changed_externally |= messages(bytes).any(foreign);
                 }
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
-                Err(e) if e.raw_os_error() == Some(Errno::ENOBUFS as i32) => lost = true,
+                Err(e) if e.raw_os_error() == Some(Errno::ENOBUFS as i32) => overflowed = true,
                 Err(e) => return Err(NftError::Run(e)),
             }
         }
-        if lost {
+        if overflowed {
             // Only large transactions like our own overflow the buffer. It is enough to check that the table still
             // exists.
-            let known = std::mem::replace(&mut self.changed_externally, true);
-            self.changed_externally = known || !self.exists().await?;
+            let already_changed = std::mem::replace(&mut self.changed_externally, true);
+            self.changed_externally = already_changed || !self.exists().await?;
         }
         Ok(())
     }
 
     fn is_about_table(&self, message: NetlinkMessage<'_>) -> bool {
-        let named = |name: &[u8]| name.strip_suffix(&[0]).unwrap_or(name) == self.name.as_bytes();
+        let is_own_name = |name: &[u8]| name.strip_suffix(&[0]).unwrap_or(name) == self.name.as_bytes();
         message.kind >> 8 == NFTABLES_SUBSYSTEM
-            && find_attribute(message.attributes(), TABLE_ATTRIBUTE).is_some_and(named)
+            && find_attribute(message.attributes(), TABLE_ATTRIBUTE).is_some_and(is_own_name)
     }
 
     async fn exists(&self) -> Result<bool, NftError> {
@@ -156,15 +156,15 @@ mod tests {
     use super::*;
     use crate::net::netns;
 
-    const FRAME: &str = "table ip kybern-t { chain c { accept; }\n set s { type ipv4_addr; }\n }\n";
+    const BASE_RULES: &str = "table ip kybern-t { chain c { accept; }\n set s { type ipv4_addr; }\n }\n";
 
     /// Runs `nft` in another process.
     async fn run_nft(line: &str) -> io::Result<()> {
-        let done = Command::new("nft").args(line.split(' ')).status().await?;
-        if done.success() { Ok(()) } else { Err(io::Error::other(format!("nft {line}"))) }
+        let status = Command::new("nft").args(line.split(' ')).status().await?;
+        if status.success() { Ok(()) } else { Err(io::Error::other(format!("nft {line}"))) }
     }
 
-    async fn seen(table: &mut NftTable, limit: Duration) -> bool {
+    async fn change_is_reported(table: &mut NftTable, limit: Duration) -> bool {
         tokio::time::timeout(limit, table.wait_for_external_change()).await.is_ok()
     }
 
@@ -173,25 +173,25 @@ mod tests {
         let name = format!("kybern-nftw-{}", std::process::id());
         netns::create(&name).unwrap();
         let outcome = netns::run_in_async(&netns::path(&name), || async {
-            let (soon, never) = (Duration::from_secs(5), Duration::from_millis(200));
+            let (long_timeout, short_timeout) = (Duration::from_secs(5), Duration::from_millis(200));
             let mut table = NftTable::open("kybern-t")?;
-            let put = async |table: &mut NftTable, text: &str| table.apply(text).await.map_err(io::Error::other);
-            put(&mut table, FRAME).await?;
-            put(&mut table, "add element ip kybern-t s { 10.0.0.1 }").await?;
+            let apply = async |table: &mut NftTable, text: &str| table.apply(text).await.map_err(io::Error::other);
+            apply(&mut table, BASE_RULES).await?;
+            apply(&mut table, "add element ip kybern-t s { 10.0.0.1 }").await?;
             run_nft("add table ip other").await?;
             run_nft("add chain ip other kybern-t").await?;
-            let mut seen_by_step = vec![("own", seen(&mut table, never).await)];
+            let mut seen_by_step = vec![("own", change_is_reported(&mut table, short_timeout).await)];
             let lines =
                 ["flush chain ip kybern-t c", "flush set ip kybern-t s", "delete table ip kybern-t", "flush ruleset"];
             for line in lines {
                 run_nft(line).await?;
-                seen_by_step.push((line, seen(&mut table, soon).await));
-                put(&mut table, FRAME).await?;
-                put(&mut table, "add element ip kybern-t s { 10.0.0.1 }").await?;
+                seen_by_step.push((line, change_is_reported(&mut table, long_timeout).await));
+                apply(&mut table, BASE_RULES).await?;
+                apply(&mut table, "add element ip kybern-t s { 10.0.0.1 }").await?;
             }
             run_nft("delete table ip kybern-t").await?;
-            let _ = put(&mut table, "add element ip kybern-t s { 10.0.0.2 }").await;
-            seen_by_step.push(("amid our own", seen(&mut table, soon).await));
+            let _ = apply(&mut table, "add element ip kybern-t s { 10.0.0.2 }").await;
+            seen_by_step.push(("amid our own", change_is_reported(&mut table, long_timeout).await));
             Ok(seen_by_step)
         });
         netns::delete(&name).unwrap();

@@ -57,18 +57,20 @@ pub async fn find_blocked_traffic(machine: &PlannedMachine) -> io::Result<Vec<St
 }
 
 /// Says that an address in a line is only an example, if the other machines are not known.
-fn explain_example(line: String, known: Option<IpAddr>, used: Option<IpAddr>) -> String {
-    match used.filter(|used| known != Some(*used)).map(|used| used.to_string()) {
-        Some(used) if line.contains(&used) => format!("{line} (with each other machine's address instead of {used})"),
+fn explain_example(line: String, known_peer: Option<IpAddr>, used_peer: Option<IpAddr>) -> String {
+    match used_peer.filter(|used_peer| known_peer != Some(*used_peer)).map(|used_peer| used_peer.to_string()) {
+        Some(used_peer) if line.contains(&used_peer) => {
+            format!("{line} (with each other machine's address instead of {used_peer})")
+        }
         _ => line,
     }
 }
 
 /// Returns another address in the network of this machine, as an example of the other machines.
-fn find_neighbour(own: IpAddr, networks: &[IpNet]) -> Option<IpAddr> {
-    let network = networks.iter().find(|network| network.addr() == own)?;
-    let candidates = [1, 2].map(|place| address_at(*network, place));
-    candidates.into_iter().find(|address| *address != own && network.contains(address))
+fn find_neighbour(machine_ip: IpAddr, networks: &[IpNet]) -> Option<IpAddr> {
+    let network = networks.iter().find(|network| network.addr() == machine_ip)?;
+    let candidates = [1, 2].map(|offset| address_at(*network, offset));
+    candidates.into_iter().find(|address| *address != machine_ip && network.contains(address))
 }
 
 /// Returns the podCIDRs that the first node of a cluster gets.
@@ -82,16 +84,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_machine_of_the_network_is_the_example() {
+    fn another_address_in_the_subnet_is_used_as_the_example() {
         let networks = ["127.0.0.1/8", "10.0.0.1/24", "10.1.0.7/24", "192.0.2.1/32"].map(|n| n.parse().unwrap());
-        for (own, expected) in [("10.0.0.1", Some("10.0.0.2")), ("10.1.0.7", Some("10.1.0.1")), ("192.0.2.1", None)] {
-            let found = find_neighbour(own.parse().unwrap(), &networks);
-            assert_eq!(found, expected.map(|address| address.parse().unwrap()), "{own}");
+        for (machine_ip, expected) in
+            [("10.0.0.1", Some("10.0.0.2")), ("10.1.0.7", Some("10.1.0.1")), ("192.0.2.1", None)]
+        {
+            let found = find_neighbour(machine_ip.parse().unwrap(), &networks);
+            assert_eq!(found, expected.map(|address| address.parse().unwrap()), "{machine_ip}");
         }
     }
 
     #[test]
-    fn an_example_address_is_called_one() {
+    fn an_example_address_is_marked_as_such() {
         let (known, example) = (IpAddr::from([10, 0, 0, 2]), IpAddr::from([10, 0, 0, 3]));
         let line = || "run: ufw allow from 10.0.0.3".to_owned();
         assert!(explain_example(line(), Some(known), Some(example)).ends_with("instead of 10.0.0.3)"));
@@ -100,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_a_part_of_the_pods_range() {
+    fn the_first_node_gets_the_start_of_the_cluster_cidr() {
         let cidrs = first_node_cidrs("10.42.0.0/16,fd42::/56".parse().unwrap());
         assert_eq!(cidrs.to_string(), "10.42.0.0/24,fd42::/64");
     }

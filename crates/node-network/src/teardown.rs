@@ -39,25 +39,25 @@ async fn remove_rules_and_links(dns: &[IpAddr]) -> io::Result<()> {
 }
 
 async fn remove_tables() -> io::Result<()> {
-    let listed = match Command::new("nft").args(["list", "tables"]).output().await {
+    let listing = match Command::new("nft").args(["list", "tables"]).output().await {
         // Without nft, no agent has run on this machine.
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-        listed => listed?,
+        listing => listing?,
     };
-    for table in own_tables(&String::from_utf8_lossy(&listed.stdout)) {
-        let done = Command::new("nft").args(["delete", "table"]).args(table).output().await?;
-        if !done.status.success() {
-            let why = String::from_utf8_lossy(&done.stderr);
-            let why = why.lines().next().unwrap_or_default();
-            return Err(io::Error::other(format!("cannot delete the nftables table {}: {why}", table.join(" "))));
+    for table in own_tables(&String::from_utf8_lossy(&listing.stdout)) {
+        let output = Command::new("nft").args(["delete", "table"]).args(table).output().await?;
+        if !output.status.success() {
+            let reason = String::from_utf8_lossy(&output.stderr);
+            let reason = reason.lines().next().unwrap_or_default();
+            return Err(io::Error::other(format!("cannot delete the nftables table {}: {reason}", table.join(" "))));
         }
     }
     Ok(())
 }
 
 /// Returns the families and names of Kybern's tables in the output of `nft list tables`.
-fn own_tables(listed: &str) -> Vec<[&str; 2]> {
-    let words = listed.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+fn own_tables(listing: &str) -> Vec<[&str; 2]> {
+    let words = listing.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let own = words.filter_map(|words| match words[..] {
         ["table", family, name] if TABLES.contains(&name) => Some([family, name]),
         _ => None,
@@ -102,8 +102,8 @@ fn remove_cni_results(directory: &Path) -> io::Result<()> {
         std::fs::remove_file(file.path())?;
     }
     // Runtimes create both again.
-    for empty in directory.ancestors().take(2) {
-        let _ = std::fs::remove_dir(empty);
+    for dir in directory.ancestors().take(2) {
+        let _ = std::fs::remove_dir(dir);
     }
     Ok(())
 }
@@ -116,8 +116,8 @@ mod tests {
 
     #[test]
     fn only_kyberns_own_tables_are_deleted() {
-        let listed = "table ip nat\ntable ip kybern\ntable bridge kybern-policy\ntable inet kybern-mine\n\n";
-        assert_eq!(own_tables(listed), [["ip", "kybern"], ["bridge", "kybern-policy"]]);
+        let listing = "table ip nat\ntable ip kybern\ntable bridge kybern-policy\ntable inet kybern-mine\n\n";
+        assert_eq!(own_tables(listing), [["ip", "kybern"], ["bridge", "kybern-policy"]]);
     }
 
     #[test]
@@ -159,7 +159,7 @@ mod tests {
             network.run_ip("node", line);
         }
         let [dns, other] = [[10, 43, 0, 10], [192, 0, 2, 7]].map(IpAddr::from);
-        let left = netns::run_in_async(&netns::path(&network.namespace("node")), move || async move {
+        let remaining = netns::run_in_async(&netns::path(&network.namespace("node")), move || async move {
             for table in ["kybern", "theirs"] {
                 Command::new("nft").args(["add", "table", "ip", table]).status().await?;
             }
@@ -172,7 +172,7 @@ mod tests {
             let tables = Command::new("nft").args(["list", "tables"]).output().await?;
             Ok((names, addresses, String::from_utf8_lossy(&tables.stdout).into_owned()))
         });
-        let (names, addresses, tables) = left.unwrap();
+        let (names, addresses, tables) = remaining.unwrap();
         assert!(names.iter().any(|name| name == "mine") && !names.iter().any(|name| is_own_link(name)), "{names:?}");
         let addresses: Vec<IpAddr> = addresses.iter().map(IpNet::addr).collect();
         assert!(addresses.contains(&other) && !addresses.contains(&dns), "{addresses:?}");

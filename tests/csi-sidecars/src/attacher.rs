@@ -66,16 +66,16 @@ async fn attach(driver: &Driver, volume: &Value, handle: &str, node_id: String) 
         volume_context: serde_json::from_value(volume["spec"]["csi"]["volumeAttributes"].clone()).unwrap_or_default(),
         ..Default::default()
     };
-    let answer = driver.controller().controller_publish_volume(request).await?;
+    let response = driver.controller().controller_publish_volume(request).await?;
     println!("attached {handle}");
-    Ok(json!(answer.into_inner().publish_context))
+    Ok(json!(response.into_inner().publish_context))
 }
 
 /// Returns the driver's id for a node.
 fn node_id(cluster: &Cluster, driver: &Driver, node: &str) -> Option<String> {
     let node = cluster.get(Kind::CsiNode, "", node)?;
-    let own = tree::list(&node, "spec.drivers").iter().find(|entry| entry["name"] == driver.name)?;
-    Some(tree::text(own, "nodeID").to_owned())
+    let node_driver = tree::list(&node, "spec.drivers").iter().find(|entry| entry["name"] == driver.name)?;
+    Some(tree::text(node_driver, "nodeID").to_owned())
 }
 
 /// Returns true if a volume is attached to any node, or was.

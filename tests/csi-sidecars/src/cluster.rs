@@ -110,8 +110,8 @@ impl Cluster {
     /// Creates an object, unless it exists.
     pub async fn create(&self, kind: Kind, object: &Value) -> Result<()> {
         let resource = kind.resource();
-        let at = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
-        match self.writer.create(at, object).await {
+        let object_path = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
+        match self.writer.create(object_path, object).await {
             Err(status) if status.reason != Reason::AlreadyExists => Err(failure("create", &resource, object, &status)),
             _ => Ok(()),
         }
@@ -121,8 +121,8 @@ impl Cluster {
     pub async fn patch(&self, kind: Kind, object: &Value, subresource: &str, mut change: Value) -> Result<()> {
         change["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
         let resource = kind.resource();
-        let at = ObjectPath { subresource, ..path(&resource, object) };
-        let written = self.writer.patch(at, MERGE_PATCH, &change).await;
+        let object_path = ObjectPath { subresource, ..path(&resource, object) };
+        let written = self.writer.patch(object_path, MERGE_PATCH, &change).await;
         written.map(drop).map_err(|status| failure("change", &resource, object, &status))
     }
 
@@ -139,19 +139,19 @@ impl Cluster {
 
     /// Adds a finalizer. Returns false if the object has it already.
     pub async fn protect(&self, kind: Kind, object: &Value, finalizer: &str) -> Result<bool> {
-        let mut all = tree::list(object, "metadata.finalizers").to_vec();
-        if all.iter().any(|present| present == finalizer) {
+        let mut finalizers = tree::list(object, "metadata.finalizers").to_vec();
+        if finalizers.iter().any(|present| present == finalizer) {
             return Ok(false);
         }
-        all.push(finalizer.into());
-        self.patch(kind, object, "", json!({"metadata": {"finalizers": all}})).await.map(|()| true)
+        finalizers.push(finalizer.into());
+        self.patch(kind, object, "", json!({"metadata": {"finalizers": finalizers}})).await.map(|()| true)
     }
 
     /// Removes a finalizer, if the object has it.
     pub async fn release(&self, kind: Kind, object: &Value, finalizer: &str) -> Result<()> {
-        let all = tree::list(object, "metadata.finalizers");
-        let rest: Vec<&Value> = all.iter().filter(|present| *present != finalizer).collect();
-        if rest.len() == all.len() {
+        let finalizers = tree::list(object, "metadata.finalizers");
+        let rest: Vec<&Value> = finalizers.iter().filter(|present| *present != finalizer).collect();
+        if rest.len() == finalizers.len() {
             return Ok(());
         }
         self.patch(kind, object, "", json!({"metadata": {"finalizers": rest}})).await
@@ -190,7 +190,7 @@ pub async fn follow(cluster: &Cluster, kind: Kind, verb: &str, sync: impl AsyncF
         let latest = *changes.borrow_and_update();
         for object in cluster.all(kind) {
             let uid = tree::text(&object, "metadata.uid").to_owned();
-            if synced.get(&uid).is_some_and(|known| *known >= latest) {
+            if synced.get(&uid).is_some_and(|count| *count >= latest) {
                 continue;
             }
             synced.insert(uid.clone(), RUNNING);
@@ -203,9 +203,9 @@ pub async fn follow(cluster: &Cluster, kind: Kind, verb: &str, sync: impl AsyncF
         }
         tokio::select! {
             Ok(()) = changes.changed() => {}
-            Some((uid, done)) = running.next() => {
-                match done {
-                    Some(at) => synced.insert(uid, at),
+            Some((uid, outcome)) = running.next() => {
+                match outcome {
+                    Some(synced_at) => synced.insert(uid, synced_at),
                     None => synced.remove(&uid),
                 };
             }

@@ -30,8 +30,8 @@ impl Driver {
         }
         let name = identity.get_plugin_info(pb::GetPluginInfoRequest {}).await?.into_inner().name;
         let mut client = ControllerClient::new(channel);
-        let answer = client.controller_get_capabilities(pb::ControllerGetCapabilitiesRequest {}).await?;
-        let capabilities = answer.into_inner().capabilities.into_iter().filter_map(|capability| {
+        let response = client.controller_get_capabilities(pb::ControllerGetCapabilitiesRequest {}).await?;
+        let capabilities = response.into_inner().capabilities.into_iter().filter_map(|capability| {
             let pb::controller_service_capability::Type::Rpc(rpc) = capability.r#type?;
             Some(rpc.r#type)
         });

@@ -16,7 +16,7 @@ const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// Prefix of the parameters of a StorageClass that are for the sidecars.
-const OWN_PARAMETERS: &str = "csi.storage.k8s.io/";
+const SIDECAR_PARAMETER_PREFIX: &str = "csi.storage.k8s.io/";
 const FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 
 pub async fn run(cluster: &Cluster, driver: &Driver) {
@@ -27,8 +27,8 @@ pub async fn run(cluster: &Cluster, driver: &Driver) {
 }
 
 async fn provision(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<()> {
-    let is_asked = annotation(claim, STORAGE_PROVISIONER) == driver.name;
-    if !is_asked || is_deleting(claim) || !tree::text(claim, "spec.volumeName").is_empty() {
+    let is_for_driver = annotation(claim, STORAGE_PROVISIONER) == driver.name;
+    if !is_for_driver || is_deleting(claim) || !tree::text(claim, "spec.volumeName").is_empty() {
         return Ok(());
     }
     let name = format!("pvc-{}", tree::text(claim, "metadata.uid"));
@@ -51,15 +51,15 @@ async fn provision(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<
         name: name.clone(),
         capacity_range: Some(pb::CapacityRange { required_bytes: requested_size(claim)?, limit_bytes: 0 }),
         volume_capabilities: vec![volume_capability(&claim["spec"], fs_type)?],
-        parameters: owned(parameters(&class).filter(|(key, _)| !key.starts_with(OWN_PARAMETERS))),
+        parameters: to_owned_map(parameters(&class).filter(|(key, _)| !key.starts_with(SIDECAR_PARAMETER_PREFIX))),
         volume_content_source: content,
         accessibility_requirements: nodes
             .map(|topology| pb::TopologyRequirement { requisite: vec![topology.clone()], preferred: vec![topology] }),
-        mutable_parameters: owned(parameters(&attributes)),
+        mutable_parameters: to_owned_map(parameters(&attributes)),
         ..pb::CreateVolumeRequest::default()
     };
-    let answer = driver.controller().create_volume(request).await.with_context(|| format!("cannot create {name}"))?;
-    let volume = answer.into_inner().volume.context("the driver has returned no volume")?;
+    let response = driver.controller().create_volume(request).await.with_context(|| format!("cannot create {name}"))?;
+    let volume = response.into_inner().volume.context("the driver has returned no volume")?;
     println!("created the volume {}", volume.volume_id);
     cluster.create(Kind::Volume, &persistent_volume(driver, claim, &class, (&name, fs_type), volume)?).await
 }
@@ -74,7 +74,7 @@ fn parameters(class: &Value) -> impl Iterator<Item = (&str, &str)> {
     tree::entries(class, "parameters").map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()))
 }
 
-fn owned<'a>(entries: impl Iterator<Item = (&'a str, &'a str)>) -> HashMap<String, String> {
+fn to_owned_map<'a>(entries: impl Iterator<Item = (&'a str, &'a str)>) -> HashMap<String, String> {
     entries.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
@@ -110,9 +110,9 @@ fn content_source(cluster: &Cluster, claim: &Value) -> ContentSource {
 
 /// Returns the labels of a node that its driver uses as topology. None without a node or such labels.
 fn node_topology(cluster: &Cluster, driver: &Driver, node: &str) -> Option<pb::Topology> {
-    let (node, known) = (cluster.get(Kind::Node, "", node)?, cluster.get(Kind::CsiNode, "", node)?);
-    let own = tree::list(&known, "spec.drivers").iter().find(|entry| entry["name"] == driver.name)?;
-    let keys = tree::list(own, "topologyKeys").iter().filter_map(Value::as_str);
+    let (node, csi_node) = (cluster.get(Kind::Node, "", node)?, cluster.get(Kind::CsiNode, "", node)?);
+    let node_driver = tree::list(&csi_node, "spec.drivers").iter().find(|entry| entry["name"] == driver.name)?;
+    let keys = tree::list(node_driver, "topologyKeys").iter().filter_map(Value::as_str);
     let segments = keys.filter_map(|key| Some((key.to_owned(), node["metadata"]["labels"][key].as_str()?.to_owned())));
     Some(pb::Topology { segments: segments.collect() }).filter(|topology| !topology.segments.is_empty())
 }
@@ -126,12 +126,12 @@ fn persistent_volume(
 ) -> Result<Value> {
     // 0 means that the driver does not know the size.
     let size = if volume.capacity_bytes == 0 { requested_size(claim)? } else { volume.capacity_bytes };
-    let head = &claim["metadata"];
+    let metadata = &claim["metadata"];
     let mut spec = json!({
         "accessModes": claim["spec"]["accessModes"],
         "capacity": {"storage": Quantity::from_bytes(size).to_string()},
-        "claimRef": {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": head["namespace"],
-            "name": head["name"], "uid": head["uid"], "resourceVersion": head["resourceVersion"]},
+        "claimRef": {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": metadata["namespace"],
+            "name": metadata["name"], "uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"]},
         "csi": {"driver": driver.name, "volumeHandle": volume.volume_id, "volumeAttributes": volume.volume_context,
             "fsType": fs_type},
         "mountOptions": class["mountOptions"],
@@ -159,10 +159,10 @@ fn persistent_volume(
 /// Deletes a released volume: first its data, then the object, which the finalizer keeps until then.
 async fn delete(cluster: &Cluster, driver: &Driver, volume: &Value) -> Result<()> {
     let Some(handle) = driver.handle(volume) else { return Ok(()) };
-    let is_own = annotation(volume, PROVISIONED_BY) == driver.name;
+    let is_provisioned_by_driver = annotation(volume, PROVISIONED_BY) == driver.name;
     let is_unneeded = tree::text(volume, "status.phase") == "Released"
         && tree::text(volume, "spec.persistentVolumeReclaimPolicy") == "Delete";
-    if !is_own || !is_unneeded || is_attached(cluster, volume) {
+    if !is_provisioned_by_driver || !is_unneeded || is_attached(cluster, volume) {
         return Ok(());
     }
     let request = pb::DeleteVolumeRequest { volume_id: handle.to_owned(), ..pb::DeleteVolumeRequest::default() };

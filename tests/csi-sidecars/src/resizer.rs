@@ -24,25 +24,25 @@ async fn expand(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<()>
     let (Some(handle), Some(current)) = (driver.handle(&volume), tree::at(claim, "status.capacity.storage")) else {
         return Ok(());
     };
-    let wanted = requested_size(claim)?;
+    let requested = requested_size(claim)?;
     let is_on_node = tree::text(claim, "status.allocatedResourceStatuses.storage").starts_with("NodeResize");
-    if Quantity::from_value(current)?.value() >= wanted || is_on_node {
+    if Quantity::from_value(current)?.value() >= requested || is_on_node {
         return Ok(());
     }
     let request = pb::ControllerExpandVolumeRequest {
         volume_id: handle.to_owned(),
-        capacity_range: Some(pb::CapacityRange { required_bytes: wanted, limit_bytes: 0 }),
+        capacity_range: Some(pb::CapacityRange { required_bytes: requested, limit_bytes: 0 }),
         volume_capability: Some(volume_capability(&volume["spec"], tree::text(&volume, "spec.csi.fsType"))?),
         ..Default::default()
     };
-    let answer = driver.controller().controller_expand_volume(request).await.context("cannot expand the volume")?;
-    let answer = answer.into_inner();
-    println!("expanded {handle} to {} bytes", answer.capacity_bytes);
-    let size = json!({"storage": Quantity::from_bytes(answer.capacity_bytes.max(wanted)).to_string()});
+    let response = driver.controller().controller_expand_volume(request).await.context("cannot expand the volume")?;
+    let response = response.into_inner();
+    println!("expanded {handle} to {} bytes", response.capacity_bytes);
+    let size = json!({"storage": Quantity::from_bytes(response.capacity_bytes.max(requested)).to_string()});
     if volume["spec"]["capacity"] != size {
         cluster.patch(Kind::Volume, &volume, "", json!({"spec": {"capacity": size}})).await?;
     }
-    let status = if answer.node_expansion_required {
+    let status = if response.node_expansion_required {
         let condition = json!({"type": "FileSystemResizePending", "status": "True",
             "lastTransitionTime": SystemClock::default().now(),
             "message": "Waiting for user to (re-)start a pod to finish file system resize of volume on node."});

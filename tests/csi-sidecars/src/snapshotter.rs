@@ -38,26 +38,26 @@ async fn sync_snapshot(cluster: &Cluster, driver: &Driver, snapshot: &Value) -> 
     if cluster.protect(Kind::Snapshot, snapshot, SNAPSHOT_FINALIZER).await? {
         return Ok(());
     }
-    let done = tree::flag(&content, "status.readyToUse");
-    if done == tree::flag(snapshot, "status.readyToUse") && tree::at(snapshot, "status").is_some() {
+    let is_ready = tree::flag(&content, "status.readyToUse");
+    if is_ready == tree::flag(snapshot, "status.readyToUse") && tree::at(snapshot, "status").is_some() {
         return Ok(());
     }
     let size = tree::int(&content, "status.restoreSize").map(|size| Quantity::from_bytes(size).to_string());
-    let status = json!({"boundVolumeSnapshotContentName": name, "readyToUse": done, "restoreSize": size});
+    let status = json!({"boundVolumeSnapshotContentName": name, "readyToUse": is_ready, "restoreSize": size});
     cluster.patch(Kind::Snapshot, snapshot, "status", json!({"status": status})).await
 }
 
 /// Creates the content of a snapshot whose claim has a volume of this driver.
 async fn create_content(cluster: &Cluster, driver: &Driver, snapshot: &Value, name: &str) -> Result<()> {
-    let head = &snapshot["metadata"];
+    let metadata = &snapshot["metadata"];
     let claim = tree::text(snapshot, "spec.source.persistentVolumeClaimName");
     let Some(claim) = cluster.get(Kind::Claim, tree::text(snapshot, "metadata.namespace"), claim) else {
         return Ok(());
     };
     let volume = cluster.get(Kind::Volume, "", tree::text(&claim, "spec.volumeName"));
     let Some(handle) = volume.as_ref().and_then(|volume| driver.handle(volume)) else { return Ok(()) };
-    let wanted = tree::text(snapshot, "spec.volumeSnapshotClassName");
-    let is_chosen = |class: &Value| match wanted {
+    let class_name = tree::text(snapshot, "spec.volumeSnapshotClassName");
+    let is_chosen = |class: &Value| match class_name {
         "" => annotation(class, DEFAULT_CLASS) == "true" && tree::text(class, "driver") == driver.name,
         name => tree::text(class, "metadata.name") == name,
     };
@@ -70,8 +70,8 @@ async fn create_content(cluster: &Cluster, driver: &Driver, snapshot: &Value, na
             "driver": driver.name,
             "source": {"volumeHandle": handle},
             "volumeSnapshotClassName": class["metadata"]["name"],
-            "volumeSnapshotRef": {"kind": "VolumeSnapshot", "namespace": head["namespace"], "name": head["name"],
-                "uid": head["uid"]},
+            "volumeSnapshotRef": {"kind": "VolumeSnapshot", "namespace": metadata["namespace"], "name": metadata["name"],
+                "uid": metadata["uid"]},
         },
     });
     cluster.create(Kind::SnapshotContent, &content).await
@@ -99,8 +99,8 @@ async fn sync_content(cluster: &Cluster, driver: &Driver, content: &Value) -> Re
         name: format!("snapshot-{}", tree::text(content, "spec.volumeSnapshotRef.uid")),
         ..Default::default()
     };
-    let answer = driver.controller().create_snapshot(request).await.context("cannot create the snapshot")?;
-    let snapshot = answer.into_inner().snapshot.context("the driver has returned no snapshot")?;
+    let response = driver.controller().create_snapshot(request).await.context("cannot create the snapshot")?;
+    let snapshot = response.into_inner().snapshot.context("the driver has returned no snapshot")?;
     println!("created the snapshot {}", snapshot.snapshot_id);
     let status = json!({"snapshotHandle": snapshot.snapshot_id, "restoreSize": snapshot.size_bytes,
         "readyToUse": snapshot.ready_to_use});

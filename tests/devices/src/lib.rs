@@ -55,18 +55,18 @@ pub fn listen(socket: &Path) -> Result<UnixListenerStream> {
 
 async fn accept_changes(mut control: UnixListenerStream, devices: &watch::Sender<Devices>) {
     while let Some(stream) = control.next().await {
-        let answered = async { answer(BufStream::new(stream?), devices).await };
-        if let Err(error) = answered.await {
+        let handled = async { handle_request(BufStream::new(stream?), devices).await };
+        if let Err(error) = handled.await {
             eprintln!("cannot answer a request: {error:#}");
         }
     }
 }
 
-async fn answer(mut stream: BufStream<UnixStream>, devices: &watch::Sender<Devices>) -> Result<()> {
+async fn handle_request(mut stream: BufStream<UnixStream>, devices: &watch::Sender<Devices>) -> Result<()> {
     let mut request = String::new();
     stream.read_line(&mut request).await?;
-    let answer = change(devices, request.trim()).err().map_or_else(|| "done".to_owned(), |e| e.to_string());
-    stream.write_all(answer.as_bytes()).await?;
+    let response = change(devices, request.trim()).err().map_or_else(|| "done".to_owned(), |e| e.to_string());
+    stream.write_all(response.as_bytes()).await?;
     Ok(stream.shutdown().await?)
 }
 
@@ -88,10 +88,10 @@ fn change(devices: &watch::Sender<Devices>, request: &str) -> Result<()> {
 async fn request_change(socket: &Path, request: &str) -> Result<()> {
     let mut stream = UnixStream::connect(socket).await.context("the program is not running")?;
     stream.write_all(format!("{request}\n").as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    if answer != "done" {
-        bail!("{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    if response != "done" {
+        bail!("{response}");
     }
     Ok(())
 }

@@ -50,10 +50,13 @@ pub fn unmap_ipv4(text: &str) -> String {
 /// If a call is not answered within seconds.
 pub fn call_eight_times(ns: &Namespace, pod: &str, service: &str) -> Result<Vec<(String, String)>> {
     let call = format!("timeout 3 wget -q -O - http://{service}{CLIENT_IP_PATH} || exit 1");
-    let said = ns.kubectl(&["exec", pod, "--", "sh", "-c", &format!("for i in 1 2 3 4 5 6 7 8; do {call}; done")])?;
-    let answer = |line: &str| {
-        let (from, at) = line.strip_prefix("from ")?.split_once(" at ")?;
-        Some((at.trim().to_owned(), from.to_owned()))
+    let output = ns.kubectl(&["exec", pod, "--", "sh", "-c", &format!("for i in 1 2 3 4 5 6 7 8; do {call}; done")])?;
+    let parse_response = |line: &str| {
+        let (client, server) = line.strip_prefix("from ")?.split_once(" at ")?;
+        Some((server.trim().to_owned(), client.to_owned()))
     };
-    unmap_ipv4(&said).lines().map(|line| answer(line).with_context(|| format!("{line:?} is no answer"))).collect()
+    unmap_ipv4(&output)
+        .lines()
+        .map(|line| parse_response(line).with_context(|| format!("{line:?} is no answer")))
+        .collect()
 }

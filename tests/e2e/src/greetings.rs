@@ -80,17 +80,17 @@ impl Greetings {
         eventually("a Greeting is created", || self.client.run(&["create", "-f", "-"], Some(&manifest)));
     }
 
-    /// Waits until Greetings with this text are refused, and the message contains `why`.
+    /// Waits until Greetings with this text are refused, and the message contains `reason`.
     ///
     /// # Panics
     /// After a minute, with what was said instead.
-    pub fn wait_until_refused(&self, text: &str, why: &str) {
-        eventually(&format!("a Greeting {text:?} is refused because of: {why}"), || {
-            let said = match self.try_create(text) {
+    pub fn wait_until_refused(&self, text: &str, reason: &str) {
+        eventually(&format!("a Greeting {text:?} is refused because of: {reason}"), || {
+            let response = match self.try_create(text) {
                 Ok(accepted) => format!("accepted: {accepted}"),
-                Err(refused) => format!("{refused:#}"),
+                Err(error) => format!("{error:#}"),
             };
-            ensure(said.contains(why), || said.clone())
+            ensure(response.contains(reason), || response.clone())
         });
     }
 
@@ -100,9 +100,9 @@ impl Greetings {
     /// After a minute, with the Greeting.
     pub fn wait_for_answer(&self, name: &str, text: &str) -> String {
         eventually(&format!("the Greeting {name} is answered with {text:?}"), || {
-            let read = self.client.run(&["get", &self.plural(), name, "-o", "json"], None)?;
-            let greeting: Value = serde_json::from_str(&read)?;
-            ensure(greeting["status"]["text"] == text, || read.clone())?;
+            let json = self.client.run(&["get", &self.plural(), name, "-o", "json"], None)?;
+            let greeting: Value = serde_json::from_str(&json)?;
+            ensure(greeting["status"]["text"] == text, || json.clone())?;
             Ok(greeting["status"]["operator"].as_str().unwrap_or_default().to_owned())
         })
     }

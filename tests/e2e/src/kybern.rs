@@ -42,9 +42,9 @@ impl Kybern {
         if out.status.success() {
             return Ok(text(&out.stdout));
         }
-        let said = text(&out.stderr);
-        assert_eq!(said.lines().filter(|line| line.starts_with("error: ")).count(), 1, "one line: {said}");
-        Err(said)
+        let stderr = text(&out.stderr);
+        assert_eq!(stderr.lines().filter(|line| line.starts_with("error: ")).count(), 1, "one line: {stderr}");
+        Err(stderr)
     }
 
     /// Runs `kybern snapshot ARGS`, see [`Kybern::run`].
@@ -98,8 +98,8 @@ pub fn under_load<T>(ns: &Namespace, work: impl FnOnce() -> T) -> T {
         }
         eventually("there is load", || ensure(writes.load(Ordering::Relaxed) >= 4, || "no writes yet".to_owned()));
         // A failed assertion must not leave the load running.
-        let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
         stop.store(true, Ordering::Relaxed);
-        done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }

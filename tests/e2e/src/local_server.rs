@@ -21,10 +21,10 @@ impl LocalServer {
     pub fn start(dir: &TempDir, name: &str, flags: &[&str]) -> Self {
         let (api, peer) = (free_port().to_string(), free_port().to_string());
         let (data_dir, kubeconfig) = (dir.path(name), dir.path(&format!("{name}.yaml")));
-        let own = ["server", "--config", "/nonexistent", "--node-ip", "127.0.0.1", "--node-name", name];
+        let base = ["server", "--config", "/nonexistent", "--node-ip", "127.0.0.1", "--node-name", name];
         let paths = ["--data-dir", &data_dir, "--write-kubeconfig", &kubeconfig];
         let ports = ["--https-listen-port", &api, "--peer-port", &peer];
-        let args = [&own[..], &paths, &ports, &RANGES, flags].concat().into_iter().map(str::to_owned).collect();
+        let args = [&base[..], &paths, &ports, &RANGES, flags].concat().into_iter().map(str::to_owned).collect();
         let url = format!("https://127.0.0.1:{api}");
         let mut server = Self { args, process: None, url, data_dir, kubeconfig };
         server.restart();

@@ -81,9 +81,9 @@ impl Namespace {
     ///
     /// # Errors
     /// If it cannot be read.
-    pub fn object_json(&self, what: &[&str]) -> Result<Value> {
+    pub fn object_json(&self, object: &[&str]) -> Result<Value> {
         let mut args = vec!["get", "-o", "json"];
-        args.extend_from_slice(what);
+        args.extend_from_slice(object);
         Ok(serde_json::from_str(&self.kubectl(&args)?)?)
     }
 
@@ -91,10 +91,10 @@ impl Namespace {
     ///
     /// # Errors
     /// If it cannot be read.
-    pub fn jsonpath(&self, what: &[&str], path: &str) -> Result<String> {
+    pub fn jsonpath(&self, object: &[&str], path: &str) -> Result<String> {
         let output = format!("jsonpath={path}");
         let mut args = vec!["get", "-o", &output];
-        args.extend_from_slice(what);
+        args.extend_from_slice(object);
         self.kubectl(&args)
     }
 

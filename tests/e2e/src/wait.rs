@@ -10,20 +10,20 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// # Panics
 /// After the timeout, with the last error.
-pub fn eventually<T>(what: &str, check: impl FnMut() -> Result<T>) -> T {
-    eventually_within(what, DEFAULT_TIMEOUT, check)
+pub fn eventually<T>(description: &str, check: impl FnMut() -> Result<T>) -> T {
+    eventually_within(description, DEFAULT_TIMEOUT, check)
 }
 
-/// Repeats `check` until it succeeds, at most for `limit`.
+/// Repeats `check` until it succeeds, at most for `timeout`.
 ///
 /// # Panics
 /// After the timeout, with the last error.
-pub fn eventually_within<T>(what: &str, limit: Duration, mut check: impl FnMut() -> Result<T>) -> T {
-    let begun = Instant::now();
+pub fn eventually_within<T>(description: &str, timeout: Duration, mut check: impl FnMut() -> Result<T>) -> T {
+    let start = Instant::now();
     loop {
         match check() {
             Ok(v) => return v,
-            Err(e) if begun.elapsed() > limit => panic!("{what}: not within {} s: {e:#}", limit.as_secs()),
+            Err(e) if start.elapsed() > timeout => panic!("{description}: not within {} s: {e:#}", timeout.as_secs()),
             Err(_) => std::thread::sleep(Duration::from_millis(100)),
         }
     }

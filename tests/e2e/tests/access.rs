@@ -5,10 +5,10 @@ use kybern_e2e::{Namespace, TempDir, ensure, eventually, run};
 use std::process::Command;
 
 /// Returns true if `user` may list a resource.
-fn can_list(user: &str, place: &[&str], resource: &str) -> bool {
+fn can_list(user: &str, scope: &[&str], resource: &str) -> bool {
     let identity = format!("--as={user}");
     let mut args = vec![identity.as_str(), "get", resource];
-    args.extend_from_slice(place);
+    args.extend_from_slice(scope);
     match run(&args, None) {
         Ok(_) => true,
         Err(e) => {
@@ -31,40 +31,40 @@ impl Drop for Cleanup {
 }
 
 #[test]
-fn each_way_to_bind_a_role_shows_what_it_should_and_no_more() {
-    let (ours, theirs) = (Namespace::new("rbac-a"), Namespace::new("rbac-b"));
+fn each_kind_of_role_binding_grants_only_its_scope() {
+    let (ns, other_ns) = (Namespace::new("rbac-a"), Namespace::new("rbac-b"));
     let id = std::process::id();
-    let (role, user) = (format!("rbac-{id}"), |who: &str| format!("{who}-{id}"));
+    let (role, user) = (format!("rbac-{id}"), |prefix: &str| format!("{prefix}-{id}"));
     let (local, shared, global) = (user("local"), user("shared"), user("global"));
     let _cleanup = Cleanup(vec![format!("clusterrole/{role}"), format!("clusterrolebinding/{role}")]);
 
-    ours.run(&["create", "role", "pods", "--verb=get,list", "--resource=pods"]);
-    ours.run(&["create", "rolebinding", "local", "--role=pods", &format!("--user={local}")]);
+    ns.run(&["create", "role", "pods", "--verb=get,list", "--resource=pods"]);
+    ns.run(&["create", "rolebinding", "local", "--role=pods", &format!("--user={local}")]);
     run(&["create", "clusterrole", &role, "--verb=get,list", "--resource=pods,nodes"], None).unwrap();
-    ours.run(&["create", "rolebinding", "shared", &format!("--clusterrole={role}"), &format!("--user={shared}")]);
-    let whole = format!("--clusterrole={role}");
-    run(&["create", "clusterrolebinding", &role, &whole, &format!("--user={global}")], None).unwrap();
+    ns.run(&["create", "rolebinding", "shared", &format!("--clusterrole={role}"), &format!("--user={shared}")]);
+    let role_flag = format!("--clusterrole={role}");
+    run(&["create", "clusterrolebinding", &role, &role_flag, &format!("--user={global}")], None).unwrap();
     eventually("the bindings take effect", || {
         ensure(run(&["auth", "can-i", "list", "nodes", &format!("--as={global}")], None).is_ok(), || "not yet".into())
     });
 
-    let (here, there, everywhere) = (["-n", ours.name()], ["-n", theirs.name()], ["-A"]);
+    let (own_namespace, other_namespace, all_namespaces) = (["-n", ns.name()], ["-n", other_ns.name()], ["-A"]);
     let cases: [(&str, &[&str], &str, [bool; 3]); 5] = [
-        ("its namespace", &here, "pods", [true, true, true]),
-        ("another namespace", &there, "pods", [false, false, true]),
-        ("all namespaces", &everywhere, "pods", [false, false, true]),
+        ("its namespace", &own_namespace, "pods", [true, true, true]),
+        ("another namespace", &other_namespace, "pods", [false, false, true]),
+        ("all namespaces", &all_namespaces, "pods", [false, false, true]),
         // A RoleBinding gives no access to cluster-scoped resources, whatever its role contains.
         ("cluster-scoped", &[], "nodes", [false, false, true]),
-        ("a resource without a rule", &here, "secrets", [false, false, false]),
+        ("a resource without a rule", &own_namespace, "secrets", [false, false, false]),
     ];
-    for (what, place, resource, wanted) in cases {
-        let seen = [&local, &shared, &global].map(|user| can_list(user, place, resource));
-        assert_eq!(seen, wanted, "{what}: Role, ClusterRole in a namespace, ClusterRole in the cluster");
+    for (case, scope, resource, expected) in cases {
+        let allowed = [&local, &shared, &global].map(|user| can_list(user, scope, resource));
+        assert_eq!(allowed, expected, "{case}: Role, ClusterRole in a namespace, ClusterRole in the cluster");
     }
 }
 
 #[test]
-fn a_user_is_made_explained_and_revoked() {
+fn a_user_is_created_authorized_and_revoked() {
     let (Ok(program), Ok(admin), Ok(cluster)) =
         (std::env::var("KYBERN"), std::env::var("KUBECONFIG"), std::env::var("KYBERN_NAME"))
     else {
@@ -73,30 +73,30 @@ fn a_user_is_made_explained_and_revoked() {
     };
     let kybern = |args: &[&str]| {
         let out = Command::new(&program).args(args).args(["--kubeconfig", &admin]).output().expect("kybern");
-        let said = [out.stdout, out.stderr].map(|s| String::from_utf8_lossy(&s).into_owned());
-        (out.status.success(), said.concat())
+        let output = [out.stdout, out.stderr].map(|s| String::from_utf8_lossy(&s).into_owned());
+        (out.status.success(), output.concat())
     };
     let (ns, dir) = (Namespace::new("user"), TempDir::new("user"));
     let (user, group) = (format!("ann-{}", std::process::id()), format!("devs-{}", std::process::id()));
     let (config, data) = (dir.path("config"), format!("/var/lib/kybern/dev/{cluster}/server-1"));
-    let make = |groups: &[&str]| {
+    let create_user = |groups: &[&str]| {
         let mut args = vec!["kubeconfig", "create", &user, "--expires", "1h", "-o", &config, "--data-dir", &data];
         args.extend(groups.iter().flat_map(|g| ["--group", g]));
         kybern(&args)
     };
-    let (made, said) = make(&["system:masters"]);
-    assert!(!made && said.contains("--reserved"), "{said}");
-    let (made, said) = make(&[&group]);
-    assert!(made, "{said}");
+    let (created, output) = create_user(&["system:masters"]);
+    assert!(!created && output.contains("--reserved"), "{output}");
+    let (created, output) = create_user(&[&group]);
+    assert!(created, "{output}");
 
     ns.run(&["create", "role", "pods", "--verb=list", "--resource=pods"]);
     ns.run(&["create", "rolebinding", "devs", "--role=pods", &format!("--group={group}")]);
     let list = || run(&["--kubeconfig", &config, "-n", ns.name(), "get", "pods"], None);
     eventually("the group's role takes effect", list);
-    let why = |verb: &str| kybern(&["auth", "why", &user, verb, "pods", "--group", &group, "-n", ns.name()]).1;
-    let said = why("list");
-    assert!(said.starts_with("yes: ") && said.contains("devs"), "the binding is named: {said}");
-    assert!(why("delete").starts_with("no: "), "{}", why("delete"));
+    let auth_why = |verb: &str| kybern(&["auth", "why", &user, verb, "pods", "--group", &group, "-n", ns.name()]).1;
+    let output = auth_why("list");
+    assert!(output.starts_with("yes: ") && output.contains("devs"), "the binding is named: {output}");
+    assert!(auth_why("delete").starts_with("no: "), "{}", auth_why("delete"));
 
     let certificate = dir.path("ann.crt");
     let data = run(
@@ -114,8 +114,8 @@ fn a_user_is_made_explained_and_revoked() {
     std::fs::write(dir.path("b64"), data.unwrap()).unwrap();
     let decode = ["base64", "-d", "-A", "-in", &dir.path("b64"), "-out", &certificate];
     assert!(Command::new("openssl").args(decode).status().expect("openssl").success());
-    let (revoked, said) = kybern(&["certificate", "revoke", &certificate, "--reason", "lost laptop"]);
-    assert!(revoked, "{said}");
+    let (revoked, output) = kybern(&["certificate", "revoke", &certificate, "--reason", "lost laptop"]);
+    assert!(revoked, "{output}");
     eventually("it is refused", || match list() {
         Err(e) => {
             let text = format!("{e:#}");
@@ -123,6 +123,6 @@ fn a_user_is_made_explained_and_revoked() {
         }
         Ok(_) => ensure(false, || "still accepted".into()),
     });
-    let (_, said) = make(&[&group]);
-    eventually(&format!("a new certificate of the same user works {said}"), list);
+    let (_, output) = create_user(&[&group]);
+    eventually(&format!("a new certificate of the same user works {output}"), list);
 }

@@ -22,7 +22,7 @@ spec:
 "#;
 
 #[test]
-fn a_busy_deployment_grows_by_its_metrics() {
+fn a_busy_deployment_is_scaled_up() {
     let ns = Namespace::new("autoscaling");
     ns.apply(BUSY);
     let said = ns.run(&["autoscale", "deployment", "busy", "--min=1", "--max=2", "--cpu-percent=50"]);
@@ -35,9 +35,9 @@ fn a_busy_deployment_grows_by_its_metrics() {
     let status =
         ns.jsonpath(&["hpa", "busy"], "{.status.currentMetrics[0].resource.current.averageUtilization}").unwrap();
     assert!(status.parse::<u32>().is_ok_and(|used| used > 50), "utilisation {status}");
-    let told = ns.kubectl(&["events", "--for", "hpa/busy"]).unwrap();
+    let events = ns.kubectl(&["events", "--for", "hpa/busy"]).unwrap();
     assert!(
-        told.contains("New size: 2; reason: cpu resource utilization (percentage of request) above target"),
-        "{told}"
+        events.contains("New size: 2; reason: cpu resource utilization (percentage of request) above target"),
+        "{events}"
     );
 }

@@ -9,15 +9,15 @@ use std::path::Path;
 use std::process::Command;
 
 /// Returns an object without its revision.
-fn object(client: &Kubectl, ns: &Namespace, what: &str) -> Value {
-    let json = client.run(&["--namespace", ns.name(), "get", what, "-o", "json"], None).expect(what);
+fn object(client: &Kubectl, ns: &Namespace, resource: &str) -> Value {
+    let json = client.run(&["--namespace", ns.name(), "get", resource, "-o", "json"], None).expect(resource);
     let mut object: Value = serde_json::from_str(&json).expect("JSON");
     object["metadata"]["resourceVersion"].take();
     object
 }
 
 #[test]
-fn a_snapshot_saved_under_load_becomes_a_new_cluster() {
+fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     let Some(kybern) = Kybern::from_env() else {
         eprintln!("skipped: KYBERN is not set");
         return;
@@ -34,30 +34,30 @@ fn a_snapshot_saved_under_load_becomes_a_new_cluster() {
     let passphrase = dir.path("passphrase");
     std::fs::write(&passphrase, "correct horse battery staple\n").expect("a file");
     let file = dir.path("cluster.snapshot");
-    let encrypted = ["--passphrase-file", passphrase.as_str()];
+    let passphrase_args = ["--passphrase-file", passphrase.as_str()];
     let saved = under_load(&ns, || {
-        let connected = ["save", &file, "--kubeconfig", &kybern.kubeconfig];
-        kybern.snapshot(&[&connected[..], &encrypted].concat()).expect("a snapshot")
+        let save_args = ["save", &file, "--kubeconfig", &kybern.kubeconfig];
+        kybern.snapshot(&[&save_args[..], &passphrase_args].concat()).expect("a snapshot")
     });
     assert!(saved.contains("encrypted with the passphrase"), "{saved}");
-    let verified = kybern.snapshot(&[&["verify", &file][..], &encrypted].concat()).expect("verified");
+    let verified = kybern.snapshot(&[&["verify", &file][..], &passphrase_args].concat()).expect("verified");
     assert!(verified.contains("can be restored"), "{verified}");
     ns.run(&["create", "configmap", "later"]);
     ns.run(&["patch", "configmap", "edited", "--patch", r#"{"data":{"a":"2"}}"#]);
     ns.run(&["patch", "secret", "rotated", "--patch", r#"{"stringData":{"password":"plugh"}}"#]);
-    let compare = |more: &[&str]| {
+    let compare = |extra_args: &[&str]| {
         let live = ["snapshot", "diff", &file, "-n", ns.name(), "--kubeconfig", &kybern.kubeconfig];
-        let out = kybern.output(&[&live[..], &encrypted, more].concat());
+        let out = kybern.output(&[&live[..], &passphrase_args, extra_args].concat());
         (out.status.code(), String::from_utf8_lossy(&out.stdout).into_owned())
     };
-    let (code, found) = compare(&[]);
+    let (code, diff) = compare(&[]);
     for change in ["created configmaps/later", "changed configmaps/edited", "changed secrets/rotated"] {
-        assert!(code == Some(1) && found.contains(change), "{change} in {found}");
+        assert!(code == Some(1) && diff.contains(change), "{change} in {diff}");
     }
-    let (_, found) = compare(&["configmap/edited"]);
-    assert!(found.lines().any(|line| line.starts_with('+') && line.contains("a: ")), "{found}");
-    let (_, found) = compare(&["secret/rotated"]);
-    assert!(found.contains("*** (after)") && !found.contains("cGx1Z2g="), "{found}");
+    let (_, diff) = compare(&["configmap/edited"]);
+    assert!(diff.lines().any(|line| line.starts_with('+') && line.contains("a: ")), "{diff}");
+    let (_, diff) = compare(&["secret/rotated"]);
+    assert!(diff.contains("*** (after)") && !diff.contains("cGx1Z2g="), "{diff}");
     assert_eq!(compare(&["service/web"]).0, Some(0));
     assert_eq!(compare(&["--to", "/nonexistent"]).0, Some(2));
 
@@ -65,14 +65,14 @@ fn a_snapshot_saved_under_load_becomes_a_new_cluster() {
     let restore = |secret: &[&str]| kybern.snapshot(&[&["restore", &file, "--data-dir", &data], secret].concat());
     assert!(restore(&[]).expect_err("no passphrase").contains("--passphrase-file"));
     assert!(!Path::new(&data).join("server").exists(), "nothing was changed");
-    restore(&encrypted).expect("restored");
-    assert!(restore(&encrypted).expect_err("it holds a cluster").contains("holds the data of a cluster"));
+    restore(&passphrase_args).expect("restored");
+    assert!(restore(&passphrase_args).expect_err("it holds a cluster").contains("holds the data of a cluster"));
 
     let copy = dir.path("copy.snapshot");
     let local = ["save", &copy, "--local", "--data-dir", &data];
-    let saved = kybern.snapshot(&[&local[..], &encrypted].concat()).expect("the data of a stopped server");
+    let saved = kybern.snapshot(&[&local[..], &passphrase_args].concat()).expect("the data of a stopped server");
     assert!(saved.contains("saved without a quorum"), "{saved}");
-    let compared = kybern.snapshot(&[&["diff", &file, "--to", &copy][..], &encrypted].concat());
+    let compared = kybern.snapshot(&[&["diff", &file, "--to", &copy][..], &passphrase_args].concat());
     assert!(compared.expect("every object is there").contains("no differences"));
 
     let start = |name: &str, join: &[&str]| {
@@ -90,8 +90,8 @@ fn a_snapshot_saved_under_load_becomes_a_new_cluster() {
     });
 
     let (old, new) = (Kubectl::new(), others[1].kubectl());
-    for what in ["configmap/settings", "secret/login", "service/web"] {
-        assert_eq!(object(&new, &ns, what), object(&old, &ns, what), "{what}");
+    for resource in ["configmap/settings", "secret/login", "service/web"] {
+        assert_eq!(object(&new, &ns, resource), object(&old, &ns, resource), "{resource}");
     }
     let spec = |client| object(client, &ns, "deployment/web")["spec"].take();
     assert_eq!(spec(&new), spec(&old));
@@ -101,7 +101,7 @@ fn a_snapshot_saved_under_load_becomes_a_new_cluster() {
     assert!(ns.kubectl(&["get", "configmap", "new"]).is_err(), "the old cluster is another one");
 
     let extract = ["extract", &file, "secret/login", "-n", ns.name()];
-    let extracted = kybern.snapshot(&[&extract[..], &encrypted].concat()).expect("an object");
+    let extracted = kybern.snapshot(&[&extract[..], &passphrase_args].concat()).expect("an object");
     assert!(extracted.contains("kind: Secret") && extracted.contains("password: eHl6enk="), "{extracted}");
 }
 
@@ -124,7 +124,7 @@ impl Drop for SmallDisk {
 }
 
 #[test]
-fn a_full_disk_changes_nothing() {
+fn save_and_restore_on_a_full_disk_leave_nothing_behind() {
     let Some(kybern) = Kybern::from_env() else {
         eprintln!("skipped: KYBERN is not set");
         return;
@@ -163,13 +163,13 @@ fn the_recovery_key_opens_snapshots_without_a_passphrase() {
     let save = ["save", "--dir", &snapshots, "--kubeconfig", &kybern.kubeconfig];
     let saved = kybern.snapshot(&save).expect("a snapshot");
     let (file, _) = saved.split_once(": ").expect("the path");
-    let listed = kybern.snapshot(&["list", "--dir", &snapshots]).expect("a list");
-    assert!(listed.lines().count() == 2 && listed.contains(" key "), "{listed}");
+    let listing = kybern.snapshot(&["list", "--dir", &snapshots]).expect("a list");
+    assert!(listing.lines().count() == 2 && listing.contains(" key "), "{listing}");
     let error = kybern.snapshot(&["restore", file, "--data-dir", &dir.path("data")]).expect_err("no key");
     assert!(error.contains("kybern snapshot key"), "{error}");
     let key = dir.path("key");
-    let printed = kybern.snapshot(&["key", "--kubeconfig", &kybern.kubeconfig]).expect("the key");
-    std::fs::write(&key, printed + "\n").expect("a file");
+    let recovery_key = kybern.snapshot(&["key", "--kubeconfig", &kybern.kubeconfig]).expect("the key");
+    std::fs::write(&key, recovery_key + "\n").expect("a file");
     let verified = kybern.snapshot(&["verify", file, "--key-file", &key]).expect("verified");
     assert!(verified.contains("can be restored"), "{verified}");
 }
@@ -199,8 +199,8 @@ fn snapshots_are_copied_to_a_bucket_and_restored_from_it() {
         with_bucket(&["save", &dir.path(name), "--kubeconfig", &kybern.kubeconfig, "--passphrase-file", &passphrase]);
     }
     assert_eq!(with_bucket(&["prune", "--keep", "1"]), "manual-20260301T000000Z.snapshot is deleted");
-    let listed = with_bucket(&["list"]);
-    assert!(listed.lines().count() == 2 && listed.contains("manual-20260302T000000Z.snapshot"), "{listed}");
+    let listing = with_bucket(&["list"]);
+    assert!(listing.lines().count() == 2 && listing.contains("manual-20260302T000000Z.snapshot"), "{listing}");
     let downloads = dir.path("downloads");
     with_bucket(&["download", "manual-20260302T000000Z.snapshot", "--dir", &downloads]);
     let file = format!("{downloads}/manual-20260302T000000Z.snapshot");

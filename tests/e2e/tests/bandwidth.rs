@@ -11,13 +11,13 @@ const SERVE_FILE: &str = "dd if=/dev/zero of=/tmp/part bs=1M count=2 2>/dev/null
 /// Returns the time that a pod takes to fetch another pod's file.
 fn fetch_duration(ns: &Namespace, from: &str, to: &str) -> Duration {
     let url = format!("http://{}:8080/zeros", ns.jsonpath(&["pod", from], "{.status.podIP}").unwrap());
-    let begun = Instant::now();
+    let start = Instant::now();
     ns.run(&["exec", to, "--", "timeout", "30", "wget", "-q", "-O", "/dev/null", &url]);
-    begun.elapsed()
+    start.elapsed()
 }
 
 #[test]
-fn a_pod_gets_and_sends_no_more_than_its_annotations_say() {
+fn bandwidth_annotations_limit_ingress_and_egress() {
     if std::env::var("KYBERN").is_err() {
         eprintln!("skipped: a foreign cluster's network may not know these annotations (KYBERN is not set)");
         return;
@@ -37,7 +37,7 @@ fn a_pod_gets_and_sends_no_more_than_its_annotations_say() {
         eventually("its file is there", || ns.kubectl(&["exec", pod, "--", "test", "-f", "/tmp/zeros"]));
     }
     for (from, to) in [("free", "gets"), ("sends", "free")] {
-        let took = fetch_duration(&ns, from, to);
-        assert!(took > Duration::from_millis(1500), "from {from} to {to}: {took:?}");
+        let elapsed = fetch_duration(&ns, from, to);
+        assert!(elapsed > Duration::from_millis(1500), "from {from} to {to}: {elapsed:?}");
     }
 }

@@ -5,18 +5,18 @@ use kybern_e2e::{Namespace, shell_pod};
 use std::process::Command;
 
 /// Runs a client program with a namespace and a pod. Returns its output.
-fn run_client(program: &str, leading: &[&str], prefix: &str) -> Vec<String> {
+fn run_client(program: &str, leading_args: &[&str], prefix: &str) -> Vec<String> {
     let ns = Namespace::new(prefix);
     ns.apply(&shell_pod("runner", "echo started; sleep 600"));
     ns.wait_until_ready("runner");
-    let output = Command::new(program).args(leading).args([ns.name(), "runner"]).output().expect(program);
-    let (said, failed) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{program}: {said}{failed}");
-    said.lines().map(str::to_owned).collect()
+    let output = Command::new(program).args(leading_args).args([ns.name(), "runner"]).output().expect(program);
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{program}: {stdout}{stderr}");
+    stdout.lines().map(str::to_owned).collect()
 }
 
 #[test]
-fn the_python_client_works_as_everywhere() {
+fn the_python_client_works() {
     let Ok(python) = std::env::var("KYBERN_PYTHON") else {
         eprintln!("skipped: KYBERN_PYTHON names no Python with the client");
         return;
@@ -29,7 +29,7 @@ fn the_python_client_works_as_everywhere() {
 }
 
 #[test]
-fn the_kube_crate_works_as_everywhere() {
+fn the_kube_crate_works() {
     let Ok(program) = std::env::var("KYBERN_KUBE_CLIENT") else {
         eprintln!("skipped: KYBERN_KUBE_CLIENT names no program");
         return;

@@ -12,21 +12,21 @@ fn config_map(value: &str) -> String {
 }
 
 #[test]
-fn apply_on_the_server_tells_conflicts_and_takes_over() {
+fn server_side_apply_reports_and_forces_conflicts() {
     let ns = Namespace::new("serverside");
-    let apply = |manager: &str, value: &str, more: &[&str]| {
+    let apply = |manager: &str, value: &str, extra_args: &[&str]| {
         let manager = format!("--field-manager={manager}");
         let mut args = vec!["apply", "--server-side", &manager, "-f", "-"];
-        args.extend_from_slice(more);
+        args.extend_from_slice(extra_args);
         ns.client().output(&args, Some(&config_map(value))).expect("kubectl")
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert_eq!(text(&apply("first", "1", &[]).stdout).trim(), "configmap/c serverside-applied");
     let conflict = apply("second", "2", &[]);
-    let told = text(&conflict.stderr);
+    let stderr = text(&conflict.stderr);
     assert_eq!(conflict.status.code(), Some(1));
-    for words in ["Apply failed with 1 conflict: conflict with \"first\": .data.a", "--force-conflicts"] {
-        assert!(told.contains(words), "{words} in\n{told}");
+    for expected in ["Apply failed with 1 conflict: conflict with \"first\": .data.a", "--force-conflicts"] {
+        assert!(stderr.contains(expected), "{expected} in\n{stderr}");
     }
     assert!(apply("second", "2", &["--force-conflicts"]).status.success());
     let managers = ns.run(&[
@@ -78,8 +78,8 @@ fn apply_prunes_removed_objects() {
     };
     ns.apply(&(labelled("keep") + &labelled("drop")));
     let args = ["apply", "--prune", "-l", "set=a", "--prune-allowlist=core/v1/ConfigMap", "-f", "-"];
-    let said = ns.kubectl_with(&args, &labelled("keep")).expect("apply");
-    assert!(said.contains("configmap/keep unchanged") && said.contains("configmap/drop pruned"), "{said}");
+    let output = ns.kubectl_with(&args, &labelled("keep")).expect("apply");
+    assert!(output.contains("configmap/keep unchanged") && output.contains("configmap/drop pruned"), "{output}");
     assert_eq!(ns.run(&["get", "configmap", "-l", "set=a", "-o", "name"]), "configmap/keep");
 }
 
@@ -91,19 +91,19 @@ fn set_changes_one_part_of_an_object() {
     ns.run(&["expose", "deployment/web", "--port=80"]);
     ns.run(&["create", "role", "reader", "--verb=get", "--resource=pods"]);
     ns.run(&["create", "rolebinding", "reader", "--role=reader", "--user=jane"]);
-    let done = |args: &[&str], said: &str| assert_eq!(ns.run(args), said);
-    done(
+    let assert_prints = |args: &[&str], expected: &str| assert_eq!(ns.run(args), expected);
+    assert_prints(
         &["set", "resources", "deployment/web", "--limits=cpu=200m,memory=64Mi", "--requests=cpu=100m"],
         "deployment.apps/web resource requirements updated",
     );
-    done(&["set", "serviceaccount", "deployment/web", "robot"], "deployment.apps/web serviceaccount updated");
-    done(&["set", "selector", "service/web", "app=web,tier=front"], "service/web selector updated");
-    done(
+    assert_prints(&["set", "serviceaccount", "deployment/web", "robot"], "deployment.apps/web serviceaccount updated");
+    assert_prints(&["set", "selector", "service/web", "app=web,tier=front"], "service/web selector updated");
+    assert_prints(
         &["set", "subject", "rolebinding/reader", "--serviceaccount=default:robot"],
         "rolebinding.rbac.authorization.k8s.io/reader subjects updated",
     );
-    done(&["set", "image", "deployment/web", "web=kybern.local/web:2"], "deployment.apps/web image updated");
-    let path = |what: &str, path: &str| ns.jsonpath(&[what], path).expect("a value");
+    assert_prints(&["set", "image", "deployment/web", "web=kybern.local/web:2"], "deployment.apps/web image updated");
+    let path = |object: &str, path: &str| ns.jsonpath(&[object], path).expect("a value");
     let container = "{.spec.template.spec.containers[0]";
     assert_eq!(
         path("deployment/web", &format!("{container}.resources}}")),
@@ -121,8 +121,8 @@ fn a_pod_is_run_from_the_command_line() {
     let image = "--image=kybern.local/web:1";
     // The container echoes its input, because output before kubectl has attached would be lost.
     let args = ["run", "once", image, "--restart=Never", "--rm", "--stdin", "--quiet", "--", "cat"];
-    let said = ns.kubectl_with(&args, "said\n").expect("run");
-    assert!(said.contains("said"), "{said}");
+    let output = ns.kubectl_with(&args, "said\n").expect("run");
+    assert!(output.contains("said"), "{output}");
     assert_eq!(
         ns.run(&["run", "stays", image, "--port=8080", "--labels=app=stays", "--expose"]),
         "service/stays created\npod/stays created"
@@ -136,14 +136,14 @@ fn a_pod_is_run_from_the_command_line() {
 }
 
 #[test]
-fn a_proxy_serves_the_api_and_what_is_behind_it() {
+fn kubectl_proxy_serves_the_api_and_service_proxies() {
     let ns = Namespace::new("proxy");
     ns.apply(&web_deployment("web", 1));
     ns.wait_for_rollout("web");
     ns.run(&["expose", "deployment/web", "--port=80", "--target-port=8080"]);
     let port = free_port();
     let proxy = ns.background(&["proxy", &format!("--port={port}")]);
-    let at = |path: &str| {
+    let get = |path: &str| {
         let url = format!("http://127.0.0.1:{port}{path}");
         let output = Command::new("curl")
             .args(["--silent", "--show-error", "--fail", "--max-time", "5", &url])
@@ -152,37 +152,37 @@ fn a_proxy_serves_the_api_and_what_is_behind_it() {
         ensure(output.status.success(), || String::from_utf8_lossy(&output.stderr).into_owned())?;
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     };
-    let version = eventually("the proxy listens", || at("/version"));
+    let version = eventually("the proxy listens", || get("/version"));
     assert!(version.contains("gitVersion"), "{version}");
     let direct =
-        eventually("the pod's page", || at(&format!("/api/v1/namespaces/{}/services/web:80/proxy/", ns.name())));
+        eventually("the pod's page", || get(&format!("/api/v1/namespaces/{}/services/web:80/proxy/", ns.name())));
     assert!(!direct.is_empty());
-    assert!(at("/api/v1/namespaces/none/pods/x").is_err(), "404 stays an error");
+    assert!(get("/api/v1/namespaces/none/pods/x").is_err(), "404 stays an error");
     drop(proxy);
     assert!(http_get_ok("127.0.0.1", port).is_err(), "it has ended");
 }
 
 #[test]
-fn roles_are_reconciled_and_say_who_asks() {
+fn auth_reconcile_adds_rules_and_whoami_shows_the_user() {
     let ns = Namespace::new("reconcile");
     let roles = format!(
         "apiVersion: rbac.authorization.k8s.io/v1\nkind: Role\nmetadata: {{ name: reader, namespace: {} }}\nrules:\n- {{ apiGroups: [''], resources: [pods], verbs: [get] }}\n",
         ns.name()
     );
-    let once = |text: &str| {
+    let reconcile = |text: &str| {
         let output = ns.client().output(&["auth", "reconcile", "-f", "-"], Some(text)).expect("kubectl");
         (
             String::from_utf8_lossy(&output.stdout).trim().to_owned(),
             String::from_utf8_lossy(&output.stderr).into_owned(),
         )
     };
-    assert_eq!(once(&roles).0, "role.rbac.authorization.k8s.io/reader reconciled");
-    let (_, told) = once(&roles.replace("[get]", "[list]"));
-    assert!(told.contains("missing rules added") && told.contains("Verbs:[list]"), "{told}");
+    assert_eq!(reconcile(&roles).0, "role.rbac.authorization.k8s.io/reader reconciled");
+    let (_, stderr) = reconcile(&roles.replace("[get]", "[list]"));
+    assert!(stderr.contains("missing rules added") && stderr.contains("Verbs:[list]"), "{stderr}");
     let verbs = ns.jsonpath(&["role", "reader"], "{.rules[*].verbs}").expect("verbs");
     assert!(verbs.contains("get") && verbs.contains("list"), "no permission is removed: {verbs}");
-    let me = run(&["auth", "whoami", "-o", "jsonpath={.status.userInfo.groups}"], None).expect("whoami");
-    assert!(me.contains("system:authenticated"), "{me}");
+    let groups = run(&["auth", "whoami", "-o", "jsonpath={.status.userInfo.groups}"], None).expect("whoami");
+    assert!(groups.contains("system:authenticated"), "{groups}");
     let as_jane = run(&["auth", "whoami", "--as=jane", "--as-group=staff"], None).expect("whoami");
     assert!(as_jane.contains("jane") && as_jane.contains("staff"), "{as_jane}");
 }
@@ -197,17 +197,17 @@ fn kustomizations_are_built_applied_and_deleted() {
         "resources: [c.yaml]\nnamePrefix: my-\nlabels: [{ pairs: { by: kustomize } }]\n",
     )
     .expect("a file");
-    let at = dir.path("");
-    let built = run(&["kustomize", &at], None).expect("built");
+    let directory = dir.path("");
+    let built = run(&["kustomize", &directory], None).expect("built");
     assert!(built.contains("name: my-c") && built.contains("by: kustomize"), "{built}");
-    assert_eq!(ns.run(&["apply", "-k", &at]), "configmap/my-c created");
-    assert_eq!(ns.run(&["get", "-k", &at, "-o", "name"]), "configmap/my-c");
-    let gone = ns.run(&["delete", "-k", &at]);
-    assert!(gone.starts_with("configmap \"my-c\" deleted"), "{gone}");
+    assert_eq!(ns.run(&["apply", "-k", &directory]), "configmap/my-c created");
+    assert_eq!(ns.run(&["get", "-k", &directory, "-o", "name"]), "configmap/my-c");
+    let output = ns.run(&["delete", "-k", &directory]);
+    assert!(output.starts_with("configmap \"my-c\" deleted"), "{output}");
 }
 
 #[test]
-fn waiting_is_for_conditions_values_creation_and_the_end() {
+fn wait_supports_conditions_jsonpath_creation_and_deletion() {
     let ns = Namespace::new("wait");
     let waiter = ns.background(&["wait", "--for=create", "configmap/c", "--timeout=30s"]);
     ns.apply(&config_map("1"));
@@ -223,13 +223,15 @@ fn waiting_is_for_conditions_values_creation_and_the_end() {
         ns.run(&["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod/short", "--timeout=60s"]),
         "pod/short condition met"
     );
-    let never = ns.run_expecting_error(&["wait", "--for=condition=Ready", "pod/short", "--timeout=1s"]);
-    assert!(never.contains("timed out waiting for the condition"), "{never}");
-    let end = ns.background(&["wait", "--for=delete", "configmap/c", "--timeout=30s"]);
+    let error = ns.run_expecting_error(&["wait", "--for=condition=Ready", "pod/short", "--timeout=1s"]);
+    assert!(error.contains("timed out waiting for the condition"), "{error}");
+    let deletion_waiter = ns.background(&["wait", "--for=delete", "configmap/c", "--timeout=30s"]);
     std::thread::sleep(Duration::from_millis(300));
     ns.run(&["delete", "configmap", "c"]);
     eventually("the wait for its end ends", || {
-        ensure(end.output_so_far().contains("configmap/c condition met"), || end.output_so_far())
+        ensure(deletion_waiter.output_so_far().contains("configmap/c condition met"), || {
+            deletion_waiter.output_so_far()
+        })
     });
 }
 
@@ -239,18 +241,19 @@ fn the_cluster_is_dumped_and_nodes_are_cordoned() {
     ns.apply(&shell_pod("talks", "echo heard; sleep 600"));
     ns.wait_until_ready("talks");
     let dir = TempDir::new("dump");
-    let to = dir.path("all");
-    run(&["cluster-info", "dump", "--namespaces", ns.name(), "--output-directory", &to], None).expect("a dump");
-    let read = |name: &str| std::fs::read_to_string(format!("{to}/{name}")).unwrap_or_else(|e| panic!("{name}: {e}"));
+    let dump_dir = dir.path("all");
+    run(&["cluster-info", "dump", "--namespaces", ns.name(), "--output-directory", &dump_dir], None).expect("a dump");
+    let read =
+        |name: &str| std::fs::read_to_string(format!("{dump_dir}/{name}")).unwrap_or_else(|e| panic!("{name}: {e}"));
     assert!(read("nodes.json").contains("\"NodeList\"") || read("nodes.json").contains("\"kind\": \"Node\""));
     assert!(read(&format!("{}/pods.json", ns.name())).contains("talks"));
     assert!(read(&format!("{}/talks/logs.txt", ns.name())).contains("heard"));
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).expect("a node");
     assert_eq!(run(&["cordon", &node], None).expect("cordon").trim(), format!("node/{node} cordoned"));
-    let shown = run(&["get", "node", &node, "--no-headers"], None).expect("a row");
-    let back = run(&["uncordon", &node], None).expect("uncordon");
-    assert!(shown.contains("SchedulingDisabled"), "{shown}");
-    assert_eq!(back.trim(), format!("node/{node} uncordoned"));
+    let row = run(&["get", "node", &node, "--no-headers"], None).expect("a row");
+    let uncordon_output = run(&["uncordon", &node], None).expect("uncordon");
+    assert!(row.contains("SchedulingDisabled"), "{row}");
+    assert_eq!(uncordon_output.trim(), format!("node/{node} uncordoned"));
 }
 
 #[test]
@@ -282,7 +285,7 @@ fn a_plugin_reaches_the_cluster() {
 }
 
 #[test]
-fn explain_reads_every_version_and_form() {
+fn explain_supports_api_versions_and_recursive_output() {
     let old = run(&["explain", "hpa.spec", "--api-version=autoscaling/v1"], None).expect("explain");
     assert!(old.contains("targetCPUUtilizationPercentage"), "{old}");
     let new = run(&["explain", "hpa.spec"], None).expect("explain");

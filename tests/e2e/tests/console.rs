@@ -73,7 +73,7 @@ fn the_console_works_in_a_browser() {
         .env("CONSOLE_SCREENSHOTS", &screenshots)
         .output()
         .expect("node");
-    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    println!("{said}screenshots: {screenshots}");
-    assert!(output.status.success(), "{said}{errors}");
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    println!("{stdout}screenshots: {screenshots}");
+    assert!(output.status.success(), "{stdout}{stderr}");
 }

@@ -128,13 +128,13 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, 
     }
     let volumes = format!("/var/lib/kubelet/plugins/kubernetes.io/csi/{DRIVER}");
     eventually("the node has no directory of the volume", || {
-        let left = driver.exec(&["busybox", "ls", &volumes])?;
-        ensure(left.trim().is_empty(), || left.clone())
+        let remaining = driver.exec(&["busybox", "ls", &volumes])?;
+        ensure(remaining.trim().is_empty(), || remaining.clone())
     });
 }
 
 #[test]
-fn volumes_survive_the_death_of_their_driver_and_of_the_agent() {
+fn volumes_survive_a_crash_of_the_driver_and_of_the_agent() {
     let (Ok(image), Ok(program)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
         return eprintln!("skipped: needs a dev cluster with the image that KYBERN_CSI_DRIVER names");
     };

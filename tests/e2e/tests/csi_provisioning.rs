@@ -85,8 +85,8 @@ fn copy(ns: &Namespace) {
         ensure(ready == "true", || ready.clone())
     });
     let change = r#"{"spec": {"source": {"persistentVolumeClaimName": "other"}}}"#;
-    let refused = ns.run_expecting_error(&["patch", "volumesnapshot", "before", "--type=merge", "-p", change]);
-    assert!(refused.contains("the claim cannot change"), "{refused}");
+    let error = ns.run_expecting_error(&["patch", "volumesnapshot", "before", "--type=merge", "-p", change]);
+    assert!(error.contains("the claim cannot change"), "{error}");
 
     ns.run(&["exec", "writer", "--", "sh", "-c", "echo new > /data/file"]);
     let snapshot = "{ apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: before }";
@@ -114,14 +114,14 @@ fn delete(ns: &Namespace, data: &TempDir) {
     ns.run(&["delete", "pod", "reader", "restored", "cloned"]);
     ns.run(&["delete", "pvc,volumesnapshots", "--all", "--timeout=60s"]);
     eventually("the volumes are deleted", || {
-        let ours = r#"jsonpath={.items[?(@.spec.storageClassName=="csi-disks")].metadata.name}"#;
+        let csi_volumes = r#"jsonpath={.items[?(@.spec.storageClassName=="csi-disks")].metadata.name}"#;
         let snapshots = run(&["get", "volumesnapshotcontents", "-o", "name"], None)?;
-        let left = run(&["get", "pv", "-o", ours], None)? + &snapshots;
-        ensure(left.is_empty(), || left.clone())
+        let remaining = run(&["get", "pv", "-o", csi_volumes], None)? + &snapshots;
+        ensure(remaining.is_empty(), || remaining.clone())
     });
     for kind in ["volumes", "snapshots"] {
-        let left = std::fs::read_dir(data.path(&format!("disks/{kind}"))).expect("the driver's directory");
-        assert_eq!(left.count(), 0, "{kind}");
+        let remaining = std::fs::read_dir(data.path(&format!("disks/{kind}"))).expect("the driver's directory");
+        assert_eq!(remaining.count(), 0, "{kind}");
     }
 }
 

@@ -48,38 +48,38 @@ fn backup(copies: u32) -> String {
 }
 
 /// Tests `kubectl diff` and a second `kubectl apply`. Changes the object to three copies.
-fn test_diff_and_apply(space: &Namespace) {
+fn test_diff_and_apply(ns: &Namespace) {
     let diff = |copies| {
-        let output = space.client().output(&["diff", "-f", "-"], Some(&backup(copies))).expect("kubectl diff");
+        let output = ns.client().output(&["diff", "-f", "-"], Some(&backup(copies))).expect("kubectl diff");
         let text = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&text).into_owned())
     };
     assert_eq!(diff(2), (Some(0), String::new()), "no difference after kubectl apply");
     let (code, changes) = diff(3);
     assert!(code == Some(1) && changes.contains("-  copies: 2\n+  copies: 3\n"), "{code:?} {changes}");
-    assert_eq!(space.apply(&backup(2)), "backup.e2e.example.com/daily unchanged\n");
-    assert_eq!(space.apply(&backup(3)), "backup.e2e.example.com/daily configured\n");
+    assert_eq!(ns.apply(&backup(2)), "backup.e2e.example.com/daily unchanged\n");
+    assert_eq!(ns.apply(&backup(3)), "backup.e2e.example.com/daily configured\n");
 }
 
 /// Tests `kubectl wait` for a field of the status.
-fn test_wait(space: &Namespace) {
+fn test_wait(ns: &Namespace) {
     let wait = ["wait", "backups/daily", "--for=jsonpath={.status.phase}=Done", "--timeout=60s"];
-    let waiting = space.background(&wait);
+    let waiter = ns.background(&wait);
     let patch = r#"{"status":{"phase":"Done"}}"#;
-    space.run(&["patch", "backups/daily", "--subresource=status", "--type=merge", "-p", patch]);
+    ns.run(&["patch", "backups/daily", "--subresource=status", "--type=merge", "-p", patch]);
     eventually("kubectl wait ends", || {
-        let said = waiting.output_so_far();
-        ensure(said.trim() == "backup.e2e.example.com/daily condition met", || said.clone())
+        let output = waiter.output_so_far();
+        ensure(output.trim() == "backup.e2e.example.com/daily condition met", || output.clone())
     });
 }
 
 /// Tests `kubectl auth can-i` with a role for the custom resource.
-fn test_rights(space: &Namespace) {
-    space.run(&["create", "role", "reader", "--verb=get,list", "--resource=backups.e2e.example.com"]);
-    space.run(&["create", "rolebinding", "reader", "--role=reader", "--user=reader"]);
-    let can = |verb: &str, more: &[&str]| {
-        let args = [&["auth", "can-i", verb, "backups.e2e.example.com", "--as=reader"][..], more].concat();
-        let output = space.client().output(&args, None).expect("kubectl auth can-i");
+fn test_permissions(ns: &Namespace) {
+    ns.run(&["create", "role", "reader", "--verb=get,list", "--resource=backups.e2e.example.com"]);
+    ns.run(&["create", "rolebinding", "reader", "--role=reader", "--user=reader"]);
+    let can = |verb: &str, extra_args: &[&str]| {
+        let args = [&["auth", "can-i", verb, "backups.e2e.example.com", "--as=reader"][..], extra_args].concat();
+        let output = ns.client().output(&args, None).expect("kubectl auth can-i");
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     };
     eventually("the role takes effect", || {
@@ -90,30 +90,30 @@ fn test_rights(space: &Namespace) {
 }
 
 #[test]
-fn an_operators_kind_behaves_like_a_built_in_one() {
+fn a_custom_resource_behaves_like_a_built_in_one() {
     let _cleanup = Cleanup;
-    let space = Namespace::new("custom");
+    let ns = Namespace::new("custom");
     run(&["apply", "--server-side", "-f", "-"], Some(DEFINITION)).unwrap();
     run(&["wait", "--for=condition=Established", "crd/backups.e2e.example.com", "--timeout=30s"], None).unwrap();
     let explained = run(&["explain", "backups.spec.source"], None).unwrap();
     assert!(explained.contains("Where the data is."), "{explained}");
-    space.apply(&backup(2));
+    ns.apply(&backup(2));
     let header = |args: &[&str]| {
-        let table = space.run(args);
+        let table = ns.run(args);
         table_cells(table.lines().next().unwrap_or_default()).join(" ")
     };
     assert_eq!(header(&["get", "bk"]), "NAME COPIES");
     assert_eq!(header(&["get", "bk", "-o", "wide"]), "NAME COPIES SOURCE");
-    let refused = run(&["apply", "-n", space.name(), "-f", "-"], Some(&backup(9))).expect_err("too many copies");
-    assert!(format!("{refused:#}").contains("too many copies"), "{refused:#}");
-    test_diff_and_apply(&space);
-    space.run(&["scale", "backups/daily", "--current-replicas=3", "--replicas=4"]);
-    assert_eq!(space.run(&["get", "backups/daily", "-o", "jsonpath={.spec.copies}"]), "4");
-    test_wait(&space);
-    test_rights(&space);
+    let error = run(&["apply", "-n", ns.name(), "-f", "-"], Some(&backup(9))).expect_err("too many copies");
+    assert!(format!("{error:#}").contains("too many copies"), "{error:#}");
+    test_diff_and_apply(&ns);
+    ns.run(&["scale", "backups/daily", "--current-replicas=3", "--replicas=4"]);
+    assert_eq!(ns.run(&["get", "backups/daily", "-o", "jsonpath={.spec.copies}"]), "4");
+    test_wait(&ns);
+    test_permissions(&ns);
     run(&["delete", "crd/backups.e2e.example.com"], None).unwrap();
     eventually("the kind is gone", || {
-        let left = run(&["api-resources", "--api-group=e2e.example.com", "-o", "name"], None)?;
-        ensure(left.trim().is_empty(), || left)
+        let remaining = run(&["api-resources", "--api-group=e2e.example.com", "-o", "name"], None)?;
+        ensure(remaining.trim().is_empty(), || remaining)
     });
 }

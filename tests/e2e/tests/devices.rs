@@ -71,10 +71,10 @@ fn wait_until_unhealthy(ns: &Namespace, pod: &str) {
     eventually("the pod's status shows the broken devices", || {
         let pod = ns.object_json(&["pod", pod])?;
         let resources = &pod["status"]["containerStatuses"][0]["allocatedResourcesStatus"];
-        let all = resources.as_array().cloned().unwrap_or_default();
+        let statuses = resources.as_array().cloned().unwrap_or_default();
         let is_broken = |name: &str| {
-            let named = all.iter().find(|resource| resource["name"] == name);
-            named.is_some_and(|resource| resource["resources"][0]["health"] == "Unhealthy")
+            let status = statuses.iter().find(|resource| resource["name"] == name);
+            status.is_some_and(|resource| resource["resources"][0]["health"] == "Unhealthy")
         };
         ensure(is_broken("example.com/device") && is_broken("claim:claimed"), || resources.to_string())
     });
@@ -106,7 +106,7 @@ fn restart_agent(ns: &Namespace, node: &str, programs: [&str; 2]) -> bool {
 }
 
 #[test]
-fn pods_keep_their_devices_when_these_break_or_the_agent_restarts() {
+fn pods_keep_their_devices_when_they_become_unhealthy_or_the_agent_restarts() {
     if std::env::var_os("KYBERN_DEVICES").is_none() {
         return eprintln!("skipped: KYBERN_DEVICES names no image with the device plugin and the driver");
     }

@@ -24,10 +24,10 @@ fn api_resources_lists_every_kind_with_its_names_and_verbs() {
 }
 
 #[test]
-fn versions_health_and_addresses_are_told() {
+fn versions_health_and_cluster_info_are_reported() {
     let versions = run(&["api-versions"], None).unwrap();
-    for wanted in ["v1", "apps/v1", "batch/v1", "rbac.authorization.k8s.io/v1", "coordination.k8s.io/v1"] {
-        assert!(versions.lines().any(|v| v == wanted), "{wanted} in {versions}");
+    for expected in ["v1", "apps/v1", "batch/v1", "rbac.authorization.k8s.io/v1", "coordination.k8s.io/v1"] {
+        assert!(versions.lines().any(|v| v == expected), "{expected} in {versions}");
     }
     assert!(run(&["version"], None).unwrap().contains("Server Version: v1.36"));
     let info = run(&["cluster-info"], None).unwrap();
@@ -38,10 +38,10 @@ fn versions_health_and_addresses_are_told() {
 }
 
 #[test]
-fn explain_knows_fields_types_and_the_whole_tree() {
+fn explain_shows_fields_types_and_the_recursive_tree() {
     let explained = run(&["explain", "deployment.spec.strategy.rollingUpdate"], None).unwrap();
-    for words in ["GROUP:", "KIND:", "VERSION:", "maxSurge", "maxUnavailable", "<IntOrString>"] {
-        assert!(explained.contains(words), "{words} in\n{explained}");
+    for expected in ["GROUP:", "KIND:", "VERSION:", "maxSurge", "maxUnavailable", "<IntOrString>"] {
+        assert!(explained.contains(expected), "{expected} in\n{explained}");
     }
     let pod = run(&["explain", "pod.spec.containers.image"], None).unwrap();
     assert!(pod.contains("FIELD: image <string>"), "{pod}");
@@ -57,7 +57,7 @@ fn explain_knows_fields_types_and_the_whole_tree() {
 }
 
 #[test]
-fn rights_are_told_as_they_are() {
+fn auth_can_i_matches_the_actual_permissions() {
     assert_eq!(run(&["auth", "can-i", "create", "pods"], None).unwrap().trim(), "yes");
     let ns = Namespace::new("rights");
     ns.run(&["create", "serviceaccount", "reader"]);
@@ -80,12 +80,12 @@ fn rights_are_told_as_they_are() {
     );
     assert!(list.lines().any(|l| l.contains("selfsubjectaccessreviews.authorization.k8s.io")), "{list}");
     assert_eq!(ns.run(&["auth", "can-i", "list", "pods", &user]), "yes");
-    let no = ns.client().output(&["auth", "can-i", "delete", "pods", &user], None).unwrap();
-    assert_eq!((String::from_utf8_lossy(&no.stdout).trim(), no.status.code()), ("no", Some(1)));
+    let denied = ns.client().output(&["auth", "can-i", "delete", "pods", &user], None).unwrap();
+    assert_eq!((String::from_utf8_lossy(&denied.stdout).trim(), denied.status.code()), ("no", Some(1)));
     assert_eq!(ns.run(&["get", "pods", &user]), "");
     let forbidden = ns.run_expecting_error(&["delete", "pod", "any", &user]);
     assert!(forbidden.contains("(Forbidden)") && forbidden.matches("cannot delete").count() == 1, "{forbidden}");
     let secrets = ns.run_expecting_error(&["get", "secrets", &user]);
-    let wanted = format!("cannot list resource \"secrets\" in API group \"\" in the namespace \"{}\"", ns.name());
-    assert!(secrets.contains(&wanted), "{secrets}");
+    let expected = format!("cannot list resource \"secrets\" in API group \"\" in the namespace \"{}\"", ns.name());
+    assert!(secrets.contains(&expected), "{secrets}");
 }

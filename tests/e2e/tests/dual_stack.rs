@@ -4,17 +4,17 @@ use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, run, shell_pod, web
 
 /// Returns the nodes' IPv6 addresses, or `None` if the cluster only has IPv4.
 fn node_addresses() -> Option<Vec<String>> {
-    let of = |path: &str| run(&["get", "nodes", "-o", &format!("jsonpath={path}")], None).unwrap();
-    if !of("{.items[0].spec.podCIDRs}").contains(':') {
+    let node_field = |path: &str| run(&["get", "nodes", "-o", &format!("jsonpath={path}")], None).unwrap();
+    if !node_field("{.items[0].spec.podCIDRs}").contains(':') {
         eprintln!("skipped: the cluster has no IPv6 (kybern dev create --dual-stack)");
         return None;
     }
-    let all = of("{.items[*].status.addresses[?(@.type==\"InternalIP\")].address}");
-    Some(all.split(' ').filter(|a| a.contains(':')).map(str::to_owned).collect())
+    let addresses = node_field("{.items[*].status.addresses[?(@.type==\"InternalIP\")].address}");
+    Some(addresses.split(' ').filter(|a| a.contains(':')).map(str::to_owned).collect())
 }
 
 #[test]
-fn a_page_is_fetched_over_ipv6_by_pod_service_name_and_node_port_as_policies_allow() {
+fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
     let Some(nodes) = node_addresses() else { return };
     let ns = Namespace::new("six");
     ns.apply(&web_deployment("web", 2));
@@ -40,8 +40,8 @@ fn a_page_is_fetched_over_ipv6_by_pod_service_name_and_node_port_as_policies_all
     let owner = ns.jsonpath(&["ipaddresses", &service], "{.spec.parentRef.name}").unwrap();
     assert_eq!(owner, "web");
     let name = format!("web.{}.svc.cluster.local", ns.name());
-    let asked = ns.kubectl(&["exec", "client", "--", "timeout", "3", "nslookup", "-type=aaaa", &name]).unwrap();
-    assert!(asked.contains(&service), "{asked}");
+    let lookup = ns.kubectl(&["exec", "client", "--", "timeout", "3", "nslookup", "-type=aaaa", &name]).unwrap();
+    assert!(lookup.contains(&service), "{lookup}");
     let port: u16 = ns.jsonpath(&["service", "web"], "{.spec.ports[0].nodePort}").unwrap().parse().unwrap();
     for node in &nodes {
         let page = eventually("the node port answers", || http_get_ok(node, port));

@@ -108,8 +108,8 @@ impl Drop for Widget {
 }
 
 /// Returns an object without its revision.
-fn object(client: &Kubectl, ns: &Namespace, what: &str) -> anyhow::Result<Value> {
-    let json = client.run(&["--namespace", ns.name(), "get", what, "-o", "json"], None)?;
+fn object(client: &Kubectl, ns: &Namespace, resource: &str) -> anyhow::Result<Value> {
+    let json = client.run(&["--namespace", ns.name(), "get", resource, "-o", "json"], None)?;
     let mut object: Value = serde_json::from_str(&json)?;
     object["metadata"]["resourceVersion"].take();
     Ok(object)
@@ -160,9 +160,9 @@ fn objects_move_into_etcd_and_back() {
     server.wait_until_ready();
     let (old, new) = (Kubectl::new(), server.kubectl());
     let custom = format!("{}/w", widget.definition);
-    for what in ["configmap/settings", "secret/login", "service/web", &custom] {
-        let imported = eventually(what, || object(&new, &ns, what));
-        assert_eq!(imported, object(&old, &ns, what).expect(what), "{what}");
+    for resource in ["configmap/settings", "secret/login", "service/web", &custom] {
+        let imported = eventually(resource, || object(&new, &ns, resource));
+        assert_eq!(imported, object(&old, &ns, resource).expect(resource), "{resource}");
     }
     let uid = |client| object(client, &ns, "deployment/web").expect("a Deployment")["metadata"]["uid"].take();
     assert_eq!(uid(&new), uid(&old));

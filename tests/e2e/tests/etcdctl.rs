@@ -80,8 +80,8 @@ fn etcdctl_as(programs: &str, kubeconfig: &str, url: &str) -> Kubectl {
         ("key", "(index .users 0).user", "client-key-data"),
     ];
     let kubectl = Kubectl::new().with_args(&["--kubeconfig", kubeconfig]);
-    let [ca, cert, key] = fields.map(|(extension, from, field)| {
-        let template = format!("go-template={{{{index {from} \"{field}\" | base64decode}}}}");
+    let [ca, cert, key] = fields.map(|(extension, entry, field)| {
+        let template = format!("go-template={{{{index {entry} \"{field}\" | base64decode}}}}");
         let pem = kubectl.run(&["config", "view", "--raw", "-o", &template], None).expect("a kubeconfig");
         let path = format!("{kubeconfig}.{extension}");
         std::fs::write(&path, pem).expect("a file");
@@ -123,7 +123,7 @@ impl Etcd {
 struct Session<'a> {
     client: &'a Kubectl,
     /// Words that stand for numbers of this cluster.
-    numbers: Vec<(&'static str, String)>,
+    placeholders: Vec<(&'static str, String)>,
     transcript: Vec<String>,
 }
 
@@ -132,7 +132,7 @@ impl Session<'_> {
     fn call(&self, command: &str, input: Option<&str>) -> String {
         let words = command.split(' ').map(|word| {
             let replace = |word: String, (name, number): &(&str, String)| word.replace(*name, number);
-            self.numbers.iter().fold(word.to_owned(), replace)
+            self.placeholders.iter().fold(word.to_owned(), replace)
         });
         let words: Vec<String> = words.collect();
         let args: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -140,14 +140,14 @@ impl Session<'_> {
         let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
         // Other lines are the client's own log.
         let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-        let is_answer = |line: &&str| line.starts_with("Error: ") || line.starts_with("watch was canceled");
-        errors.lines().filter(is_answer).for_each(|line| text.push_str(line));
+        let is_server_error = |line: &&str| line.starts_with("Error: ") || line.starts_with("watch was canceled");
+        errors.lines().filter(is_server_error).for_each(|line| text.push_str(line));
         text
     }
 
     fn run(&mut self, command: &str, input: Option<&str>) {
         let mut output = self.call(command, input);
-        if let Some((_, lease)) = self.numbers.iter().find(|(name, _)| *name == "LEASE") {
+        if let Some((_, lease)) = self.placeholders.iter().find(|(name, _)| *name == "LEASE") {
             output = output.replace(lease, "LEASE");
         }
         if let Some((before, after)) = output.split_once("remaining(") {
@@ -158,9 +158,9 @@ impl Session<'_> {
 
     /// Puts a key, and records its revision under a name.
     fn put(&mut self, name: &'static str, key: &str, value: &str) {
-        let answer = self.call(&format!("put {key} {value} -w json"), None);
-        let answer: Value = serde_json::from_str(&answer).unwrap_or_else(|error| panic!("{error}: {answer}"));
-        self.numbers.push((name, answer["header"]["revision"].to_string()));
+        let response = self.call(&format!("put {key} {value} -w json"), None);
+        let response: Value = serde_json::from_str(&response).unwrap_or_else(|error| panic!("{error}: {response}"));
+        self.placeholders.push((name, response["header"]["revision"].to_string()));
     }
 
     /// Records all keys with the order of their revisions, which are not consecutive in a cluster with other keys.
@@ -168,16 +168,16 @@ impl Session<'_> {
         let kvs = kvs(self.client);
         let revision = |kv: &Value, field: &str| kv[field].as_i64().unwrap_or_default();
         let fields = ["create_revision", "mod_revision"];
-        let all: BTreeSet<i64> = kvs.iter().flat_map(|kv| fields.map(|field| revision(kv, field))).collect();
+        let revisions: BTreeSet<i64> = kvs.iter().flat_map(|kv| fields.map(|field| revision(kv, field))).collect();
         for kv in &kvs {
-            let ranks = fields.map(|field| all.range(..revision(kv, field)).count());
+            let ranks = fields.map(|field| revisions.range(..revision(kv, field)).count());
             self.transcript.push(format!("{} {} {ranks:?} {}", kv["key"], kv["value"], kv["version"]));
         }
     }
 
     /// Records the events since the first revision. `key/end` must have been put last.
     fn watch(&mut self) {
-        let (_, first) = self.numbers.first().expect("a revision");
+        let (_, first) = self.placeholders.first().expect("a revision");
         let from = format!("--rev={first}");
         let watch = self.client.background(&["watch", "key/", "--prefix", "--prev-kv", &from]);
         eventually("the last event arrives", || {
@@ -190,14 +190,14 @@ impl Session<'_> {
 
 /// Returns the keys that begin with `key/`.
 fn kvs(client: &Kubectl) -> Vec<Value> {
-    let answer = client.run(&["get", "key/", "--prefix", "-w", "json"], None).expect("keys");
-    let mut answer: Value = serde_json::from_str(&answer).expect("JSON");
-    serde_json::from_value(answer["kvs"].take()).expect("a list of keys")
+    let response = client.run(&["get", "key/", "--prefix", "-w", "json"], None).expect("keys");
+    let mut response: Value = serde_json::from_str(&response).expect("JSON");
+    serde_json::from_value(response["kvs"].take()).expect("a list of keys")
 }
 
 /// Runs the same commands on any cluster without keys of clients. Returns the output of etcdctl.
 fn transcript(client: &Kubectl) -> Vec<String> {
-    let mut session = Session { client, numbers: Vec::new(), transcript: Vec::new() };
+    let mut session = Session { client, placeholders: Vec::new(), transcript: Vec::new() };
     for (name, key, value) in
         [("FIRST", "key/a", "1"), ("SECOND", "key/b", "2"), ("THIRD", "key/c", "3"), ("FOURTH", "key/a", "11")]
     {
@@ -211,7 +211,7 @@ fn transcript(client: &Kubectl) -> Vec<String> {
     session.watch();
     let granted = session.call("lease grant 600", None);
     let lease = granted.split(' ').nth(1).unwrap_or_else(|| panic!("{granted}"));
-    session.numbers.push(("LEASE", lease.to_owned()));
+    session.placeholders.push(("LEASE", lease.to_owned()));
     LEASES.iter().for_each(|command| session.run(command, None));
     let compacted = session.call("compact SECOND", None);
     assert!(compacted.starts_with("compacted revision"), "{compacted}");
@@ -228,7 +228,7 @@ fn start_server(dir: &TempDir, name: &str, join: &[&str]) -> (LocalServer, Strin
 }
 
 #[test]
-fn answers_are_those_of_etcd() {
+fn responses_match_those_of_etcd() {
     let Some(programs) = programs() else { return };
     let dir = TempDir::new("etcdctl");
     let etcd = Etcd::start(&programs, &dir.path("etcd"), None);
@@ -245,8 +245,8 @@ fn answers_are_those_of_etcd() {
     let object = "/registry/configmaps/default/settings";
     let value = client.run(&["get", object, "--print-value-only"], None).expect("an object");
     assert!(value.starts_with("k8s\0") && value.contains("xyzzy"), "{value:?}");
-    let refused = client.run(&["put", object, "x"], None).expect_err("objects are read-only").to_string();
-    assert!(refused.contains("change them through the Kubernetes API"), "{refused}");
+    let error = client.run(&["put", object, "x"], None).expect_err("objects are read-only").to_string();
+    assert!(error.contains("change them through the Kubernetes API"), "{error}");
     let without_certificate = etcdctl(&programs, &["--endpoints", &url, "--insecure-skip-tls-verify"]);
     without_certificate.run(&["get", "key/a"], None).expect_err("a certificate is required");
 }
@@ -272,18 +272,18 @@ fn roles_grant_access() {
     anna.run(&["put", "key/a", "1"], None).expect("her role allows it");
     let file = dir.path("refused.db");
     let save = ["snapshot", "save", &file];
-    for refused in [&["get", "/registry/pods/", "--prefix"][..], &["member", "list"], &save] {
-        let error = anna.run(refused, None).expect_err("no role allows it").to_string();
-        assert!(error.contains("etcdserver: permission denied"), "{refused:?}: {error}");
+    for denied_args in [&["get", "/registry/pods/", "--prefix"][..], &["member", "list"], &save] {
+        let error = anna.run(denied_args, None).expect_err("no role allows it").to_string();
+        assert!(error.contains("etcdserver: permission denied"), "{denied_args:?}: {error}");
     }
 }
 
 /// Runs a command for all members and returns one part of each answer.
-fn all_endpoints(client: &Kubectl, args: &[&str], part: &str) -> anyhow::Result<Vec<Value>> {
-    let answers = client.run(&[&["endpoint"][..], args, &["--cluster", "-w", "json"]].concat(), None)?;
-    let answers: Vec<Value> = serde_json::from_str(&answers)?;
-    ensure(answers.len() == 3, || format!("{answers:?}"))?;
-    Ok(answers.into_iter().map(|mut answer| answer[part].take()).collect())
+fn all_endpoints(client: &Kubectl, args: &[&str], field: &str) -> anyhow::Result<Vec<Value>> {
+    let responses = client.run(&[&["endpoint"][..], args, &["--cluster", "-w", "json"]].concat(), None)?;
+    let responses: Vec<Value> = serde_json::from_str(&responses)?;
+    ensure(responses.len() == 3, || format!("{responses:?}"))?;
+    Ok(responses.into_iter().map(|mut response| response[field].take()).collect())
 }
 
 #[test]
@@ -314,7 +314,10 @@ fn members_agree_and_snapshots_have_all_keys() {
     let revision = format!("--rev={}", put["header"]["revision"]);
     let hashes =
         eventually("all members have the revision", || all_endpoints(&client, &["hashkv", &revision], "HashKV"));
-    assert!(hashes.iter().all(|answer| answer["hash"].is_u64() && answer["hash"] == hashes[0]["hash"]), "{hashes:?}");
+    assert!(
+        hashes.iter().all(|response| response["hash"].is_u64() && response["hash"] == hashes[0]["hash"]),
+        "{hashes:?}"
+    );
 
     let snapshot = dir.path("snapshot.db");
     client.run(&["snapshot", "save", &snapshot], None).expect("a snapshot");

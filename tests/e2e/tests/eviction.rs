@@ -27,29 +27,29 @@ fn pods_stay_on_a_tainted_node_as_long_as_they_tolerate_it() {
     let ns = Namespace::new("taint");
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).unwrap();
     let key = format!("example.com/{}", ns.name());
-    let pod = |name: &str, limit: Option<&str>| {
-        let toleration =
-            limit.map(|l| format!("  tolerations: [{{ key: {key}, operator: Exists, effect: NoExecute{l} }}]\n"));
-        let here = format!("  nodeSelector: {{ kubernetes.io/hostname: {node} }}\n");
-        ns.apply(&(shell_pod(name, "sleep 600") + &here + &toleration.unwrap_or_default()));
+    let pod = |name: &str, seconds_field: Option<&str>| {
+        let toleration = seconds_field
+            .map(|l| format!("  tolerations: [{{ key: {key}, operator: Exists, effect: NoExecute{l} }}]\n"));
+        let node_selector = format!("  nodeSelector: {{ kubernetes.io/hostname: {node} }}\n");
+        ns.apply(&(shell_pod(name, "sleep 600") + &node_selector + &toleration.unwrap_or_default()));
     };
     pod("brittle", None);
     pod("brief", Some(", tolerationSeconds: 5"));
     pod("patient", Some(""));
     ["brittle", "brief", "patient"].iter().for_each(|name| ns.wait_until_ready(name));
 
-    let begun = Instant::now();
+    let start = Instant::now();
     let _taint = Taint::add(&node, &key);
-    let gone = |name: &str| {
+    let wait_until_evicted = |name: &str| {
         eventually(name, || {
-            let left = ns.kubectl(&["get", "pods", "-o", "name"])?;
-            ensure(!left.contains(name), || left.clone())
+            let remaining = ns.kubectl(&["get", "pods", "-o", "name"])?;
+            ensure(!remaining.contains(name), || remaining.clone())
         });
-        begun.elapsed()
+        start.elapsed()
     };
-    gone("brittle");
+    wait_until_evicted("brittle");
     // The remaining time is counted in whole seconds.
-    assert!(gone("brief") > Duration::from_secs(4));
+    assert!(wait_until_evicted("brief") > Duration::from_secs(4));
     assert_eq!(ns.jsonpath(&["pod", "patient"], "{.status.phase}{.metadata.deletionTimestamp}").unwrap(), "Running");
     eventually("an event reports it", || {
         let events = ns.kubectl(&["get", "events", "--field-selector", "reason=TaintManagerEviction"])?;

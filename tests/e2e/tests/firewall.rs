@@ -20,23 +20,23 @@ struct Firewall {
 
 impl Firewall {
     fn run(&self, command: &str) {
-        let done = Command::new("nsenter").args([&format!("--net={}", self.netns), "sh", "-c", command]).status();
-        assert!(done.expect("nsenter").success(), "{command}");
+        let status = Command::new("nsenter").args([&format!("--net={}", self.netns), "sh", "-c", command]).status();
+        assert!(status.expect("nsenter").success(), "{command}");
     }
 }
 
 impl Drop for Firewall {
     fn drop(&mut self) {
         let flush = "iptables -F INPUT; iptables -F FORWARD";
-        let done = Command::new("nsenter").args([&format!("--net={}", self.netns), "sh", "-c", flush]).status();
-        if !done.is_ok_and(|done| done.success()) {
+        let status = Command::new("nsenter").args([&format!("--net={}", self.netns), "sh", "-c", flush]).status();
+        if !status.is_ok_and(|status| status.success()) {
             eprintln!("the firewall's rules are left in {}", self.netns);
         }
     }
 }
 
 #[test]
-fn a_firewall_that_rejects_is_named_with_a_remedy_that_works() {
+fn net_check_reports_a_rejecting_firewall_with_a_working_remedy() {
     let [Ok(kybern), Ok(cluster), Ok(kubeconfig)] = ["KYBERN", "KYBERN_NAME", "KUBECONFIG"].map(std::env::var) else {
         return eprintln!("skipped: this is no dev cluster");
     };
@@ -44,34 +44,34 @@ fn a_firewall_that_rejects_is_named_with_a_remedy_that_works() {
         return eprintln!("skipped: there is no iptables");
     }
     let check = || {
-        let done = Command::new(&kybern).args(["net", "check", "--kubeconfig", &kubeconfig]).output()?;
-        anyhow::Ok((done.status.success(), String::from_utf8_lossy(&done.stdout).into_owned()))
+        let output = Command::new(&kybern).args(["net", "check", "--kubeconfig", &kubeconfig]).output()?;
+        anyhow::Ok((output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned()))
     };
-    let (whole, said) = check().expect("kybern net check");
-    assert!(whole, "{said}");
+    let (passed, report) = check().expect("kybern net check");
+    assert!(passed, "{report}");
 
     let firewall = Firewall { netns: node_netns(&cluster, "node-1") };
     RULES.iter().for_each(|rule| firewall.run(&format!("iptables -A {rule}")));
-    let said = eventually("the agent opens FORWARD for pods, and INPUT is left to its owner", || {
-        let (_, said) = check()?;
-        ensure(!said.contains("the chain FORWARD") && said.contains("the chain INPUT"), || said.clone())?;
-        Ok(said)
+    let report = eventually("the agent opens FORWARD for pods, and INPUT is left to its owner", || {
+        let (_, report) = check()?;
+        ensure(!report.contains("the chain FORWARD") && report.contains("the chain INPUT"), || report.clone())?;
+        Ok(report)
     });
     let cause = "iptables blocks it in the chain INPUT; run: iptables -I INPUT -s 10.42.0.0/16 -j ACCEPT";
     assert!(
-        said.contains(&format!("FAIL  node-1: pods cannot reach the cluster's DNS (10.43.0.10): {cause}\n")),
-        "{said}"
+        report.contains(&format!("FAIL  node-1: pods cannot reach the cluster's DNS (10.43.0.10): {cause}\n")),
+        "{report}"
     );
-    assert!(said.contains("FAIL  node-1: cannot resolve kubernetes.default.svc.cluster.local.: DNS: "), "{said}");
-    if said.contains("node-2") {
+    assert!(report.contains("FAIL  node-1: cannot resolve kubernetes.default.svc.cluster.local.: DNS: "), "{report}");
+    if report.contains("node-2") {
         assert!(
-            said.contains("FAIL  node-1: other nodes cannot reach the pod network of this node (UDP port 8472)"),
-            "{said}"
+            report.contains("FAIL  node-1: other nodes cannot reach the pod network of this node (UDP port 8472)"),
+            "{report}"
         );
     }
 
-    let remedies = said.lines().filter_map(|line| line.split_once("; run: ")).map(|(_, command)| command);
+    let remedies = report.lines().filter_map(|line| line.split_once("; run: ")).map(|(_, command)| command);
     remedies.for_each(|command| firewall.run(command));
-    let (whole, said) = check().expect("kybern net check");
-    assert!(whole, "{said}");
+    let (passed, report) = check().expect("kybern net check");
+    assert!(passed, "{report}");
 }

@@ -80,12 +80,14 @@ fn test_helm(variable: &str, prefix: &str) {
     ns.run(&["delete", &plural, "first", "--timeout=60s"]);
     release.run("uninstall", &[]).unwrap();
     eventually("nothing of the release is left", || {
-        let own = ns.kubectl(&["get", "deployments,pods,services,roles,rolebindings", "-o", "name"])?;
+        let namespaced = ns.kubectl(&["get", "deployments,pods,services,roles,rolebindings", "-o", "name"])?;
         let kinds = "mutatingwebhookconfigurations,validatingwebhookconfigurations,clusterroles,clusterrolebindings";
-        let all = run(&["get", kinds, "-o", "name"], None)?;
-        let left: Vec<&str> =
-            own.lines().chain(all.lines().filter(|l| l.ends_with(&greetings.registration()))).collect();
-        ensure(left.is_empty(), || left.join(" "))
+        let cluster_scoped = run(&["get", kinds, "-o", "name"], None)?;
+        let remaining: Vec<&str> = namespaced
+            .lines()
+            .chain(cluster_scoped.lines().filter(|l| l.ends_with(&greetings.registration())))
+            .collect();
+        ensure(remaining.is_empty(), || remaining.join(" "))
     });
     let definition = run(&["get", "crd", &plural, "-o", "name"], None).unwrap();
     assert!(definition.contains(&plural), "Helm never deletes a definition in crds/");

@@ -3,7 +3,7 @@
 use kybern_e2e::{Kybern, Namespace, ensure, eventually};
 
 #[test]
-fn changes_of_an_object_have_their_fields_managers_and_users() {
+fn history_shows_changed_fields_managers_and_users() {
     let (Some(kybern), Ok(cluster)) = (Kybern::from_env(), std::env::var("KYBERN_NAME")) else {
         eprintln!("skipped: KYBERN or KYBERN_NAME is not set");
         return;
@@ -13,17 +13,17 @@ fn changes_of_an_object_have_their_fields_managers_and_users() {
     let first = ns.jsonpath(&["configmap", "settings"], "{.metadata.resourceVersion}").expect("its revision");
     let blue = r#"{"data":{"color":"blue"}}"#;
     ns.run(&["patch", "configmap", "settings", "--field-manager=painter", "--patch", blue]);
-    let history = |more: &[&str]| {
+    let history = |extra_args: &[&str]| {
         let object = ["history", "configmap/settings", "-n", ns.name(), "--kubeconfig", &kybern.kubeconfig];
-        kybern.run(&[&object[..], more].concat()).expect("its history")
+        kybern.run(&[&object[..], extra_args].concat()).expect("its history")
     };
     let changes = history(&[]);
-    let place = |text: &str| changes.find(text).unwrap_or_else(|| panic!("{text} in {changes}"));
+    let position = |text: &str| changes.find(text).unwrap_or_else(|| panic!("{text} in {changes}"));
     let newest_first = [
-        place("updated by painter"),
-        place(r#"data.color: "red" -> "blue""#),
-        place(&format!("\n{first} ")),
-        place("created by kubectl-create"),
+        position("updated by painter"),
+        position(r#"data.color: "red" -> "blue""#),
+        position(&format!("\n{first} ")),
+        position("created by kubectl-create"),
     ];
     assert!(newest_first.is_sorted(), "{changes}");
     assert!(history(&["--revision", &first]).contains("color: red"));

@@ -4,10 +4,10 @@ use kybern_e2e::{Namespace, ensure, eventually, shell_pod};
 use std::time::{Duration, Instant};
 
 /// Starts a pod that prints a message when it receives SIGTERM, with a shell command as its preStop hook.
-fn start_registry(ns: &Namespace, grace: u32, before: &str) {
-    let listens = "trap 'echo asked; exit 0' TERM; echo up; while :; do sleep 0.1; done";
-    let pod = shell_pod("p", listens).replace("PeriodSeconds: 1", &format!("PeriodSeconds: {grace}"));
-    let command = serde_json::Value::from(before);
+fn start_pod_with_hook(ns: &Namespace, grace: u32, hook: &str) {
+    let script = "trap 'echo asked; exit 0' TERM; echo up; while :; do sleep 0.1; done";
+    let pod = shell_pod("p", script).replace("PeriodSeconds: 1", &format!("PeriodSeconds: {grace}"));
+    let command = serde_json::Value::from(hook);
     ns.apply(&format!(
         "{pod}    lifecycle: {{ preStop: {{ exec: {{ command: [\"/bin/sh\", \"-c\", {command}] }} }} }}\n"
     ));
@@ -15,10 +15,10 @@ fn start_registry(ns: &Namespace, grace: u32, before: &str) {
 }
 
 #[test]
-fn a_container_is_asked_to_end_when_its_hook_is_done() {
+fn a_container_gets_sigterm_after_its_pre_stop_hook() {
     let ns = Namespace::new("prestop");
     // The hook writes to the container's standard output.
-    start_registry(&ns, 30, "echo first > /proc/1/fd/1; sleep 1; echo then > /proc/1/fd/1");
+    start_pod_with_hook(&ns, 30, "echo first > /proc/1/fd/1; sleep 1; echo then > /proc/1/fd/1");
     let follow = ns.background(&["logs", "-f", "p"]);
     eventually("the log is followed", || ensure(follow.output_so_far().contains("up"), || follow.output_so_far()));
     ns.run(&["delete", "pod", "p"]);
@@ -29,11 +29,11 @@ fn a_container_is_asked_to_end_when_its_hook_is_done() {
 }
 
 #[test]
-fn a_hook_that_does_not_end_has_no_more_time_than_its_pod() {
+fn a_hanging_pre_stop_hook_is_limited_by_the_grace_period() {
     let ns = Namespace::new("endless");
-    start_registry(&ns, 3, "sleep 600");
-    let begun = Instant::now();
+    start_pod_with_hook(&ns, 3, "sleep 600");
+    let start = Instant::now();
     ns.run(&["delete", "pod", "p"]);
-    let took = begun.elapsed();
-    assert!((Duration::from_millis(2500)..Duration::from_secs(25)).contains(&took), "{took:?}");
+    let elapsed = start.elapsed();
+    assert!((Duration::from_millis(2500)..Duration::from_secs(25)).contains(&elapsed), "{elapsed:?}");
 }

@@ -59,22 +59,22 @@ fn run_script(dir: &TempDir, config: &str, script: &str) -> anyhow::Result<Strin
         .env("PATH", path)
         .env("KUBECONFIG", config);
     let out = shell.output()?;
-    let said = [&out.stdout, &out.stderr].map(|s| String::from_utf8_lossy(s).into_owned()).concat();
-    ensure(out.status.success(), || format!("{script}\n{said}"))?;
-    Ok(said)
+    let output = [&out.stdout, &out.stderr].map(|s| String::from_utf8_lossy(s).into_owned()).concat();
+    ensure(out.status.success(), || format!("{script}\n{output}"))?;
+    Ok(output)
 }
 
 /// Follows the tutorial in Kubernetes' documentation.
 #[test]
-fn the_documented_way_from_a_key_to_a_working_user() {
+fn the_documented_csr_tutorial_creates_a_working_user() {
     let (ns, dir) = (Namespace::new("csr"), TempDir::new("csr"));
     let config = documented_kubeconfig(&dir, ns.name());
-    let types = |script: &str| run_script(&dir, &config, script).unwrap();
-    types("kubectl delete csr myuser --ignore-not-found");
-    types(r#"openssl genrsa -out myuser.key 3072"#);
-    types(r#"openssl req -new -key myuser.key -out myuser.csr -subj "/CN=myuser""#);
-    let request = types(r#"cat myuser.csr | base64 | tr -d "\n""#);
-    let applied = types(&format!(
+    let shell = |script: &str| run_script(&dir, &config, script).unwrap();
+    shell("kubectl delete csr myuser --ignore-not-found");
+    shell(r#"openssl genrsa -out myuser.key 3072"#);
+    shell(r#"openssl req -new -key myuser.key -out myuser.csr -subj "/CN=myuser""#);
+    let request = shell(r#"cat myuser.csr | base64 | tr -d "\n""#);
+    let applied = shell(&format!(
         r#"cat <<EOF | kubectl apply -f -
 apiVersion: certificates.k8s.io/v1
 kind: CertificateSigningRequest
@@ -90,52 +90,52 @@ spec:
 EOF"#
     ));
     assert_eq!(applied.trim(), "certificatesigningrequest.certificates.k8s.io/myuser created");
-    let listed = types("kubectl get csr");
-    let line = listed.lines().find(|l| l.starts_with("myuser")).expect("it is listed");
+    let table = shell("kubectl get csr");
+    let line = table.lines().find(|l| l.starts_with("myuser")).expect("it is listed");
     assert!(
         line.contains("kubernetes.io/kube-apiserver-client") && line.contains("24h") && line.ends_with("Pending"),
         "{line}"
     );
-    let approved = types("kubectl certificate approve myuser");
+    let approved = shell("kubectl certificate approve myuser");
     assert_eq!(approved.trim(), "certificatesigningrequest.certificates.k8s.io/myuser approved");
     eventually("it is signed", || {
         run_script(&dir, &config, "kubectl get csr/myuser -o yaml | grep '^  certificate: '")
     });
-    assert!(types("kubectl get csr myuser").contains("Approved,Issued"));
-    types(r#"kubectl get csr myuser -o jsonpath='{.status.certificate}'| base64 -d > myuser.crt"#);
-    let shown = types("openssl x509 -in myuser.crt -noout -subject -enddate -checkend 82800");
-    assert!(shown.contains("myuser") && shown.contains("will not expire"), "{shown}");
+    assert!(shell("kubectl get csr myuser").contains("Approved,Issued"));
+    shell(r#"kubectl get csr myuser -o jsonpath='{.status.certificate}'| base64 -d > myuser.crt"#);
+    let certificate = shell("openssl x509 -in myuser.crt -noout -subject -enddate -checkend 82800");
+    assert!(certificate.contains("myuser") && certificate.contains("will not expire"), "{certificate}");
     assert!(
         run_script(&dir, &config, "openssl x509 -in myuser.crt -noout -checkend 90000").is_err(),
         "for one day only"
     );
 
-    types(
+    shell(
         "kubectl create role developer --verb=create --verb=get --verb=list --verb=update --verb=delete --resource=pods",
     );
-    types("kubectl create rolebinding developer-binding-myuser --role=developer --user=myuser");
-    types(
+    shell("kubectl create rolebinding developer-binding-myuser --role=developer --user=myuser");
+    shell(
         "kubectl config set-credentials myuser --client-key=myuser.key --client-certificate=myuser.crt --embed-certs=true",
     );
-    types("kubectl config set-context myuser --cluster=kubernetes --user=myuser");
-    types("kubectl config use-context myuser");
-    assert!(types("kubectl auth whoami").contains("myuser"));
-    types(&format!("kubectl config set-context --current --namespace={}", ns.name()));
+    shell("kubectl config set-context myuser --cluster=kubernetes --user=myuser");
+    shell("kubectl config use-context myuser");
+    assert!(shell("kubectl auth whoami").contains("myuser"));
+    shell(&format!("kubectl config set-context --current --namespace={}", ns.name()));
     let pods = eventually("the role takes effect", || run_script(&dir, &config, "kubectl get pods"));
     assert!(pods.contains("No resources found"), "{pods}");
-    let refused =
+    let error_of =
         |script: &str| format!("{:#}", run_script(&dir, &config, script).expect_err("the role does not say so"));
-    let text = refused("kubectl get secrets");
+    let text = error_of("kubectl get secrets");
     assert!(
         text.contains(r#"(Forbidden): secrets is forbidden: User "myuser" cannot list resource "secrets""#),
         "{text}"
     );
-    assert!(refused("kubectl get pods -n default").contains(r#"in the namespace "default""#));
+    assert!(error_of("kubectl get pods -n default").contains(r#"in the namespace "default""#));
     run(&["delete", "csr", "myuser"], None).unwrap();
 }
 
 #[test]
-fn a_new_cluster_passes_what_a_hardening_guide_asks() {
+fn a_new_cluster_passes_the_security_checks() {
     let (Ok(program), Ok(cluster)) = (std::env::var("KYBERN"), std::env::var("KYBERN_NAME")) else {
         eprintln!("skipped: KYBERN is not set");
         return;
@@ -143,13 +143,13 @@ fn a_new_cluster_passes_what_a_hardening_guide_asks() {
     let data = format!("/var/lib/kybern/dev/{cluster}/server-1");
     // `KUBECONFIG` selects the administrator's kubeconfig.
     let out = Command::new(program).args(["doctor", "--security", "--data-dir", &data]).output().expect("kybern");
-    let said = [&out.stdout, &out.stderr].map(|s| String::from_utf8_lossy(s).into_owned()).concat();
-    let passed = said.lines().filter(|line| line.starts_with("pass ")).count();
-    assert!(out.status.success() && !said.contains("FAIL") && passed >= 7, "{said}");
+    let output = [&out.stdout, &out.stderr].map(|s| String::from_utf8_lossy(s).into_owned()).concat();
+    let passed = output.lines().filter(|line| line.starts_with("pass ")).count();
+    assert!(out.status.success() && !output.contains("FAIL") && passed >= 7, "{output}");
 }
 
 #[test]
-fn a_certificate_of_a_foreign_authority_is_unauthorized() {
+fn a_certificate_from_an_unknown_ca_is_unauthorized() {
     let dir = TempDir::new("foreign");
     let (key, certificate) = (dir.path("k"), dir.path("c"));
     openssl(&[
@@ -206,7 +206,7 @@ fn request_from_pod(ns: &Namespace, credentials: &str, path: &str) -> anyhow::Re
 }
 
 #[test]
-fn from_inside_a_pod_the_token_opens_what_its_roles_do_and_nothing_opens_without() {
+fn requests_from_a_pod_need_a_token_and_are_limited_by_its_roles() {
     let ns = Namespace::new("frompod");
     ns.run(&["create", "serviceaccount", "web"]);
     ns.run(&["create", "role", "pods", "--verb=get,list", "--resource=pods"]);
@@ -214,28 +214,32 @@ fn from_inside_a_pod_the_token_opens_what_its_roles_do_and_nothing_opens_without
     ns.apply(&pod_with_client("web"));
     ns.wait_until_ready("client");
     let path = |resource: &str| format!("/api/v1/namespaces/{}/{resource}", ns.name());
-    let with = r#"--token "$(cat token)""#;
-    let seen = eventually("the role takes effect", || request_from_pod(&ns, with, &path("pods")));
-    assert!(seen.contains(r#""kind":"PodList""#) && seen.contains(r#""name":"client""#), "{seen}");
-    let told =
+    let with_token = r#"--token "$(cat token)""#;
+    let pods = eventually("the role takes effect", || request_from_pod(&ns, with_token, &path("pods")));
+    assert!(pods.contains(r#""kind":"PodList""#) && pods.contains(r#""name":"client""#), "{pods}");
+    let error_of =
         |credentials: &str, path: &str| format!("{:#}", request_from_pod(&ns, credentials, path).expect_err(path));
-    let text = told(with, &path("secrets"));
+    let text = error_of(with_token, &path("secrets"));
     let user = format!("system:serviceaccount:{}:web", ns.name());
     assert!(text.contains("(Forbidden)") && text.contains(&user), "{text}");
     // There is no anonymous user, although older documents show "Forbidden" for system:anonymous. kubectl
     // requires some credentials: the API ignores a username and a password.
-    let without = "--username nobody --password none";
-    for of_nobody in [path("pods"), "/api".to_owned()] {
-        let text = told(without, &of_nobody);
+    let without_token = "--username nobody --password none";
+    for request_path in [path("pods"), "/api".to_owned()] {
+        let text = error_of(without_token, &request_path);
         assert!(text.contains("Unauthorized") || text.contains("must be logged in"), "{text}");
     }
-    assert_eq!(request_from_pod(&ns, without, "/healthz").unwrap().trim(), "ok", "health checks need no credentials");
-    let text = told(r#"--token "$(cat token)x""#, &path("pods"));
+    assert_eq!(
+        request_from_pod(&ns, without_token, "/healthz").unwrap().trim(),
+        "ok",
+        "health checks need no credentials"
+    );
+    let text = error_of(r#"--token "$(cat token)x""#, &path("pods"));
     assert!(text.contains("Unauthorized") || text.contains("must be logged in"), "{text}");
 }
 
 #[test]
-fn a_pods_token_is_its_accounts_and_opens_what_its_roles_do() {
+fn a_mounted_token_authenticates_as_the_service_account_until_the_pod_is_deleted() {
     let (ns, dir) = (Namespace::new("inpod"), TempDir::new("inpod"));
     ns.run(&["create", "serviceaccount", "web"]);
     ns.run(&["create", "role", "pods", "--verb=get,list", "--resource=pods"]);
@@ -246,23 +250,23 @@ fn a_pods_token_is_its_accounts_and_opens_what_its_roles_do() {
     let mounted = ns.run(&["exec", "client", "--", "ls", mount]);
     assert_eq!(mounted.split_whitespace().collect::<Vec<_>>(), ["ca.crt", "namespace", "token"]);
     let token = ns.run(&["exec", "client", "--", "cat", &format!("{mount}/token")]);
-    let ask = |token: &str, resource: &str| {
+    let get = |token: &str, resource: &str| {
         let config = kubeconfig(&dir, &["--token", token]);
         run(&["--kubeconfig", &config, "-n", ns.name(), "get", resource, "-o", "name"], None)
     };
-    let seen = eventually("the account's role takes effect", || ask(&token, "pods"));
-    assert_eq!(seen.trim(), "pod/client");
-    let text = format!("{:#}", ask(&token, "secrets").unwrap_err());
+    let pods = eventually("the account's role takes effect", || get(&token, "pods"));
+    assert_eq!(pods.trim(), "pod/client");
+    let text = format!("{:#}", get(&token, "secrets").unwrap_err());
     assert!(text.contains("(Forbidden)") && text.contains(&format!("serviceaccount:{}:web", ns.name())), "{text}");
     let forged = format!("{}AAAA", &token[..token.len() - 4]);
-    let text = format!("{:#}", ask(&forged, "pods").unwrap_err());
+    let text = format!("{:#}", get(&forged, "pods").unwrap_err());
     assert!(text.contains("Unauthorized") || text.contains("must be logged in"), "{text}");
     // A token becomes invalid when the object to which it is bound is deleted.
     ns.run(&["delete", "pod", "client"]);
     eventually("the token is invalid after the deletion of its pod", || {
-        let refused = ask(&token, "pods")
+        let is_rejected = get(&token, "pods")
             .is_err_and(|e| format!("{e:#}").contains("nauthorized") || format!("{e:#}").contains("logged in"));
-        ensure(refused, || "still accepted".into())
+        ensure(is_rejected, || "still accepted".into())
     });
 }
 
@@ -300,17 +304,18 @@ fn curl_from_inside_a_pod_as_documented() {
     ns.wait_until_ready("client");
     let curl = "curl() { l=$(echo /host/lib*/*-linux-gnu /host/usr/lib/*-linux-gnu | tr ' ' :); \
                 $(echo /host/usr/lib/*-linux-gnu/ld-linux-* | cut -d' ' -f1) --library-path $l /host/usr/bin/curl -sS \"$@\"; }";
-    let said = ns.run(&["exec", "client", "--", "sh", "-c", &format!("{curl}\n{CURL_SCRIPT}")]);
-    let (with, without) = said.split_once("without:").expect("two answers");
-    let answer = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap_or_else(|e| panic!("{e}: {said}"));
-    assert_eq!(answer(with)["kind"], "APIVersions", "{said}");
-    assert_eq!(answer(with)["versions"], serde_json::json!(["v1"]));
-    assert_eq!(answer(without)["code"], 401, "{said}");
+    let output = ns.run(&["exec", "client", "--", "sh", "-c", &format!("{curl}\n{CURL_SCRIPT}")]);
+    let (with_token, without_token) = output.split_once("without:").expect("two answers");
+    let parse =
+        |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap_or_else(|e| panic!("{e}: {output}"));
+    assert_eq!(parse(with_token)["kind"], "APIVersions", "{output}");
+    assert_eq!(parse(with_token)["versions"], serde_json::json!(["v1"]));
+    assert_eq!(parse(without_token)["code"], 401, "{output}");
 }
 
 /// The documented way to create a token that does not expire.
 #[test]
-fn a_secret_is_filled_with_its_accounts_token_and_takes_it_along() {
+fn a_token_secret_is_populated_and_deleted_with_its_service_account() {
     let (ns, dir) = (Namespace::new("tokensecret"), TempDir::new("tokensecret"));
     ns.apply(
         "
@@ -337,14 +342,14 @@ type: kubernetes.io/service-account-token
         ensure(!token.is_empty(), || "not yet".into()).map(|()| token)
     });
     assert!(data("ca\\.crt").starts_with("-----BEGIN CERTIFICATE-----"));
-    let who = || {
+    let whoami = || {
         let config = kubeconfig(&dir, &["--token", &token]);
         run(&["--kubeconfig", &config, "auth", "whoami", "-o", "jsonpath={.status.userInfo.username}"], None)
     };
-    assert_eq!(who().unwrap(), format!("system:serviceaccount:{}:build-robot", ns.name()));
+    assert_eq!(whoami().unwrap(), format!("system:serviceaccount:{}:build-robot", ns.name()));
     ns.run(&["delete", "serviceaccount", "build-robot"]);
     eventually("the token is invalid after the deletion of its account", || {
-        ensure(who().is_err(), || "still accepted".into())
+        ensure(whoami().is_err(), || "still accepted".into())
     });
     eventually("and the Secret is gone", || {
         ensure(ns.kubectl(&["get", "secret", "build-robot-secret"]).is_err(), || "still there".into())

@@ -16,15 +16,15 @@ fn curl(args: &[&str]) -> Result<String> {
 }
 
 /// Fetches a page of a host through a node. The status must be 200.
-fn fetch_page(node: &str, host: &str, path: &str, more: &[&str]) -> Result<String> {
-    let scheme = if more.contains(&"--cacert") { "https" } else { "http" };
+fn fetch_page(node: &str, host: &str, path: &str, extra: &[&str]) -> Result<String> {
+    let scheme = if extra.contains(&"--cacert") { "https" } else { "http" };
     let port = if scheme == "https" { 443 } else { 80 };
     let (resolve, url) = (format!("{host}:{port}:{node}"), format!("{scheme}://{host}{path}"));
-    let args = [&["--fail", "--noproxy", "*", "--resolve", &resolve, &url], more].concat();
+    let args = [&["--fail", "--noproxy", "*", "--resolve", &resolve, &url], extra].concat();
     curl(&args)
 }
 
-fn wait_for_rollout(node: &str, host: &str, path: &str) -> Result<String> {
+fn fetch_status(node: &str, host: &str, path: &str) -> Result<String> {
     let (resolve, url) = (format!("{host}:80:{node}"), format!("http://{host}{path}"));
     curl(&["--noproxy", "*", "--resolve", &resolve, "-o", "/dev/null", "-w", "%{http_code} %{redirect_url}", &url])
 }
@@ -38,7 +38,7 @@ fn node_addresses() -> Vec<String> {
     all.into_iter().map(|a| if a.contains(':') { format!("[{a}]") } else { a }).collect()
 }
 
-fn ingress(name: &str, host: &str, service: &str, more: &str) -> String {
+fn ingress(name: &str, host: &str, service: &str, extra: &str) -> String {
     format!(
         r#"
 apiVersion: networking.k8s.io/v1
@@ -48,7 +48,7 @@ spec:
   rules:
   - host: {host}
     http: {{ paths: [{{ path: /, pathType: Prefix, backend: {{ service: {{ name: {service}, port: {{ number: 80 }} }} }} }}] }}
-{more}
+{extra}
 "#
     )
 }
@@ -60,13 +60,13 @@ fn deploy_service(ns: &Namespace, name: &str) {
 }
 
 /// Stores a self-signed certificate for a host in the Secret `cert`. Returns the certificate's path.
-fn create_certificate(ns: &Namespace, dir: &TempDir, round: &str, host: &str) -> String {
-    let (key, certificate) = (dir.path(&format!("{round}.key")), dir.path(&format!("{round}.crt")));
-    let (subject, name) = (format!("/CN={host}/O={round}"), format!("subjectAltName=DNS:{host}"));
+fn create_certificate(ns: &Namespace, dir: &TempDir, label: &str, host: &str) -> String {
+    let (key, certificate) = (dir.path(&format!("{label}.key")), dir.path(&format!("{label}.crt")));
+    let (subject, name) = (format!("/CN={host}/O={label}"), format!("subjectAltName=DNS:{host}"));
     let request = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
     let names = ["-subj", &subject, "-addext", &name, "-days", "1", "-keyout", &key, "-out", &certificate];
-    let made = Command::new("openssl").args(request).args(names).output().expect("openssl");
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let output = Command::new("openssl").args(request).args(names).output().expect("openssl");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let (key, file) = (format!("--key={key}"), format!("--cert={certificate}"));
     let secret = ns.run(&["create", "secret", "tls", "cert", &key, &file, "--dry-run=client", "-o", "yaml"]);
     ns.apply(&secret);
@@ -74,13 +74,13 @@ fn create_certificate(ns: &Namespace, dir: &TempDir, round: &str, host: &str) ->
 }
 
 #[test]
-fn hosts_lead_to_their_services_on_every_node() {
+fn hosts_are_routed_to_their_services_on_every_node() {
     let ns = Namespace::new("ingress");
     deploy_service(&ns, "one");
     deploy_service(&ns, "two");
     let (one, two) = (format!("one.{}.test", ns.name()), format!("two.{}.test", ns.name()));
-    let said = ns.apply(&(ingress("one", &one, "one", "") + "---" + &ingress("two", &two, "two", "")));
-    assert!(said.contains("ingress.networking.k8s.io/one created") && !said.contains("Warning"), "{said}");
+    let output = ns.apply(&(ingress("one", &one, "one", "") + "---" + &ingress("two", &two, "two", "")));
+    assert!(output.contains("ingress.networking.k8s.io/one created") && !output.contains("Warning"), "{output}");
     assert_eq!(ns.jsonpath(&["ingress", "one"], "{.spec.ingressClassName}").unwrap(), "kybern", "the default class");
     let nodes = node_addresses();
     for node in &nodes {
@@ -88,26 +88,28 @@ fn hosts_lead_to_their_services_on_every_node() {
             let page = eventually("the host is served", || fetch_page(node, host, "/", &[]));
             assert!(page.starts_with(service), "{node} {host}: {page}");
         }
-        assert_eq!(wait_for_rollout(node, "nobody.test", "/").unwrap().trim(), "404");
+        assert_eq!(fetch_status(node, "nobody.test", "/").unwrap().trim(), "404");
     }
-    let all = nodes.join(",").replace(['[', ']'], "");
+    let expected_addresses = nodes.join(",").replace(['[', ']'], "");
     eventually("the status has the nodes' addresses", || {
         let table = ns.run(&["get", "ingress", "one", "--no-headers"]);
-        ensure(table_cells(&table)[..4] == ["one", "kybern", one.as_str(), all.as_str()], || table.clone())
+        ensure(table_cells(&table)[..4] == ["one", "kybern", one.as_str(), expected_addresses.as_str()], || {
+            table.clone()
+        })
     });
 
     // No request fails during a rolling update.
     ns.run(&["set", "env", "deployment/one", "ROUND=2"]);
-    let mut lost = Vec::new();
-    let rolled = || ns.kubectl(&["rollout", "status", "deployment/one", "--watch=false"]).unwrap();
-    while !rolled().contains("successfully rolled out") {
-        lost.extend(nodes.iter().filter_map(|node| fetch_page(node, &one, "/", &[]).err()));
+    let mut failures = Vec::new();
+    let rollout_status = || ns.kubectl(&["rollout", "status", "deployment/one", "--watch=false"]).unwrap();
+    while !rollout_status().contains("successfully rolled out") {
+        failures.extend(nodes.iter().filter_map(|node| fetch_page(node, &one, "/", &[]).err()));
     }
-    assert!(lost.is_empty(), "{lost:?}");
+    assert!(failures.is_empty(), "{failures:?}");
 
     ns.run(&["delete", "ingress", "two"]);
     eventually("the host is no longer served", || {
-        let status = wait_for_rollout(&nodes[0], &two, "/")?;
+        let status = fetch_status(&nodes[0], &two, "/")?;
         ensure(status.trim() == "404", || status.clone())
     });
     assert!(fetch_page(&nodes[0], &one, "/", &[]).is_ok(), "the other is");
@@ -122,17 +124,18 @@ fn certificates_come_from_secrets_and_change_live() {
     let old = create_certificate(&ns, &dir, "old", &host);
     ns.apply(&ingress("web", &host, "web", &format!("  tls: [{{ hosts: [{host}], secretName: cert }}]")));
     let nodes = node_addresses();
-    let trusting = |node: &str, certificate: &str| fetch_page(node, &host, "/", &["--cacert", certificate, "--http2"]);
+    let fetch_with_ca =
+        |node: &str, certificate: &str| fetch_page(node, &host, "/", &["--cacert", certificate, "--http2"]);
     for node in &nodes {
-        let page = eventually("the certificate is shown", || trusting(node, &old));
+        let page = eventually("the certificate is shown", || fetch_with_ca(node, &old));
         assert!(page.starts_with("web-"), "{page}");
-        let redirect = wait_for_rollout(node, &host, "/x?y=z").unwrap();
+        let redirect = fetch_status(node, &host, "/x?y=z").unwrap();
         assert_eq!(redirect, format!("308 https://{host}/x?y=z"));
     }
     let new = create_certificate(&ns, &dir, "new", &host);
     for node in &nodes {
-        eventually_within("the new certificate is shown", Duration::from_secs(10), || trusting(node, &new));
-        assert!(trusting(node, &old).is_err(), "the old one is no longer used");
+        eventually_within("the new certificate is shown", Duration::from_secs(10), || fetch_with_ca(node, &new));
+        assert!(fetch_with_ca(node, &old).is_err(), "the old one is no longer used");
     }
     // An invalid certificate causes an event, and the last valid one stays in use.
     ns.run(&["patch", "secret", "cert", "-p", r#"{"data":{"tls.crt":"eA=="}}"#]);
@@ -140,13 +143,13 @@ fn certificates_come_from_secrets_and_change_live() {
         let events = ns.kubectl(&["get", "events", "--field-selector", "reason=InvalidCertificate"])?;
         ensure(events.contains("its tls.crt is not PEM"), || events.clone())
     });
-    assert!(trusting(&nodes[0], &new).is_ok());
+    assert!(fetch_with_ca(&nodes[0], &new).is_ok());
 }
 
 #[test]
-fn mistakes_are_told_and_cost_nobody_else() {
+fn invalid_ingresses_get_events_and_do_not_affect_others() {
     let ns = Namespace::new("ingress-bad");
-    let thief = Namespace::new("ingress-thief");
+    let other_ns = Namespace::new("ingress-thief");
     deploy_service(&ns, "web");
     let host = format!("web.{}.test", ns.name());
     ns.apply(&ingress("web", &host, "web", ""));
@@ -155,19 +158,19 @@ fn mistakes_are_told_and_cost_nobody_else() {
     eventually("the good one is served", || fetch_page(node, &host, "/", &[]));
     // Creation times have a resolution of one second.
     std::thread::sleep(Duration::from_millis(1100));
-    thief.apply(&ingress("web", &host, "web", ""));
-    let told = |ns: &Namespace, reason: &str, text: &str| {
+    other_ns.apply(&ingress("web", &host, "web", ""));
+    let wait_for_event = |ns: &Namespace, reason: &str, text: &str| {
         eventually("there is an event for the error", || {
             let events = ns.kubectl(&["get", "events", "--field-selector", &format!("reason={reason}")])?;
             ensure(events.contains(text), || events.clone())
         })
     };
-    told(&ns, "ServiceNotFound", "service \"gone\" not found");
-    told(&thief, "Conflict", &format!("belongs to Ingress {}/web, which is older", ns.name()));
-    assert_eq!(wait_for_rollout(node, &format!("lost.{}.test", ns.name()), "/").unwrap().trim(), "503");
+    wait_for_event(&ns, "ServiceNotFound", "service \"gone\" not found");
+    wait_for_event(&other_ns, "Conflict", &format!("belongs to Ingress {}/web, which is older", ns.name()));
+    assert_eq!(fetch_status(node, &format!("lost.{}.test", ns.name()), "/").unwrap().trim(), "503");
     assert!(fetch_page(node, &host, "/", &[]).unwrap().starts_with("web-"));
-    let refused = ns.kubectl_with(&["create", "-f", "-"], &ingress("bad", "10.0.0.1", "web", "")).unwrap_err();
-    assert!(format!("{refused:#}").contains("must be a DNS name, not an IP address"), "{refused:#}");
+    let error = ns.kubectl_with(&["create", "-f", "-"], &ingress("bad", "10.0.0.1", "web", "")).unwrap_err();
+    assert!(format!("{error:#}").contains("must be a DNS name, not an IP address"), "{error:#}");
 }
 
 /// Returns the HTML of a page that chromium has loaded through a node. It only trusts these keys, contacts no
@@ -209,7 +212,7 @@ fn deploy_pages(ns: &Namespace, name: &str, other: &str) {
 }
 
 #[test]
-fn a_browser_sees_whole_pages_during_a_rollout_and_a_change_of_certificate() {
+fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
     if Command::new("chromium").arg("--version").output().is_err() {
         eprintln!("skipped: there is no browser (Debian package chromium)");
         return;
@@ -219,12 +222,12 @@ fn a_browser_sees_whole_pages_during_a_rollout_and_a_change_of_certificate() {
     let [one, two] = ["one", "two"].map(|h| format!("{h}.{}.test", ns.name()));
     deploy_pages(&ns, "one", &two);
     deploy_pages(&ns, "two", &one);
-    let any = format!("*.{}.test", ns.name());
-    let old = public_key_hash(&create_certificate(&ns, &dir, "old", &any));
+    let wildcard = format!("*.{}.test", ns.name());
+    let old = public_key_hash(&create_certificate(&ns, &dir, "old", &wildcard));
     let backend = |service: &str| format!("backend: {{ service: {{ name: {service}, port: {{ number: 80 }} }} }}");
-    let rule = |host: &str, own: &str, shop: &str| {
+    let rule = |host: &str, root: &str, shop: &str| {
         let path = |path: &str, service: &str| format!("{{ path: {path}, pathType: Prefix, {} }}", backend(service));
-        format!("  - host: {host}\n    http: {{ paths: [{}, {}] }}\n", path("/", own), path("/shop", shop))
+        format!("  - host: {host}\n    http: {{ paths: [{}, {}] }}\n", path("/", root), path("/shop", shop))
     };
     ns.apply(&format!(
         "apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {{ name: web }}\nspec:\n  \
@@ -233,31 +236,32 @@ fn a_browser_sees_whole_pages_during_a_rollout_and_a_change_of_certificate() {
         rule(&two, "two", "one"),
     ));
     let nodes = node_addresses();
-    let whole = |node: &str, host: &str, keys: &[&str]| {
+    let load_page = |node: &str, host: &str, keys: &[&str]| {
         let html = browse(&dir, node, &format!("https://{host}/page.html"), keys)?;
-        let good = html.contains("data-one=") && html.contains("data-two=") && !html.contains("data-lost=");
-        ensure(good, || format!("{node} {host}: {html}"))
+        let is_complete = html.contains("data-one=") && html.contains("data-two=") && !html.contains("data-lost=");
+        ensure(is_complete, || format!("{node} {host}: {html}"))
     };
     for node in &nodes {
-        eventually("the page is whole", || whole(node, &one, &[&old]));
+        eventually("the page is whole", || load_page(node, &one, &[&old]));
     }
 
     for name in ["one", "two"] {
         ns.run(&["set", "env", &format!("deployment/{name}"), "ROUND=2"]);
     }
-    let new = public_key_hash(&create_certificate(&ns, &dir, "new", &any));
-    let rolled = |name: &str| ns.kubectl(&["rollout", "status", &format!("deployment/{name}"), "--watch=false"]);
-    let is_rolled = |name: &str| rolled(name).unwrap().contains("successfully rolled out");
-    let mut lost = Vec::new();
+    let new = public_key_hash(&create_certificate(&ns, &dir, "new", &wildcard));
+    let rollout_status =
+        |name: &str| ns.kubectl(&["rollout", "status", &format!("deployment/{name}"), "--watch=false"]);
+    let is_rolled_out = |name: &str| rollout_status(name).unwrap().contains("successfully rolled out");
+    let mut failures = Vec::new();
     for (i, host) in [&one, &two].into_iter().cycle().enumerate() {
-        lost.extend(whole(&nodes[i % nodes.len()], host, &[&old, &new]).err());
-        if i >= 4 && is_rolled("one") && is_rolled("two") {
+        failures.extend(load_page(&nodes[i % nodes.len()], host, &[&old, &new]).err());
+        if i >= 4 && is_rolled_out("one") && is_rolled_out("two") {
             break;
         }
     }
-    assert!(lost.is_empty(), "{lost:?}");
+    assert!(failures.is_empty(), "{failures:?}");
     for node in &nodes {
-        eventually("the new certificate is shown", || whole(node, &two, &[&new]));
-        assert!(whole(node, &two, &[&old]).is_err(), "the old one is no longer used");
+        eventually("the new certificate is shown", || load_page(node, &two, &[&new]));
+        assert!(load_page(node, &two, &[&old]).is_err(), "the old one is no longer used");
     }
 }

@@ -18,7 +18,7 @@ fn logs_after_success(ns: &Namespace, pod: &str) -> String {
 }
 
 #[test]
-fn containers_see_each_others_processes_when_their_pod_says_so() {
+fn share_process_namespace_makes_other_containers_visible() {
     let ns = Namespace::new("shared");
     let other = "  - name: other\n    image: kybern.local/web:1\n    command: [\"sleep\", \"54321\"]\n";
     ns.apply(&format!("{}{other}", shell_pod("apart", "sleep 600")));
@@ -31,58 +31,60 @@ fn containers_see_each_others_processes_when_their_pod_says_so() {
 }
 
 #[test]
-fn a_pod_can_have_the_nodes_own_processes_and_memory() {
+fn a_pod_can_use_the_hosts_pid_and_ipc_namespaces() {
     let ns = Namespace::new("host");
     let node = first_node();
-    let look = "readlink /proc/self/ns/pid; readlink /proc/self/ns/ipc";
-    for (name, more) in [("one", "  hostPID: true\n  hostIPC: true\n"), ("two", "  hostPID: true\n"), ("apart", "")] {
-        ns.apply(&pin_to_node(&node, &(shell_pod(name, "sleep 600") + more)));
+    let script = "readlink /proc/self/ns/pid; readlink /proc/self/ns/ipc";
+    for (name, extra_spec) in
+        [("one", "  hostPID: true\n  hostIPC: true\n"), ("two", "  hostPID: true\n"), ("apart", "")]
+    {
+        ns.apply(&pin_to_node(&node, &(shell_pod(name, "sleep 600") + extra_spec)));
     }
     // All of them run at the same time: the kernel gives the number of a namespace that is gone to a new one.
     ["one", "two", "apart"].iter().for_each(|pod| ns.wait_until_ready(pod));
-    let [one, two, apart] = ["one", "two", "apart"].map(|pod| ns.run(&["exec", pod, "--", "sh", "-c", look]));
-    let both =
+    let [one, two, apart] = ["one", "two", "apart"].map(|pod| ns.run(&["exec", pod, "--", "sh", "-c", script]));
+    let parse =
         |text: &str| text.split_once('\n').map(|(pid, ipc)| (pid.to_owned(), ipc.to_owned())).expect("two lines");
-    let ((pid, ipc), (same_pid, own_ipc), (own_pid, other_ipc)) = (both(&one), both(&two), both(&apart));
+    let ((pid, ipc), (same_pid, own_ipc), (own_pid, other_ipc)) = (parse(&one), parse(&two), parse(&apart));
     assert!(pid == same_pid && pid != own_pid, "{one} {two} {apart}");
     assert!(ipc != own_ipc && ipc != other_ipc && own_ipc != other_ipc, "{one} {two} {apart}");
 }
 
 #[test]
-fn a_profile_of_the_node_decides_which_system_calls_there_are() {
+fn a_localhost_seccomp_profile_restricts_system_calls() {
     let ns = Namespace::new("profile");
     let (node, name) = (first_node(), format!("{}.json", ns.name()));
     let profile =
         r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdir","mkdirat"],"action":"SCMP_ACT_ERRNO"}]}"#;
     // The profile is on the node while this pod runs.
-    let keep = format!(
+    let install_profile = format!(
         "echo '{profile}' > /p/{name}; touch /tmp/up; trap 'rm /p/{name}; exit' TERM; while :; do sleep 0.1; done"
     );
-    let place = "    readinessProbe: { exec: { command: [test, -f, /tmp/up] }, periodSeconds: 1 }\n    \
+    let probe_and_volume = "    readinessProbe: { exec: { command: [test, -f, /tmp/up] }, periodSeconds: 1 }\n    \
                  volumeMounts: [{ name: p, mountPath: /p }]\n  \
                  volumes: [{ name: p, hostPath: { path: /var/lib/kubelet/seccomp, type: DirectoryOrCreate } }]\n";
-    ns.apply(&pin_to_node(&node, &(shell_pod("keeper", &keep) + place)));
+    ns.apply(&pin_to_node(&node, &(shell_pod("keeper", &install_profile) + probe_and_volume)));
     ns.wait_until_ready("keeper");
     let confined =
         format!("    securityContext: {{ seccompProfile: {{ type: Localhost, localhostProfile: {name} }} }}\n");
-    let tries = "touch /tmp/file && echo touched; mkdir /tmp/dir 2>/dev/null || echo refused";
-    ns.apply(&pin_to_node(&node, &(shell_pod("p", tries) + &confined)));
+    let script = "touch /tmp/file && echo touched; mkdir /tmp/dir 2>/dev/null || echo refused";
+    ns.apply(&pin_to_node(&node, &(shell_pod("p", script) + &confined)));
     assert_eq!(logs_after_success(&ns, "p"), "touched\nrefused");
     ns.run(&["delete", "pod", "keeper"]);
 }
 
 #[test]
-fn a_container_that_takes_too_much_memory_is_killed_and_says_so() {
+fn a_container_over_its_memory_limit_is_oom_killed() {
     let ns = Namespace::new("greedy");
     let limit = "    resources: { limits: { memory: 32Mi } }\n";
     // containerd starts to watch a container's memory after its start. It does not detect an OOM kill in the
     // first milliseconds.
     ns.apply(&(shell_pod("p", "sleep 2; exec dd if=/dev/zero of=/dev/null bs=200M count=1") + limit));
     eventually("it is killed", || {
-        let end = "{.status.phase} {.status.containerStatuses[0].state.terminated.reason} \
+        let state = "{.status.phase} {.status.containerStatuses[0].state.terminated.reason} \
                    {.status.containerStatuses[0].state.terminated.exitCode}";
-        let end = ns.jsonpath(&["pod", "p"], end)?;
-        ensure(end == "Failed OOMKilled 137", || end.clone())
+        let state = ns.jsonpath(&["pod", "p"], state)?;
+        ensure(state == "Failed OOMKilled 137", || state.clone())
     });
 }
 
@@ -111,7 +113,7 @@ impl Drop for RuntimeClass {
 }
 
 #[test]
-fn a_pod_runs_by_the_runtime_of_its_class() {
+fn a_pod_uses_the_handler_of_its_runtime_class() {
     let ns = Namespace::new("runtime");
     let (known, unknown) = (RuntimeClass::new(&ns, "runc"), RuntimeClass::new(&ns, "nowhere"));
     ns.apply(&known.pod("p"));
@@ -133,7 +135,7 @@ fn has_feature(path: &str) -> bool {
 
 /// containerd has these features since 2.0. User namespaces also need runc 1.2.
 #[test]
-fn pods_can_use_what_their_node_reports() {
+fn pods_can_use_the_features_that_their_node_reports() {
     let ns = Namespace::new("features");
     let users = shell_pod("users", "cat /proc/self/uid_map; touch /v/file; stat -c %u /v/file");
     let volume = "    volumeMounts: [{ name: v, mountPath: /v }]\n  volumes: [{ name: v, emptyDir: {} }]\n";

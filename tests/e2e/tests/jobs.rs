@@ -28,7 +28,7 @@ fn wait_for_completion(ns: &Namespace, name: &str) {
 }
 
 #[test]
-fn a_job_completes_with_its_count_and_rests() {
+fn a_job_stops_at_its_completion_count() {
     let ns = Namespace::new("job");
     ns.apply(&job("count", "exit 0", "completions: 4\n  parallelism: 2"));
     wait_for_completion(&ns, "count");
@@ -52,8 +52,8 @@ fn a_job_completes_with_its_count_and_rests() {
 #[test]
 fn an_indexed_job_gives_every_pod_its_index() {
     let ns = Namespace::new("indexed");
-    let says = "echo $JOB_COMPLETION_INDEX $(hostname)";
-    ns.apply(&job("parts", says, "completions: 3\n  parallelism: 3\n  completionMode: Indexed"));
+    let script = "echo $JOB_COMPLETION_INDEX $(hostname)";
+    ns.apply(&job("parts", script, "completions: 3\n  parallelism: 3\n  completionMode: Indexed"));
     wait_for_completion(&ns, "parts");
     assert_eq!(ns.jsonpath(&["job", "parts"], "{.status.completedIndexes}").unwrap(), "0-2");
     let logs = ns.run(&["logs", "-l", "job-name=parts", "--tail=-1"]);
@@ -82,19 +82,19 @@ fn a_failing_job_ends_at_its_limit_or_by_its_policy() {
 }
 
 #[test]
-fn a_job_is_suspended_resumed_and_gone_after_its_time() {
+fn a_job_is_suspended_resumed_and_deleted_after_its_ttl() {
     let ns = Namespace::new("suspended");
     ns.apply(&job("rest", "sleep 600", "suspend: true"));
-    let suspended = |value: &'static str| {
+    let wait_for_suspended = |value: &'static str| {
         ns.run(&["wait", "job/rest", &format!("--for=condition=Suspended={value}"), "--timeout=30s"]);
     };
-    suspended("True");
+    wait_for_suspended("True");
     assert_eq!(ns.jsonpath(&["job", "rest"], "{.status.startTime}").unwrap(), "");
     ns.run(&["patch", "job", "rest", "-p", r#"{"spec": {"suspend": false}}"#]);
-    suspended("False");
+    wait_for_suspended("False");
     ns.run(&["wait", "pod", "-l", "job-name=rest", "--for=condition=Ready", "--timeout=60s"]);
     ns.run(&["patch", "job", "rest", "-p", r#"{"spec": {"suspend": true}}"#]);
-    suspended("True");
+    wait_for_suspended("True");
     eventually("its pod is deleted", || {
         let pods = ns.kubectl(&["get", "pods", "-l", "job-name=rest", "-o", "name"])?;
         ensure(pods.trim().is_empty(), || pods.clone())
@@ -107,19 +107,19 @@ fn a_job_is_suspended_resumed_and_gone_after_its_time() {
 
     ns.apply(&job("brief", "exit 0", "ttlSecondsAfterFinished: 1"));
     eventually("the job and its pods are deleted", || {
-        let left = ns.kubectl(&["get", "job/brief", "--ignore-not-found", "-o", "name"])?;
+        let remaining = ns.kubectl(&["get", "job/brief", "--ignore-not-found", "-o", "name"])?;
         let pods = ns.kubectl(&["get", "pods", "-l", "job-name=brief", "-o", "name"])?;
-        ensure(left.trim().is_empty() && pods.trim().is_empty(), || format!("{left}{pods}"))
+        ensure(remaining.trim().is_empty() && pods.trim().is_empty(), || format!("{remaining}{pods}"))
     });
 }
 
 #[test]
-fn a_cron_job_runs_at_its_time_and_by_hand() {
+fn a_cron_job_runs_on_schedule_and_on_demand() {
     let ns = Namespace::new("cron");
-    let refused =
+    let error =
         ns.run_expecting_error(&["create", "cronjob", "bad", "--image=kybern.local/web:1", "--schedule=* * * *"]);
-    assert!(refused.contains("expected exactly 5 fields, found 4"), "{refused}");
-    let said = ns.run(&[
+    assert!(error.contains("expected exactly 5 fields, found 4"), "{error}");
+    let output = ns.run(&[
         "create",
         "cronjob",
         "tick",
@@ -131,7 +131,7 @@ fn a_cron_job_runs_at_its_time_and_by_hand() {
         "-c",
         "exit 0",
     ]);
-    assert_eq!(said, "cronjob.batch/tick created");
+    assert_eq!(output, "cronjob.batch/tick created");
     let stamp = "{.items[*].metadata.annotations.batch\\.kubernetes\\.io/cronjob-scheduled-timestamp}";
     eventually("the first job is created, and the status has its time", || {
         let stamps = ns.jsonpath(&["jobs"], stamp)?;
@@ -147,7 +147,7 @@ fn a_cron_job_runs_at_its_time_and_by_hand() {
     wait_for_completion(&ns, "by-hand");
     ns.run(&["delete", "cronjob", "tick"]);
     eventually("its jobs are deleted too", || {
-        let left = ns.kubectl(&["get", "jobs,pods", "-o", "name"])?;
-        ensure(left.trim().is_empty(), || left.clone())
+        let remaining = ns.kubectl(&["get", "jobs,pods", "-o", "name"])?;
+        ensure(remaining.trim().is_empty(), || remaining.clone())
     });
 }

@@ -26,13 +26,13 @@ impl Drop for Pool {
 }
 
 /// Returns an address of the nodes' network.
-fn node_network_address(last: u8) -> Ipv4Addr {
+fn node_network_address(last_octet: u8) -> Ipv4Addr {
     let path = "-o=jsonpath={.items[0].status.addresses[?(@.type==\"InternalIP\")].address}";
-    let all = run(&["get", "nodes", path], None).unwrap();
+    let addresses = run(&["get", "nodes", path], None).unwrap();
     // In dual-stack clusters, the IPv4 address comes first.
-    let node: Ipv4Addr = all.split(' ').next().and_then(|a| a.parse().ok()).unwrap();
+    let node: Ipv4Addr = addresses.split(' ').next().and_then(|a| a.parse().ok()).unwrap();
     let [a, b, c, _] = node.octets();
-    [a, b, c, last].into()
+    [a, b, c, last_octet].into()
 }
 
 fn load_balancer_service(name: &str, annotations: &serde_json::Value) -> String {
@@ -43,7 +43,7 @@ fn load_balancer_service(name: &str, annotations: &serde_json::Value) -> String 
 }
 
 #[test]
-fn a_service_has_an_address_of_a_pool_that_a_node_answers_for() {
+fn a_service_gets_a_pool_address_that_a_node_announces() {
     if std::env::var("KYBERN").is_err() {
         eprintln!("skipped: the nodes of a foreign cluster are on another link (KYBERN is not set)");
         return;
@@ -68,8 +68,8 @@ fn a_service_has_an_address_of_a_pool_that_a_node_answers_for() {
 
     ns.apply(&load_balancer_service("late", &json!({"kybern.io/load-balancer-pool": "e2e"})));
     eventually("no address is left, and there is an event", || {
-        let said = ns.kubectl(&["describe", "service", "late"])?;
-        ensure(said.contains("has a free address"), || said)
+        let output = ns.kubectl(&["describe", "service", "late"])?;
+        ensure(output.contains("has a free address"), || output)
     });
     ns.run(&["delete", "service", "any"]);
     assert_eq!(eventually("the waiting Service gets the released address", || address("late")), first.to_string());
@@ -77,13 +77,13 @@ fn a_service_has_an_address_of_a_pool_that_a_node_answers_for() {
 }
 
 #[test]
-fn the_api_has_one_address_that_its_certificates_name() {
+fn the_api_is_served_on_a_virtual_ip_that_its_certificates_cover() {
     if std::env::var("KYBERN").is_err() {
         eprintln!("skipped: only dev clusters are known to have such an address (KYBERN is not set)");
         return;
     }
     let server = format!("--server=https://{}:6443", node_network_address(10));
     // Other tests kill the server that leads.
-    let said = eventually("the server that leads answers", || run(&[&server, "get", "--raw", "/readyz"], None));
-    assert_eq!(said, "ok");
+    let output = eventually("the server that leads answers", || run(&[&server, "get", "--raw", "/readyz"], None));
+    assert_eq!(output, "ok");
 }

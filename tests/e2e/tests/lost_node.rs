@@ -105,15 +105,16 @@ fn a_stateful_set_moves_with_its_volume_when_its_node_is_lost() {
         let mounts = csi_mounts();
         ensure(in_use.is_empty() && mounts.is_empty(), || format!("{in_use} {mounts:?}"))
     });
-    let place = format!("jsonpath={{.items[?(@.spec.source.persistentVolumeName==\"{volume}\")].spec.nodeName}}");
-    assert_eq!(run(&["get", "volumeattachments", "-o", &place], None).expect("the attachments"), "node-2");
+    let attached_nodes =
+        format!("jsonpath={{.items[?(@.spec.source.persistentVolumeName==\"{volume}\")].spec.nodeName}}");
+    assert_eq!(run(&["get", "volumeattachments", "-o", &attached_nodes], None).expect("the attachments"), "node-2");
     wait_for_starts(&ns, "node-1 node-2");
 
     // The driver must unmount and delete the volume before it is removed.
     ns.run(&["delete", "statefulset", "db"]);
     ns.run(&["delete", "pvc", "data-db-0", "--timeout=60s"]);
     eventually("the volume is deleted", || {
-        let left = run(&["get", "pv", &volume, "--ignore-not-found", "-o", "name"], None)?;
-        ensure(left.is_empty(), || left.clone())
+        let remaining = run(&["get", "pv", &volume, "--ignore-not-found", "-o", "name"], None)?;
+        ensure(remaining.is_empty(), || remaining.clone())
     });
 }

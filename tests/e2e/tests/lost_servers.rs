@@ -5,13 +5,13 @@ use kybern_e2e::{LocalServer, TempDir, changed_program, ensure, eventually, run_
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Waits until `kybern server list` shows these parts, in this order.
-fn wait_for_parts(server: &LocalServer, parts: &[&str]) {
+fn wait_for_roles(server: &LocalServer, roles: &[&str]) {
     eventually("the servers have joined", || {
         let list = run_kybern(&["server", "list", "--kubeconfig", server.kubeconfig()])?;
-        let shown: Vec<&str> = list.lines().skip(1).filter_map(|line| line.split_whitespace().nth(3)).collect();
+        let listed: Vec<&str> = list.lines().skip(1).filter_map(|line| line.split_whitespace().nth(3)).collect();
         // Any server may lead.
-        let is_shown = |(shown, part): (&&str, &&str)| shown == part || (*shown == "leads" && *part == "votes");
-        ensure(shown.len() == parts.len() && shown.iter().zip(parts).all(is_shown), || list.clone())
+        let is_match = |(listed, role): (&&str, &&str)| listed == role || (*listed == "leads" && *role == "votes");
+        ensure(listed.len() == roles.len() && listed.iter().zip(roles).all(is_match), || list.clone())
     });
 }
 
@@ -44,7 +44,7 @@ fn two_servers_and_a_witness_survive_the_loss_of_either_server() {
     let mut second = LocalServer::start(&dir, "second", &join);
     second.wait_until_ready();
     let mut witness = LocalServer::start(&dir, "witness", &[&join[..], &["--witness"]].concat());
-    wait_for_parts(&first, &["votes", "votes", "witness"]);
+    wait_for_roles(&first, &["votes", "votes", "witness"]);
 
     let new = changed_program(&dir);
     let plan = ["upgrade", "--to", &new, "--dry-run", "--kubeconfig", first.kubeconfig()];
@@ -80,7 +80,7 @@ fn the_data_of_one_server_becomes_a_new_cluster() {
     let join = lost.join_flags();
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     let mut survivor = LocalServer::start(&dir, "survivor", &join);
-    wait_for_parts(&lost, &["votes", "votes"]);
+    wait_for_roles(&lost, &["votes", "votes"]);
     create_config_map(&lost, "settings");
     survivor.wait_until_ready();
     assert_config_maps(&survivor, &["settings"]);
@@ -93,14 +93,14 @@ fn the_data_of_one_server_becomes_a_new_cluster() {
     survivor.kill();
     let unconfirmed = run_kybern(&recover).expect_err("it is not confirmed").to_string();
     assert!(unconfirmed.contains("confirm the recovery with --yes"), "{unconfirmed}");
-    let told = run_kybern(&[&recover[..], &["--yes"]].concat()).expect("a new cluster");
-    assert!(told.contains("Last log entry") && told.contains("Other servers: lost"), "{told}");
+    let output = run_kybern(&[&recover[..], &["--yes"]].concat()).expect("a new cluster");
+    assert!(output.contains("Last log entry") && output.contains("Other servers: lost"), "{output}");
 
     survivor.restart();
     survivor.wait_until_ready();
     assert_config_maps(&survivor, &["settings"]);
     create_config_map(&survivor, "later");
-    wait_for_parts(&survivor, &["votes"]);
+    wait_for_roles(&survivor, &["votes"]);
     let join = survivor.join_flags();
     let third = LocalServer::start(&dir, "third", &join.iter().map(String::as_str).collect::<Vec<_>>());
     third.wait_until_ready();
@@ -111,7 +111,7 @@ fn the_data_of_one_server_becomes_a_new_cluster() {
 /// Returns the two servers that are left besides the first.
 fn grow_and_shrink(dir: &TempDir, first: &LocalServer, written: &AtomicUsize) -> Vec<LocalServer> {
     let wait_for_load = |servers: usize| {
-        wait_for_parts(first, &vec!["votes"; servers]);
+        wait_for_roles(first, &vec!["votes"; servers]);
         let goal = written.load(Ordering::Relaxed) + 3;
         eventually("there is load", || ensure(written.load(Ordering::Relaxed) >= goal, || "too few writes".to_owned()));
     };
@@ -145,12 +145,12 @@ fn servers_join_and_leave_under_load_without_a_failed_write() {
     let first = LocalServer::start(&dir, "first", &[]);
     first.wait_until_ready();
     let others = std::thread::scope(|threads| {
-        let changing = threads.spawn(|| grow_and_shrink(&dir, &first, &written));
-        while !changing.is_finished() {
+        let resizer = threads.spawn(|| grow_and_shrink(&dir, &first, &written));
+        while !resizer.is_finished() {
             create_config_map(&first, &format!("load-{}", written.load(Ordering::Relaxed)));
             written.fetch_add(1, Ordering::Relaxed);
         }
-        changing.join().expect("the servers join and leave")
+        resizer.join().expect("the servers join and leave")
     });
     for server in others.iter().chain([&first]) {
         server.wait_until_ready();

@@ -45,8 +45,9 @@ fn files_on_any_server_are_applied_and_pruned() {
         return;
     };
     let ns = Namespace::new("manifests");
-    let two = |value: &str| [config_map(ns.name(), "a", value), config_map(ns.name(), "b", value)].join("---\n");
-    std::fs::write(&first, two("one")).expect("a manifest");
+    let both_config_maps =
+        |value: &str| [config_map(ns.name(), "a", value), config_map(ns.name(), "b", value)].join("---\n");
+    std::fs::write(&first, both_config_maps("one")).expect("a manifest");
     wait_for(&ns, "a", "one");
     wait_for(&ns, "b", "one");
     // The newest copy counts.
@@ -61,7 +62,7 @@ fn files_on_any_server_are_applied_and_pruned() {
 }
 
 #[test]
-fn an_invalid_manifest_is_named_until_it_is_corrected() {
+fn an_invalid_manifest_is_reported_until_it_is_corrected() {
     let Some(file) = manifest("server-2", "e2e-invalid.yaml") else {
         eprintln!("skipped: it takes a dev cluster");
         return;
@@ -69,20 +70,20 @@ fn an_invalid_manifest_is_named_until_it_is_corrected() {
     let ns = Namespace::new("invalid");
     std::fs::write(&file, config_map(ns.name(), "UPPER", "one")).expect("a manifest");
     let reason = eventually("an event names the file", || {
-        let about = ["get", "events", "--namespace=kube-system", "--field-selector=type=Warning", "-o"];
-        let found = run(&[&about[..], &["jsonpath={range .items[*]}{.message}{\"\\n\"}{end}"]].concat(), None)?;
+        let args = ["get", "events", "--namespace=kube-system", "--field-selector=type=Warning", "-o"];
+        let found = run(&[&args[..], &["jsonpath={range .items[*]}{.message}{\"\\n\"}{end}"]].concat(), None)?;
         let line = found.lines().find(|line| line.contains("e2e-invalid.yaml")).map(str::to_owned);
         ensure(line.is_some(), || found.clone())?;
         Ok(line.unwrap_or_default())
     });
     assert!(reason.contains("UPPER"), "{reason}");
-    let told = status();
-    assert!(told.contains("manifest e2e-invalid.yaml cannot be applied: ConfigMap"), "{told}");
+    let output = status();
+    assert!(output.contains("manifest e2e-invalid.yaml cannot be applied: ConfigMap"), "{output}");
     std::fs::write(&file, config_map(ns.name(), "lower", "one")).expect("a manifest");
     wait_for(&ns, "lower", "one");
     eventually("the status no longer names the file", || {
-        let told = status();
-        ensure(told.contains("servers") && !told.contains("e2e-invalid.yaml"), || told.clone())
+        let output = status();
+        ensure(output.contains("servers") && !output.contains("e2e-invalid.yaml"), || output.clone())
     });
     std::fs::remove_file(&file).expect("the manifest");
     wait_until_deleted(&ns, "lower");

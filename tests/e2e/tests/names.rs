@@ -8,10 +8,10 @@ fn a_service_is_found_by_external_name_by_port_and_by_address() {
     let ns = Namespace::new("names");
     ns.apply(&web_deployment("web", 1));
     ns.apply(&shell_pod("client", "sleep 3600"));
-    let full = format!("web.{}.svc.cluster.local", ns.name());
+    let fqdn = format!("web.{}.svc.cluster.local", ns.name());
     for (name, spec) in [
         ("web", json!({"selector": {"app": "web"}, "ports": [{"name": "http", "port": 80, "targetPort": "http"}]})),
-        ("out", json!({"type": "ExternalName", "externalName": full})),
+        ("out", json!({"type": "ExternalName", "externalName": fqdn})),
     ] {
         ns.apply(&json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}).to_string());
     }
@@ -23,16 +23,16 @@ fn a_service_is_found_by_external_name_by_port_and_by_address() {
         ensure(page.contains("web-"), || page)
     });
 
-    let ask = |kind: &str, name: &str| {
+    let nslookup = |kind: &str, name: &str| {
         ns.run(&["exec", "client", "--", "timeout", "3", "nslookup", &format!("-type={kind}"), name])
     };
-    let said = ask("srv", &format!("_http._tcp.{full}"));
-    assert!(said.contains(&format!(" 80 {full}")), "{said}");
+    let output = nslookup("srv", &format!("_http._tcp.{fqdn}"));
+    assert!(output.contains(&format!(" 80 {fqdn}")), "{output}");
     let address = ns.jsonpath(&["service", "web"], "{.spec.clusterIP}").unwrap();
     let mut octets: Vec<&str> = address.split('.').collect();
     octets.reverse();
-    let said = ask("ptr", &format!("{}.in-addr.arpa", octets.join(".")));
-    assert!(said.contains(&format!("name = {full}")), "{said}");
-    let said = ask("cname", &format!("out.{}.svc.cluster.local", ns.name()));
-    assert!(said.contains(&format!("canonical name = {full}")), "{said}");
+    let output = nslookup("ptr", &format!("{}.in-addr.arpa", octets.join(".")));
+    assert!(output.contains(&format!("name = {fqdn}")), "{output}");
+    let output = nslookup("cname", &format!("out.{}.svc.cluster.local", ns.name()));
+    assert!(output.contains(&format!("canonical name = {fqdn}")), "{output}");
 }

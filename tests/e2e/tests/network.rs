@@ -9,8 +9,8 @@ fn a_page_is_fetched_across_nodes_by_address_service_name_and_node_port() {
     let ns = Namespace::new("network");
     ns.apply(&web_deployment("web", 2));
     ns.wait_for_rollout("web");
-    let said = ns.run(&["expose", "deployment", "web", "--type=NodePort", "--port=80", "--target-port=http"]);
-    assert_eq!(said, "service/web exposed");
+    let output = ns.run(&["expose", "deployment", "web", "--type=NodePort", "--port=80", "--target-port=http"]);
+    assert_eq!(output, "service/web exposed");
     ns.apply(&shell_pod("client", "sleep 3600"));
     ns.wait_until_ready("client");
 
@@ -40,14 +40,14 @@ fn a_page_is_fetched_across_nodes_by_address_service_name_and_node_port() {
     }
     // Through the API server, as dashboards do: by Service and by pod.
     let pod = ns.jsonpath(&["pods", "-l", "app=web"], "{.items[0].metadata.name}").unwrap();
-    for place in ["services/web:80".to_owned(), format!("pods/{pod}:8080"), format!("pods/http:{pod}:")] {
-        let path = format!("/api/v1/namespaces/{}/{place}/proxy/", ns.name());
+    for target in ["services/web:80".to_owned(), format!("pods/{pod}:8080"), format!("pods/http:{pod}:")] {
+        let path = format!("/api/v1/namespaces/{}/{target}/proxy/", ns.name());
         let page = ns.run(&["get", "--raw", &path]);
         assert!(page.contains("web-"), "{path}: {page}");
     }
-    let refused =
+    let error =
         ns.run_expecting_error(&["get", "--raw", &format!("/api/v1/namespaces/{}/services/web:81/proxy/", ns.name())]);
-    assert!(refused.contains("no service port 81 found"), "{refused}");
+    assert!(error.contains("no service port 81 found"), "{error}");
     if std::env::var("KYBERN").is_ok() {
         let page = eventually("a dev cluster's gate offers it on loopback", || http_get_ok("127.0.0.1", port));
         assert!(page.contains("web-"), "{page}");
@@ -56,7 +56,7 @@ fn a_page_is_fetched_across_nodes_by_address_service_name_and_node_port() {
 
 /// DNS entries in a config map take effect and are removed with it.
 #[test]
-fn dns_answers_names_of_a_config_map() {
+fn dns_serves_names_from_the_custom_config_map() {
     let ns = Namespace::new("dns");
     ns.apply(&shell_pod("client", "sleep 3600"));
     ns.wait_until_ready("client");
@@ -68,13 +68,13 @@ fn dns_answers_names_of_a_config_map() {
         "e2e.server": format!("stub.{name} {{\n  forward . {client}:1\n}}\n"),
     }});
     run(&["apply", "-f", "-"], Some(&map.to_string())).unwrap();
-    let ask = |name: &str| ns.kubectl(&["exec", "client", "--", "timeout", "3", "nslookup", "-type=a", name]);
-    let said = eventually("the name resolves", || ask(&name));
-    assert!(said.contains("192.0.2.7"), "{said}");
-    assert!(ask(&format!("stub.{name}")).is_err(), "the name server does not respond");
+    let nslookup = |name: &str| ns.kubectl(&["exec", "client", "--", "timeout", "3", "nslookup", "-type=a", name]);
+    let output = eventually("the name resolves", || nslookup(&name));
+    assert!(output.contains("192.0.2.7"), "{output}");
+    assert!(nslookup(&format!("stub.{name}")).is_err(), "the name server does not respond");
     run(&["-n", "kube-system", "delete", "configmap", "coredns-custom"], None).unwrap();
     eventually("the name no longer resolves to the address", || {
-        ensure(!ask(&name).is_ok_and(|said| said.contains("192.0.2.7")), || "still there".into())
+        ensure(!nslookup(&name).is_ok_and(|output| output.contains("192.0.2.7")), || "still there".into())
     });
 }
 
@@ -84,22 +84,22 @@ fn the_network_is_checked_from_every_node() {
     let (Ok(kybern), Ok(kubeconfig)) = (std::env::var("KYBERN"), std::env::var("KUBECONFIG")) else {
         return eprintln!("skipped: KYBERN is not set");
     };
-    let check = |more: &[&str]| {
+    let check = |extra_args: &[&str]| {
         let args = ["net", "check", "--kubeconfig", &kubeconfig];
-        let out = Command::new(&kybern).args(args).args(more).output().expect("kybern net check");
+        let out = Command::new(&kybern).args(args).args(extra_args).output().expect("kybern net check");
         (out.status.success(), String::from_utf8_lossy(&out.stdout).into_owned())
     };
     let nodes = run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"], None).unwrap();
-    let (whole, said) = check(&[]);
-    assert!(whole, "{said}");
+    let (passed, output) = check(&[]);
+    assert!(passed, "{output}");
     for from in nodes.split(' ') {
         for to in nodes.split(' ') {
-            assert!(said.contains(&format!("pass  {from}: pods of {to}\n")), "{said}");
+            assert!(output.contains(&format!("pass  {from}: pods of {to}\n")), "{output}");
         }
-        for what in ["the service kubernetes", "DNS for kubernetes.default.svc.cluster.local."] {
-            assert!(said.contains(&format!("pass  {from}: {what}\n")), "{said}");
+        for check_name in ["the service kubernetes", "DNS for kubernetes.default.svc.cluster.local."] {
+            assert!(output.contains(&format!("pass  {from}: {check_name}\n")), "{output}");
         }
     }
-    let (whole, said) = check(&["--outside", "127.0.0.1:1"]);
-    assert!(!whole && said.contains("127.0.0.1:1 outside: TCP: refused"), "{said}");
+    let (passed, output) = check(&["--outside", "127.0.0.1:1"]);
+    assert!(!passed && output.contains("127.0.0.1:1 outside: TCP: refused"), "{output}");
 }

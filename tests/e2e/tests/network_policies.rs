@@ -36,7 +36,7 @@ fn server(name: &str, node: &str) -> String {
 }
 
 /// Returns the names of the first and the last node.
-fn node_addresses(ns: &Namespace) -> (String, String) {
+fn first_and_last_node(ns: &Namespace) -> (String, String) {
     let nodes = ns.jsonpath(&["nodes"], "{.items[*].metadata.name}").unwrap();
     let nodes: Vec<&str> = nodes.split(' ').collect();
     (nodes[0].to_owned(), nodes[nodes.len() - 1].to_owned())
@@ -61,12 +61,12 @@ impl Target {
         let get = |port: &str, to: &str| {
             format!("(timeout 2 wget -q -O /dev/null http://{to}/ >/dev/null 2>&1 && echo {label}{port}) & ")
         };
-        let heard = format!("/tmp/dns-{address}");
-        let dns = format!("timeout 2 nslookup -type=a x.test {address} >{heard} 2>&1 & ");
+        let dns_output = format!("/tmp/dns-{address}");
+        let dns = format!("timeout 2 nslookup -type=a x.test {address} >{dns_output} 2>&1 & ");
         let begin =
             get("http", &format!("{address}:8080")) + &get("alt", &format!("{address}:9090")) + &get("svc", service);
         // The pod's kernel answers over UDP that the port is closed.
-        Probe { begin: begin + &dns, end: format!("grep -q refused {heard} && echo {label}dns; ") }
+        Probe { begin: begin + &dns, end: format!("grep -q refused {dns_output} && echo {label}dns; ") }
     }
 }
 
@@ -89,8 +89,8 @@ impl Probe {
 
 /// Runs a probe in a pod. Returns the reachable ports in order.
 fn run_probe(ns: &Namespace, pod: &str, probe: &Probe) -> Result<Vec<String>> {
-    let said = ns.kubectl(&["exec", pod, "--", "sh", "-c", &probe.script()])?;
-    let mut reached: Vec<String> = said.split_whitespace().map(str::to_owned).collect();
+    let output = ns.kubectl(&["exec", pod, "--", "sh", "-c", &probe.script()])?;
+    let mut reached: Vec<String> = output.split_whitespace().map(str::to_owned).collect();
     reached.sort_unstable();
     Ok(reached)
 }
@@ -108,7 +108,7 @@ impl PolicyMatrix {
         let ns = Namespace::new(&format!("netpol-{direction}"));
         let other = Namespace::new(&format!("netpol-{direction}-other"));
         run(&["label", "namespace", other.name(), "team=blue"], None).expect("a label");
-        let (first, last) = node_addresses(&ns);
+        let (first, last) = first_and_last_node(&ns);
         for (name, node) in [("own", &first), ("near", &first), ("far", &last)] {
             ns.apply(&server(name, node));
         }
@@ -130,25 +130,25 @@ impl PolicyMatrix {
     fn probe(&self) -> Result<[String; 3]> {
         if !self.is_ingress() {
             let probes = PEERS.iter().zip(&self.others).map(|(name, t)| t.probe(&format!("{name}:")));
-            let said = run_probe(&self.ns, "own", &probes.fold(Probe::default(), Probe::merge))?;
+            let reached = run_probe(&self.ns, "own", &probes.fold(Probe::default(), Probe::merge))?;
             return Ok(PEERS.map(|name| {
-                let of = said.iter().filter_map(|word| word.strip_prefix(name)?.strip_prefix(':'));
-                of.collect::<Vec<_>>().join(" ")
+                let ports = reached.iter().filter_map(|word| word.strip_prefix(name)?.strip_prefix(':'));
+                ports.collect::<Vec<_>>().join(" ")
             }));
         }
         let probes = self.own.probe("");
-        let said = std::thread::scope(|scope| {
+        let reached = std::thread::scope(|scope| {
             let threads = PEERS.map(|pod| scope.spawn(|| run_probe(self.namespace_of(pod), pod, &probes)));
             threads.map(|t| t.join().expect("a probe"))
         });
-        let [near, far, alien] = said;
+        let [near, far, alien] = reached;
         Ok([near?.join(" "), far?.join(" "), alien?.join(" ")])
     }
 
-    fn expect(&self, what: &str, want: [&str; 3]) {
-        eventually_within(&format!("{}: {what}", self.direction), TIMEOUT, || {
-            let have = self.probe()?;
-            ensure!(have == want, "near, far and alien: {have:?}, not {want:?}");
+    fn expect(&self, case: &str, expected: [&str; 3]) {
+        eventually_within(&format!("{}: {case}", self.direction), TIMEOUT, || {
+            let actual = self.probe()?;
+            ensure!(actual == expected, "near, far and alien: {actual:?}, not {expected:?}");
             Ok(())
         });
     }
@@ -178,19 +178,23 @@ impl PolicyMatrix {
     fn test_peers(&self) {
         let [_, far, alien] = self.others.clone().map(|t| format!("{}/32", t.address));
         let app = |name: &str| json!({"matchLabels": {"app": name}});
-        let among =
+        let app_expression =
             |op: &str, names: &[&str]| json!({"matchExpressions": [{"key": "app", "operator": op, "values": names}]});
         let blue = json!({"namespaceSelector": {"matchLabels": {"team": "blue"}}});
-        for (what, peers, want) in [
+        for (case, peers, expected) in [
             ("everybody", json!([]), [ALL_PORTS, ALL_PORTS, ALL_PORTS]),
             ("pods by label", json!([{"podSelector": app("near")}]), [ALL_PORTS, NO_PORTS, NO_PORTS]),
             ("all pods of the namespace", json!([{"podSelector": {}}]), [ALL_PORTS, ALL_PORTS, NO_PORTS]),
-            ("pods by expression", json!([{"podSelector": among("NotIn", &["far"])}]), [ALL_PORTS, NO_PORTS, NO_PORTS]),
+            (
+                "pods by expression",
+                json!([{"podSelector": app_expression("NotIn", &["far"])}]),
+                [ALL_PORTS, NO_PORTS, NO_PORTS],
+            ),
             ("a namespace", json!([blue]), [NO_PORTS, NO_PORTS, ALL_PORTS]),
             ("all namespaces", json!([{"namespaceSelector": {}}]), [ALL_PORTS, ALL_PORTS, ALL_PORTS]),
             (
                 "pods of namespaces",
-                json!([{"namespaceSelector": {}, "podSelector": among("In", &["far", "alien"])}]),
+                json!([{"namespaceSelector": {}, "podSelector": app_expression("In", &["far", "alien"])}]),
                 [NO_PORTS, ALL_PORTS, ALL_PORTS],
             ),
             ("either of two", json!([{"podSelector": app("near")}, blue]), [ALL_PORTS, NO_PORTS, ALL_PORTS]),
@@ -202,12 +206,12 @@ impl PolicyMatrix {
             ),
         ] {
             self.policy("p", json!([self.rule(peers, json!([]))]));
-            self.expect(what, want);
+            self.expect(case, expected);
         }
     }
 
     fn test_ports(&self) {
-        for (what, ports, want) in [
+        for (case, ports, expected) in [
             ("a number", json!([{"port": 8080}]), "http svc"),
             ("names", json!([{"port": "http"}, {"port": "dns", "protocol": "UDP"}]), "dns http svc"),
             ("a name of another protocol", json!([{"port": "http", "protocol": "UDP"}]), NO_PORTS),
@@ -216,7 +220,7 @@ impl PolicyMatrix {
             ("another protocol", json!([{"protocol": "SCTP"}]), NO_PORTS),
         ] {
             self.policy("p", json!([self.rule(json!([]), ports)]));
-            self.expect(what, [want; 3]);
+            self.expect(case, [expected; 3]);
         }
     }
 
@@ -272,12 +276,12 @@ fn egress_policies() {
 /// The rules exist before the pod starts, so even its first connection is rejected. Policies do not apply to
 /// pods in the node's network.
 #[test]
-fn a_new_pod_never_sends_what_its_policies_forbid() {
+fn policies_apply_from_a_new_pods_first_connection() {
     let ns = Namespace::new("netpol-first");
     let deny = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"},
         "spec": {"podSelector": {"matchLabels": {"app": "mute"}}, "policyTypes": ["Egress", "Ingress"]}});
     ns.apply(&deny.to_string());
-    let (node, _) = node_addresses(&ns);
+    let (node, _) = first_and_last_node(&ns);
     ns.apply(&server("own", &node));
     ns.apply(&server("mute", &node));
     let (own, mute) = (Target::from_pod(&ns, "own"), Target::from_pod(&ns, "mute"));
@@ -305,6 +309,6 @@ fn a_new_pod_never_sends_what_its_policies_forbid() {
     };
     assert_eq!(log("silent"), "end\n");
     assert!(log("free").contains("reached"));
-    let said = log("host");
-    assert!(["alt", "dns", "http"].iter().all(|p| said.contains(p)), "the node reaches its pods: {said}");
+    let host_log = log("host");
+    assert!(["alt", "dns", "http"].iter().all(|p| host_log.contains(p)), "the node reaches its pods: {host_log}");
 }

@@ -28,23 +28,23 @@ fn wait_for_reason(ns: &Namespace, pod: &str, reason: &str) -> String {
 }
 
 #[test]
-fn a_pod_has_the_names_it_asks_for() {
+fn hostname_host_aliases_and_dns_config_are_applied() {
     let ns = Namespace::new("names");
     let spec = "hostname: db\nsubdomain: peers\nsetHostnameAsFQDN: true\nhostAliases:\n- { ip: 192.0.2.7, hostnames: [one, two] }\n\
                 dnsConfig: { searches: [corp.example], options: [{ name: ndots, value: \"2\" }] }";
     ns.apply(&pod("p", spec, ""));
     ns.wait_until_ready("p");
-    let full = format!("db.peers.{}.svc.cluster.local", ns.name());
+    let fqdn = format!("db.peers.{}.svc.cluster.local", ns.name());
     let hosts = exec(&ns, "p", "cat /etc/hosts");
     assert!(hosts.starts_with("# Kubernetes-managed hosts file."), "{hosts}");
-    assert!(hosts.contains(&format!("{full}\tdb\n")) && hosts.contains("192.0.2.7\tone\ttwo"), "{hosts}");
-    assert_eq!(exec(&ns, "p", "cat /proc/sys/kernel/hostname"), full);
+    assert!(hosts.contains(&format!("{fqdn}\tdb\n")) && hosts.contains("192.0.2.7\tone\ttwo"), "{hosts}");
+    assert_eq!(exec(&ns, "p", "cat /proc/sys/kernel/hostname"), fqdn);
     let resolv = exec(&ns, "p", "cat /etc/resolv.conf");
     assert!(resolv.contains("corp.example") && resolv.contains("ndots:2") && !resolv.contains("ndots:5"), "{resolv}");
 }
 
 #[test]
-fn a_running_pod_is_debugged_with_another_container() {
+fn a_running_pod_is_debugged_with_an_ephemeral_container() {
     let ns = Namespace::new("debug");
     ns.apply(&pod("p", "", ""));
     ns.wait_until_ready("p");
@@ -55,10 +55,10 @@ fn a_running_pod_is_debugged_with_another_container() {
         let code = ns.jsonpath(&["pod", "p"], "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}")?;
         ensure(code == "0", || code.clone())
     });
-    let seen = ns.run(&["logs", "p", "-c", "look"]);
-    assert!(seen.contains("in /bin/sh -c trap exit"), "it sees the processes of the other one: {seen}");
-    let again = [&debug[..2], &["-c", "again"], &debug[4..], &["/bin/sh", "-c", "exit 3"]].concat();
-    ns.run(&again);
+    let logs = ns.run(&["logs", "p", "-c", "look"]);
+    assert!(logs.contains("in /bin/sh -c trap exit"), "it sees the processes of the other one: {logs}");
+    let second_debug = [&debug[..2], &["-c", "again"], &debug[4..], &["/bin/sh", "-c", "exit 3"]].concat();
+    ns.run(&second_debug);
     eventually("both are listed", || {
         let codes = ns.jsonpath(&["pod", "p"], "{.status.ephemeralContainerStatuses[*].state.terminated.exitCode}")?;
         ensure(codes == "0 3", || codes.clone())
@@ -67,15 +67,15 @@ fn a_running_pod_is_debugged_with_another_container() {
 }
 
 #[test]
-fn sidecars_start_before_and_end_after_the_others() {
+fn sidecars_start_before_and_stop_after_the_main_container() {
     let ns = Namespace::new("sidecars");
-    let say =
+    let script =
         |name: &str| format!("trap 'echo $(date +%s%N) {name} >> /log/ends; exit 0' TERM; while :; do sleep 0.1; done");
-    let container = |name: &str, more: &str| {
+    let container = |name: &str, extra: &str| {
         format!(
-            "- name: {name}\n  image: kybern.local/web:1\n  volumeMounts: [{{ name: log, mountPath: /log }}]\n{more}  \
+            "- name: {name}\n  image: kybern.local/web:1\n  volumeMounts: [{{ name: log, mountPath: /log }}]\n{extra}  \
              command: [\"/bin/sh\", \"-c\", {}]\n",
-            serde_json::Value::from(say(name))
+            serde_json::Value::from(script(name))
         )
     };
     let probe = "  restartPolicy: Always\n  startupProbe: { exec: { command: [\"true\"] }, periodSeconds: 1 }\n";
@@ -104,7 +104,7 @@ fn sidecars_start_before_and_end_after_the_others() {
 }
 
 #[test]
-fn probes_restart_and_hold_back() {
+fn failing_probes_restart_a_container_or_keep_it_unready() {
     let ns = Namespace::new("probes");
     let failing = "livenessProbe: { exec: { command: [\"false\"] }, periodSeconds: 1, failureThreshold: 1, \
                    terminationGracePeriodSeconds: 1 }";
@@ -120,22 +120,22 @@ fn probes_restart_and_hold_back() {
     });
     eventually("events report the reason", || {
         let events = ns.jsonpath(&["events"], "{.items[*].message}")?;
-        let all = [
+        let expected = [
             "Container main failed liveness probe, will be restarted",
             "Readiness probe failed",
             "failed to connect service",
         ];
-        ensure(all.iter().all(|m| events.contains(m)), || events.clone())
+        ensure(expected.iter().all(|m| events.contains(m)), || events.clone())
     });
     assert_eq!(ns.jsonpath(&["pod", "grpc"], "{.status.containerStatuses[0].ready}").unwrap(), "false");
 }
 
 #[test]
-fn containers_are_confined_as_asked_and_by_default() {
+fn security_contexts_and_default_confinement_are_applied() {
     let ns = Namespace::new("security");
-    let own = "securityContext: { runAsUser: 1234, runAsGroup: 5678, readOnlyRootFilesystem: true, \
+    let container_context = "securityContext: { runAsUser: 1234, runAsGroup: 5678, readOnlyRootFilesystem: true, \
                allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }";
-    ns.apply(&pod("p", "securityContext: { supplementalGroups: [77], sysctls: [{ name: net.ipv4.ip_unprivileged_port_start, value: \"80\" }] }", own));
+    ns.apply(&pod("p", "securityContext: { supplementalGroups: [77], sysctls: [{ name: net.ipv4.ip_unprivileged_port_start, value: \"80\" }] }", container_context));
     ns.apply(&pod("root", "", "securityContext: { runAsNonRoot: true }"));
     ns.apply(&pod("sysctl", "securityContext: { sysctls: [{ name: kernel.panic, value: \"1\" }] }", ""));
     ns.apply(&pod("users", "hostUsers: false", ""));
@@ -147,8 +147,8 @@ fn containers_are_confined_as_asked_and_by_default() {
         assert!(status.contains(line), "{line} in {status}");
     }
     assert!(status.trim_end().ends_with("80"), "{status}");
-    let why = wait_for_reason(&ns, "root", "CreateContainerConfigError");
-    assert!(why.starts_with("container has runAsNonRoot and image will run as root (pod: \"root_"), "{why}");
+    let message = wait_for_reason(&ns, "root", "CreateContainerConfigError");
+    assert!(message.starts_with("container has runAsNonRoot and image will run as root (pod: \"root_"), "{message}");
     eventually("the sysctl is forbidden", || {
         let status = ns.jsonpath(&["pod", "sysctl"], "{.status.phase} {.status.reason}")?;
         ensure(status == "Failed SysctlForbidden", || status.clone())
@@ -162,7 +162,7 @@ fn containers_are_confined_as_asked_and_by_default() {
 }
 
 #[test]
-fn images_that_cannot_be_had_say_why() {
+fn unavailable_images_report_the_reason() {
     let ns = Namespace::new("images");
     for (name, image, policy) in [
         ("never", "kybern.local/none:1", "Never"),
@@ -183,7 +183,7 @@ fn images_that_cannot_be_had_say_why() {
 }
 
 #[test]
-fn a_running_container_gets_other_resources() {
+fn a_running_container_is_resized_in_place() {
     let ns = Namespace::new("resize");
     ns.apply(&pod(
         "p",
@@ -200,17 +200,17 @@ fn a_running_container_gets_other_resources() {
     ns.run(&["patch", "pod", "p", "--subresource", "resize", "-p", &patch("150m")]);
     eventually("it is applied", || {
         let path = "{.status.containerStatuses[0].resources.requests.cpu} {.status.containerStatuses[0].allocatedResources.cpu}";
-        let now = ns.jsonpath(&["pod", "p"], path)?;
-        ensure(now == "150m 150m", || now.clone())
+        let current = ns.jsonpath(&["pod", "p"], path)?;
+        ensure(current == "150m 150m", || current.clone())
     });
-    let refused = ns.run_expecting_error(&["patch", "pod", "p", "--subresource", "resize", "-p", &patch("900")]);
-    assert!(refused.contains("node didn't have enough allocatable resources: cpu, requested: 900000"), "{refused}");
+    let error = ns.run_expecting_error(&["patch", "pod", "p", "--subresource", "resize", "-p", &patch("900")]);
+    assert!(error.contains("node didn't have enough allocatable resources: cpu, requested: 900000"), "{error}");
     assert_eq!(
         ns.jsonpath(&["pod", "p"], "{.status.containerStatuses[0].containerID}").unwrap(),
         id,
         "nothing was restarted"
     );
-    let refused = ns.run_expecting_error(&[
+    let error = ns.run_expecting_error(&[
         "patch",
         "pod",
         "p",
@@ -220,7 +220,7 @@ fn a_running_container_gets_other_resources() {
         "-p",
         r#"[{"op":"remove","path":"/spec/containers/0/resources/limits/memory"}]"#,
     ]);
-    assert!(refused.contains("resource limits cannot be removed"), "{refused}");
+    assert!(error.contains("resource limits cannot be removed"), "{error}");
 }
 
 #[test]
@@ -231,8 +231,8 @@ fn top_shows_resource_usage() {
     eventually("the pod's usage is reported", || {
         let top = ns.kubectl(&["top", "pod", "p", "--containers", "--no-headers"])?;
         let cells: Vec<&str> = top.split_whitespace().collect();
-        let known = matches!(cells[..], ["p", "main", cpu, memory] if cpu.ends_with('m') && memory.ends_with("Mi"));
-        ensure(known, || top.clone())
+        let has_usage = matches!(cells[..], ["p", "main", cpu, memory] if cpu.ends_with('m') && memory.ends_with("Mi"));
+        ensure(has_usage, || top.clone())
     });
     let nodes = ns.run(&["top", "nodes", "--no-headers"]);
     let count = ns.run(&["get", "nodes", "-o", "name"]).lines().count();
@@ -242,7 +242,7 @@ fn top_shows_resource_usage() {
 
 /// Dashboards and alerts for the kubelet query these names.
 #[test]
-fn a_node_measures_its_own_work() {
+fn a_node_exports_the_kubelet_metrics() {
     let ns = Namespace::new("measures");
     ns.apply(&shell_pod("p", "sleep 600"));
     ns.wait_until_ready("p");
@@ -265,7 +265,7 @@ fn a_node_measures_its_own_work() {
 }
 
 #[test]
-fn a_volume_that_outgrows_its_limit_costs_the_pod() {
+fn a_pod_is_evicted_when_its_empty_dir_exceeds_the_size_limit() {
     let ns = Namespace::new("outgrown");
     let spec = "restartPolicy: Never\nvolumes: [{ name: v, emptyDir: { sizeLimit: 1Mi } }]";
     ns.apply(&pod("p", spec, "volumeMounts: [{ name: v, mountPath: /v }]"));
@@ -273,15 +273,15 @@ fn a_volume_that_outgrows_its_limit_costs_the_pod() {
     exec(&ns, "p", "dd if=/dev/zero of=/v/f bs=1M count=3");
     eventually_within("it is evicted", DEFAULT_TIMEOUT, || {
         let status = ns.jsonpath(&["pod", "p"], "{.status.phase} {.status.reason}: {.status.message}")?;
-        let wanted = "Failed Evicted: Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\".";
-        ensure(status.trim_end() == wanted, || status.clone())
+        let expected = "Failed Evicted: Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\".";
+        ensure(status.trim_end() == expected, || status.clone())
     });
     let disrupted = ns.jsonpath(&["pod", "p"], "{.status.conditions[?(@.type==\"DisruptionTarget\")].reason}").unwrap();
     assert_eq!(disrupted, "TerminationByKubelet");
 }
 
 #[test]
-fn a_pod_whose_time_is_over_fails() {
+fn a_pod_fails_after_its_active_deadline() {
     let ns = Namespace::new("deadline");
     ns.apply(&pod("p", "restartPolicy: Never\nactiveDeadlineSeconds: 2", ""));
     eventually_within("its deadline", Duration::from_secs(30), || {
@@ -291,7 +291,7 @@ fn a_pod_whose_time_is_over_fails() {
 }
 
 #[test]
-fn a_hook_holds_up_the_containers_after_it() {
+fn a_post_start_hook_delays_the_following_containers() {
     let ns = Namespace::new("hooks");
     let hook = "lifecycle: { postStart: { exec: { command: [\"/bin/sh\", \"-c\", \"sleep 2; touch /tmp/hooked\"] } } }";
     let second = "- name: second\n    image: kybern.local/web:1\n    command: [\"/bin/sh\", \"-c\", \"sleep 1000\"]\n";
@@ -304,27 +304,30 @@ fn a_hook_holds_up_the_containers_after_it() {
 }
 
 #[test]
-fn a_pod_that_is_sent_where_it_does_not_fit_fails_there() {
+fn a_node_rejects_a_pod_that_does_not_fit() {
     let ns = Namespace::new("misfit");
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).unwrap();
-    let here = format!("restartPolicy: Never\nnodeName: {node}\n");
-    ns.apply(&pod("greedy", &here, "resources: { requests: { cpu: 1000 } }"));
-    ns.apply(&pod("choosy", &format!("{here}nodeSelector: {{ no-node: has-this }}\n"), ""));
-    let said = |name: &str, wanted: &str| {
-        eventually(wanted, || {
+    let on_node = format!("restartPolicy: Never\nnodeName: {node}\n");
+    ns.apply(&pod("greedy", &on_node, "resources: { requests: { cpu: 1000 } }"));
+    ns.apply(&pod("choosy", &format!("{on_node}nodeSelector: {{ no-node: has-this }}\n"), ""));
+    let wait_for_status = |name: &str, expected: &str| {
+        eventually(expected, || {
             let status = ns.jsonpath(&["pod", name], "{.status.phase} {.status.reason}: {.status.message}")?;
-            ensure(status.starts_with(wanted), || status.clone())
+            ensure(status.starts_with(expected), || status.clone())
         });
     };
-    let lack = "Pod was rejected: Node didn't have enough resource: cpu, requested: 1000000, used: ";
-    said("greedy", &format!("Failed OutOfcpu: {lack}"));
+    let out_of_cpu = "Pod was rejected: Node didn't have enough resource: cpu, requested: 1000000, used: ";
+    wait_for_status("greedy", &format!("Failed OutOfcpu: {out_of_cpu}"));
     let affinity = "Pod was rejected: Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
-    said("choosy", &format!("Failed NodeAffinity: {affinity}"));
+    wait_for_status("choosy", &format!("Failed NodeAffinity: {affinity}"));
 
     // If two pods request the same host port, the second one fails.
     let port = "ports: [{ containerPort: 80, hostPort: 32801, hostIP: 127.0.0.2 }]";
-    ns.apply(&pod("first", &here, port));
+    ns.apply(&pod("first", &on_node, port));
     ns.wait_until_ready("first");
-    ns.apply(&pod("second", &here, port));
-    said("second", "Failed NodePorts: Pod was rejected: Predicate NodePorts failed: node(s) didn't have free ports");
+    ns.apply(&pod("second", &on_node, port));
+    wait_for_status(
+        "second",
+        "Failed NodePorts: Pod was rejected: Predicate NodePorts failed: node(s) didn't have free ports",
+    );
 }

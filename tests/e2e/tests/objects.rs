@@ -3,10 +3,10 @@
 use kybern_e2e::{Namespace, TempDir, run, shell_pod, web_deployment};
 
 #[test]
-fn a_config_map_lives_through_every_verb() {
+fn a_config_map_supports_every_verb() {
     let ns = Namespace::new("verbs");
-    let said = ns.kubectl(&["create", "configmap", "c", "--from-literal=a=1"]).unwrap();
-    assert_eq!(said.trim(), "configmap/c created");
+    let output = ns.kubectl(&["create", "configmap", "c", "--from-literal=a=1"]).unwrap();
+    assert_eq!(output.trim(), "configmap/c created");
     assert!(ns.run_expecting_error(&["create", "configmap", "c"]).contains("already exists"));
     assert_eq!(ns.jsonpath(&["configmap", "c"], "{.data.a}").unwrap(), "1");
 
@@ -24,8 +24,8 @@ fn a_config_map_lives_through_every_verb() {
         ("strategic", r#"{"data":{"c":"3"}}"#),
         ("json", r#"[{"op":"add","path":"/data/d","value":"4"}]"#),
     ] {
-        let said = ns.kubectl(&["patch", "configmap", "c", "--type", kind, "-p", patch]).unwrap();
-        assert_eq!(said.trim(), "configmap/c patched", "{kind}");
+        let output = ns.kubectl(&["patch", "configmap", "c", "--type", kind, "-p", patch]).unwrap();
+        assert_eq!(output.trim(), "configmap/c patched", "{kind}");
     }
     let columns = "custom-columns=NAME:.metadata.name,B:.data.b,C:.data.c,D:.data.d";
     let table = ns.kubectl(&["get", "configmap", "c", "-o", columns]).unwrap();
@@ -34,26 +34,26 @@ fn a_config_map_lives_through_every_verb() {
     let described = ns.kubectl(&["describe", "configmap", "c"]).unwrap();
     assert!(described.contains("tier=x") && described.contains("hello"), "{described}");
     // Newer clients also print the namespace.
-    let said = ns.run(&["delete", "configmap", "c"]);
-    assert!(said.starts_with("configmap \"c\" deleted"), "{said}");
+    let output = ns.run(&["delete", "configmap", "c"]);
+    assert!(output.starts_with("configmap \"c\" deleted"), "{output}");
     assert!(ns.run_expecting_error(&["get", "configmap", "c"]).contains("(NotFound)"));
 }
 
 #[test]
-fn apply_creates_configures_and_says_unchanged() {
+fn apply_reports_created_configured_and_unchanged() {
     let ns = Namespace::new("apply");
     let manifest =
         |v: &str| format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{ name: c }}\ndata: {{ a: \"{v}\" }}\n");
     assert_eq!(ns.apply(&manifest("1")).trim(), "configmap/c created");
     assert_eq!(ns.apply(&manifest("1")).trim(), "configmap/c unchanged");
     assert_eq!(ns.apply(&manifest("2")).trim(), "configmap/c configured");
-    let served = ns.kubectl_with(&["apply", "--server-side", "--field-manager", "other", "-f", "-"], &manifest("3"));
-    let text = format!("{:#}", served.unwrap_err());
+    let result = ns.kubectl_with(&["apply", "--server-side", "--field-manager", "other", "-f", "-"], &manifest("3"));
+    let text = format!("{:#}", result.unwrap_err());
     assert!(text.contains("conflict"), "another manager owns the field: {text}");
 }
 
 #[test]
-fn unknown_fields_and_bad_names_are_refused_with_their_path() {
+fn unknown_fields_and_invalid_names_are_rejected_with_their_path() {
     let ns = Namespace::new("strict");
     let bad = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: c }\ndatta: { a: b }\n";
     let text = format!("{:#}", ns.kubectl_with(&["create", "-f", "-"], bad).unwrap_err());
@@ -64,7 +64,7 @@ fn unknown_fields_and_bad_names_are_refused_with_their_path() {
 }
 
 #[test]
-fn edit_changes_what_the_editor_wrote_and_tells_when_nothing_did() {
+fn edit_saves_the_editors_changes_and_skips_unchanged_objects() {
     let ns = Namespace::new("edit");
     ns.run(&["create", "configmap", "c", "--from-literal=a=before"]);
     let edit = |script: &str| {
@@ -77,9 +77,9 @@ fn edit_changes_what_the_editor_wrote_and_tells_when_nothing_did() {
 }
 
 #[test]
-fn create_makes_every_kind_it_has_words_for() {
+fn create_subcommands_create_their_kinds() {
     let ns = Namespace::new("create");
-    let made: [(&[&str], &str); 9] = [
+    let cases: [(&[&str], &str); 9] = [
         (&["deployment", "d", "--image=kybern.local/web:1", "--replicas=0"], "deployment.apps/d created"),
         (&["configmap", "c", "--from-literal=k=v"], "configmap/c created"),
         (&["secret", "generic", "s", "--from-literal=k=hidden"], "secret/s created"),
@@ -90,10 +90,10 @@ fn create_makes_every_kind_it_has_words_for() {
         (&["rolebinding", "b", "--role=r", "--user=jane"], "rolebinding.rbac.authorization.k8s.io/b created"),
         (&["quota", "q", "--hard=pods=9"], "resourcequota/q created"),
     ];
-    for (what, said) in made {
+    for (subcommand, expected) in cases {
         let mut args = vec!["create"];
-        args.extend_from_slice(what);
-        assert_eq!(ns.run(&args), said);
+        args.extend_from_slice(subcommand);
+        assert_eq!(ns.run(&args), expected);
     }
     assert_eq!(ns.jsonpath(&["secret", "s"], "{.data.k}").unwrap(), "aGlkZGVu");
     assert!(ns.run(&["describe", "secret", "s"]).contains("6 bytes"));
@@ -107,7 +107,7 @@ fn create_makes_every_kind_it_has_words_for() {
 }
 
 #[test]
-fn dry_runs_replacements_and_differences_leave_no_trace_of_their_own() {
+fn dry_run_and_diff_change_nothing_and_replace_overwrites() {
     let ns = Namespace::new("dry");
     let manifest =
         |v: &str| format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{ name: c }}\ndata: {{ a: \"{v}\" }}\n");
@@ -129,12 +129,12 @@ fn dry_runs_replacements_and_differences_leave_no_trace_of_their_own() {
 }
 
 #[test]
-fn labels_are_guarded_overwritten_and_removed() {
+fn labels_are_added_overwritten_only_on_request_and_removed() {
     let ns = Namespace::new("labels");
     ns.run(&["create", "configmap", "c"]);
     assert_eq!(ns.run(&["label", "configmap", "c", "tier=a"]), "configmap/c labeled");
-    let refused = ns.run_expecting_error(&["label", "configmap", "c", "tier=b"]);
-    assert!(refused.contains("already has a value (a)"), "{refused}");
+    let error = ns.run_expecting_error(&["label", "configmap", "c", "tier=b"]);
+    assert!(error.contains("already has a value (a)"), "{error}");
     assert_eq!(ns.run(&["label", "configmap", "c", "tier=b", "--overwrite"]), "configmap/c labeled");
     assert_eq!(ns.jsonpath(&["configmap", "c"], "{.metadata.labels.tier}").unwrap(), "b");
     assert_eq!(ns.run(&["label", "configmap", "c", "tier-"]), "configmap/c unlabeled");
@@ -146,7 +146,7 @@ fn labels_are_guarded_overwritten_and_removed() {
 }
 
 #[test]
-fn delete_takes_files_selectors_and_everything_of_a_kind() {
+fn delete_accepts_files_selectors_and_all() {
     let ns = Namespace::new("delete");
     let scratch = TempDir::new("delete");
     let file = scratch.path("web.yaml");
@@ -168,13 +168,13 @@ fn delete_takes_files_selectors_and_everything_of_a_kind() {
 
 /// The server's threads have their real stack size here. Unit tests use larger stacks.
 #[test]
-fn ten_thousand_levels_are_refused_and_the_server_lives() {
+fn deeply_nested_json_is_rejected_without_crashing_the_server() {
     let (ns, dir) = (Namespace::new("deep"), TempDir::new("deep"));
     let (file, maps) = (dir.path("deep.json"), format!("/api/v1/namespaces/{}/configmaps", ns.name()));
     let data = [r#"{"a":"#.repeat(10_000), "1".into(), "}".repeat(10_000)].concat();
     let body = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"deep"}},"data":{data}}}"#);
     std::fs::write(&file, body).expect("a file");
-    let refused = run(&["create", "--raw", &maps, "-f", &file], None).expect_err("too deep").to_string();
-    assert!(refused.contains("BadRequest"), "{refused}");
+    let error = run(&["create", "--raw", &maps, "-f", &file], None).expect_err("too deep").to_string();
+    assert!(error.contains("BadRequest"), "{error}");
     ns.run(&["get", "configmaps"]);
 }

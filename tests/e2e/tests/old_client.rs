@@ -16,10 +16,10 @@ fn the_old_client_reads_and_writes() {
     let Some(program) = old_kubectl() else { return };
     let ns = Namespace::new("old");
     let client = ns.client().with_program(&program);
-    let say = |args: &[&str]| client.run(args, None).unwrap().trim_end().to_owned();
-    assert!(say(&["version", "--short"]).contains("Server Version: v1.36"));
-    assert!(say(&["api-resources"]).contains("deployments"));
-    assert!(say(&["explain", "deployment.spec.replicas"]).contains("FIELD:    replicas <integer>"));
+    let kubectl = |args: &[&str]| client.run(args, None).unwrap().trim_end().to_owned();
+    assert!(kubectl(&["version", "--short"]).contains("Server Version: v1.36"));
+    assert!(kubectl(&["api-resources"]).contains("deployments"));
+    assert!(kubectl(&["explain", "deployment.spec.replicas"]).contains("FIELD:    replicas <integer>"));
     assert_eq!(
         client.run(&["apply", "-f", "-"], Some(&web_deployment("web", 1))).unwrap().trim(),
         "deployment.apps/web created"
@@ -28,20 +28,20 @@ fn the_old_client_reads_and_writes() {
         client.run(&["apply", "-f", "-"], Some(&web_deployment("web", 2))).unwrap().trim(),
         "deployment.apps/web configured"
     );
-    assert!(say(&["rollout", "status", "deployment/web"]).ends_with("successfully rolled out"));
-    let table = say(&["get", "pods"]);
+    assert!(kubectl(&["rollout", "status", "deployment/web"]).ends_with("successfully rolled out"));
+    let table = kubectl(&["get", "pods"]);
     assert_eq!(table_cells(table.lines().next().unwrap()), ["NAME", "READY", "STATUS", "RESTARTS", "AGE"]);
     assert_eq!(table.lines().filter(|l| table_cells(l)[1..3] == ["1/1", "Running"]).count(), 2, "{table}");
-    assert!(say(&["describe", "deployment", "web"]).contains("2 desired | 2 updated | 2 total"));
-    assert_eq!(say(&["scale", "deployment/web", "--replicas=1"]), "deployment.apps/web scaled");
-    assert_eq!(say(&["label", "deployment/web", "tier=x"]), "deployment.apps/web labeled");
+    assert!(kubectl(&["describe", "deployment", "web"]).contains("2 desired | 2 updated | 2 total"));
+    assert_eq!(kubectl(&["scale", "deployment/web", "--replicas=1"]), "deployment.apps/web scaled");
+    assert_eq!(kubectl(&["label", "deployment/web", "tier=x"]), "deployment.apps/web labeled");
     assert_eq!(
-        say(&["patch", "deployment", "web", "-p", r#"{"spec":{"paused":true}}"#]),
+        kubectl(&["patch", "deployment", "web", "-p", r#"{"spec":{"paused":true}}"#]),
         "deployment.apps/web patched"
     );
-    assert_eq!(say(&["create", "configmap", "c", "--from-literal=a=1"]), "configmap/c created");
-    assert_eq!(say(&["auth", "can-i", "create", "pods"]), "yes");
-    assert!(say(&["delete", "deployment", "web"]).starts_with("deployment.apps \"web\" deleted"));
+    assert_eq!(kubectl(&["create", "configmap", "c", "--from-literal=a=1"]), "configmap/c created");
+    assert_eq!(kubectl(&["auth", "can-i", "create", "pods"]), "yes");
+    assert!(kubectl(&["delete", "deployment", "web"]).starts_with("deployment.apps \"web\" deleted"));
     assert!(Kubectl::new().with_program(&program).run(&["get", "nodes"], None).unwrap().contains("Ready"));
 }
 
@@ -54,9 +54,9 @@ fn the_old_client_streams() {
     let client = ns.client().with_program(&program);
     assert_eq!(client.run(&["logs", "p"], None).unwrap(), "up\n");
     assert_eq!(client.run(&["exec", "-i", "p", "--", "cat"], Some("there and back")).unwrap(), "there and back");
-    let (shown, code) =
+    let (output, code) =
         client.on_terminal((100, 30), &["exec", "-it", "p", "--", "sh"], "echo $((6*7)); exit 3\n").unwrap();
-    assert!(shown.contains("42") && code != 0, "{code}: {shown}");
+    assert!(output.contains("42") && code != 0, "{code}: {output}");
     let scratch = kybern_e2e::TempDir::new("oldcp");
     std::fs::write(scratch.path("f"), "by tar").unwrap();
     client.run(&["cp", &scratch.path("f"), "p:/tmp/f"], None).unwrap();

@@ -91,7 +91,7 @@ fn rule(groups: &[&str], resources: &[&str], verbs: &[&str]) -> Value {
 }
 
 /// Returns the operator's account and its rights, in its namespace and in the cluster.
-fn access(greetings: &Greetings, ns: &Namespace) -> String {
+fn rbac_objects(greetings: &Greetings, ns: &Namespace) -> String {
     let role = [
         rule(&[greetings.group()], &["greetings", "greetings/status"], &["get", "list", "watch", "patch"]),
         rule(&["kopf.dev"], &["kopfpeerings"], &["get", "list", "watch", "patch"]),
@@ -100,10 +100,10 @@ fn access(greetings: &Greetings, ns: &Namespace) -> String {
         rule(&[""], &["secrets"], &["get", "create"]),
     ];
     let configurations = ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"];
-    let mut own = rule(&["admissionregistration.k8s.io"], &configurations, &["get", "list", "watch", "patch"]);
-    own["resourceNames"] = json!([greetings.registration()]);
+    let mut own_webhooks = rule(&["admissionregistration.k8s.io"], &configurations, &["get", "list", "watch", "patch"]);
+    own_webhooks["resourceNames"] = json!([greetings.registration()]);
     let cluster_role = [
-        own,
+        own_webhooks,
         rule(&["admissionregistration.k8s.io"], &configurations, &["create"]),
         rule(&["apiextensions.k8s.io"], &["customresourcedefinitions"], &["list", "watch"]),
         rule(&[""], &["namespaces"], &["list", "watch"]),
@@ -199,7 +199,7 @@ fn test_operator(framework: Framework) {
     // The webhooks are registered before anybody can answer them.
     ns.apply(&webhooks(&greetings, &ns));
     greetings.wait_until_refused("hello", "service \"operator\" not found");
-    ns.apply(&access(&greetings, &ns));
+    ns.apply(&rbac_objects(&greetings, &ns));
     ns.apply(&workload(framework, &greetings, &image));
     if framework == Framework::Kopf {
         greetings.wait_until_refused("hello", "no endpoints available for service \"operator\"");
@@ -240,8 +240,8 @@ fn test_operator(framework: Framework) {
     assert!(!deleted.is_empty(), "the Greeting is not being deleted");
     ns.run(&["scale", "deployment/operator", "--replicas=1"]);
     eventually_within("the operator lets the Greeting go", Duration::from_secs(90), || {
-        let left = ns.kubectl(&["get", &plural, "-o", "yaml", "--ignore-not-found", "first"])?;
-        ensure(left.is_empty(), || left.clone())
+        let remaining = ns.kubectl(&["get", &plural, "-o", "yaml", "--ignore-not-found", "first"])?;
+        ensure(remaining.is_empty(), || remaining.clone())
     });
     eventually("the operator has dismissed the Greeting", || {
         let events = ns.jsonpath(&["events", "--field-selector=reason=Dismissed"], "{.items[*].message}")?;

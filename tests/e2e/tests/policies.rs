@@ -8,13 +8,13 @@ struct UncordonGuard(String);
 
 impl Drop for UncordonGuard {
     fn drop(&mut self) {
-        let said = run(&["uncordon", &self.0], None);
-        assert!(said.is_ok() || std::thread::panicking(), "{said:?}");
+        let result = run(&["uncordon", &self.0], None);
+        assert!(result.is_ok() || std::thread::panicking(), "{result:?}");
     }
 }
 
 #[test]
-fn a_drain_asks_the_budget_and_a_cordon_shows() {
+fn a_drain_respects_the_disruption_budget_and_cordons_the_node() {
     let ns = Namespace::new("drain");
     ns.apply(&web_deployment("web", 2));
     ns.run(&["create", "poddisruptionbudget", "web", "--selector=app=web", "--max-unavailable=0"]);
@@ -24,37 +24,37 @@ fn a_drain_asks_the_budget_and_a_cordon_shows() {
         ensure(healthy == "2 0", || healthy.clone())
     });
     let node = ns.jsonpath(&["pods", "-l", "app=web"], "{.items[0].spec.nodeName}").unwrap();
-    let _open_again = UncordonGuard(node.clone());
+    let _uncordon = UncordonGuard(node.clone());
     let drain = ["drain", &node, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--pod-selector=app=web"];
-    let refused = ns.run_expecting_error(&[&drain[..], &["--timeout=3s"]].concat());
-    assert!(refused.contains("Cannot evict pod as it would violate the pod's disruption budget."), "{refused}");
-    let shown = run(&["get", "node", &node], None).unwrap();
-    assert!(table_cells(shown.lines().nth(1).unwrap())[1].ends_with("SchedulingDisabled"), "{shown}");
+    let error = ns.run_expecting_error(&[&drain[..], &["--timeout=3s"]].concat());
+    assert!(error.contains("Cannot evict pod as it would violate the pod's disruption budget."), "{error}");
+    let table = run(&["get", "node", &node], None).unwrap();
+    assert!(table_cells(table.lines().nth(1).unwrap())[1].ends_with("SchedulingDisabled"), "{table}");
 
     ns.run(&["patch", "pdb", "web", "--type=merge", "-p", r#"{"spec":{"maxUnavailable":"100%"}}"#]);
     eventually("the budget is loosened", || {
         let allowed = ns.jsonpath(&["pdb", "web"], "{.status.disruptionsAllowed}")?;
         ensure(allowed == "2", || allowed.clone())
     });
-    let said = ns.run(&[&drain[..], &["--timeout=60s"]].concat());
-    assert!(said.contains("evicted") && said.ends_with("drained"), "{said}");
+    let output = ns.run(&[&drain[..], &["--timeout=60s"]].concat());
+    assert!(output.contains("evicted") && output.ends_with("drained"), "{output}");
     assert_eq!(run(&["uncordon", &node], None).unwrap().trim_end(), format!("node/{node} uncordoned"));
     ns.wait_for_rollout("web");
 }
 
 #[test]
-fn taints_are_set_and_taken_away() {
+fn taints_are_added_and_removed() {
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).unwrap();
     let key = format!("e2e-{}", std::process::id());
     let taint = |argument: &str| run(&["taint", "nodes", &node, argument], None).unwrap().trim_end().to_owned();
     assert_eq!(taint(&format!("{key}=x:PreferNoSchedule")), format!("node/{node} tainted"));
-    let shown = run(&["describe", "node", &node], None).unwrap();
-    assert!(shown.contains(&format!("{key}=x:PreferNoSchedule")), "{shown}");
+    let description = run(&["describe", "node", &node], None).unwrap();
+    assert!(description.contains(&format!("{key}=x:PreferNoSchedule")), "{description}");
     assert_eq!(taint(&format!("{key}-")), format!("node/{node} untainted"));
 }
 
 #[test]
-fn a_quota_bounds_a_namespace() {
+fn a_quota_limits_a_namespace() {
     let ns = Namespace::new("quota");
     ns.run(&["create", "quota", "q", "--hard=pods=1,count/configmaps=3"]);
     eventually("its usage is reported", || {
@@ -64,26 +64,28 @@ fn a_quota_bounds_a_namespace() {
     });
     ns.apply(&web_deployment("web", 2));
     eventually("one pod is created and one is rejected", || {
-        let told = ns.kubectl(&["get", "events", "--field-selector=reason=FailedCreate"])?;
-        ensure(told.contains("exceeded quota: q, requested: pods=1, used: pods=1, limited: pods=1"), || told.clone())
+        let events = ns.kubectl(&["get", "events", "--field-selector=reason=FailedCreate"])?;
+        ensure(events.contains("exceeded quota: q, requested: pods=1, used: pods=1, limited: pods=1"), || {
+            events.clone()
+        })
     });
     ns.run(&["create", "configmap", "a"]);
     ns.run(&["create", "configmap", "b"]);
-    let refused = ns.run_expecting_error(&["create", "configmap", "c"]);
+    let error = ns.run_expecting_error(&["create", "configmap", "c"]);
     let text =
         "exceeded quota: q, requested: count/configmaps=1, used: count/configmaps=3, limited: count/configmaps=3";
-    assert!(refused.contains("(Forbidden)") || refused.contains("forbidden"), "{refused}");
-    assert!(refused.contains(text), "{refused}");
+    assert!(error.contains("(Forbidden)") || error.contains("forbidden"), "{error}");
+    assert!(error.contains(text), "{error}");
     ns.run(&["delete", "configmap", "a"]);
     ns.run(&["create", "configmap", "c"]);
 }
 
 #[test]
-fn an_autoscaler_keeps_its_bounds_and_says_what_it_lacks() {
+fn an_autoscaler_enforces_its_minimum_and_reports_its_status() {
     let ns = Namespace::new("autoscale");
     ns.apply(&web_deployment("web", 1));
-    let said = ns.run(&["autoscale", "deployment", "web", "--min=2", "--max=4", "--cpu-percent=50"]);
-    assert_eq!(said, "horizontalpodautoscaler.autoscaling/web autoscaled");
+    let output = ns.run(&["autoscale", "deployment", "web", "--min=2", "--max=4", "--cpu-percent=50"]);
+    assert_eq!(output, "horizontalpodautoscaler.autoscaling/web autoscaled");
     eventually("the minimum is kept", || {
         let size = ns.jsonpath(&["deployment", "web"], "{.spec.replicas}")?;
         ensure(size == "2", || size.clone())
@@ -93,13 +95,13 @@ fn an_autoscaler_keeps_its_bounds_and_says_what_it_lacks() {
         ns.jsonpath(&["hpa", "web"], &path)
     };
     eventually("it reads its target's scale", || {
-        let able = condition("AbleToScale")?;
-        ensure(able.starts_with("True "), || able.clone())
+        let able_to_scale = condition("AbleToScale")?;
+        ensure(able_to_scale.starts_with("True "), || able_to_scale.clone())
     });
-    let shown = ns.run(&["get", "hpa", "web"]);
-    let row = table_cells(shown.lines().nth(1).unwrap()).join(" ");
-    assert!(row.starts_with("web Deployment/web cpu:"), "{shown}");
-    assert!(row.contains("/50% 2 4"), "{shown}");
+    let table = ns.run(&["get", "hpa", "web"]);
+    let row = table_cells(table.lines().nth(1).unwrap()).join(" ");
+    assert!(row.starts_with("web Deployment/web cpu:"), "{table}");
+    assert!(row.contains("/50% 2 4"), "{table}");
 }
 
 #[test]
@@ -117,7 +119,7 @@ fn dependents_are_orphaned_or_deleted_first() {
 }
 
 #[test]
-fn endpoints_kept_by_hand_become_slices() {
+fn manually_managed_endpoints_are_mirrored_to_slices() {
     let ns = Namespace::new("mirror");
     ns.apply(
         r#"
@@ -134,12 +136,12 @@ subsets: [{ addresses: [{ ip: 192.0.2.7 }], ports: [{ port: 5432 }] }]
     );
     let slice = ["endpointslices", "-l", "kubernetes.io/service-name=db"];
     eventually("they are mirrored", || {
-        let shown = ns.jsonpath(&slice, "{.items[*].endpoints[*].addresses[0]} {.items[*].ports[*].port}")?;
-        ensure(shown == "192.0.2.7 5432", || shown.clone())
+        let mirrored = ns.jsonpath(&slice, "{.items[*].endpoints[*].addresses[0]} {.items[*].ports[*].port}")?;
+        ensure(mirrored == "192.0.2.7 5432", || mirrored.clone())
     });
     ns.run(&["delete", "endpoints", "db"]);
     eventually("their slices are deleted too", || {
-        let left = ns.jsonpath(&slice, "{.items[*].metadata.name}")?;
-        ensure(left.is_empty(), || left.clone())
+        let remaining = ns.jsonpath(&slice, "{.items[*].metadata.name}")?;
+        ensure(remaining.is_empty(), || remaining.clone())
     });
 }

@@ -22,8 +22,8 @@ fn field(number: u8, content: &[u8]) -> Vec<u8> {
 
 /// Encodes the envelope: `k8s\0`, the type, and the object.
 fn envelope(kind: &str, message: &[u8]) -> Vec<u8> {
-    let meaning = [field(1, b"v1"), field(2, kind.as_bytes())].concat();
-    [b"k8s\0".to_vec(), field(1, &meaning), field(2, message)].concat()
+    let type_meta = [field(1, b"v1"), field(2, kind.as_bytes())].concat();
+    [b"k8s\0".to_vec(), field(1, &type_meta), field(2, message)].concat()
 }
 
 /// Encodes a ConfigMap with one key.
@@ -71,7 +71,7 @@ fn first_field(bytes: &[u8], number: u64) -> &[u8] {
 }
 
 fn text(bytes: &[u8], path: &[u64]) -> String {
-    String::from_utf8(path.iter().fold(bytes, |at, number| first_field(at, *number)).to_vec()).expect("text")
+    String::from_utf8(path.iter().fold(bytes, |message, number| first_field(message, *number)).to_vec()).expect("text")
 }
 
 /// Returns the kind and the message of a body.
@@ -143,17 +143,17 @@ fn run_base64(encoded: &str) -> Vec<u8> {
 /// Field numbers: ConfigMap.metadata 1, .data 2; ObjectMeta.name 1, .resourceVersion 6; map entries key 1,
 /// value 2; lists metadata 1, items 2; ListMeta.resourceVersion 2; Status.reason 4.
 #[test]
-fn a_client_that_speaks_protobuf_only_lists_watches_creates_and_patches() {
+fn a_protobuf_only_client_lists_watches_creates_and_patches() {
     let ns = Namespace::new("protobuf");
     eventually("the namespace is complete", || ns.kubectl(&["get", "configmap", "kube-root-ca.crt"]));
-    let caller = ProtobufClient::new(ns.name());
-    let created = caller.call("POST", "", Some(&config_map("one", "key", "ü")));
+    let client = ProtobufClient::new(ns.name());
+    let created = client.call("POST", "", Some(&config_map("one", "key", "ü")));
     let (kind, map) = decode_body(&created);
     assert_eq!((kind.as_str(), text(map, &[1, 1])), ("ConfigMap", "one".to_owned()));
     assert_eq!(text(map, &[2, 2]), "ü");
-    caller.call("POST", "", Some(&config_map("two", "key", "2")));
+    client.call("POST", "", Some(&config_map("two", "key", "2")));
 
-    let listed = caller.call("GET", "?fieldSelector=metadata.name!%3Dkube-root-ca.crt", None);
+    let listed = client.call("GET", "?fieldSelector=metadata.name!%3Dkube-root-ca.crt", None);
     let (kind, list) = decode_body(&listed);
     let names: Vec<String> = fields(list, 2).into_iter().map(|item| text(item, &[1, 1])).collect();
     assert_eq!((kind.as_str(), names), ("ConfigMapList", vec!["one".to_owned(), "two".to_owned()]));
@@ -162,17 +162,17 @@ fn a_client_that_speaks_protobuf_only_lists_watches_creates_and_patches() {
 
     let path = format!("?watch=1&timeoutSeconds=30&resourceVersion={revision}");
     let mut watch =
-        caller.command("GET", &path, MEDIA_TYPE, None).arg("--no-buffer").stdout(Stdio::piped()).spawn().expect("curl");
+        client.command("GET", &path, MEDIA_TYPE, None).arg("--no-buffer").stdout(Stdio::piped()).spawn().expect("curl");
     let mut stream = watch.stdout.take().expect("its output");
     let patch = br#"{"data":{"more":"x"}}"#;
-    let patched = caller.call_with("PATCH", "/one", "application/merge-patch+json", Some(patch));
+    let patched = client.call_with("PATCH", "/one", "application/merge-patch+json", Some(patch));
     let (_, map) = decode_body(&patched);
     assert_eq!(fields(map, 2).len(), 2, "two keys");
-    let replaced = caller.call("PUT", "/two", Some(&config_map("two", "other", "3")));
+    let replaced = client.call("PUT", "/two", Some(&config_map("two", "other", "3")));
     assert_eq!(text(decode_body(&replaced).1, &[2, 1]), "other");
-    let deleted = caller.call("DELETE", "/one", None);
+    let deleted = client.call("DELETE", "/one", None);
     assert_eq!(decode_body(&deleted).0, "Status");
-    for (want, name) in [("MODIFIED", "one"), ("MODIFIED", "two"), ("DELETED", "one")] {
+    for (event_type, name) in [("MODIFIED", "one"), ("MODIFIED", "two"), ("DELETED", "one")] {
         let mut length = [0; 4];
         stream.read_exact(&mut length).expect("a frame");
         let mut frame = vec![0; u32::from_be_bytes(length) as usize];
@@ -181,13 +181,13 @@ fn a_client_that_speaks_protobuf_only_lists_watches_creates_and_patches() {
         let (kind, map) = decode_body(first_field(object, 1));
         assert_eq!(
             (text(&frame, &[1]).as_str(), kind.as_str(), text(map, &[1, 1])),
-            (want, "ConfigMap", name.to_owned())
+            (event_type, "ConfigMap", name.to_owned())
         );
     }
     watch.kill().expect("it runs");
     watch.wait().expect("its end");
 
-    let missing = caller.call("GET", "/one", None);
+    let missing = client.call("GET", "/one", None);
     let (kind, status) = decode_body(&missing);
     assert_eq!((kind.as_str(), text(status, &[4])), ("Status", "NotFound".to_owned()));
     // kubectl reads the same data as JSON.

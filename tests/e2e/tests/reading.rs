@@ -9,7 +9,7 @@ fn config_map(name: &str, tier: &str) -> String {
 }
 
 #[test]
-fn get_prints_what_each_format_and_selector_asks_for() {
+fn get_supports_all_output_formats_and_selectors() {
     let ns = Namespace::new("formats");
     ns.apply(&(config_map("one", "front") + &config_map("two", "back")));
     let names = |args: &[&str]| {
@@ -46,7 +46,7 @@ fn get_prints_what_each_format_and_selector_asks_for() {
 }
 
 #[test]
-fn the_columns_are_kubernetes() {
+fn the_columns_match_those_of_kubernetes() {
     let ns = Namespace::new("columns");
     ns.apply(&web_deployment("web", 1));
     ns.apply("apiVersion: v1\nkind: Service\nmetadata: { name: web }\nspec: { selector: { app: web }, ports: [{ port: 80, targetPort: http }] }\n");
@@ -68,11 +68,11 @@ fn the_columns_are_kubernetes() {
         (&["nodes"], &["NAME", "STATUS", "ROLES", "AGE", "VERSION"]),
         (&["namespaces"], &["NAME", "STATUS", "AGE"]),
     ];
-    for (what, columns) in expected {
+    for (resource_args, columns) in expected {
         let mut args = vec!["get"];
-        args.extend_from_slice(what);
+        args.extend_from_slice(resource_args);
         let table = ns.run(&args);
-        assert_eq!(table_cells(table.lines().next().unwrap()), columns, "{what:?}");
+        assert_eq!(table_cells(table.lines().next().unwrap()), columns, "{resource_args:?}");
         let rows = table.lines().skip(1).filter(|l| table_cells(l).len() == columns.len()).count();
         assert_eq!(rows, table.lines().count() - 1, "every cell is filled:\n{table}");
     }
@@ -94,17 +94,17 @@ fn a_watch_shows_each_change_as_it_happens() {
     ns.wait_until_ready("p");
     ns.apply(&shell_pod("p", "sleep 3600").replace("labels: { app: p }", "labels: { app: p, more: z }"));
     ns.run(&["delete", "pod", "p"]);
-    let seen = |event: &str, status: &str| {
+    let wait_for_event = |event: &str, status: &str| {
         eventually("the watch reports the change", || {
             let text = watch.output_so_far();
-            let told =
+            let is_reported =
                 text.lines().any(|l| table_cells(l).first() == Some(&event) && table_cells(l).get(3) == Some(&status));
-            ensure(told, || format!("no {event} with {status} in\n{text}"))
+            ensure(is_reported, || format!("no {event} with {status} in\n{text}"))
         });
     };
-    seen("ADDED", "Pending");
-    seen("MODIFIED", "Running");
-    seen("MODIFIED", "Terminating");
+    wait_for_event("ADDED", "Pending");
+    wait_for_event("MODIFIED", "Running");
+    wait_for_event("MODIFIED", "Terminating");
     eventually("the watch reports the deletion", || {
         ensure(watch.output_so_far().contains("DELETED"), || watch.output_so_far())
     });
@@ -113,15 +113,15 @@ fn a_watch_shows_each_change_as_it_happens() {
 }
 
 #[test]
-fn describe_tells_the_story_of_a_workload() {
+fn describe_shows_the_status_and_events_of_a_workload() {
     let ns = Namespace::new("describe");
     ns.apply(&web_deployment("web", 1));
     ns.apply("apiVersion: v1\nkind: Service\nmetadata: { name: web }\nspec: { selector: { app: web }, ports: [{ port: 80, targetPort: http }] }\n");
     ns.wait_for_rollout("web");
     let pod = ns.jsonpath(&["pods", "-l", "app=web"], "{.items[0].metadata.name}").unwrap();
     let ip = ns.jsonpath(&["pod", &pod], "{.status.podIP}").unwrap();
-    let has = |text: &str, wanted: &[&[&str]]| {
-        for words in wanted {
+    let assert_has_lines = |text: &str, expected: &[&[&str]]| {
+        for words in expected {
             let line = |l: &str| l.split_whitespace().collect::<Vec<_>>().windows(words.len()).any(|w| w == *words);
             assert!(text.lines().any(line), "{words:?} in\n{text}");
         }
@@ -129,12 +129,12 @@ fn describe_tells_the_story_of_a_workload() {
     // Events are written asynchronously: the last one may arrive after the pod is ready.
     let described = eventually("the events of scheduler and agent", || {
         let text = ns.kubectl(&["describe", "pod", &pod])?;
-        let told: Vec<_> =
+        let reasons: Vec<_> =
             text.lines().map(table_cells).filter(|c| c.first() == Some(&"Normal")).map(|c| c[1]).collect();
-        ensure(["Scheduled", "Pulled", "Created", "Started"].iter().all(|r| told.contains(r)), || text.clone())?;
+        ensure(["Scheduled", "Pulled", "Created", "Started"].iter().all(|r| reasons.contains(r)), || text.clone())?;
         Ok(text)
     });
-    has(
+    assert_has_lines(
         &described,
         &[
             &["Name:", &pod],
@@ -149,7 +149,7 @@ fn describe_tells_the_story_of_a_workload() {
             &["kubelet"],
         ],
     );
-    has(
+    assert_has_lines(
         &ns.run(&["describe", "deployment", "web"]),
         &[
             &["Replicas:", "1", "desired", "|", "1", "updated", "|", "1", "total", "|", "1", "available"],
@@ -164,12 +164,12 @@ fn describe_tells_the_story_of_a_workload() {
         let text = ns.kubectl(&["describe", "service", "web"])?;
         ensure(text.contains(&endpoint), || text.clone())
     });
-    has(
+    assert_has_lines(
         &ns.run(&["describe", "service", "web"]),
         &[&["Selector:", "app=web"], &["Type:", "ClusterIP"], &["Endpoints:", &endpoint], &["TargetPort:", "http/TCP"]],
     );
     let node = ns.jsonpath(&["pod", &pod], "{.spec.nodeName}").unwrap();
-    has(
+    assert_has_lines(
         &run(&["describe", "node", &node], None).unwrap(),
         &[
             &["Name:", &node],

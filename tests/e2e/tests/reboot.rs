@@ -81,11 +81,12 @@ fn a_database_survives_a_power_cut_of_its_node_with_its_data() {
     });
     let phase = || ns.jsonpath(&["pod", "once"], "{.status.phase}");
     eventually("the other pod ends", || ensure(phase()? == "Succeeded", || "not yet".into()));
-    let half = || ns.jsonpath(&["pod", "half"], "{range .status.containerStatuses[*]}{.name} {.restartCount},{end}");
+    let restart_counts =
+        || ns.jsonpath(&["pod", "half"], "{range .status.containerStatuses[*]}{.name} {.restartCount},{end}");
     eventually("so does a part of the third", || {
-        let ended = ns
+        let exit_code = ns
             .jsonpath(&["pod", "half"], "{.status.containerStatuses[?(@.name==\"part\")].state.terminated.exitCode}")?;
-        ensure(ended == "0", || ended.clone())
+        ensure(exit_code == "0", || exit_code.clone())
     });
     let uid = ns.jsonpath(&["pod", "db-0"], "{.metadata.uid}").unwrap();
 
@@ -106,7 +107,7 @@ fn a_database_survives_a_power_cut_of_its_node_with_its_data() {
     let restarts = ns.jsonpath(&["pod", "db-0"], "{.status.containerStatuses[0].restartCount}").unwrap();
     assert_eq!(restarts, "1");
     eventually("only the containers that had not completed run again", || {
-        let counts = half()?;
+        let counts = restart_counts()?;
         ensure(counts == "main 1,part 0,", || counts.clone())
     });
 }

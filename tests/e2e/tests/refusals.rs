@@ -17,10 +17,10 @@ fn program_path() -> Option<PathBuf> {
 
 /// Returns the only error line of a failed command.
 fn error_line(out: &Output) -> String {
-    let said = String::from_utf8_lossy(&out.stderr).into_owned();
-    assert!(!out.status.success(), "it should have refused: {said}");
-    let errors: Vec<&str> = said.lines().filter(|l| l.starts_with("error: ")).collect();
-    assert_eq!(errors.len(), 1, "one line: {said}");
+    let stderr = String::from_utf8_lossy(&out.stderr).into_owned();
+    assert!(!out.status.success(), "it should have refused: {stderr}");
+    let errors: Vec<&str> = stderr.lines().filter(|l| l.starts_with("error: ")).collect();
+    assert_eq!(errors.len(), 1, "one line: {stderr}");
     errors[0].to_owned()
 }
 
@@ -67,7 +67,7 @@ impl Server {
     fn kubeconfig(&self) -> String {
         self.dir.path("kubeconfig")
     }
-    fn expect_refusal(&self, args: &[&str]) -> String {
+    fn expect_error(&self, args: &[&str]) -> String {
         error_line(&self.command().args(args).output().expect("kybern"))
     }
     /// Starts it and waits until it is ready.
@@ -90,35 +90,35 @@ impl Drop for KillOnDrop {
 }
 
 #[test]
-fn a_server_tells_why_it_does_not_start() {
+fn a_server_reports_why_it_cannot_start() {
     let Some(program) = program_path() else { return };
     let server = Server::new(&program, "refusals");
     let taken = TcpListener::bind(("0.0.0.0", server.api)).expect("a port");
-    let said = server.expect_refusal(&[]);
-    assert!(said.contains(&format!("cannot listen on port {}", server.api)) && said.contains("ss -ltnp"), "{said}");
+    let error = server.expect_error(&[]);
+    assert!(error.contains(&format!("cannot listen on port {}", server.api)) && error.contains("ss -ltnp"), "{error}");
     drop(taken);
 
-    let said = server.expect_refusal(&["--server", &address(), "--token", &token(&program, "agent")]);
-    assert!(said.contains("this token is for nodes") && said.contains("--role server"), "{said}");
+    let error = server.expect_error(&["--server", &address(), "--token", &token(&program, "agent")]);
+    assert!(error.contains("this token is for nodes") && error.contains("--role server"), "{error}");
     let mut wrong = token(&program, "server");
     wrong.replace_range(wrong.len() - 6.., "zzzzzz");
-    let said = server.expect_refusal(&["--server", &address(), "--token", &wrong]);
-    assert!(said.contains("does not know this token") && said.contains("kybern token create"), "{said}");
+    let error = server.expect_error(&["--server", &address(), "--token", &wrong]);
+    assert!(error.contains("does not know this token") && error.contains("kybern token create"), "{error}");
 
     drop(server.start_and_wait());
-    let said = server.expect_refusal(&["--server", &address(), "--token", &token(&program, "server")]);
-    assert!(said.contains("holds the data of cluster") && said.contains("--data-dir"), "{said}");
+    let error = server.expect_error(&["--server", &address(), "--token", &token(&program, "server")]);
+    assert!(error.contains("holds the data of cluster") && error.contains("--data-dir"), "{error}");
     std::fs::remove_dir_all(server.dir.path("data/server/tls")).expect("keys");
-    let said = server.expect_refusal(&[]);
-    assert!(said.contains("but not its keys") && said.contains("--data-dir"), "{said}");
+    let error = server.expect_error(&[]);
+    assert!(error.contains("but not its keys") && error.contains("--data-dir"), "{error}");
 }
 
 #[test]
-fn an_agent_tells_why_it_does_not_start() {
+fn an_agent_reports_why_it_cannot_start() {
     let Some(program) = program_path() else { return };
-    let (dir, own) = (TempDir::new("agent-refusals"), token(&program, "agent"));
-    let agent = |before: &[&str], server: &str, token: &str, data: &str| {
-        let mut words: Vec<&str> = before.to_vec();
+    let (dir, valid_token) = (TempDir::new("agent-refusals"), token(&program, "agent"));
+    let agent = |wrapper: &[&str], server: &str, token: &str, data: &str| {
+        let mut words: Vec<&str> = wrapper.to_vec();
         words.push(program.to_str().expect("UTF-8"));
         words.extend(["agent", "--config", "/nonexistent", "--node-ip", "127.0.0.1", "--node-name", "lonely"]);
         let (data, state) = (dir.path(data), dir.path("run"));
@@ -126,25 +126,25 @@ fn an_agent_tells_why_it_does_not_start() {
         error_line(&Command::new(words[0]).args(&words[1..]).output().expect("kybern"))
     };
     let nobody = ["setpriv", "--reuid=65534", "--clear-groups"];
-    let said = agent(&nobody, &address(), &own, "nobody");
-    assert!(said.contains("needs root"), "{said}");
-    let said = agent(&["env"], &address(), "K10nonsense", "a");
-    assert!(said.contains("--token can't be used"), "{said}");
+    let error = agent(&nobody, &address(), &valid_token, "nobody");
+    assert!(error.contains("needs root"), "{error}");
+    let error = agent(&["env"], &address(), "K10nonsense", "a");
+    assert!(error.contains("--token can't be used"), "{error}");
 
     // A token of another cluster, and data of another cluster.
     let other = Server::new(&program, "other");
     let running = other.start_and_wait();
     let args = ["token", "create", "--kubeconfig", &other.kubeconfig(), "--data-dir", &other.dir.path("data")];
-    let foreign = Command::new(&program).args(args).output().expect("kybern");
-    let foreign = String::from_utf8_lossy(&foreign.stdout).trim().to_owned();
-    let said = agent(&["env"], &address(), &foreign, "a");
-    assert!(said.contains("is not a server of the cluster that created this token"), "{said}");
+    let other_token = Command::new(&program).args(args).output().expect("kybern");
+    let other_token = String::from_utf8_lossy(&other_token.stdout).trim().to_owned();
+    let error = agent(&["env"], &address(), &other_token, "a");
+    assert!(error.contains("is not a server of the cluster that created this token"), "{error}");
     drop(running);
     let pem = std::fs::read(format!("{}/server/tls/server-ca.crt", other.dir.path("data"))).expect("the other CA");
     std::fs::create_dir_all(dir.path("b/agent")).expect("a directory");
     std::fs::write(dir.path("b/agent/server-ca.crt"), pem).expect("written");
-    let said = agent(&["env"], &address(), &own, "b");
-    assert!(said.contains("holds the data of another cluster") && said.contains("--data-dir"), "{said}");
+    let error = agent(&["env"], &address(), &valid_token, "b");
+    assert!(error.contains("holds the data of another cluster") && error.contains("--data-dir"), "{error}");
 
     // A machine without containerd. The agent runs in its own network and mount namespaces, so that it changes
     // nothing if it starts after all.
@@ -152,7 +152,7 @@ fn an_agent_tells_why_it_does_not_start() {
     std::fs::create_dir_all(dir.path("c/agent")).expect("a directory");
     std::fs::write(dir.path("c/agent/server-ca.crt"), pem).expect("written");
     let hide = "mount --bind /dev/null /usr/bin/containerd && exec \"$@\"";
-    let bare = ["unshare", "--net", "--mount", "sh", "-c", hide, "sh"];
-    let said = agent(&bare, "https://127.0.0.1:9", &own, "c");
-    assert!(said.contains("containerd is not installed: install the package"), "{said}");
+    let without_containerd = ["unshare", "--net", "--mount", "sh", "-c", hide, "sh"];
+    let error = agent(&without_containerd, "https://127.0.0.1:9", &valid_token, "c");
+    assert!(error.contains("containerd is not installed: install the package"), "{error}");
 }

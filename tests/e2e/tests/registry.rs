@@ -43,7 +43,7 @@ fn create_storage(scratch: &TempDir, root: &Path) -> PathBuf {
         "layers": [describe(&layer, "application/vnd.docker.image.rootfs.diff.tar")] });
     let manifest_path = PathBuf::from(scratch.path("manifest.json"));
     std::fs::write(&manifest_path, manifest.to_string()).expect("manifest");
-    let (base, of_manifest) = (root.join("docker/registry/v2"), digest(&manifest_path));
+    let (base, manifest_digest) = (root.join("docker/registry/v2"), digest(&manifest_path));
     let repository = base.join("repositories/private/tool");
     for path in [&layer, &config, &manifest_path] {
         let hash = digest(path);
@@ -52,9 +52,9 @@ fn create_storage(scratch: &TempDir, root: &Path) -> PathBuf {
         std::fs::copy(path, blob.join("data")).expect("data");
         write_link(&repository.join("_layers/sha256").join(&hash), &hash);
     }
-    write_link(&repository.join("_manifests/revisions/sha256").join(&of_manifest), &of_manifest);
-    write_link(&repository.join("_manifests/tags/1/current"), &of_manifest);
-    write_link(&repository.join("_manifests/tags/1/index/sha256").join(&of_manifest), &of_manifest);
+    write_link(&repository.join("_manifests/revisions/sha256").join(&manifest_digest), &manifest_digest);
+    write_link(&repository.join("_manifests/tags/1/current"), &manifest_digest);
+    write_link(&repository.join("_manifests/tags/1/index/sha256").join(&manifest_digest), &manifest_digest);
     let hash = digest(&layer);
     PathBuf::from("docker/registry/v2/blobs/sha256").join(&hash[..2]).join(&hash)
 }
@@ -118,7 +118,7 @@ fn create_pulling_pod(ns: &Namespace, name: &str, secret: &str, node: &str) {
 }
 
 #[test]
-fn a_private_registry_wants_the_password_and_other_nodes_have_its_layers() {
+fn a_private_registry_needs_the_password_and_nodes_share_layers() {
     let (Ok(program), Ok(cluster), Ok(kybern)) =
         (std::env::var("DOCKER_REGISTRY"), std::env::var("KYBERN_NAME"), std::env::var("KYBERN"))
     else {
@@ -126,11 +126,11 @@ fn a_private_registry_wants_the_password_and_other_nodes_have_its_layers() {
     };
     let scratch = TempDir::new("registry");
     create_credentials(&scratch);
-    let (whole, robbed) = (PathBuf::from(scratch.path("storage")), PathBuf::from(scratch.path("robbed")));
-    let layer = create_storage(&scratch, &whole);
-    run("cp", &["-a", whole.to_str().expect("UTF-8"), robbed.to_str().expect("UTF-8")]);
-    std::fs::remove_dir_all(robbed.join(layer)).expect("a registry without the layer");
-    let _registries = [(&whole, "node-1"), (&robbed, "node-2")]
+    let (complete, without_layer) = (PathBuf::from(scratch.path("storage")), PathBuf::from(scratch.path("robbed")));
+    let layer = create_storage(&scratch, &complete);
+    run("cp", &["-a", complete.to_str().expect("UTF-8"), without_layer.to_str().expect("UTF-8")]);
+    std::fs::remove_dir_all(without_layer.join(layer)).expect("a registry without the layer");
+    let _registries = [(&complete, "node-1"), (&without_layer, "node-2")]
         .map(|(root, node)| start_registry(&program, &scratch, root, node, &cluster));
     for node in ["node-1", "node-2"] {
         trust_registry(&scratch, node, &cluster, &kybern);
@@ -138,30 +138,32 @@ fn a_private_registry_wants_the_password_and_other_nodes_have_its_layers() {
 
     let ns = Namespace::new("registry");
     for (secret, password) in [("right", "allmine"), ("wrong", "guessed")] {
-        let (user, with) = ("--docker-username=tester", format!("--docker-password={password}"));
+        let (user, password_flag) = ("--docker-username=tester", format!("--docker-password={password}"));
         let server = format!("--docker-server={REGISTRY}");
-        ns.run(&["create", "secret", "docker-registry", secret, user, &with, &server]);
+        ns.run(&["create", "secret", "docker-registry", secret, user, &password_flag, &server]);
         create_pulling_pod(&ns, secret, secret, "node-1");
     }
-    let succeeds = |pod: &str, what: &str| {
-        eventually(what, || {
+    let wait_for_success = |pod: &str, description: &str| {
+        eventually(description, || {
             let phase = ns.jsonpath(&["pod", pod], "{.status.phase}")?;
             ensure(phase == "Succeeded", || phase.clone())
         });
     };
-    succeeds("right", "the right password pulls");
-    let refused = |pod: &str| {
-        let why = eventually("the wrong one is refused", || {
+    wait_for_success("right", "the right password pulls");
+    let wait_for_pull_error = |pod: &str| {
+        let state = eventually("the wrong one is refused", || {
             let waiting = ns.jsonpath(&["pod", pod], "{.status.containerStatuses[0].state.waiting}")?;
             ensure(waiting.contains("ImagePullBackOff"), || waiting.clone())?;
             Ok(waiting)
         });
-        assert!(why.contains("401 Unauthorized") || why.contains("authorization failed"), "the cause: {why}");
+        assert!(state.contains("401 Unauthorized") || state.contains("authorization failed"), "the cause: {state}");
     };
-    refused("wrong");
+    wait_for_pull_error("wrong");
     eventually("events report the pull", || {
-        let told = ns.jsonpath(&["events"], "{.items[*].message}")?;
-        ensure(told.contains(&format!("Successfully pulled image \"{REGISTRY}/private/tool:1\" in ")), || told.clone())
+        let events = ns.jsonpath(&["events"], "{.items[*].message}")?;
+        ensure(events.contains(&format!("Successfully pulled image \"{REGISTRY}/private/tool:1\" in ")), || {
+            events.clone()
+        })
     });
 
     eventually("the first node reports the image", || {
@@ -170,6 +172,6 @@ fn a_private_registry_wants_the_password_and_other_nodes_have_its_layers() {
     });
     create_pulling_pod(&ns, "other", "right", "node-2");
     create_pulling_pod(&ns, "stranger", "wrong", "node-2");
-    succeeds("other", "the second node has the layer from the first: its own registry has none");
-    refused("stranger");
+    wait_for_success("other", "the second node has the layer from the first: its own registry has none");
+    wait_for_pull_error("stranger");
 }

@@ -51,11 +51,12 @@ fn containers(ns: &Namespace, pods: &[&str]) -> Result<String> {
 }
 
 /// Checks that a server can save its own data after the cluster has lost its majority.
-fn check_local_snapshot(cluster: &DevCluster, dir: &TempDir, secret: &[&str]) {
+fn check_local_snapshot(cluster: &DevCluster, dir: &TempDir, passphrase_args: &[&str]) {
     let kybern = &cluster.kybern;
-    let save = |more: &[&str]| {
+    let save = |extra_args: &[&str]| {
         let file = dir.path("local.snapshot");
-        kybern.snapshot(&[&["save", &file, "--kubeconfig", &kybern.kubeconfig][..], secret, more].concat())
+        kybern
+            .snapshot(&[&["save", &file, "--kubeconfig", &kybern.kubeconfig][..], passphrase_args, extra_args].concat())
     };
     eventually("the error has a remedy", || match save(&[]) {
         Err(error) if error.contains("with --local") => Ok(()),
@@ -91,10 +92,10 @@ fn a_cluster_without_servers_continues_from_a_snapshot() {
     let before = containers(&ns, &pods).expect("the containers");
     let (file, passphrase) = (dir.path("second.snapshot"), dir.path("passphrase"));
     std::fs::write(&passphrase, "correct horse battery staple").expect("a file");
-    let secret = ["--passphrase-file", passphrase.as_str()];
+    let passphrase_args = ["--passphrase-file", passphrase.as_str()];
     let save = |file: &str| {
-        let connected = ["save", file, "--kubeconfig", &kybern.kubeconfig];
-        kybern.snapshot(&[&connected[..], &secret].concat()).expect("a snapshot")
+        let args = ["save", file, "--kubeconfig", &kybern.kubeconfig];
+        kybern.snapshot(&[&args[..], &passphrase_args].concat()).expect("a snapshot")
     };
     save(&dir.path("first.snapshot"));
     let blue = r#"{"data":{"color":"blue"}}"#;
@@ -106,10 +107,10 @@ fn a_cluster_without_servers_continues_from_a_snapshot() {
     for host in &SERVERS[1..] {
         cluster.dev("stop", host);
     }
-    check_local_snapshot(&cluster, &dir, &secret);
+    check_local_snapshot(&cluster, &dir, &passphrase_args);
     cluster.lose_servers();
     let data = cluster.data_dir(SERVERS[0]);
-    kybern.snapshot(&[&["restore", &file, "--data-dir", &data][..], &secret].concat()).expect("restored");
+    kybern.snapshot(&[&["restore", &file, "--data-dir", &data][..], &passphrase_args].concat()).expect("restored");
     for host in SERVERS {
         cluster.dev("start", host);
     }
@@ -118,8 +119,8 @@ fn a_cluster_without_servers_continues_from_a_snapshot() {
     eventually("three servers vote", || cluster.check_votes(3));
     assert!(ns.run_expecting_error(&["get", "configmap", "later"]).contains("NotFound"));
     let (object, snapshots) = (["history", "configmap/deleted", "-n", ns.name()], dir.path(""));
-    let connected = ["--from-snapshots", &snapshots, "--kubeconfig", &kybern.kubeconfig];
-    let changes = kybern.run(&[&object[..], &connected, &secret].concat()).expect("the changes before the restore");
+    let args = ["--from-snapshots", &snapshots, "--kubeconfig", &kybern.kubeconfig];
+    let changes = kybern.run(&[&object[..], &args, &passphrase_args].concat()).expect("the changes before the restore");
     assert!(changes.contains("by painter") && changes.contains(r#"data.color: "red" -> "blue""#), "{changes}");
     for pod in &pods {
         let mark = eventually("the node is back", || in_pod(pod, "cat /tmp/mark"));

@@ -25,7 +25,7 @@ fn no_request_fails_while_the_servers_are_restarted() {
         eprintln!("skipped: it takes a dev cluster and the Python client");
         return;
     };
-    let all = servers();
+    let server_urls = servers();
     let ns = Namespace::new("rolling");
     let program = "../clients/python/load.py";
     let mut load = Command::new(python)
@@ -34,38 +34,38 @@ fn no_request_fails_while_the_servers_are_restarted() {
         .stdout(Stdio::piped())
         .spawn()
         .expect("the load");
-    let mut said = BufReader::new(load.stdout.take().expect("its output"));
+    let mut stdout = BufReader::new(load.stdout.take().expect("its output"));
     let mut first = String::new();
-    said.read_line(&mut first).expect("it begins");
+    stdout.read_line(&mut first).expect("it begins");
     assert_eq!(first, "running\n");
     let mut times = Vec::new();
     // The load continues before, between and after the restarts.
     let pause = || std::thread::sleep(Duration::from_secs(1));
     pause();
-    for number in 1..=all.len() {
+    for number in 1..=server_urls.len() {
         let host = format!("server-{number}");
-        let began = Instant::now();
+        let start = Instant::now();
         run_dev("stop", &host, &cluster);
         run_dev("start", &host, &cluster);
         // Waits for all servers, so that the next restart does not cost the quorum.
-        for server in &all {
+        for server in &server_urls {
             let client = Kubectl::new().with_args(&["--server", server]);
             eventually_within("every server is ready", Duration::from_secs(30), || {
                 client.run(&["get", "--raw", "/readyz"], None)
             });
         }
-        times.push(began.elapsed().as_secs_f64());
+        times.push(start.elapsed().as_secs_f64());
         pause();
     }
     drop(load.stdin.take());
     let mut last = String::new();
-    said.read_to_string(&mut last).expect("its end");
+    stdout.read_to_string(&mut last).expect("its end");
     assert!(load.wait().expect("its end").success());
-    let counted: Value = serde_json::from_str(last.trim()).expect("JSON");
-    assert_eq!(counted["failures"], serde_json::json!([]));
-    let requests = counted["requests"].as_u64().expect("a number");
+    let summary: Value = serde_json::from_str(last.trim()).expect("JSON");
+    assert_eq!(summary["failures"], serde_json::json!([]));
+    let requests = summary["requests"].as_u64().expect("a number");
     assert!(requests > 100, "{requests} requests are no load");
-    let left = eventually("the namespace is as before", || ns.kubectl(&["get", "configmaps", "-o", "name"]));
-    assert!(!left.contains("load-"), "{left}");
+    let remaining = eventually("the namespace is as before", || ns.kubectl(&["get", "configmaps", "-o", "name"]));
+    assert!(!remaining.contains("load-"), "{remaining}");
     eprintln!("{requests} requests, none failed; restarts took (s) {times:.2?}");
 }

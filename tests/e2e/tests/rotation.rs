@@ -35,9 +35,9 @@ impl Cluster {
         let mut command = Command::new(&self.program);
         command.args(args).args(["--data-dir", &data, "--kubeconfig", &self.kubeconfig]);
         let out = command.output().expect("kybern");
-        let said = [out.stdout, out.stderr].map(|s| String::from_utf8_lossy(&s).into_owned()).concat();
-        assert!(out.status.success(), "kybern {args:?}: {said}");
-        said
+        let text = [out.stdout, out.stderr].map(|s| String::from_utf8_lossy(&s).into_owned()).concat();
+        assert!(out.status.success(), "kybern {args:?}: {text}");
+        text
     }
 
     fn kill(&self, host: &str) {
@@ -56,7 +56,7 @@ impl Cluster {
 }
 
 /// Repeats requests of every kind: reads, writes, and requests through a node.
-fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, done: &AtomicU64, failed: &Mutex<Vec<String>>) {
+fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, succeeded: &AtomicU64, failed: &Mutex<Vec<String>>) {
     let map = format!("w{worker}");
     let calls: [&[&str]; 4] = [
         &["get", "pods"],
@@ -67,7 +67,7 @@ fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, done: &Atomic
     while !stop.load(Ordering::Relaxed) {
         for call in calls {
             match ns.kubectl(call) {
-                Ok(_) => _ = done.fetch_add(1, Ordering::Relaxed),
+                Ok(_) => _ = succeeded.fetch_add(1, Ordering::Relaxed),
                 Err(e) => failed.lock().expect("failures").push(format!("{e:#}")),
             }
         }
@@ -75,21 +75,21 @@ fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, done: &Atomic
 }
 
 /// Runs `work` under load and counts the requests.
-fn under_load(ns: &Namespace, what: &str, work: impl FnOnce()) {
-    let (stop, done, failed) = (AtomicBool::new(false), AtomicU64::new(0), Mutex::new(Vec::new()));
+fn under_load(ns: &Namespace, step: &str, work: impl FnOnce()) {
+    let (stop, succeeded, failed) = (AtomicBool::new(false), AtomicU64::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|threads| {
         for worker in 0..2 {
-            let (stop, done, failed) = (&stop, &done, &failed);
-            threads.spawn(move || send_requests(ns, worker, stop, done, failed));
+            let (stop, succeeded, failed) = (&stop, &succeeded, &failed);
+            threads.spawn(move || send_requests(ns, worker, stop, succeeded, failed));
         }
         // A failed assertion must not leave the load running.
-        let worked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
         stop.store(true, Ordering::Relaxed);
-        worked.unwrap_or_else(|e| std::panic::resume_unwind(e));
+        outcome.unwrap_or_else(|e| std::panic::resume_unwind(e));
     });
-    let (done, failed) = (done.into_inner(), failed.into_inner().expect("failures"));
-    println!("{what}: {done} requests, {} failed", failed.len());
-    assert!(done >= 8 && failed.is_empty(), "{what}: {done} requests, failed: {failed:#?}");
+    let (succeeded, failed) = (succeeded.into_inner(), failed.into_inner().expect("failures"));
+    println!("{step}: {succeeded} requests, {} failed", failed.len());
+    assert!(succeeded >= 8 && failed.is_empty(), "{step}: {succeeded} requests, failed: {failed:#?}");
 }
 
 fn pods_ca(ns: &Namespace) -> String {
@@ -97,7 +97,7 @@ fn pods_ca(ns: &Namespace) -> String {
 }
 
 #[test]
-fn every_certificate_and_every_ca_is_replaced_while_the_cluster_is_used() {
+fn all_certificates_and_cas_are_rotated_under_load() {
     let Some(cluster) = Cluster::from_env() else {
         eprintln!("skipped: KYBERN is not set");
         return;
@@ -108,39 +108,39 @@ fn every_certificate_and_every_ca_is_replaced_while_the_cluster_is_used() {
     let old_config = dir.path("old");
     std::fs::copy(&cluster.kubeconfig, &old_config).expect("a copy");
     let old = Kubectl::new().with_args(&["--kubeconfig", &old_config]);
-    let (server_ca, node) = (cluster.ca("server-1", "server"), cluster.node_certificate());
+    let (server_ca, node_certificate) = (cluster.ca("server-1", "server"), cluster.node_certificate());
 
     under_load(&ns, "rotate", || assert!(cluster.certificate(&["rotate"]).contains("done")));
-    assert_ne!(cluster.node_certificate(), node, "the node has a new certificate");
+    assert_ne!(cluster.node_certificate(), node_certificate, "the node has a new certificate");
     assert_eq!(cluster.ca("server-1", "server"), server_ca, "of the same CA");
     old.run(&["get", "ns"], None).expect("users' certificates are left alone");
 
     under_load(&ns, "rotate-ca", || assert!(cluster.certificate(&["rotate-ca", "--pause", "3s"]).contains("done")));
     for domain in ["client", "server", "peer"] {
-        let present = cluster.ca("server-1", domain);
-        assert_eq!(present.matches("BEGIN CERTIFICATE").count(), 1, "{domain}: the old one is gone");
+        let current = cluster.ca("server-1", domain);
+        assert_eq!(current.matches("BEGIN CERTIFICATE").count(), 1, "{domain}: the old one is gone");
         let others = ["server-2", "server-3"].map(|s| std::path::Path::new(&cluster.data(s)).exists().then_some(s));
         for host in others.into_iter().flatten() {
-            assert_eq!(cluster.ca(host, domain), present, "{domain} on {host}");
+            assert_eq!(cluster.ca(host, domain), current, "{domain} on {host}");
         }
     }
-    let present = cluster.ca("server-1", "server");
-    assert_ne!(present, server_ca);
+    let current = cluster.ca("server-1", "server");
+    assert_ne!(current, server_ca);
     eventually("pods have the new CA", || {
-        let seen = pods_ca(&ns);
+        let bundle = pods_ca(&ns);
         // After it follows the CA that signs the nodes' certificates.
-        ensure(seen.contains(present.trim()) && !seen.contains(server_ca.trim()), || seen)
+        ensure(bundle.contains(current.trim()) && !bundle.contains(server_ca.trim()), || bundle)
     });
-    let refused = format!("{:#}", old.run(&["get", "ns"], None).expect_err("a kubeconfig of the old CAs"));
-    assert!(refused.contains("certificate"), "{refused}");
-    let refused =
+    let rejection = format!("{:#}", old.run(&["get", "ns"], None).expect_err("a kubeconfig of the old CAs"));
+    assert!(rejection.contains("certificate"), "{rejection}");
+    let rejection =
         output(&["--kubeconfig", &old_config, "--insecure-skip-tls-verify", "get", "ns"], None).expect("kubectl");
-    assert!(!refused.status.success(), "certificates of the old client CA are rejected");
+    assert!(!rejection.status.success(), "certificates of the old client CA are rejected");
 
     ns.run(&["create", "secret", "generic", "kept", "--from-literal=word=xyzzy"]);
     under_load(&ns, "secrets-encrypt rotate-keys", || {
-        let said = cluster.run(&["secrets-encrypt", "rotate-keys", "--pause", "1s"]);
-        assert!(said.contains("done"), "{said}");
+        let text = cluster.run(&["secrets-encrypt", "rotate-keys", "--pause", "1s"]);
+        assert!(text.contains("done"), "{text}");
     });
 
     // Restarted programs use their stored credentials, including tokens and CAs from before the rotation.
@@ -150,9 +150,9 @@ fn every_certificate_and_every_ca_is_replaced_while_the_cluster_is_used() {
             run(&["wait", "node", "--all", "--for=condition=Ready", "--timeout=5s"], None)
         });
         eventually("pods can run there", || ns.kubectl(&["exec", "client", "--", "true"]));
-        let kept = ns.run(&["get", "secret", "kept", "-o", "jsonpath={.data.word}"]);
-        assert_eq!(kept, "eHl6enk=", "a secret of before the new key");
+        let value = ns.run(&["get", "secret", "kept", "-o", "jsonpath={.data.word}"]);
+        assert_eq!(value, "eHl6enk=", "a secret of before the new key");
     }
-    let listed = cluster.certificate(&["rotate"]);
-    assert!(listed.contains("done"), "and again: {listed}");
+    let rotation = cluster.certificate(&["rotate"]);
+    assert!(rotation.contains("done"), "and again: {rotation}");
 }

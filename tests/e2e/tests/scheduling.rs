@@ -23,7 +23,7 @@ impl Drop for PriorityClass {
 }
 
 /// Returns a pod with further fields in its spec, given as YAML.
-fn pod(name: &str, more: &str) -> String {
+fn pod(name: &str, extra_spec: &str) -> String {
     format!(
         r#"
 apiVersion: v1
@@ -31,7 +31,7 @@ kind: Pod
 metadata: {{ name: {name}, labels: {{ app: {name} }} }}
 spec:
   terminationGracePeriodSeconds: 1
-{more}
+{extra_spec}
 "#
     )
 }
@@ -43,8 +43,8 @@ const SLEEPS: &str = r#"
     command: ["/bin/sh", "-c", "sleep 3600"]
 "#;
 
-fn condition(ns: &Namespace, pod: &str, kind: &str, part: &str) -> String {
-    ns.jsonpath(&["pod", pod], &format!("{{.status.conditions[?(@.type==\"{kind}\")].{part}}}")).unwrap_or_default()
+fn condition(ns: &Namespace, pod: &str, kind: &str, field: &str) -> String {
+    ns.jsonpath(&["pod", pod], &format!("{{.status.conditions[?(@.type==\"{kind}\")].{field}}}")).unwrap_or_default()
 }
 
 fn node_of(ns: &Namespace, pod: &str) -> String {
@@ -52,7 +52,7 @@ fn node_of(ns: &Namespace, pod: &str) -> String {
 }
 
 #[test]
-fn a_pod_that_fits_nowhere_says_why_on_itself_and_in_an_event() {
+fn an_unschedulable_pod_has_the_reason_in_its_condition_and_an_event() {
     let ns = Namespace::new("nowhere");
     ns.apply(&pod(
         "huge",
@@ -65,9 +65,9 @@ fn a_pod_that_fits_nowhere_says_why_on_itself_and_in_an_event() {
     ));
     eventually("the condition reports the reason", || {
         let message = condition(&ns, "huge", "PodScheduled", "message");
-        let told =
+        let has_reason =
             message.starts_with("0/") && message.contains("Insufficient cpu") && message.contains(" preemption: 0/");
-        ensure(told, || message.clone())
+        ensure(has_reason, || message.clone())
     });
     assert_eq!(condition(&ns, "huge", "PodScheduled", "reason"), "Unschedulable");
     eventually("an event says the same", || {
@@ -90,7 +90,7 @@ fn a_gated_pod_is_scheduled_when_its_gates_are_lifted() {
 }
 
 #[test]
-fn a_more_important_pod_takes_the_place_of_a_lesser_one_and_a_polite_one_does_not() {
+fn a_higher_priority_pod_preempts_unless_its_policy_is_never() {
     let ns = Namespace::new("preempt");
     let high = PriorityClass::new(&ns, "high", 1000, "PreemptLowerPriority");
     let polite = PriorityClass::new(&ns, "polite", 2000, "Never");
@@ -110,8 +110,8 @@ fn a_more_important_pod_takes_the_place_of_a_lesser_one_and_a_polite_one_does_no
     };
     ns.apply(&pod("lesser", &with_port("", "")));
     ns.wait_until_ready("lesser");
-    let here = format!("nodeSelector: {{ kubernetes.io/hostname: {} }}", node_of(&ns, "lesser"));
-    ns.apply(&pod("polite", &with_port(&format!("priorityClassName: {}", polite.0), &here)));
+    let same_node = format!("nodeSelector: {{ kubernetes.io/hostname: {} }}", node_of(&ns, "lesser"));
+    ns.apply(&pod("polite", &with_port(&format!("priorityClassName: {}", polite.0), &same_node)));
     eventually("the pod that does not preempt waits", || {
         let message = condition(&ns, "polite", "PodScheduled", "message");
         ensure(message.contains("not eligible due to preemptionPolicy=Never."), || message.clone())
@@ -119,7 +119,7 @@ fn a_more_important_pod_takes_the_place_of_a_lesser_one_and_a_polite_one_does_no
     assert_eq!(ns.jsonpath(&["pod", "lesser"], "{.metadata.deletionTimestamp}").unwrap(), "");
     ns.run(&["delete", "pod", "polite", "--wait=true"]);
 
-    ns.apply(&pod("greater", &with_port(&format!("priorityClassName: {}", high.0), &here)));
+    ns.apply(&pod("greater", &with_port(&format!("priorityClassName: {}", high.0), &same_node)));
     ns.wait_until_ready("greater");
     assert!(ns.run_expecting_error(&["get", "pod", "lesser"]).contains("NotFound"));
     eventually("the victim's event", || {
@@ -129,14 +129,14 @@ fn a_more_important_pod_takes_the_place_of_a_lesser_one_and_a_polite_one_does_no
 }
 
 #[test]
-fn the_systems_own_priorities_are_there_and_stay() {
+fn system_priority_classes_exist_and_cannot_be_deleted() {
     let ns = Namespace::new("classes");
     for (name, value) in [("system-node-critical", "2000001000"), ("system-cluster-critical", "2000000000")] {
         assert_eq!(ns.jsonpath(&["priorityclass", name], "{.value}").unwrap(), value);
-        let refused = ns.run_expecting_error(&["delete", "priorityclass", name]);
-        assert!(refused.contains("this is a system priority class and cannot be deleted"), "{refused}");
+        let error = ns.run_expecting_error(&["delete", "priorityclass", name]);
+        assert!(error.contains("this is a system priority class and cannot be deleted"), "{error}");
     }
     let class = PriorityClass::new(&ns, "mine", 5, "PreemptLowerPriority");
-    let refused = ns.run_expecting_error(&["patch", "priorityclass", &class.0, "-p", r#"{"value": 6}"#]);
-    assert!(refused.contains("value") && refused.contains("immutable"), "{refused}");
+    let error = ns.run_expecting_error(&["patch", "priorityclass", &class.0, "-p", r#"{"value": 6}"#]);
+    assert!(error.contains("value") && error.contains("immutable"), "{error}");
 }

@@ -9,8 +9,8 @@ fn servers() -> Vec<Kubectl> {
     let path = "jsonpath={range .endpoints[*]}{.addresses[0]} {end}";
     let addresses = run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the API's own slice");
     let port = run(&["get", "endpointslice", "kubernetes", "-o", "jsonpath={.ports[0].port}"], None).expect("port");
-    let on = |address: &str| Kubectl::new().with_args(&["--server", &format!("https://{address}:{port}")]);
-    addresses.split_whitespace().map(on).collect()
+    let client_for = |address: &str| Kubectl::new().with_args(&["--server", &format!("https://{address}:{port}")]);
+    addresses.split_whitespace().map(client_for).collect()
 }
 
 /// A namespace that is deleted when this value is dropped. The test chooses the server that creates it.
@@ -32,38 +32,40 @@ fn writes_through_one_server_take_effect_on_all_others() {
     for round in 0..ROUNDS {
         let (one, other) = (&servers[round % servers.len()], &servers[(round + 1) % servers.len()]);
         let name = format!("honoured-{round}-{}", std::process::id());
-        let say = |client: &Kubectl, args: &[&str]| {
+        let kubectl = |client: &Kubectl, args: &[&str]| {
             let mut all = vec!["--namespace", name.as_str()];
             all.extend_from_slice(args);
             client.run(&all, None).expect("kubectl").trim_end().to_owned()
         };
         // The namespace: without it, the response is a 404.
         one.run(&["create", "namespace", &name], None).expect("namespace");
-        let _made = NamespaceGuard(name.clone());
-        say(other, &["create", "configmap", "there"]);
+        let _guard = NamespaceGuard(name.clone());
+        kubectl(other, &["create", "configmap", "there"]);
         // The ServiceAccount: without it, the pod is rejected and no token is issued.
-        say(one, &["create", "serviceaccount", "robot"]);
+        kubectl(one, &["create", "serviceaccount", "robot"]);
         let pod = shell_pod("robots", "true")
             .replace("spec:\n", "spec:\n  serviceAccountName: robot\n  schedulerName: none\n");
         other.run(&["--namespace", &name, "create", "-f", "-"], Some(&pod)).expect("the account exists");
-        let token = say(other, &["create", "token", "robot"]);
+        let token = kubectl(other, &["create", "token", "robot"]);
         // The RoleBinding: without it, the response is a 403. The token must be valid on the server that did
         // not issue it.
         let robot =
             one.clone().with_args(&["--kubeconfig", "/dev/null", "--insecure-skip-tls-verify", "--token", &token]);
-        say(other, &["create", "role", "reader", "--verb=get,list", "--resource=configmaps"]);
-        let refused =
-            robot.run(&["--namespace", &name, "get", "configmap", "there"], None).expect_err("no binding yet");
-        assert!(format!("{refused:#}").contains("(Forbidden)"), "{refused:#}");
-        say(other, &["create", "rolebinding", "reader", "--role=reader", &format!("--serviceaccount={name}:robot")]);
-        let seen = robot.run(&["--namespace", &name, "get", "configmap", "there", "-o", "name"], None).expect("bound");
-        assert_eq!(seen.trim_end(), "configmap/there");
+        kubectl(other, &["create", "role", "reader", "--verb=get,list", "--resource=configmaps"]);
+        let error = robot.run(&["--namespace", &name, "get", "configmap", "there"], None).expect_err("no binding yet");
+        assert!(format!("{error:#}").contains("(Forbidden)"), "{error:#}");
+        kubectl(
+            other,
+            &["create", "rolebinding", "reader", "--role=reader", &format!("--serviceaccount={name}:robot")],
+        );
+        let found = robot.run(&["--namespace", &name, "get", "configmap", "there", "-o", "name"], None).expect("bound");
+        assert_eq!(found.trim_end(), "configmap/there");
         // Deleting the service account invalidates its token.
-        say(other, &["delete", "serviceaccount", "robot"]);
-        let refused = robot.run(&["--namespace", &name, "get", "configmap", "there"], None).expect_err("no account");
+        kubectl(other, &["delete", "serviceaccount", "robot"]);
+        let error = robot.run(&["--namespace", &name, "get", "configmap", "there"], None).expect_err("no account");
         assert!(
-            format!("{refused:#}").contains("Unauthorized") || format!("{refused:#}").contains("logged in"),
-            "{refused:#}"
+            format!("{error:#}").contains("Unauthorized") || format!("{error:#}").contains("logged in"),
+            "{error:#}"
         );
     }
 }

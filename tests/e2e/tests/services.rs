@@ -11,13 +11,13 @@ use serde_json::json;
 fn node_addresses(ns: &Namespace) -> Vec<(String, String)> {
     let path =
         "{range .items[*]}{.metadata.name}{' '}{.status.addresses[?(@.type==\"InternalIP\")].address}{'\\n'}{end}";
-    let all = ns.jsonpath(&["nodes"], path).unwrap();
-    let first = |line: &str| {
+    let listing = ns.jsonpath(&["nodes"], path).unwrap();
+    let parse_line = |line: &str| {
         // The IPv4 address comes first.
         let mut words = line.split(' ').map(str::to_owned);
         words.next().zip(words.next())
     };
-    all.lines().filter_map(first).collect()
+    listing.lines().filter_map(parse_line).collect()
 }
 
 /// Returns the address of the node with the only pod, and that of another node.
@@ -31,12 +31,12 @@ fn node_port(ns: &Namespace, service: &str, field: &str) -> u16 {
     ns.jsonpath(&["service", service], field).unwrap().parse().unwrap()
 }
 
-fn sees_client(answer: &HttpResponse) -> Result<()> {
-    ensure(unmap_ipv4(&answer.text).contains(&format!("from {} at", answer.source)), || format!("{answer:?}"))
+fn sees_client(response: &HttpResponse) -> Result<()> {
+    ensure(unmap_ipv4(&response.text).contains(&format!("from {} at", response.source)), || format!("{response:?}"))
 }
 
 #[test]
-fn local_traffic_keeps_its_source_and_stays_on_nodes_that_say_so() {
+fn the_local_traffic_policy_keeps_the_source_and_uses_only_nodes_with_pods() {
     let ns = Namespace::new("svc-local");
     ns.apply(&client_ip_deployment(1));
     ns.wait_for_rollout("who");
@@ -53,27 +53,27 @@ fn local_traffic_keeps_its_source_and_stays_on_nodes_that_say_so() {
     http_get(&far, port, CLIENT_IP_PATH).expect_err("no pod here");
 
     let health = node_port(&ns, "who", "{.spec.healthCheckNodePort}");
-    let healthy = |node: &str, line: &str, count: u32| {
+    let wait_for_health = |node: &str, line: &str, count: u32| {
         eventually("the health check answers", || {
             let text = http_get(node, health, "/")?.text;
-            let wanted = format!("\"localEndpoints\": {count}");
-            ensure(text.contains(line) && text.contains(&wanted), || text)
+            let expected = format!("\"localEndpoints\": {count}");
+            ensure(text.contains(line) && text.contains(&expected), || text)
         });
     };
-    healthy(&near, "200 OK", 1);
-    healthy(&far, "503 Service Unavailable", 0);
+    wait_for_health(&near, "200 OK", 1);
+    wait_for_health(&far, "503 Service Unavailable", 0);
 
     ns.run(&["patch", "service", "who", "-p", r#"{"spec":{"externalTrafficPolicy":"Cluster"}}"#]);
     eventually("every node is a balancer", || {
         let ips = ingress()?;
         ensure(ips.split(' ').count() == node_addresses(&ns).len(), || ips)
     });
-    let answer = eventually("the other node forwards to the pod", || http_get(&far, 8123, CLIENT_IP_PATH));
-    sees_client(&answer).expect_err("the node's address stands for the client's");
+    let response = eventually("the other node forwards to the pod", || http_get(&far, 8123, CLIENT_IP_PATH));
+    sees_client(&response).expect_err("the node's address stands for the client's");
 }
 
 #[test]
-fn a_balancer_is_open_to_its_ranges_and_a_port_belongs_to_one_service() {
+fn a_load_balancer_enforces_source_ranges_and_owns_its_port() {
     let ns = Namespace::new("svc-ranges");
     ns.apply(&client_ip_deployment(1));
     ns.wait_for_rollout("who");
@@ -81,25 +81,25 @@ fn a_balancer_is_open_to_its_ranges_and_a_port_belongs_to_one_service() {
     let (near, _) = near_and_far(&ns);
     let source = eventually("it answers", || http_get(&near, 8124, CLIENT_IP_PATH)).source;
 
-    let ranges = |range: &str| {
+    let set_source_range = |range: &str| {
         let patch = json!({"spec": {"loadBalancerSourceRanges": [range]}}).to_string();
         ns.run(&["patch", "service", "who", "-p", &patch]);
     };
-    ranges("192.0.2.0/24");
+    set_source_range("192.0.2.0/24");
     eventually("other clients are rejected", || {
-        let answer = http_get(&near, 8124, CLIENT_IP_PATH);
-        ensure(answer.is_err(), || format!("{answer:?}"))
+        let response = http_get(&near, 8124, CLIENT_IP_PATH);
+        ensure(response.is_err(), || format!("{response:?}"))
     });
     let port = node_port(&ns, "who", "{.spec.ports[0].nodePort}");
     http_get(&near, port, CLIENT_IP_PATH).expect("the node port is not the balancer's");
-    ranges(&format!("{source}/32"));
+    set_source_range(&format!("{source}/32"));
     eventually("allowed clients are accepted", || http_get(&near, 8124, CLIENT_IP_PATH));
 
     ns.apply(&client_ip_service("rival", 8124, json!({"type": "LoadBalancer"})));
     ns.apply(&client_ip_service("other", 8124, json!({"type": "LoadBalancer", "loadBalancerClass": "example.com/lb"})));
     eventually("there is an event for the second one", || {
-        let said = ns.kubectl(&["describe", "service", "rival"])?;
-        ensure(said.contains("port 8124/TCP of the nodes belongs to Service"), || said)
+        let description = ns.kubectl(&["describe", "service", "rival"])?;
+        ensure(description.contains("port 8124/TCP of the nodes belongs to Service"), || description)
     });
     let ingress = |name: &str| ns.jsonpath(&["service", name], "{.status.loadBalancer.ingress}");
     assert_eq!(ingress("other").unwrap(), "", "other classes are ignored");
@@ -116,7 +116,7 @@ fn a_balancer_is_open_to_its_ranges_and_a_port_belongs_to_one_service() {
 }
 
 #[test]
-fn a_client_keeps_its_endpoint() {
+fn session_affinity_keeps_a_client_on_its_endpoint() {
     let ns = Namespace::new("svc-sticky");
     ns.apply(&client_ip_deployment(3));
     ns.apply(&shell_pod("client", "sleep 3600"));
@@ -134,8 +134,8 @@ fn a_client_keeps_its_endpoint() {
     for _ in 0..10 {
         assert_eq!(get("who").unwrap(), first);
     }
-    let own = ns.jsonpath(&["pod", "client"], "{.status.podIP}").unwrap();
-    assert!(first.contains(&format!("from {own} at")), "inside, the client's address stays: {first}");
+    let client_ip = ns.jsonpath(&["pod", "client"], "{.status.podIP}").unwrap();
+    assert!(first.contains(&format!("from {client_ip} at")), "inside, the client's address stays: {first}");
     let pod = |text: &str| text.split(" at ").nth(1).map(str::to_owned);
 
     ns.run(&["delete", "pod", "--wait=false", pod(&first).unwrap().trim()]);
@@ -146,7 +146,7 @@ fn a_client_keeps_its_endpoint() {
 }
 
 #[test]
-fn a_pods_host_port_is_its_nodes_port() {
+fn a_host_port_is_served_only_on_the_pods_node() {
     let ns = Namespace::new("svc-host");
     let patch = json!([{"op": "add", "path": "/spec/template/spec/containers/0/ports/0/hostPort", "value": 18_125}]);
     ns.apply(&client_ip_deployment(1));
@@ -161,7 +161,7 @@ fn a_pods_host_port_is_its_nodes_port() {
     http_get(&far, 18_125, CLIENT_IP_PATH).expect_err("another node's port is another's");
     ns.run(&["delete", "deployment", "who"]);
     eventually("the port is closed after the pod", || {
-        let answer = http_get(&near, 18_125, CLIENT_IP_PATH);
-        ensure(answer.is_err(), || format!("{answer:?}"))
+        let response = http_get(&near, 18_125, CLIENT_IP_PATH);
+        ensure(response.is_err(), || format!("{response:?}"))
     });
 }

@@ -4,7 +4,7 @@ use anyhow::Result;
 use kybern_e2e::{Namespace, ensure, eventually, run, table_cells};
 
 /// Returns a workload of the web image whose pods start and end quickly.
-fn workload(kind: &str, name: &str, more: &str) -> String {
+fn workload(kind: &str, name: &str, extra_spec: &str) -> String {
     let (api, selector) = match kind {
         "ReplicationController" => ("v1", format!("{{ app: {name} }}")),
         _ => ("apps/v1", format!("{{ matchLabels: {{ app: {name} }} }}")),
@@ -15,7 +15,7 @@ apiVersion: {api}
 kind: {kind}
 metadata: {{ name: {name} }}
 spec:
-  {more}
+  {extra_spec}
   selector: {selector}
   template:
     metadata: {{ labels: {{ app: {name} }} }}
@@ -32,16 +32,16 @@ spec:
 
 /// Returns the value of COLOUR in each pod, ordered by the pods' names.
 fn pod_colours(ns: &Namespace, app: &str) -> Result<String> {
-    let each = "{range .items[*]}{.spec.containers[0].env[?(@.name==\"COLOUR\")].value},{end}";
-    ns.jsonpath(&["pods", "-l", &format!("app={app}"), "--sort-by=.metadata.name"], each)
+    let template = "{range .items[*]}{.spec.containers[0].env[?(@.name==\"COLOUR\")].value},{end}";
+    ns.jsonpath(&["pods", "-l", &format!("app={app}"), "--sort-by=.metadata.name"], template)
 }
 
-fn wait_for_rollout(ns: &Namespace, what: &str) -> String {
-    ns.run(&["rollout", "status", what, "--timeout=60s"])
+fn wait_for_rollout(ns: &Namespace, workload: &str) -> String {
+    ns.run(&["rollout", "status", workload, "--timeout=60s"])
 }
 
-fn revisions(ns: &Namespace, what: &str) -> Vec<String> {
-    let history = ns.run(&["rollout", "history", what]);
+fn revisions(ns: &Namespace, workload: &str) -> Vec<String> {
+    let history = ns.run(&["rollout", "history", workload]);
     history.lines().skip(2).map(|l| table_cells(l)[0].to_owned()).collect()
 }
 
@@ -88,25 +88,25 @@ fn a_stateful_set_starts_in_order_and_updates_down_to_its_partition() {
 
     ns.run(&["scale", "statefulset/db", "--replicas=1"]);
     eventually("the pods with the highest ordinals are deleted", || {
-        let left = ns.kubectl(&["get", "pods", "-o", "name"])?;
-        ensure(left.trim() == "pod/db-0", || left.clone())
+        let remaining = ns.kubectl(&["get", "pods", "-o", "name"])?;
+        ensure(remaining.trim() == "pod/db-0", || remaining.clone())
     });
 }
 
 #[test]
-fn a_daemon_set_is_on_every_node_it_fits_and_rolls() {
+fn a_daemon_set_runs_on_every_matching_node_and_rolls_out_updates() {
     let ns = Namespace::new("daemon");
     ns.apply(&workload("DaemonSet", "agent", ""));
-    let said = wait_for_rollout(&ns, "daemonset/agent");
-    assert!(said.contains("daemon set \"agent\" successfully rolled out"), "{said}");
+    let output = wait_for_rollout(&ns, "daemonset/agent");
+    assert!(output.contains("daemon set \"agent\" successfully rolled out"), "{output}");
     let sorted = |text: String| {
         let mut names: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
         names.sort_unstable();
         names
     };
     let nodes = sorted(run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"], None).unwrap());
-    let on = || ns.jsonpath(&["pods", "-l", "app=agent"], "{.items[*].spec.nodeName}").map(sorted);
-    assert_eq!(on().unwrap(), nodes);
+    let pod_nodes = || ns.jsonpath(&["pods", "-l", "app=agent"], "{.items[*].spec.nodeName}").map(sorted);
+    assert_eq!(pod_nodes().unwrap(), nodes);
 
     ns.run(&["set", "env", "daemonset/agent", "COLOUR=blue"]);
     wait_for_rollout(&ns, "daemonset/agent");
@@ -119,15 +119,19 @@ fn a_daemon_set_is_on_every_node_it_fits_and_rolls() {
     let label = format!("{}/agent", ns.name());
     let patch = format!(r#"{{"spec":{{"template":{{"spec":{{"nodeSelector":{{"{label}":"yes"}}}}}}}}}}"#);
     ns.run(&["patch", "daemonset", "agent", "-p", &patch]);
-    eventually("no node fits", || on().and_then(|on| ensure(on.is_empty(), || on.join(" "))));
+    eventually("no node fits", || {
+        pod_nodes().and_then(|pod_nodes| ensure(pod_nodes.is_empty(), || pod_nodes.join(" ")))
+    });
     run(&["label", "node", &nodes[0], &format!("{label}=yes")], None).unwrap();
-    eventually("one node matches now", || on().and_then(|on| ensure(on == nodes[..1], || on.join(" "))));
+    eventually("one node matches now", || {
+        pod_nodes().and_then(|pod_nodes| ensure(pod_nodes == nodes[..1], || pod_nodes.join(" ")))
+    });
     run(&["label", "node", &nodes[0], &format!("{label}-")], None).unwrap();
-    eventually("none again", || on().and_then(|on| ensure(on.is_empty(), || on.join(" "))));
+    eventually("none again", || pod_nodes().and_then(|pod_nodes| ensure(pod_nodes.is_empty(), || pod_nodes.join(" "))));
 }
 
 #[test]
-fn a_replication_controller_is_exposed_scaled_and_leaves_its_pods() {
+fn a_replication_controller_is_exposed_scaled_and_adopts_orphaned_pods() {
     let ns = Namespace::new("rc");
     ns.apply(&workload("ReplicationController", "web", "replicas: 1"));
     assert_eq!(ns.run(&["expose", "rc", "web", "--port=80", "--target-port=8080"]), "service/web exposed");

@@ -32,14 +32,14 @@ impl Node {
     fn count_resources(&self) -> BTreeMap<&'static str, usize> {
         let entries = |dir: &Path| std::fs::read_dir(dir).map_or(0, |d| d.count());
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
-        let ours = |line: &&str| {
+        let is_node_mount = |line: &&str| {
             [&self.data, &self.run].iter().any(|d| line.contains(d.to_str().expect("UTF-8")))
                 && !line.contains("/netns ")
         };
         let links =
             Command::new("ip").args(["-o", "link"]).output().map_or(0, |o| o.stdout.split(|b| *b == b'\n').count());
         BTreeMap::from([
-            ("mounts", mounts.lines().filter(ours).count()),
+            ("mounts", mounts.lines().filter(is_node_mount).count()),
             ("pod directories", entries(&self.data.join("pods"))),
             ("log directories", entries(&self.data.join("logs"))),
             ("network namespaces", entries(&self.run.join("containerd/io.containerd.grpc.v1.cri/netns"))),
@@ -58,7 +58,7 @@ impl Node {
     }
 
     fn cgroups(&self) -> usize {
-        let below = |root: &Path| {
+        let count_below = |root: &Path| {
             let kubepods = root.join("kybern").join(&self.cluster).join("node-1/kubepods");
             ["", "burstable", "besteffort"]
                 .iter()
@@ -67,7 +67,7 @@ impl Node {
                 .count()
         };
         let roots = std::fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten().map(|e| e.path());
-        roots.chain([PathBuf::from("/sys/fs/cgroup")]).map(|r| below(&r)).sum()
+        roots.chain([PathBuf::from("/sys/fs/cgroup")]).map(|r| count_below(&r)).sum()
     }
 
     fn containerd(&self) -> Option<i32> {

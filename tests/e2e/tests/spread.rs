@@ -22,8 +22,8 @@ fn on_two_nodes(name: &str, replicas: u32, rule: &str) -> Option<String> {
 fn pods_by_node(ns: &Namespace) -> anyhow::Result<BTreeMap<String, usize>> {
     let nodes = ns.jsonpath(&["pods"], "{range .items[*]}{.spec.nodeName},{end}")?;
     let mut count = BTreeMap::new();
-    let named = nodes.strip_suffix(',').unwrap_or(&nodes);
-    named.split(',').for_each(|node| *count.entry(node.to_owned()).or_default() += 1);
+    let names = nodes.strip_suffix(',').unwrap_or(&nodes);
+    names.split(',').for_each(|node| *count.entry(node.to_owned()).or_default() += 1);
     Ok(count)
 }
 
@@ -40,7 +40,7 @@ fn pods_are_spread_evenly() {
 }
 
 #[test]
-fn pods_that_avoid_each_other_wait_for_a_node_of_their_own() {
+fn pods_with_anti_affinity_wait_for_a_separate_node() {
     let ns = Namespace::new("apart");
     let rule = "        podAntiAffinity:\n          requiredDuringSchedulingIgnoredDuringExecution:\n          \
                 - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: lone } } }\n";
@@ -51,7 +51,8 @@ fn pods_that_avoid_each_other_wait_for_a_node_of_their_own() {
         ensure(count.len() == 3 && count.contains_key(""), || format!("{count:?}"))
     });
     eventually("the third pod's condition reports the reason", || {
-        let why = ns.jsonpath(&["pods"], "{.items[*].status.conditions[?(@.reason==\"Unschedulable\")].message}")?;
-        ensure(why.contains("node(s) didn't match pod anti-affinity rules"), || why.clone())
+        let message =
+            ns.jsonpath(&["pods"], "{.items[*].status.conditions[?(@.reason==\"Unschedulable\")].message}")?;
+        ensure(message.contains("node(s) didn't match pod anti-affinity rules"), || message.clone())
     });
 }

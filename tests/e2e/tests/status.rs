@@ -29,13 +29,13 @@ fn problems_are_explained_until_they_are_solved() {
     for command in ["status", "doctor"] {
         // While the container runs again, nothing is wrong with its pod.
         eventually("every problem is explained", || {
-            let told = run_failing(&[command]);
-            ensure(expected.iter().all(|line| told.contains(line)), || told.clone())
+            let report = run_failing(&[command]);
+            ensure(expected.iter().all(|line| report.contains(line)), || report.clone())
         });
     }
 
     ns.run(&["delete", "pods", "--all", "--now"]);
-    let told = run_kybern(&["status", "--wait", "--timeout", "60s"]);
-    let told = told.unwrap_or_else(|error| panic!("{error:#}: {}", run_failing(&["status"])));
-    assert!(told.contains("servers    3 of 3 ready") && told.contains("nodes      2 of 2 ready"), "{told}");
+    let report = run_kybern(&["status", "--wait", "--timeout", "60s"]);
+    let report = report.unwrap_or_else(|error| panic!("{error:#}: {}", run_failing(&["status"])));
+    assert!(report.contains("servers    3 of 3 ready") && report.contains("nodes      2 of 2 ready"), "{report}");
 }

@@ -28,7 +28,7 @@ fn wait_for_success(ns: &Namespace, pod: &str) {
 }
 
 #[test]
-fn a_claim_keeps_data_from_pod_to_pod_and_goes_with_its_volume() {
+fn a_claim_keeps_data_across_pods_and_is_deleted_with_its_volume() {
     let ns = Namespace::new("storage");
     ns.apply(&claim("data"));
     eventually("the claim waits for its first pod", || {
@@ -50,12 +50,16 @@ fn a_claim_keeps_data_from_pod_to_pod_and_goes_with_its_volume() {
     ns.wait_until_ready("reader");
     assert_eq!(ns.run(&["logs", "reader"]), "kept");
     let node = "{.spec.nodeAffinity.required.nodeSelectorTerms[0].matchExpressions[0].values[0]}";
-    let at = run(&["get", "pv", &volume, "-o", &format!("jsonpath={node}")], None).unwrap();
-    assert_eq!(ns.jsonpath(&["pod", "reader"], "{.spec.nodeName}").unwrap(), at, "the pod goes where its data is");
+    let volume_node = run(&["get", "pv", &volume, "-o", &format!("jsonpath={node}")], None).unwrap();
+    assert_eq!(
+        ns.jsonpath(&["pod", "reader"], "{.spec.nodeName}").unwrap(),
+        volume_node,
+        "the pod goes where its data is"
+    );
 
     let shrink = r#"{"spec": {"resources": {"requests": {"storage": "512Ki"}}}}"#;
-    let refused = ns.run_expecting_error(&["patch", "pvc", "data", "-p", shrink]);
-    assert!(refused.contains("field can not be less than status.capacity"), "{refused}");
+    let error = ns.run_expecting_error(&["patch", "pvc", "data", "-p", shrink]);
+    assert!(error.contains("field can not be less than status.capacity"), "{error}");
     ns.run(&["patch", "pvc", "data", "-p", r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#]);
     eventually("it grows", || {
         let size = ns.jsonpath(&["pvc", "data"], "{.status.capacity.storage}")?;
@@ -67,15 +71,15 @@ fn a_claim_keeps_data_from_pod_to_pod_and_goes_with_its_volume() {
     assert!(row.contains("Terminating"), "a claim in use stays: {row}");
     ns.run(&["delete", "pod", "reader", "--wait=true"]);
     eventually("claim and volume are deleted", || {
-        let left = ns.kubectl(&["get", "pvc", "-o", "name"])? + &run(&["get", "pv", "-o", "name"], None)?;
-        ensure(!left.contains("data") && !left.contains(&volume), || left.clone())
+        let remaining = ns.kubectl(&["get", "pvc", "-o", "name"])? + &run(&["get", "pv", "-o", "name"], None)?;
+        ensure(!remaining.contains("data") && !remaining.contains(&volume), || remaining.clone())
     });
-    let asked = run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.annotations}"], None).unwrap();
-    assert!(!asked.contains(&volume), "the nodes have released the volume: {asked}");
+    let annotations = run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.annotations}"], None).unwrap();
+    assert!(!annotations.contains(&volume), "the nodes have released the volume: {annotations}");
 }
 
 #[test]
-fn volumes_made_by_hand_are_bound_by_what_they_offer() {
+fn a_claim_is_bound_to_the_smallest_static_volume_that_fits() {
     let ns = Namespace::new("byhand");
     let name = ns.name().to_owned();
     let volume = |suffix: &str, size: &str| {
@@ -84,9 +88,9 @@ fn volumes_made_by_hand_are_bound_by_what_they_offer() {
         )
     };
     ns.apply(&(volume("small", "1Gi") + &volume("fits", "3Gi") + &volume("large", "9Gi")));
-    let wanted =
+    let manifest =
         claim("data").replace("1Mi", "2Gi").replace("spec:\n", &format!("spec:\n  storageClassName: {name}\n"));
-    ns.apply(&wanted);
+    ns.apply(&manifest);
     ns.run(&["wait", "pvc/data", "--for=jsonpath={.status.phase}=Bound", "--timeout=30s"]);
     let fits = format!("{name}-fits");
     assert_eq!(
@@ -104,7 +108,7 @@ fn volumes_made_by_hand_are_bound_by_what_they_offer() {
 }
 
 #[test]
-fn a_pod_can_have_a_claim_of_its_own() {
+fn a_generic_ephemeral_volume_gets_a_claim_that_the_pod_owns() {
     let ns = Namespace::new("ownclaim");
     let spec = "spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Mi } } }";
     let template = format!("ephemeral: {{ volumeClaimTemplate: {{ metadata: {{ labels: {{ of: p }} }}, {spec} }} }}");
@@ -118,8 +122,8 @@ fn a_pod_can_have_a_claim_of_its_own() {
     let volume = ns.jsonpath(&["pvc", "p-data"], "{.spec.volumeName}").unwrap();
     ns.run(&["delete", "pod", "p", "--wait=true"]);
     eventually("claim and volume are deleted with the pod", || {
-        let left = ns.kubectl(&["get", "pvc", "-o", "name"])? + &run(&["get", "pv", "-o", "name"], None)?;
-        ensure(!left.contains("p-data") && !left.contains(&volume), || left.clone())
+        let remaining = ns.kubectl(&["get", "pvc", "-o", "name"])? + &run(&["get", "pv", "-o", "name"], None)?;
+        ensure(!remaining.contains("p-data") && !remaining.contains(&volume), || remaining.clone())
     });
 
     // An existing claim with that name is not used.
@@ -133,7 +137,7 @@ fn a_pod_can_have_a_claim_of_its_own() {
 }
 
 #[test]
-fn a_claim_can_be_used_for_reading_only() {
+fn a_claim_can_be_mounted_read_only() {
     let ns = Namespace::new("readonly");
     ns.apply(&claim("data"));
     let manifest = pod("p", "touch /data/f || echo refused; sleep 600");
@@ -178,7 +182,7 @@ spec:
 }
 
 #[test]
-fn a_stateful_set_makes_keeps_and_cleans_up_its_claims() {
+fn a_stateful_set_creates_retains_and_deletes_its_claims() {
     let ns = Namespace::new("claims");
     ns.apply(&database());
     let rolled_out = || ns.run(&["rollout", "status", "statefulset/db", "--timeout=60s"]);
@@ -208,8 +212,8 @@ fn a_stateful_set_makes_keeps_and_cleans_up_its_claims() {
 
     ns.run(&["delete", "statefulset", "db"]);
     eventually("the claims are deleted with the set", || {
-        let left = claims()?;
-        ensure(left.is_empty(), || left.clone())
+        let remaining = claims()?;
+        ensure(remaining.is_empty(), || remaining.clone())
     });
 }
 

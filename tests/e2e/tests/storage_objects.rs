@@ -52,8 +52,8 @@ fn check_verbs(kind: &str, plural: &str, fields: Value) {
     let collection = format!("{root}/{}/{scope}{plural}?labelSelector=test%3D{}", api_version(kind), ns.name());
     ns.run(&["delete", "--raw", &collection]);
     eventually("the others are deleted", || {
-        let left = list()?;
-        ensure(left.is_empty(), || left.clone())
+        let remaining = list()?;
+        ensure(remaining.is_empty(), || remaining.clone())
     });
 }
 
@@ -87,8 +87,8 @@ fn csi_storage_capacities_are_discovered_and_watched() {
     let watch = ns.background(&["get", "csistoragecapacities", "--watch", "-o", "name"]);
     let wait_for = |name: &str| {
         eventually("the watch shows the object", || {
-            let seen = watch.output_so_far();
-            ensure(seen.lines().any(|line| line.ends_with(name)), || seen.clone())
+            let output = watch.output_so_far();
+            ensure(output.lines().any(|line| line.ends_with(name)), || output.clone())
         });
     };
     wait_for("/a");

@@ -4,7 +4,7 @@ use kybern_e2e::{Namespace, TempDir, ensure, eventually, free_port, http_get_ok,
 use std::time::Duration;
 
 #[test]
-fn logs_are_cut_stamped_followed_and_kept_of_the_container_before() {
+fn logs_support_limits_timestamps_follow_and_previous() {
     let ns = Namespace::new("logs");
     ns.apply(
         &shell_pod(
@@ -58,10 +58,10 @@ fn exec_carries_input_output_and_exit_code() {
     assert_eq!(ns.kubectl_with(&["exec", "-i", "p", "--", "cat"], "through stdin").unwrap(), "through stdin");
     let big: String = (0..200_000).map(|i| format!("{i}\n")).collect();
     assert!(ns.kubectl_with(&["exec", "-i", "p", "--", "cat"], &big).unwrap() == big, "a megabyte there and back");
-    let both = ns.client().output(&["exec", "p", "--", "sh", "-c", "echo out; echo err >&2; exit 7"], None).unwrap();
+    let output = ns.client().output(&["exec", "p", "--", "sh", "-c", "echo out; echo err >&2; exit 7"], None).unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert_eq!((text(&both.stdout).as_str(), both.status.code()), ("out\n", Some(7)));
-    assert!(text(&both.stderr).starts_with("err\n"), "{}", text(&both.stderr));
+    assert_eq!((text(&output.stdout).as_str(), output.status.code()), ("out\n", Some(7)));
+    assert!(text(&output.stderr).starts_with("err\n"), "{}", text(&output.stderr));
     let missing = ns.run_expecting_error(&["exec", "p", "--", "no-such-program"]);
     assert!(missing.contains("no-such-program"), "{missing}");
 }
@@ -78,9 +78,9 @@ fn slow_readers_receive_all_output_of_a_command() {
             let client = ns.client().with_env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", websockets);
             let lines = &lines;
             scope.spawn(move || {
-                let all =
+                let output =
                     client.output_after_pause(&["exec", "p", "--", "seq", "1000000"], Duration::from_secs(6)).unwrap();
-                assert!(all.status.success() && all.stdout == lines.as_bytes(), "{} bytes", all.stdout.len());
+                assert!(output.status.success() && output.stdout == lines.as_bytes(), "{} bytes", output.stdout.len());
             });
         }
     });
@@ -93,9 +93,9 @@ fn exec_on_a_terminal_has_its_size_and_its_exit_code() {
     ns.wait_until_ready("p");
     // The terminal's echo of the input does not contain the products, only the shell's output does.
     let typed = "stty size; echo $((6*7))-$((6*9)); tty; exit 5\n";
-    let (shown, code) = ns.client().on_terminal((123, 45), &["exec", "-it", "p", "--", "sh"], typed).unwrap();
-    assert_eq!(code, 5, "{shown}");
-    assert!(shown.contains("42-54") && shown.contains("45 123") && shown.contains("/dev/pts/"), "{shown}");
+    let (output, code) = ns.client().on_terminal((123, 45), &["exec", "-it", "p", "--", "sh"], typed).unwrap();
+    assert_eq!(code, 5, "{output}");
+    assert!(output.contains("42-54") && output.contains("45 123") && output.contains("/dev/pts/"), "{output}");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn ports_of_pods_and_services_are_forwarded() {
             let page = eventually("the forwarded port answers", || http_get_ok("127.0.0.1", port));
             assert!(page.contains(&pod), "{target}: {page}");
         }
-        let said = forward.finish();
-        assert!(said.contains(&format!("Forwarding from 127.0.0.1:{port} -> 8080")), "{said}");
+        let output = forward.finish();
+        assert!(output.contains(&format!("Forwarding from 127.0.0.1:{port} -> 8080")), "{output}");
     }
 }

@@ -48,8 +48,8 @@ fn create_objects(namespace: &str, writer: usize, stop: &AtomicBool, acked: &Mut
 
 /// Watches the objects across all interruptions, always from the last revision received. Returns revisions by
 /// name.
-fn watch_objects(namespace: &str, from: u64, stop: &AtomicBool) -> BTreeMap<String, u64> {
-    let (mut seen, mut last) = (BTreeMap::new(), from);
+fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTreeMap<String, u64> {
+    let (mut seen, mut last) = (BTreeMap::new(), start_revision);
     while !stop.load(Ordering::Relaxed) {
         let path = format!("/api/v1/namespaces/{namespace}/configmaps?watch=1&timeoutSeconds=5&resourceVersion={last}");
         let child = Command::new(kubectl_program())
@@ -85,7 +85,7 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     eventually("the namespace is complete", || ns.kubectl(&["get", "configmap", "kube-root-ca.crt"]));
     let list = ns.kubectl(&["get", "--raw", &format!("/api/v1/namespaces/{}/configmaps", ns.name())]).unwrap();
     let list: Value = serde_json::from_str(&list).unwrap();
-    let from: u64 = list["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
+    let start_revision: u64 = list["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
 
     let stop = Arc::new(AtomicBool::new(false));
     let end_watch = Arc::new(AtomicBool::new(false));
@@ -93,7 +93,7 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     let count = Arc::new(AtomicU64::new(0));
     let watcher = {
         let (namespace, end) = (ns.name().to_owned(), end_watch.clone());
-        std::thread::spawn(move || watch_objects(&namespace, from, &end))
+        std::thread::spawn(move || watch_objects(&namespace, start_revision, &end))
     };
     let writers: Vec<_> = (0..WRITERS)
         .map(|w| {

@@ -41,19 +41,19 @@ fn all_hosts_get_the_new_program_and_containers_keep_running() {
     let planned = run_kybern(&["upgrade", "--to", &new, "--dry-run"]).expect("a plan");
     assert_eq!(planned.lines().filter(|line| line.ends_with(" upgrade")).count(), 5, "{planned}");
     ns.run(&["create", "configmap", "counter"]);
-    let (stop, begun) = (AtomicBool::new(false), Instant::now());
-    let (told, (requests, errors)) = std::thread::scope(|threads| {
+    let (stop, start) = (AtomicBool::new(false), Instant::now());
+    let (output, (requests, errors)) = std::thread::scope(|threads| {
         let client = threads.spawn(|| send_requests(&ns, &stop));
         // A panic must not leave the client running.
-        let told = threads.spawn(|| run_kybern(&["upgrade", "--to", &new])).join();
+        let output = threads.spawn(|| run_kybern(&["upgrade", "--to", &new])).join();
         stop.store(true, Ordering::Relaxed);
-        (told.expect("the command"), client.join().expect("the client"))
+        (output.expect("the command"), client.join().expect("the client"))
     });
-    eprintln!("the upgrade took {:.1?}; {} of {requests} requests failed", begun.elapsed(), errors.len());
-    let told = told.expect("the upgrade");
-    let hosts = upgraded_hosts(&told);
-    assert_eq!(hosts.len(), 5, "{told}");
-    assert!(hosts[..3].iter().all(|host| host.starts_with("server ")), "{told}");
+    eprintln!("the upgrade took {:.1?}; {} of {requests} requests failed", start.elapsed(), errors.len());
+    let output = output.expect("the upgrade");
+    let hosts = upgraded_hosts(&output);
+    assert_eq!(hosts.len(), 5, "{output}");
+    assert!(hosts[..3].iter().all(|host| host.starts_with("server ")), "{output}");
     assert_eq!(hosts[3..], ["node node-1", "node node-2"]);
 
     assert!(errors.is_empty(), "requests failed during the upgrade: {errors:#?}");
@@ -61,6 +61,6 @@ fn all_hosts_get_the_new_program_and_containers_keep_running() {
     eventually("the node answers requests", || {
         ns.kubectl(&["exec", "busy", "--", "echo", "here"]).and_then(|text| ensure(text == "here\n", || text.clone()))
     });
-    let again = run_kybern(&["upgrade", "--to", &new]).expect("nothing to do");
-    assert!(upgraded_hosts(&again).is_empty(), "{again}");
+    let second_run = run_kybern(&["upgrade", "--to", &new]).expect("nothing to do");
+    assert!(upgraded_hosts(&second_run).is_empty(), "{second_run}");
 }

@@ -11,15 +11,15 @@ spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Mi } } 
 "#;
 
 /// Waits until a container's log has this text.
-fn wait_for_logs(ns: &Namespace, pod: &str, container: &str, words: &str) {
-    eventually(words, || {
-        let said = ns.kubectl(&["logs", pod, "-c", container])?;
-        ensure(said.trim_end() == words, || said.clone())
+fn wait_for_logs(ns: &Namespace, pod: &str, container: &str, expected: &str) {
+    eventually(expected, || {
+        let logs = ns.kubectl(&["logs", pod, "-c", container])?;
+        ensure(logs.trim_end() == expected, || logs.clone())
     });
 }
 
 #[test]
-fn the_files_of_a_claim_go_to_the_group_of_the_pod() {
+fn fs_group_changes_the_group_of_a_claims_files() {
     let ns = Namespace::new("fsgroup");
     ns.apply(CLAIM);
     let data = "    volumeMounts: [{ name: data, mountPath: /data }]\n  \
@@ -29,22 +29,22 @@ fn the_files_of_a_claim_go_to_the_group_of_the_pod() {
     ns.run(&["delete", "pod", "root"]);
 
     let user = "  securityContext: { runAsUser: 1000, runAsGroup: 1000, fsGroup: 2000 }\n";
-    let look = "cat /data/sub/file; echo more > /data/sub/new; cd /data/sub; stat -c '%g %a' . file; stat -c %g new; sleep 600";
-    ns.apply(&(shell_pod("user", look) + data + user));
+    let script = "cat /data/sub/file; echo more > /data/sub/new; cd /data/sub; stat -c '%g %a' . file; stat -c %g new; sleep 600";
+    ns.apply(&(shell_pod("user", script) + data + user));
     wait_for_logs(&ns, "user", "main", "kept\n2000 2770\n2000 660\n2000");
 }
 
 /// "VolumeSubpathEnvExpansion, subpath expansion"
 #[test]
-fn the_environment_can_name_the_part_of_a_volume() {
+fn sub_path_expr_expands_environment_variables() {
     let ns = Namespace::new("subpath");
-    let more = r#"    env: [{ name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
+    let extra_fields = r#"    env: [{ name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
     volumeMounts:
     - { name: v, mountPath: /own, subPathExpr: logs/$(POD) }
     - { name: v, mountPath: /all }
   volumes: [{ name: v, emptyDir: {} }]
 "#;
-    ns.apply(&(shell_pod("p", "echo here > /own/file; cat /all/logs/p/file") + more));
+    ns.apply(&(shell_pod("p", "echo here > /own/file; cat /all/logs/p/file") + extra_fields));
     wait_for_logs(&ns, "p", "main", "here");
 }
 
@@ -57,8 +57,8 @@ impl SharedDirectory {
         // The nodes of a dev cluster use this machine's mounts, which may not be shared as nodes require.
         if std::env::var("KYBERN").is_ok() {
             std::fs::create_dir_all(&dir).expect("a directory");
-            for how in [&["--bind", &dir, &dir][..], &["--make-shared", &dir]] {
-                assert!(Command::new("mount").args(how).status().expect("mount").success(), "mount {how:?}");
+            for args in [&["--bind", &dir, &dir][..], &["--make-shared", &dir]] {
+                assert!(Command::new("mount").args(args).status().expect("mount").success(), "mount {args:?}");
             }
         }
         Self(dir)
@@ -78,25 +78,26 @@ impl Drop for SharedDirectory {
 fn mounts_are_visible_to_containers_with_mount_propagation() {
     let ns = Namespace::new("propagation");
     let shared = SharedDirectory::new(&ns);
-    let container = |name: &str, command: &str, how: &str, more: &str| {
+    let container = |name: &str, command: &str, propagation: &str, extra_fields: &str| {
         format!(
             "  - name: {name}\n    image: kybern.local/web:1\n    command: [\"/bin/sh\", \"-c\", {}]\n    volumeMounts: \
-             [{{ name: v, mountPath: /v, mountPropagation: {how} }}]\n{more}",
+             [{{ name: v, mountPath: /v, mountPropagation: {propagation} }}]\n{extra_fields}",
             serde_json::Value::from(command)
         )
     };
-    let mounts = "until [ -f /v/ready ]; do sleep 0.1; done; mkdir /v/m; mount -t tmpfs none /v/m; echo seen > /v/m/file; \
+    let mount_script = "until [ -f /v/ready ]; do sleep 0.1; done; mkdir /v/m; mount -t tmpfs none /v/m; echo seen > /v/m/file; \
                   trap 'umount /v/m; exit' TERM; while :; do sleep 0.1; done";
-    let looks = "until [ -f /v/m/file ]; do sleep 0.1; done; cat /v/m/file; sleep 600";
+    let read_script = "until [ -f /v/m/file ]; do sleep 0.1; done; cat /v/m/file; sleep 600";
     // The last container lets the first one start: all containers see mounts that exist at their start.
-    let is_apart = "touch /v/ready; until [ -d /v/m ]; do sleep 0.1; done; sleep 2; ls /v/m; echo nothing; sleep 600";
+    let isolated_script =
+        "touch /v/ready; until [ -d /v/m ]; do sleep 0.1; done; sleep 2; ls /v/m; echo nothing; sleep 600";
     ns.apply(&format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{ name: p }}\nspec:\n  terminationGracePeriodSeconds: 2\n  volumes: [{{ name: v, \
          hostPath: {{ path: {}, type: DirectoryOrCreate }} }}]\n  containers:\n{}{}{}",
         shared.0,
-        container("mounts", mounts, "Bidirectional", "    securityContext: { privileged: true }\n"),
-        container("looks", looks, "HostToContainer", ""),
-        container("apart", is_apart, "None", "")
+        container("mounts", mount_script, "Bidirectional", "    securityContext: { privileged: true }\n"),
+        container("looks", read_script, "HostToContainer", ""),
+        container("apart", isolated_script, "None", "")
     ));
     wait_for_logs(&ns, "p", "looks", "seen");
     wait_for_logs(&ns, "p", "apart", "nothing");
@@ -118,11 +119,11 @@ fn backup_programs_find_volumes_in_the_kubelets_directory() {
 
     let node = ns.jsonpath(&["pod", "backup"], "{.spec.nodeName}").expect("a node");
     let write = format!("echo claim > /claim/{0}; echo scratch > /scratch/{0}; sleep 600", ns.name());
-    let more = format!(
+    let extra_fields = format!(
         "    volumeMounts: [{{ name: claim, mountPath: /claim }}, {{ name: scratch, mountPath: /scratch }}]\n  volumes: \
          [{{ name: claim, persistentVolumeClaim: {{ claimName: data }} }}, {{ name: scratch, emptyDir: {{}} }}]\n  \
          nodeSelector: {{ kubernetes.io/hostname: {node} }}\n"
     );
-    ns.apply(&(shell_pod("writer", &write) + &more));
+    ns.apply(&(shell_pod("writer", &write) + &extra_fields));
     wait_for_logs(&ns, "backup", "main", "claim\nscratch");
 }

@@ -3,27 +3,28 @@
 use kybern_e2e::{Namespace, ensure, eventually, shell_pod, table_cells, web_deployment};
 
 #[test]
-fn a_deployment_rolls_out_scales_updates_and_goes_back() {
+fn a_deployment_rolls_out_scales_updates_and_rolls_back() {
     let ns = Namespace::new("rollout");
     ns.apply(&web_deployment("web", 2));
-    let said = ns.wait_for_rollout("web");
-    assert!(said.ends_with("deployment \"web\" successfully rolled out"), "{said}");
+    let output = ns.wait_for_rollout("web");
+    assert!(output.ends_with("deployment \"web\" successfully rolled out"), "{output}");
     assert_eq!(ns.run(&["scale", "deployment/web", "--replicas=3"]), "deployment.apps/web scaled");
     ns.wait_for_rollout("web");
     assert_eq!(ns.jsonpath(&["deployment", "web"], "{.status.readyReplicas}").unwrap(), "3");
     let scale = ns.run(&["get", "deployment", "web", "--subresource=scale", "--no-headers"]);
     assert_eq!(table_cells(&scale)[..3], ["web", "3", "3"], "{scale}");
-    let unmet = ns.run_expecting_error(&["scale", "deployment/web", "--current-replicas=7", "--replicas=1"]);
-    assert!(unmet.contains("Expected replicas to be 7, was 3"), "{unmet}");
+    let precondition_error =
+        ns.run_expecting_error(&["scale", "deployment/web", "--current-replicas=7", "--replicas=1"]);
+    assert!(precondition_error.contains("Expected replicas to be 7, was 3"), "{precondition_error}");
 
-    let said = ns.run(&["set", "image", "deployment/web", "web=kybern.local/nowhere:1"]);
-    assert_eq!(said, "deployment.apps/web image updated");
+    let output = ns.run(&["set", "image", "deployment/web", "web=kybern.local/nowhere:1"]);
+    assert_eq!(output, "deployment.apps/web image updated");
     eventually("the new image cannot be pulled", || {
         let pods = ns.kubectl(&["get", "pods"])?;
         ensure(pods.contains("ErrImagePull") || pods.contains("ImagePullBackOff"), || pods.clone())
     });
-    let late = ns.run_expecting_error(&["rollout", "status", "deployment/web", "--timeout=1s"]);
-    assert!(late.contains("timed out waiting"), "{late}");
+    let timeout_error = ns.run_expecting_error(&["rollout", "status", "deployment/web", "--timeout=1s"]);
+    assert!(timeout_error.contains("timed out waiting"), "{timeout_error}");
     let available: u32 = ns.jsonpath(&["deployment", "web"], "{.status.availableReplicas}").unwrap().parse().unwrap();
     assert!(available >= 2, "a rolling update keeps its minimum: {available}");
     let history = ns.run(&["rollout", "history", "deployment/web"]);
@@ -42,13 +43,13 @@ fn a_deployment_rolls_out_scales_updates_and_goes_back() {
 
     ns.run(&["delete", "deployment", "web"]);
     eventually("its pods are deleted", || {
-        let left = ns.kubectl(&["get", "replicasets,pods", "-o", "name"])?;
-        ensure(left.trim().is_empty(), || left.clone())
+        let remaining = ns.kubectl(&["get", "replicasets,pods", "-o", "name"])?;
+        ensure(remaining.trim().is_empty(), || remaining.clone())
     });
 }
 
 #[test]
-fn a_restart_replaces_every_pod_and_a_pause_holds_changes_back() {
+fn a_restart_replaces_every_pod_and_a_pause_delays_changes() {
     let ns = Namespace::new("restart");
     ns.apply(&web_deployment("web", 2));
     ns.wait_for_rollout("web");
@@ -57,14 +58,14 @@ fn a_restart_replaces_every_pod_and_a_pause_holds_changes_back() {
     assert_eq!(ns.run(&["rollout", "restart", "deployment/web"]), "deployment.apps/web restarted");
     ns.wait_for_rollout("web");
     eventually("only new pods are left", || {
-        let now = uids();
-        ensure(now.split(' ').count() == 2 && now.split(' ').all(|u| !before.contains(u)), || now.clone())
+        let current = uids();
+        ensure(current.split(' ').count() == 2 && current.split(' ').all(|u| !before.contains(u)), || current.clone())
     });
     assert_eq!(ns.run(&["rollout", "pause", "deployment/web"]), "deployment.apps/web paused");
     ns.run(&["set", "env", "deployment/web", "COLOUR=blue"]);
     let observed = || {
-        let both = ns.jsonpath(&["deployment", "web"], "{.metadata.generation} {.status.observedGeneration}")?;
-        ensure(both.split(' ').next() == both.split(' ').nth(1), || both.clone())
+        let generations = ns.jsonpath(&["deployment", "web"], "{.metadata.generation} {.status.observedGeneration}")?;
+        ensure(generations.split(' ').next() == generations.split(' ').nth(1), || generations.clone())
     };
     eventually("the controller has seen the change", observed);
     assert_eq!(ns.run(&["get", "replicasets", "-o", "name"]).lines().count(), 2, "no third one while paused");
@@ -72,13 +73,13 @@ fn a_restart_replaces_every_pod_and_a_pause_holds_changes_back() {
     ns.wait_for_rollout("web");
     let colours = "{.items[*].spec.containers[0].env[?(@.name==\"COLOUR\")].value}";
     eventually("every pod has the change", || {
-        let now = ns.jsonpath(&["pods", "-l", "app=web"], colours)?;
-        ensure(now == "blue blue" && uids().split(' ').count() == 2, || now.clone())
+        let current = ns.jsonpath(&["pods", "-l", "app=web"], colours)?;
+        ensure(current == "blue blue" && uids().split(' ').count() == 2, || current.clone())
     });
 }
 
 #[test]
-fn containers_get_their_environment_and_end_as_they_should() {
+fn containers_get_their_environment_and_follow_their_restart_policy() {
     let ns = Namespace::new("ends");
     ns.kubectl(&["create", "configmap", "c", "--from-literal=GREETING=hello"]).unwrap();
     ns.apply(&format!(
@@ -114,6 +115,6 @@ spec:
         let row = ns.kubectl(&["get", "pod", "loop", "--no-headers"])?;
         ensure(row.contains("CrashLoopBackOff"), || row.clone())
     });
-    let before = ns.kubectl(&["logs", "loop", "--previous"]).unwrap();
-    assert_eq!(before.trim(), "up");
+    let previous_log = ns.kubectl(&["logs", "loop", "--previous"]).unwrap();
+    assert_eq!(previous_log.trim(), "up");
 }

@@ -35,25 +35,26 @@ pub(crate) struct GratuitousArp {
 impl GratuitousArp {
     /// Returns the Ethernet frame.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (kind, target) = match self.operation {
+        let (opcode, target_mac) = match self.operation {
             ArpOperation::Request => (1, [0; 6]),
             ArpOperation::Reply => (2, BROADCAST),
         };
-        let own = self.address.octets();
-        [&BROADCAST[..], &self.mac, &ETHERTYPE_ARP, &ARP_HEADER, &[0, kind], &self.mac, &own, &target, &own].concat()
+        let ip = self.address.octets();
+        [&BROADCAST[..], &self.mac, &ETHERTYPE_ARP, &ARP_HEADER, &[0, opcode], &self.mac, &ip, &target_mac, &ip]
+            .concat()
     }
 
     /// Reads a frame. Returns None if it is not a gratuitous ARP announcement.
     pub(crate) fn parse(frame: &[u8]) -> Option<Self> {
         let rest = frame.get(12..)?.strip_prefix(&ETHERTYPE_ARP)?.strip_prefix(&ARP_HEADER)?;
-        let form = match rest.get(..2)? {
+        let operation = match rest.get(..2)? {
             [0, 1] => ArpOperation::Request,
             [0, 2] => ArpOperation::Reply,
             _ => return None,
         };
-        let (mac, own) = (*rest.get(2..)?.first_chunk()?, *rest.get(8..)?.first_chunk::<4>()?);
-        let same = rest.get(18..22)? == own && own != [0; 4];
-        same.then(|| Self { address: own.into(), mac, operation: form })
+        let (mac, sender_ip) = (*rest.get(2..)?.first_chunk()?, *rest.get(8..)?.first_chunk::<4>()?);
+        let is_gratuitous = rest.get(18..22)? == sender_ip && sender_ip != [0; 4];
+        is_gratuitous.then(|| Self { address: sender_ip.into(), mac, operation })
     }
 }
 
@@ -66,15 +67,16 @@ pub(crate) fn announcement_frame(address: IpAddr, mac: Mac) -> Vec<u8> {
 }
 
 fn neighbour_advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
-    let nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).octets();
-    let own = address.octets();
+    let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).octets();
+    let ip = address.octets();
     // The override flag replaces known entries. The option is the target link-layer address.
-    let mut message = [&[136, 0, 0, 0, 0x20, 0, 0, 0][..], &own, &[2, 1], &mac].concat();
+    let mut message = [&[136, 0, 0, 0, 0x20, 0, 0, 0][..], &ip, &[2, 1], &mac].concat();
     let length = u8::try_from(message.len()).unwrap_or_default();
-    let sum = checksum(&[&own[..], &nodes, &[0, 0, 0, length, 0, 0, 0, 58], &message].concat());
+    let sum = checksum(&[&ip[..], &all_nodes, &[0, 0, 0, length, 0, 0, 0, 58], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());
-    let to = [0x33, 0x33, 0, 0, 0, 1];
-    [&to[..], &mac, &ETHERTYPE_IPV6, &[0x60, 0, 0, 0, 0, length, 58, 255], &own, &nodes, &message].concat()
+    let destination_mac = [0x33, 0x33, 0, 0, 0, 1];
+    [&destination_mac[..], &mac, &ETHERTYPE_IPV6, &[0x60, 0, 0, 0, 0, length, 58, 255], &ip, &all_nodes, &message]
+        .concat()
 }
 
 /// Returns the Internet checksum of an even number of bytes.
@@ -95,17 +97,17 @@ mod tests {
 
     #[test]
     fn announcements_are_parsed_and_other_frames_are_ignored() {
-        for form in [ArpOperation::Request, ArpOperation::Reply] {
-            let sign = GratuitousArp { address: [192, 0, 2, 7].into(), mac: MAC, operation: form };
-            assert_eq!(GratuitousArp::parse(&sign.encode()), Some(sign));
-            let padded = [sign.encode(), vec![0; 18]].concat();
-            assert_eq!(GratuitousArp::parse(&padded), Some(sign), "Ethernet pads short frames");
-            assert_eq!(GratuitousArp::parse(&sign.encode()[..41]), None);
+        for operation in [ArpOperation::Request, ArpOperation::Reply] {
+            let arp = GratuitousArp { address: [192, 0, 2, 7].into(), mac: MAC, operation };
+            assert_eq!(GratuitousArp::parse(&arp.encode()), Some(arp));
+            let padded = [arp.encode(), vec![0; 18]].concat();
+            assert_eq!(GratuitousArp::parse(&padded), Some(arp), "Ethernet pads short frames");
+            assert_eq!(GratuitousArp::parse(&arp.encode()[..41]), None);
         }
-        let mut question =
+        let mut request =
             GratuitousArp { address: [192, 0, 2, 7].into(), mac: MAC, operation: ArpOperation::Request }.encode();
-        question[41] = 8;
-        assert_eq!(GratuitousArp::parse(&question), None, "a request for another address is no announcement");
+        request[41] = 8;
+        assert_eq!(GratuitousArp::parse(&request), None, "a request for another address is no announcement");
         let probe = GratuitousArp { address: Ipv4Addr::UNSPECIFIED, mac: MAC, operation: ArpOperation::Request };
         assert_eq!(GratuitousArp::parse(&probe.encode()), None);
         assert_eq!(GratuitousArp::parse(&[]), None);
@@ -115,7 +117,7 @@ mod tests {
     fn an_advertisement_has_a_valid_checksum() {
         let frame = announcement_frame("2001:db8::1".parse().unwrap(), MAC);
         let (addresses, message) = (&frame[22..54], &frame[54..]);
-        let whole = [addresses, &[0, 0, 0, 32, 0, 0, 0, 58], message].concat();
-        assert_eq!((message.len(), checksum(&whole)), (32, 0));
+        let with_pseudo_header = [addresses, &[0, 0, 0, 32, 0, 0, 0, 58], message].concat();
+        assert_eq!((message.len(), checksum(&with_pseudo_header)), (32, 0));
     }
 }

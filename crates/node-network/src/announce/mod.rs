@@ -51,15 +51,18 @@ struct Neighbours(HashMap<Ipv4Addr, (Instant, Connectivity)>);
 
 impl Neighbours {
     /// Records a heartbeat. Returns true if the node had not been heard for [`NODE_TIMEOUT`].
-    fn observe(&mut self, sign: GratuitousArp, now: Instant) -> bool {
-        let life =
-            if sign.operation == ArpOperation::Request { Connectivity::Connected } else { Connectivity::Disconnected };
+    fn observe(&mut self, heartbeat: GratuitousArp, now: Instant) -> bool {
+        let connectivity = if heartbeat.operation == ArpOperation::Request {
+            Connectivity::Connected
+        } else {
+            Connectivity::Disconnected
+        };
         self.0.retain(|_, (last, _)| now - *last < NODE_TIMEOUT);
-        self.0.insert(sign.address, (now, life)).is_none()
+        self.0.insert(heartbeat.address, (now, connectivity)).is_none()
     }
 
     fn connectivity(&self, address: Ipv4Addr, now: Instant) -> Option<Connectivity> {
-        self.0.get(&address).filter(|(last, _)| now - *last < NODE_TIMEOUT).map(|(_, life)| *life)
+        self.0.get(&address).filter(|(last, _)| now - *last < NODE_TIMEOUT).map(|(_, connectivity)| *connectivity)
     }
 }
 
@@ -67,21 +70,21 @@ impl Announcer {
     /// Creates the announcer of the node with this address, on the link that has it.
     pub(crate) async fn new(
         address: Ipv4Addr,
-        feed: Arc<dyn ClusterConnection>,
+        api: Arc<dyn ClusterConnection>,
         [services, nodes, slices]: [Arc<Informer>; 3],
     ) -> Self {
         for informer in [&services, &nodes, &slices] {
             informer.wait_for_sync().await;
         }
         let mut deltas = [&services, &nodes, &slices].map(|i| i.subscribe());
-        let mut world = ClusterState::default();
+        let mut cluster = ClusterState::default();
         while let Ok(delta) = deltas[0].try_recv() {
-            apply_delta(&delta, |event, object| world.apply_service(event, object));
+            apply_delta(&delta, |event, object| cluster.apply_service(event, object));
         }
         while let Ok(delta) = deltas[1].try_recv() {
-            apply_delta(&delta, |event, object| world.apply_node(event, object));
+            apply_delta(&delta, |event, object| cluster.apply_node(event, object));
         }
-        Self { address, api: feed, slices, cluster: world, deltas }
+        Self { address, api, slices, cluster, deltas }
     }
 
     /// Announces while there are addresses. Otherwise it neither sends nor listens.
@@ -99,23 +102,23 @@ impl Announcer {
     /// Waits for a change that concerns the addresses. Returns None when the informers have ended.
     async fn wait_for_change(&mut self) -> Option<()> {
         let [services, nodes, slices] = &mut self.deltas;
-        let world = &mut self.cluster;
-        while !world.take_changed() {
+        let cluster = &mut self.cluster;
+        while !cluster.take_changed() {
             tokio::select! {
-                delta = services.recv() => apply_delta(&delta?, |event, object| world.apply_service(event, object)),
-                delta = nodes.recv() => apply_delta(&delta?, |event, object| world.apply_node(event, object)),
-                delta = slices.recv() => apply_delta(&delta?, |_, object| world.apply_slice(object)),
+                delta = services.recv() => apply_delta(&delta?, |event, object| cluster.apply_service(event, object)),
+                delta = nodes.recv() => apply_delta(&delta?, |event, object| cluster.apply_node(event, object)),
+                delta = slices.recv() => apply_delta(&delta?, |_, object| cluster.apply_slice(object)),
             }
         }
         Some(())
     }
 
     /// Returns the addresses in the networks of the node's link.
-    async fn local_addresses(&self, holder: &VirtualIps) -> io::Result<Vec<AnnouncedAddress>> {
-        let networks = holder.networks().await?;
-        let mut all = self.cluster.addresses(&self.slices.store());
-        all.retain(|a| networks.iter().any(|n| n.contains(&a.ip)));
-        Ok(all)
+    async fn local_addresses(&self, virtual_ips: &VirtualIps) -> io::Result<Vec<AnnouncedAddress>> {
+        let networks = virtual_ips.networks().await?;
+        let mut addresses = self.cluster.addresses(&self.slices.store());
+        addresses.retain(|a| networks.iter().any(|n| n.contains(&a.ip)));
+        Ok(addresses)
     }
 
     /// Announces until there are no more addresses for this node's link.
@@ -123,54 +126,54 @@ impl Announcer {
         if self.cluster.is_empty() {
             return Ok(());
         }
-        let mut holder = VirtualIps::open(self.address.into()).await?;
-        let ears = ArpReceiver::open(holder.link())?;
+        let mut virtual_ips = VirtualIps::open(self.address.into()).await?;
+        let receiver = ArpReceiver::open(virtual_ips.link())?;
         let mut neighbours = Neighbours::default();
-        let (began, mut contact) = (Instant::now(), Instant::now());
-        let mut addresses = self.local_addresses(&holder).await?;
-        let left_over = holder.already_assigned(&addresses.iter().map(|a| a.ip).collect()).await?;
+        let (started_at, mut last_connected) = (Instant::now(), Instant::now());
+        let mut addresses = self.local_addresses(&virtual_ips).await?;
+        let already_assigned = virtual_ips.already_assigned(&addresses.iter().map(|a| a.ip).collect()).await?;
         let mut refreshes = tokio::time::interval(REFRESH_INTERVAL);
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                sign = ears.recv() => {
-                    let sign = sign?;
-                    if sign.mac != holder.link().mac {
-                        let about = IpAddr::from(sign.address);
-                        let again = match addresses.iter().any(|a| a.ip == about) {
+                arp = receiver.recv() => {
+                    let arp = arp?;
+                    if arp.mac != virtual_ips.link().mac {
+                        let announced_ip = IpAddr::from(arp.address);
+                        let must_reannounce = match addresses.iter().any(|a| a.ip == announced_ip) {
                             // Two nodes have the address. The one that keeps it must announce it last.
-                            true => holder.contains(about),
+                            true => virtual_ips.contains(announced_ip),
                             // A node that has not been heard may not have heard this one either, and may have taken
                             // its addresses.
-                            false => neighbours.observe(sign, Instant::now()),
+                            false => neighbours.observe(arp, Instant::now()),
                         };
-                        if again {
-                            holder.reannounce();
+                        if must_reannounce {
+                            virtual_ips.reannounce();
                         }
                     }
                 }
-                news = self.wait_for_change() => match news {
-                    Some(()) => addresses = self.local_addresses(&holder).await?,
+                change = self.wait_for_change() => match change {
+                    Some(()) => addresses = self.local_addresses(&virtual_ips).await?,
                     None => return Ok(()),
                 },
                 _ = refreshes.tick() => {
                     let now = Instant::now();
                     if self.api.is_connected() {
-                        contact = now;
+                        last_connected = now;
                     }
-                    let own = if now - contact < SERVER_TIMEOUT { Connectivity::Connected } else { Connectivity::Disconnected };
-                    let life = |a| if a == self.address { Some(own) } else { neighbours.connectivity(a, now) };
-                    let owned = addresses.iter().filter(|a| a.owner(life) == Some(self.address)).map(|a| a.ip);
-                    let listened = now - began >= NODE_TIMEOUT;
-                    let ours: BTreeSet<IpAddr> = owned.filter(|a| listened || left_over.contains(a)).collect();
-                    holder.set_addresses(&ours).await?;
+                    let own_state = if now - last_connected < SERVER_TIMEOUT { Connectivity::Connected } else { Connectivity::Disconnected };
+                    let connectivity_of = |a| if a == self.address { Some(own_state) } else { neighbours.connectivity(a, now) };
+                    let owned = addresses.iter().filter(|a| a.owner(connectivity_of) == Some(self.address)).map(|a| a.ip);
+                    let has_listened = now - started_at >= NODE_TIMEOUT;
+                    let desired: BTreeSet<IpAddr> = owned.filter(|a| has_listened || already_assigned.contains(a)).collect();
+                    virtual_ips.set_addresses(&desired).await?;
                     if addresses.is_empty() {
                         return Ok(());
                     }
                     // A node sends no heartbeats before it can take the addresses that the others would leave to it.
-                    if listened || !left_over.is_empty() {
-                        let form = if own == Connectivity::Connected { ArpOperation::Request } else { ArpOperation::Reply };
-                        holder.send(&GratuitousArp { address: self.address, mac: holder.link().mac, operation: form }.encode())?;
+                    if has_listened || !already_assigned.is_empty() {
+                        let operation = if own_state == Connectivity::Connected { ArpOperation::Request } else { ArpOperation::Reply };
+                        virtual_ips.send(&GratuitousArp { address: self.address, mac: virtual_ips.link().mac, operation: operation }.encode())?;
                     }
                 }
             }

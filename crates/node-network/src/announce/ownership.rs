@@ -95,14 +95,14 @@ impl ClusterState {
         let mut nodes: BTreeMap<IpAddr, BTreeSet<&str>> = BTreeMap::new();
         for (key, service) in &self.services {
             let with_pods = service.local.then(|| nodes_with_pods(key, slices));
-            let may = |name: &&str| with_pods.as_ref().is_none_or(|n| n.contains(*name));
-            let able: BTreeSet<&str> = self.nodes.keys().map(String::as_str).filter(may).collect();
+            let is_eligible = |name: &&str| with_pods.as_ref().is_none_or(|n| n.contains(*name));
+            let eligible: BTreeSet<&str> = self.nodes.keys().map(String::as_str).filter(is_eligible).collect();
             for address in &service.addresses {
                 // Services that share an address are served by the same node.
                 nodes
                     .entry(*address)
-                    .and_modify(|n| n.retain(|name| able.contains(name)))
-                    .or_insert_with(|| able.clone());
+                    .and_modify(|n| n.retain(|name| eligible.contains(name)))
+                    .or_insert_with(|| eligible.clone());
             }
         }
         nodes.into_iter().map(|(ip, names)| self.rank_nodes(ip, names)).collect()
@@ -125,8 +125,8 @@ impl ClusterState {
 impl AnnouncedAddress {
     /// Returns the node that must answer. A connected node takes precedence over a disconnected one, which may have
     /// missed changes.
-    pub(super) fn owner(&self, life: impl Fn(Ipv4Addr) -> Option<Connectivity>) -> Option<Ipv4Addr> {
-        let alive = self.nodes.iter().filter_map(|n| Some(((!n.ready, life(n.address)?), n.address)));
+    pub(super) fn owner(&self, connectivity_of: impl Fn(Ipv4Addr) -> Option<Connectivity>) -> Option<Ipv4Addr> {
+        let alive = self.nodes.iter().filter_map(|n| Some(((!n.ready, connectivity_of(n.address)?), n.address)));
         // `min_by_key` returns the first of equal elements.
         alive.min_by_key(|(rank, _)| *rank).map(|(_, address)| address)
     }
@@ -135,8 +135,9 @@ impl AnnouncedAddress {
 /// Returns the names of the nodes with a ready endpoint.
 fn nodes_with_pods(service: &str, slices: &Store) -> BTreeSet<String> {
     let (namespace, name) = service.split_once('/').unwrap_or(("", service));
-    let own = slices.in_namespace(namespace).filter(|s| s.object.metadata.label(SERVICE_NAME_LABEL) == Some(name));
-    let slices = own.filter_map(|s| s.object.deserialize::<EndpointSlice>().ok());
+    let service_slices =
+        slices.in_namespace(namespace).filter(|s| s.object.metadata.label(SERVICE_NAME_LABEL) == Some(name));
+    let slices = service_slices.filter_map(|s| s.object.deserialize::<EndpointSlice>().ok());
     let ready = slices.flat_map(|s| s.endpoints).filter(|e| e.is_ready());
     ready.map(|e| e.node_name).collect()
 }
@@ -245,14 +246,14 @@ mod tests {
     }
 
     fn cluster_state(services: &[Object]) -> ClusterState {
-        let mut world = ClusterState::default();
+        let mut cluster = ClusterState::default();
         for i in 1..=5 {
-            world.apply_node(EventType::Added, &node(&format!("n{i}"), &format!("10.0.0.{i}"), i < 5)).unwrap();
+            cluster.apply_node(EventType::Added, &node(&format!("n{i}"), &format!("10.0.0.{i}"), i < 5)).unwrap();
         }
         for service in services {
-            world.apply_service(EventType::Added, service).unwrap();
+            cluster.apply_service(EventType::Added, service).unwrap();
         }
-        world
+        cluster
     }
 
     fn endpoints(service: &str, nodes: &[&str]) -> Store {
@@ -265,29 +266,32 @@ mod tests {
 
     /// Returns the owners of all addresses while these nodes are alive.
     fn owners(addresses: &[AnnouncedAddress], alive: &[u8]) -> Vec<Option<Ipv4Addr>> {
-        let life = |a: Ipv4Addr| alive.contains(&a.octets()[3]).then_some(Connectivity::Connected);
-        addresses.iter().map(|a| a.owner(life)).collect()
+        let connectivity_of = |a: Ipv4Addr| alive.contains(&a.octets()[3]).then_some(Connectivity::Connected);
+        addresses.iter().map(|a| a.owner(connectivity_of)).collect()
     }
 
     #[test]
     fn addresses_are_spread_and_only_those_of_a_lost_node_move() {
         let services: Vec<Object> = (0..40).map(|i| service(&format!("s{i}"), &format!("10.0.1.{i}"), "")).collect();
         let addresses = cluster_state(&services).addresses(&Store::default());
-        let (all, without) = (owners(&addresses, &[1, 2, 3, 4, 5]), owners(&addresses, &[1, 2, 4, 5]));
+        let (owners_before, owners_after) = (owners(&addresses, &[1, 2, 3, 4, 5]), owners(&addresses, &[1, 2, 4, 5]));
         let lost = Some(Ipv4Addr::new(10, 0, 0, 3));
         for i in 1..=4 {
-            assert!(all.contains(&Some([10, 0, 0, i].into())), "{all:?}");
+            assert!(owners_before.contains(&Some([10, 0, 0, i].into())), "{owners_before:?}");
         }
-        assert!(!all.contains(&Some([10, 0, 0, 5].into())), "a node that is not ready is not chosen");
-        assert!(all.iter().zip(&without).all(|(a, w)| (a == w) == (*a != lost)), "{all:?}\n{without:?}");
+        assert!(!owners_before.contains(&Some([10, 0, 0, 5].into())), "a node that is not ready is not chosen");
+        assert!(
+            owners_before.iter().zip(&owners_after).all(|(a, w)| (a == w) == (*a != lost)),
+            "{owners_before:?}\n{owners_after:?}"
+        );
         assert!(owners(&addresses, &[5]).iter().all(Option::is_some), "unless it is the only one");
         assert!(owners(&addresses, &[]).iter().all(Option::is_none));
     }
 
     #[test]
     fn local_services_are_announced_by_nodes_with_ready_endpoints() {
-        let world = cluster_state(&[service("web", "10.0.1.1", "Local")]);
-        let owner = |nodes: &[&str]| owners(&world.addresses(&endpoints("web", nodes)), &[1, 2, 3, 4, 5])[0];
+        let cluster = cluster_state(&[service("web", "10.0.1.1", "Local")]);
+        let owner = |nodes: &[&str]| owners(&cluster.addresses(&endpoints("web", nodes)), &[1, 2, 3, 4, 5])[0];
         assert_eq!(owner(&["n2"]), Some([10, 0, 0, 2].into()));
         assert_eq!(owner(&["n4"]), Some([10, 0, 0, 4].into()));
         assert_eq!(owner(&[]), None);
@@ -298,19 +302,21 @@ mod tests {
         let address = &cluster_state(&[service("web", "10.0.1.1", "")]).addresses(&Store::default())[0];
         let first = address.owner(|_| Some(Connectivity::Connected));
         assert_eq!(address.owner(|_| Some(Connectivity::Disconnected)), first, "all nodes have the same state");
-        let cut = |a| Some(if Some(a) == first { Connectivity::Disconnected } else { Connectivity::Connected });
-        assert!(address.owner(cut).is_some_and(|a| Some(a) != first));
+        let owner_disconnected =
+            |a| Some(if Some(a) == first { Connectivity::Disconnected } else { Connectivity::Connected });
+        assert!(address.owner(owner_disconnected).is_some_and(|a| Some(a) != first));
     }
 
     #[test]
     fn only_addresses_with_the_condition_are_announced() {
-        let mut world = cluster_state(&[]);
-        let bare = json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}, {"hostname": "x"}]}}});
-        world.apply_service(EventType::Added, &object("d", "web", json!({}), bare)).unwrap();
-        assert!(world.addresses(&Store::default()).is_empty());
-        world.apply_service(EventType::Modified, &service("web", "10.0.1.1", "")).unwrap();
-        assert_eq!(world.addresses(&Store::default()).len(), 1);
-        world.apply_service(EventType::Deleted, &service("web", "10.0.1.1", "")).unwrap();
-        assert!(world.addresses(&Store::default()).is_empty());
+        let mut cluster = cluster_state(&[]);
+        let without_condition =
+            json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}, {"hostname": "x"}]}}});
+        cluster.apply_service(EventType::Added, &object("d", "web", json!({}), without_condition)).unwrap();
+        assert!(cluster.addresses(&Store::default()).is_empty());
+        cluster.apply_service(EventType::Modified, &service("web", "10.0.1.1", "")).unwrap();
+        assert_eq!(cluster.addresses(&Store::default()).len(), 1);
+        cluster.apply_service(EventType::Deleted, &service("web", "10.0.1.1", "")).unwrap();
+        assert!(cluster.addresses(&Store::default()).is_empty());
     }
 }

@@ -31,9 +31,11 @@ impl AsRawFd for PacketSocket {
 fn open_socket(link: &Link, protocol: i32) -> io::Result<Socket> {
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(protocol)))?;
     socket.set_nonblocking(true)?;
-    let own = getifaddrs()?.filter(|i| i.interface_name == link.name).find_map(|i| i.address?.as_link_addr().copied());
-    let own = own.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{} is no link", link.name)))?;
-    bind(socket.as_raw_fd(), &own)?;
+    let address =
+        getifaddrs()?.filter(|i| i.interface_name == link.name).find_map(|i| i.address?.as_link_addr().copied());
+    let address =
+        address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{} is no link", link.name)))?;
+    bind(socket.as_raw_fd(), &address)?;
     Ok(socket)
 }
 
@@ -62,8 +64,8 @@ impl ArpReceiver {
             let mut ready = self.0.readable().await?;
             match recv(self.0.as_raw_fd(), &mut frame, MsgFlags::MSG_TRUNC) {
                 Ok(length) => {
-                    if let Some(sign) = GratuitousArp::parse(&frame[..length.min(frame.len())]) {
-                        return Ok(sign);
+                    if let Some(arp) = GratuitousArp::parse(&frame[..length.min(frame.len())]) {
+                        return Ok(arp);
                     }
                 }
                 Err(nix::errno::Errno::EAGAIN) => ready.clear_ready(),

@@ -70,7 +70,7 @@ async fn run_node(name: &'static str, api: MemoryApi, stop: CancellationToken) -
     let slices = informers.all(&Resource::new("discovery.k8s.io", "v1", "endpointslices"));
     let announcer = Announcer::new(address, Arc::new(Disconnected), [services, nodes, slices]).await;
     let listener = TcpListener::bind("0.0.0.0:80").await?;
-    let answering = async {
+    let serve = async {
         loop {
             let (mut stream, _) = listener.accept().await?;
             stream.write_all(name.as_bytes()).await?;
@@ -78,96 +78,100 @@ async fn run_node(name: &'static str, api: MemoryApi, stop: CancellationToken) -
     };
     tokio::select! {
         () = announcer.run() => Err(io::Error::other("the announcer has stopped")),
-        failed = answering => failed,
+        result = serve => result,
         () = stop.cancelled() => Ok(()),
     }
 }
 
-fn start(lab: &TestNetwork, name: &'static str, api: &MemoryApi) -> (CancellationToken, JoinHandle<io::Result<()>>) {
-    let (path, api, stop) = (netns::path(&lab.namespace(name)), api.clone(), CancellationToken::new());
+fn start(
+    network: &TestNetwork,
+    name: &'static str,
+    api: &MemoryApi,
+) -> (CancellationToken, JoinHandle<io::Result<()>>) {
+    let (path, api, stop) = (netns::path(&network.namespace(name)), api.clone(), CancellationToken::new());
     let signal = stop.clone();
     (stop, std::thread::spawn(move || netns::run_in_async(&path, move || run_node(name, api, signal))))
 }
 
-/// Returns the node that answers at the address, as a client sees it. Waits until it is not `not`.
-fn answering_node(lab: &TestNetwork, not: &str) -> String {
-    let ask = || {
-        let at: SocketAddr = format!("{ADDRESS}:80").parse().map_err(io::Error::other)?;
-        let mut said = String::new();
-        TcpStream::connect_timeout(&at, Duration::from_millis(300))?.read_to_string(&mut said)?;
-        Ok(said)
+/// Returns the node that answers at the address, as a client sees it. Waits until it is not `excluded`.
+fn answering_node(network: &TestNetwork, excluded: &str) -> String {
+    let connect = || {
+        let address: SocketAddr = format!("{ADDRESS}:80").parse().map_err(io::Error::other)?;
+        let mut response = String::new();
+        TcpStream::connect_timeout(&address, Duration::from_millis(300))?.read_to_string(&mut response)?;
+        Ok(response)
     };
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
-        match lab.run("client", ask) {
-            Ok(name) if name != not => return name,
-            _ if Instant::now() > deadline => panic!("only {not:?} answers"),
+        match network.run("client", connect) {
+            Ok(name) if name != excluded => return name,
+            _ if Instant::now() > deadline => panic!("only {excluded:?} answers"),
             _ => std::thread::sleep(Duration::from_millis(20)),
         }
     }
 }
 
 /// Returns the nodes that have the address.
-fn holders(lab: &TestNetwork) -> Vec<&'static str> {
-    let has = |part: &&&'static str| {
-        let listed = || std::process::Command::new("ip").args(["addr", "show", "eth0"]).output();
-        String::from_utf8_lossy(&lab.run(part, listed).unwrap().stdout).contains(&format!("{ADDRESS}/32"))
+fn holders(network: &TestNetwork) -> Vec<&'static str> {
+    let has_address = |node: &&&'static str| {
+        let list_addresses = || std::process::Command::new("ip").args(["addr", "show", "eth0"]).output();
+        String::from_utf8_lossy(&network.run(node, list_addresses).unwrap().stdout).contains(&format!("{ADDRESS}/32"))
     };
-    NODES.iter().filter(has).copied().collect()
+    NODES.iter().filter(has_address).copied().collect()
 }
 
 /// Waits until one node alone has had the address for longer than the nodes need to notice each other. At first, each
 /// node takes itself for the only one.
-fn wait_for_single_owner(lab: &TestNetwork) -> &'static str {
-    let (deadline, mut since) = (Instant::now() + Duration::from_secs(30), (holders(lab), Instant::now()));
+fn wait_for_single_owner(network: &TestNetwork) -> &'static str {
+    let (deadline, mut last_change) = (Instant::now() + Duration::from_secs(30), (holders(network), Instant::now()));
     loop {
-        let now = holders(lab);
-        match now[..] {
-            [one] if now == since.0 && since.1.elapsed() > 2 * super::NODE_TIMEOUT => return one,
-            _ if now != since.0 => since = (now, Instant::now()),
-            _ => assert!(Instant::now() < deadline, "{now:?} have the address"),
+        let current = holders(network);
+        match current[..] {
+            [owner] if current == last_change.0 && last_change.1.elapsed() > 2 * super::NODE_TIMEOUT => return owner,
+            _ if current != last_change.0 => last_change = (current, Instant::now()),
+            _ => assert!(Instant::now() < deadline, "{current:?} have the address"),
         }
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-fn wait_for_owner(lab: &TestNetwork, name: &str) {
+fn wait_for_owner(network: &TestNetwork, name: &str) {
     let deadline = Instant::now() + Duration::from_secs(20);
-    while holders(lab) != [name] {
-        assert!(Instant::now() < deadline, "{:?} have the address, not only {name}", holders(lab));
+    while holders(network) != [name] {
+        assert!(Instant::now() < deadline, "{:?} have the address, not only {name}", holders(network));
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 #[test]
-fn one_node_answers_and_the_next_one_when_it_is_lost() {
-    let lab = TestNetwork::new("lb", &["switch", "a", "b", "c", "client"]);
-    lab.run_ip("switch", "link add bridge0 type bridge");
-    lab.run_ip("switch", "link set bridge0 up");
-    for (i, part) in ["a", "b", "c", "client"].into_iter().enumerate() {
-        lab.connect(part, &format!("10.9.0.{}/24", i + 1), "switch", &format!("to-{part}"));
-        lab.run_ip("switch", &format!("link set to-{part} master bridge0"));
+fn address_has_one_owner_and_fails_over_to_the_next_node() {
+    let network = TestNetwork::new("lb", &["switch", "a", "b", "c", "client"]);
+    network.run_ip("switch", "link add bridge0 type bridge");
+    network.run_ip("switch", "link set bridge0 up");
+    for (i, host) in ["a", "b", "c", "client"].into_iter().enumerate() {
+        network.connect(host, &format!("10.9.0.{}/24", i + 1), "switch", &format!("to-{host}"));
+        network.run_ip("switch", &format!("link set to-{host} master bridge0"));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let api = runtime.block_on(cluster());
-    let mut running: HashMap<&str, _> = NODES.map(|n| (n, start(&lab, n, &api))).into();
+    let mut running: HashMap<&str, _> = NODES.map(|n| (n, start(&network, n, &api))).into();
 
-    let first = wait_for_single_owner(&lab);
-    assert_eq!(answering_node(&lab, ""), first);
+    let first = wait_for_single_owner(&network);
+    assert_eq!(answering_node(&network, ""), first);
     // The node loses its network, as in a power failure.
-    lab.run_ip("switch", &format!("link set to-{first} nomaster"));
-    let second = answering_node(&lab, first);
+    network.run_ip("switch", &format!("link set to-{first} nomaster"));
+    let second = answering_node(&network, first);
     // The node returns, and the nodes must agree again.
-    lab.run_ip("switch", &format!("link set to-{first} master bridge0"));
-    wait_for_owner(&lab, first);
-    assert_eq!(answering_node(&lab, &second), first);
+    network.run_ip("switch", &format!("link set to-{first} master bridge0"));
+    wait_for_owner(&network, first);
+    assert_eq!(answering_node(&network, &second), first);
     // The agent stops, but its kernel keeps the address for a while.
     let (stop, thread) = running.remove(first).unwrap();
     stop.cancel();
     thread.join().unwrap().unwrap();
-    let heir = wait_for_single_owner(&lab);
-    assert_ne!(heir, first);
-    assert_eq!(answering_node(&lab, ""), heir);
+    let successor = wait_for_single_owner(&network);
+    assert_ne!(successor, first);
+    assert_eq!(answering_node(&network, ""), successor);
     for (stop, thread) in running.into_values() {
         stop.cancel();
         thread.join().unwrap().unwrap();

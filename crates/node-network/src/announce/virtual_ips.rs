@@ -31,30 +31,30 @@ pub struct VirtualIps {
 }
 
 impl VirtualIps {
-    /// Opens the link that has the address `near`, without additional addresses.
+    /// Opens the link that has the address `primary_address`, without additional addresses.
     ///
     /// # Errors
     /// When there is no such link, or the process lacks the privileges.
-    pub async fn open(near: IpAddr) -> io::Result<Self> {
+    pub async fn open(primary_address: IpAddr) -> io::Result<Self> {
         let links = Links::open()?;
-        let link = links.find_by_address(near).await?;
-        let mouth = PacketSender::open(&link)?;
-        Ok(Self { links, link, sender: mouth, refreshes: BTreeMap::new() })
+        let link = links.find_by_address(primary_address).await?;
+        let sender = PacketSender::open(&link)?;
+        Ok(Self { links, link, sender, refreshes: BTreeMap::new() })
     }
 
     /// Adds or refreshes these addresses, and removes all others that were added before.
     ///
     /// # Errors
     /// Returns the first error. The other addresses are still processed.
-    pub async fn set_addresses(&mut self, wanted: &BTreeSet<IpAddr>) -> io::Result<()> {
+    pub async fn set_addresses(&mut self, desired: &BTreeSet<IpAddr>) -> io::Result<()> {
         let mut result = Ok(());
-        let gone: Vec<IpAddr> = self.refreshes.keys().filter(|a| !wanted.contains(a)).copied().collect();
-        for address in gone {
+        let obsolete: Vec<IpAddr> = self.refreshes.keys().filter(|a| !desired.contains(a)).copied().collect();
+        for address in obsolete {
             tracing::info!(%address, link = self.link.name, "address removed");
             self.refreshes.remove(&address);
             result = result.and(self.links.remove_address(self.link.index, address).await);
         }
-        for address in wanted {
+        for address in desired {
             result = result.and(self.refresh(*address).await);
         }
         result
@@ -96,8 +96,8 @@ impl VirtualIps {
     }
 
     /// Returns those of the addresses that the link has already from an earlier run.
-    pub(super) async fn already_assigned(&self, wanted: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<IpAddr>> {
+    pub(super) async fn already_assigned(&self, candidates: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<IpAddr>> {
         let present = self.links.addresses(self.link.index).await?;
-        Ok(present.iter().map(IpNet::addr).filter(|a| wanted.contains(a)).collect())
+        Ok(present.iter().map(IpNet::addr).filter(|a| candidates.contains(a)).collect())
     }
 }

@@ -36,7 +36,7 @@ pub struct NetConf {
     #[serde(rename = "type")]
     pub plugin: String,
     /// The node's podCIDR. Its first address is the bridge's.
-    #[serde(rename = "podCIDR", default = "unset")]
+    #[serde(rename = "podCIDR", default = "unset_cidr")]
     pub pod_cidr: Ipv4Net,
     /// The node's IPv6 podCIDR in a dual-stack cluster. Both addresses of a pod have the same offset.
     #[serde(rename = "podCIDR6", default, skip_serializing_if = "Option::is_none")]
@@ -74,15 +74,15 @@ pub struct Bandwidth {
     pub egress_rate: u64,
 }
 
-fn unset() -> Ipv4Net {
+fn unset_cidr() -> Ipv4Net {
     Ipv4Net::default()
 }
 
 /// Returns the IPv6 address that belongs to a pod's IPv4 address. It has the same offset in its range, so only the
 /// IPv4 address is recorded. None if the node has no IPv6 podCIDR.
 pub fn paired_ipv6(pods: ClusterCidrs, address: Ipv4Addr) -> Option<Ipv6Addr> {
-    let place = u32::from(address).checked_sub(u32::from(pods.v4.network()))?;
-    pods.v6.map(|v6| Ipv6Addr::from(u128::from(v6.network()) + u128::from(place)))
+    let offset = u32::from(address).checked_sub(u32::from(pods.v4.network()))?;
+    pods.v6.map(|v6| Ipv6Addr::from(u128::from(v6.network()) + u128::from(offset)))
 }
 
 impl NetConf {
@@ -191,18 +191,18 @@ mod tests {
         }
         let call = |verb: &str| {
             let mut plugin = Command::new(paths.bin_dir.join("loopback"));
-            let answer = plugin.env("CNI_COMMAND", verb).env("CNI_NETNS", "/run/netns/x").output().unwrap();
-            assert!(answer.status.success());
-            String::from_utf8(answer.stdout).unwrap()
+            let output = plugin.env("CNI_COMMAND", verb).env("CNI_NETNS", "/run/netns/x").output().unwrap();
+            assert!(output.status.success());
+            String::from_utf8(output.stdout).unwrap()
         };
-        let added: serde_json::Value = serde_json::from_str(&call("ADD")).unwrap();
+        let add_result: serde_json::Value = serde_json::from_str(&call("ADD")).unwrap();
         assert_eq!(
-            (&added["interfaces"][0]["name"], &added["interfaces"][0]["sandbox"]),
+            (&add_result["interfaces"][0]["name"], &add_result["interfaces"][0]["sandbox"]),
             (&"lo".into(), &"/run/netns/x".into())
         );
-        assert_eq!((added["ips"][0]["version"].as_str(), call("DEL").as_str()), (Some("4"), ""));
-        let answer: serde_json::Value = serde_json::from_str(&call("VERSION")).unwrap();
-        assert_eq!(answer["supportedVersions"], serde_json::json!(VERSIONS));
+        assert_eq!((add_result["ips"][0]["version"].as_str(), call("DEL").as_str()), (Some("4"), ""));
+        let output: serde_json::Value = serde_json::from_str(&call("VERSION")).unwrap();
+        assert_eq!(output["supportedVersions"], serde_json::json!(VERSIONS));
         assert_eq!(read_installed(&paths).unwrap(), conf);
     }
 

@@ -14,12 +14,12 @@ const CONFIG_FILE: &str = "00-kybern.conflist";
 
 /// Copies the pod network's plugins and configuration from the agent's directories to the default ones, where the
 /// runtime finds them. Does so whenever the network becomes ready.
-pub async fn publish_network(own: PluginDirs, mut ready: watch::Receiver<bool>) {
+pub async fn publish_network(agent_dirs: PluginDirs, mut ready: watch::Receiver<bool>) {
     let [conf_dir, bin_dir] = DEFAULT_DIRS.map(Into::into);
     let runtime = PluginDirs { conf_dir, bin_dir };
     loop {
         if *ready.borrow_and_update()
-            && let Err(e) = copy_network_config(&own, &runtime)
+            && let Err(e) = copy_network_config(&agent_dirs, &runtime)
         {
             tracing::error!("cannot install the pod network for the container runtime: {e}");
         }
@@ -33,14 +33,14 @@ pub async fn publish_network(own: PluginDirs, mut ready: watch::Receiver<bool>) 
 ///
 /// # Errors
 /// Fails if a file cannot be removed.
-pub fn unpublish_network(own: &PluginDirs) -> io::Result<()> {
+pub fn unpublish_network(agent_dirs: &PluginDirs) -> io::Result<()> {
     let [conf_dir, bin_dir] = DEFAULT_DIRS.map(Into::into);
-    remove_network_config(own, &PluginDirs { conf_dir, bin_dir })
+    remove_network_config(agent_dirs, &PluginDirs { conf_dir, bin_dir })
 }
 
-fn remove_network_config(own: &PluginDirs, runtime: &PluginDirs) -> io::Result<()> {
+fn remove_network_config(agent_dirs: &PluginDirs, runtime: &PluginDirs) -> io::Result<()> {
     // An agent that never ran has no plugins.
-    let plugins = list_dir(&own.bin_dir).unwrap_or_default().into_iter().filter_map(|plugin| {
+    let plugins = list_dir(&agent_dirs.bin_dir).unwrap_or_default().into_iter().filter_map(|plugin| {
         let installed = runtime.bin_dir.join(plugin.file_name()?);
         is_copy(&plugin, &installed).then_some(installed)
     });
@@ -92,11 +92,11 @@ fn list_dir(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Creates a file beside the target and renames it, so that no runtime reads a partial file.
-fn write_atomically(target: &Path, make: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+fn write_atomically(target: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let partial = target.with_extension("partial");
     // An interrupted start may have left this file.
     let _ = std::fs::remove_file(&partial);
-    make(&partial).and_then(|()| std::fs::rename(&partial, target)).map_err(file_error("write", target))
+    create(&partial).and_then(|()| std::fs::rename(&partial, target)).map_err(file_error("write", target))
 }
 
 /// Adds the failed action and the file to an error.
@@ -112,19 +112,19 @@ mod tests {
     #[test]
     fn an_external_runtime_gets_the_pod_network_and_keeps_its_plugins() {
         let dir = tempfile::tempdir().unwrap();
-        let at =
+        let dirs =
             |name: &str| PluginDirs { bin_dir: dir.path().join(name).join("bin"), conf_dir: dir.path().join(name) };
-        let (own, runtime) = (at("own"), at("runtime"));
+        let (agent_dirs, runtime) = (dirs("own"), dirs("runtime"));
         let conf = serde_json::json!({"cniVersion": "1.0.0", "type": "kybern", "dataDir": dir.path().join("data")});
-        crate::cni::install(&own, Path::new("/bin/true"), &serde_json::from_value(conf).unwrap()).unwrap();
+        crate::cni::install(&agent_dirs, Path::new("/bin/true"), &serde_json::from_value(conf).unwrap()).unwrap();
         fs::create_dir_all(&runtime.bin_dir).unwrap();
         fs::write(runtime.bin_dir.join("loopback"), "the distribution's").unwrap();
         fs::write(runtime.conf_dir.join("10-other.conflist"), "{}").unwrap();
         // The second time is an upgrade that has moved the program.
         for program in ["/bin/true", "/bin/false"] {
-            fs::remove_file(own.bin_dir.join("kybern")).unwrap();
-            symlink(program, own.bin_dir.join("kybern")).unwrap();
-            copy_network_config(&own, &runtime).unwrap();
+            fs::remove_file(agent_dirs.bin_dir.join("kybern")).unwrap();
+            symlink(program, agent_dirs.bin_dir.join("kybern")).unwrap();
+            copy_network_config(&agent_dirs, &runtime).unwrap();
             assert_eq!(fs::read_link(runtime.bin_dir.join("kybern")).unwrap(), Path::new(program));
         }
         assert_eq!(fs::read_to_string(runtime.bin_dir.join("loopback")).unwrap(), "the distribution's");
@@ -134,11 +134,11 @@ mod tests {
         assert!(first.contains("kybern") && found.len() == 2, "runtimes use the first one: {found:?}");
         // Again, also when nothing is left to remove.
         for _ in 0..2 {
-            remove_network_config(&own, &runtime).unwrap();
-            let left: Vec<_> =
+            remove_network_config(&agent_dirs, &runtime).unwrap();
+            let remaining: Vec<_> =
                 [&runtime.bin_dir, &runtime.conf_dir].into_iter().flat_map(|d| list_dir(d).unwrap()).collect();
-            let left: Vec<_> = left.iter().filter(|p| p.is_file()).map(|p| p.file_name().unwrap()).collect();
-            assert_eq!(left, ["loopback", "10-other.conflist"], "other programs' files stay");
+            let remaining: Vec<_> = remaining.iter().filter(|p| p.is_file()).map(|p| p.file_name().unwrap()).collect();
+            assert_eq!(remaining, ["loopback", "10-other.conflist"], "other programs' files stay");
         }
     }
 }

@@ -43,17 +43,17 @@ impl AddressStore {
     /// # Errors
     /// Returns `QuotaExceeded` when all addresses are in use, or a write error.
     pub fn allocate(&self, owner: &str, pod: &str) -> io::Result<Ipv4Addr> {
-        if let Some(known) = self.find(owner)? {
-            return Ok(known);
+        if let Some(existing) = self.find(owner)? {
+            return Ok(existing);
         }
         // The first address belongs to the bridge.
         let (first, last) =
             (u32::from(self.network.network()) + 2, u32::from(self.network.broadcast()).saturating_sub(1));
-        let begin = std::fs::read_to_string(self.dir.join(LAST_ADDRESS_FILE))
+        let start = std::fs::read_to_string(self.dir.join(LAST_ADDRESS_FILE))
             .ok()
             .and_then(|t| t.parse::<Ipv4Addr>().ok())
-            .map_or(first, |a| u32::from(a) + 1);
-        let candidates = (begin.clamp(first, last + 1)..=last).chain(first..=last);
+            .map_or(first, |store| u32::from(store) + 1);
+        let candidates = (start.clamp(first, last + 1)..=last).chain(first..=last);
         for candidate in candidates.map(Ipv4Addr::from) {
             match write_allocation(&self.dir, candidate, owner, pod) {
                 Ok(()) => {
@@ -143,8 +143,8 @@ pub fn allocations(directory: &Path) -> io::Result<BTreeMap<Ipv4Addr, Allocation
 ///
 /// # Errors
 /// When the file cannot be written.
-pub fn restore(directory: &Path, address: Ipv4Addr, holder: &Allocation) -> io::Result<bool> {
-    match write_allocation(directory, address, &holder.owner, &holder.pod) {
+pub fn restore(directory: &Path, address: Ipv4Addr, allocation: &Allocation) -> io::Result<bool> {
+    match write_allocation(directory, address, &allocation.owner, &allocation.pod) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         other => other.map(|()| true),
     }
@@ -174,20 +174,20 @@ mod tests {
     use nix::mount::{MsFlags, mount};
     use nix::sched::{CloneFlags, unshare};
 
-    fn scratch(name: &str) -> PathBuf {
+    fn scratch_dir(name: &str) -> PathBuf {
         let dir = std::env::temp_dir().join(format!("kybern-ipam-{name}-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);
         dir
     }
 
     #[test]
-    fn addresses_are_unique_persistent_and_allocated_in_turn() {
-        let dir = scratch("unique");
+    fn addresses_are_unique_persistent_and_allocated_sequentially() {
+        let dir = scratch_dir("unique");
         let network: Ipv4Net = "10.42.3.0/29".parse().unwrap();
         let open = || AddressStore::open(&dir, network).unwrap();
-        let got: Vec<String> =
+        let addresses: Vec<String> =
             (0..5).map(|i| open().allocate(&format!("c{i}\neth0"), "d/p").unwrap().to_string()).collect();
-        assert_eq!(got, ["10.42.3.2", "10.42.3.3", "10.42.3.4", "10.42.3.5", "10.42.3.6"]);
+        assert_eq!(addresses, ["10.42.3.2", "10.42.3.3", "10.42.3.4", "10.42.3.5", "10.42.3.6"]);
         assert_eq!(open().allocate("c1\neth0", "d/p").unwrap().to_string(), "10.42.3.3");
         assert_eq!(open().allocate("c9\neth0", "d/p").unwrap_err().kind(), io::ErrorKind::QuotaExceeded);
         open().release("c0\neth0").unwrap();
@@ -200,39 +200,39 @@ mod tests {
 
     #[test]
     fn allocations_name_the_owners_and_are_restored() {
-        let dir = scratch("held");
-        let a = AddressStore::open(&dir, "10.42.3.0/24".parse().unwrap()).unwrap();
-        let given = a.allocate("c1\neth1", "d/web").unwrap();
-        a.allocate("c1\neth10", "d/other").unwrap();
-        let held = allocations(&store_dir(&dir)).unwrap();
+        let dir = scratch_dir("held");
+        let store = AddressStore::open(&dir, "10.42.3.0/24".parse().unwrap()).unwrap();
+        let address = store.allocate("c1\neth1", "d/web").unwrap();
+        store.allocate("c1\neth10", "d/other").unwrap();
+        let by_address = allocations(&store_dir(&dir)).unwrap();
         let web = Allocation { owner: "c1\neth1".into(), pod: "d/web".into() };
-        assert_eq!((held.len(), &held[&given]), (2, &web));
-        let file = store_dir(&dir).join(given.to_string());
+        assert_eq!((by_address.len(), &by_address[&address]), (2, &web));
+        let file = store_dir(&dir).join(address.to_string());
         let text = std::fs::read_to_string(&file).unwrap();
-        assert!(!restore(&store_dir(&dir), given, &web).unwrap());
+        assert!(!restore(&store_dir(&dir), address, &web).unwrap());
         std::fs::remove_file(&file).unwrap();
-        assert!(restore(&store_dir(&dir), given, &web).unwrap());
+        assert!(restore(&store_dir(&dir), address, &web).unwrap());
         assert_eq!(std::fs::read_to_string(&file).unwrap(), text);
-        assert_eq!(a.find("c1\neth1").unwrap(), Some(given));
+        assert_eq!(store.find("c1\neth1").unwrap(), Some(address));
         std::fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn addresses_without_an_owner_are_released() {
-        let dir = scratch("empty");
-        let a = AddressStore::open(&dir, "10.42.3.0/24".parse().unwrap()).unwrap();
-        let used = a.allocate("c1\neth0", "d/p").unwrap();
+        let dir = scratch_dir("empty");
+        let store = AddressStore::open(&dir, "10.42.3.0/24".parse().unwrap()).unwrap();
+        let used = store.allocate("c1\neth0", "d/p").unwrap();
         for empty in ["10.42.3.7", "10.42.3.9"] {
             std::fs::write(store_dir(&dir).join(empty), "").unwrap();
         }
-        a.release("").unwrap();
+        store.release("").unwrap();
         assert_eq!(allocations(&store_dir(&dir)).unwrap().into_keys().collect::<Vec<_>>(), [used]);
         std::fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_full_disk_uses_up_no_addresses() {
-        let dir = scratch("full");
+        let dir = scratch_dir("full");
         std::fs::create_dir_all(&dir).unwrap();
         let disk = dir.clone();
         let allocated = std::thread::spawn(move || {
@@ -240,25 +240,25 @@ mod tests {
             unshare(CloneFlags::CLONE_NEWNS).unwrap();
             mount(None::<&str>, "/", None::<&str>, MsFlags::MS_PRIVATE | MsFlags::MS_REC, None::<&str>).unwrap();
             mount(Some("tmpfs"), disk.as_path(), Some("tmpfs"), MsFlags::empty(), Some("size=64k")).unwrap();
-            let a = AddressStore::open(&disk, "10.42.3.0/24".parse().unwrap()).unwrap();
+            let store = AddressStore::open(&disk, "10.42.3.0/24".parse().unwrap()).unwrap();
             let mut data = File::create(disk.join("data")).unwrap();
             while io::Write::write_all(&mut data, &[0; 4096]).is_ok() {}
-            a.allocate("c1\neth0", "d/p").unwrap_err();
+            store.allocate("c1\neth0", "d/p").unwrap_err();
             assert!(allocations(&store_dir(&disk)).unwrap().is_empty());
             data.set_len(0).unwrap();
-            a.allocate("c1\neth0", "d/p").unwrap()
+            store.allocate("c1\neth0", "d/p").unwrap()
         });
         assert_eq!(allocated.join().unwrap().to_string(), "10.42.3.2");
         std::fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
-    fn a_released_address_is_not_reused_at_once() {
-        let dir = scratch("rest");
-        let a = AddressStore::open(&dir, "10.42.3.0/24".parse().unwrap()).unwrap();
-        assert_eq!(a.allocate("a\neth0", "d/p").unwrap().to_string(), "10.42.3.2");
-        a.release("a\neth0").unwrap();
-        assert_eq!(a.allocate("b\neth0", "d/p").unwrap().to_string(), "10.42.3.3");
+    fn a_released_address_is_not_reused_immediately() {
+        let dir = scratch_dir("rest");
+        let store = AddressStore::open(&dir, "10.42.3.0/24".parse().unwrap()).unwrap();
+        assert_eq!(store.allocate("a\neth0", "d/p").unwrap().to_string(), "10.42.3.2");
+        store.release("a\neth0").unwrap();
+        assert_eq!(store.allocate("b\neth0", "d/p").unwrap().to_string(), "10.42.3.3");
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

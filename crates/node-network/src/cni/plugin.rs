@@ -57,19 +57,19 @@ struct CmdArgs {
 
 impl CmdArgs {
     fn from_env(var: impl Fn(&str) -> String) -> Result<Self, CniError> {
-        let call = Self {
+        let args = Self {
             container: var("CNI_CONTAINERID"),
             netns: Some(var("CNI_NETNS")).filter(|n| !n.is_empty()).map(PathBuf::from),
             interface: var("CNI_IFNAME"),
             pod: parse_pod(&var("CNI_ARGS")),
         };
-        if call.container.is_empty() || call.interface.is_empty() || call.interface.len() > 15 {
+        if args.container.is_empty() || args.interface.is_empty() || args.interface.len() > 15 {
             return Err(CniError::new(
                 error_code::INVALID_ENVIRONMENT,
                 "CNI_CONTAINERID or CNI_IFNAME is missing or too long",
             ));
         }
-        Ok(call)
+        Ok(args)
     }
 
     fn netns(&self) -> Result<&Path, CniError> {
@@ -106,11 +106,11 @@ pub fn run(command: &str) -> u8 {
     // VERSION is also called by hand, without input.
     let read = if command == "VERSION" { Ok(0) } else { io::stdin().take(1 << 20).read_to_string(&mut text) };
     let var = |name: &str| std::env::var(name).unwrap_or_default();
-    let answer = read.map_err(CniError::from).and_then(|_| dispatch(command, &text, var));
-    let failed = answer.is_err();
-    let answer = answer.unwrap_or_else(|f| json!({ "cniVersion": version(&text), "code": f.code, "msg": f.message }));
+    let result = read.map_err(CniError::from).and_then(|_| dispatch(command, &text, var));
+    let failed = result.is_err();
+    let result = result.unwrap_or_else(|f| json!({ "cniVersion": version(&text), "code": f.code, "msg": f.message }));
     // A runtime that has not received the result must not take the command for a success.
-    if !answer.is_null() && writeln!(io::stdout(), "{answer}").is_err() {
+    if !result.is_null() && writeln!(io::stdout(), "{result}").is_err() {
         return 1;
     }
     u8::from(failed)
@@ -119,8 +119,8 @@ pub fn run(command: &str) -> u8 {
 /// Returns the requested version if it is supported, else the newest.
 fn version(text: &str) -> &'static str {
     let conf: Value = serde_json::from_str(text).unwrap_or_default();
-    let asked = VERSIONS.iter().find(|version| conf["cniVersion"] == **version);
-    asked.or(VERSIONS.last()).copied().unwrap_or_default()
+    let requested = VERSIONS.iter().find(|version| conf["cniVersion"] == **version);
+    requested.or(VERSIONS.last()).copied().unwrap_or_default()
 }
 
 fn dispatch(command: &str, text: &str, var: impl Fn(&str) -> String) -> Result<Value, CniError> {
@@ -165,13 +165,14 @@ fn collect_garbage(conf: &NetConf, text: &str) -> Result<(), CniError> {
     // Without a list, any attachment may be in use.
     let Some(attachments) = in_use.attachments else { return Ok(()) };
     let valid: BTreeSet<String> = attachments.iter().map(|a| owner(&a.container, &a.interface)).collect();
-    let held = match ipam::allocations(&ipam::store_dir(&conf.data_dir)) {
+    let allocations = match ipam::allocations(&ipam::store_dir(&conf.data_dir)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-        held => held?,
+        allocations => allocations?,
     };
-    let left =
-        held.into_values().filter(|holder| holder.pod != ipam::NODE_PSEUDO_POD && !valid.contains(&holder.owner));
-    Ok(left.map(|holder| remove_attachment(conf, &holder.owner)).fold(Ok(()), Result::and)?)
+    let stale = allocations
+        .into_values()
+        .filter(|allocation| allocation.pod != ipam::NODE_PSEUDO_POD && !valid.contains(&allocation.owner));
+    Ok(stale.map(|allocation| remove_attachment(conf, &allocation.owner)).fold(Ok(()), Result::and)?)
 }
 
 /// Checks that containers can be added.
@@ -190,20 +191,20 @@ fn check_cidr_size(conf: &NetConf) -> Result<(), CniError> {
     }
 }
 
-fn add(conf: &NetConf, call: &CmdArgs) -> Result<Value, CniError> {
+fn add(conf: &NetConf, args: &CmdArgs) -> Result<Value, CniError> {
     check_cidr_size(conf)?;
-    let (address, mac) = attach_sandbox(conf, call)?;
-    Ok(result(conf, call, address, mac))
+    let (address, mac) = attach_sandbox(conf, args)?;
+    Ok(result(conf, args, address, mac))
 }
 
 /// Gives the sandbox an address and a link. Undoes everything on failure.
-fn attach_sandbox(conf: &NetConf, call: &CmdArgs) -> Result<(Ipv4Addr, [u8; 6]), CniError> {
-    let sandbox = call.netns()?.to_path_buf();
-    let address = AddressStore::open(&conf.data_dir, conf.pod_cidr)?.allocate(&call.owner(), &call.pod)?;
-    match setup_veth(conf, call, &sandbox, address) {
+fn attach_sandbox(conf: &NetConf, args: &CmdArgs) -> Result<(Ipv4Addr, [u8; 6]), CniError> {
+    let sandbox = args.netns()?.to_path_buf();
+    let address = AddressStore::open(&conf.data_dir, conf.pod_cidr)?.allocate(&args.owner(), &args.pod)?;
+    match setup_veth(conf, args, &sandbox, address) {
         Ok(mac) => Ok((address, mac)),
         Err(e) => {
-            let _ = delete(conf, call);
+            let _ = delete(conf, args);
             Err(e.into())
         }
     }
@@ -215,8 +216,8 @@ fn attach_sandbox(conf: &NetConf, call: &CmdArgs) -> Result<(Ipv4Addr, [u8; 6]),
 /// When the link or the address cannot be set up.
 pub fn attach(conf: &NetConf, container: &str, netns: &Path, pod: &str) -> io::Result<Ipv4Addr> {
     let interface = ATTACHED_INTERFACE.to_owned();
-    let call = CmdArgs { container: container.into(), netns: Some(netns.to_owned()), interface, pod: pod.into() };
-    attach_sandbox(conf, &call).map(|(address, _)| address).map_err(|f| io::Error::other(f.message))
+    let args = CmdArgs { container: container.into(), netns: Some(netns.to_owned()), interface, pod: pod.into() };
+    attach_sandbox(conf, &args).map(|(address, _)| address).map_err(|f| io::Error::other(f.message))
 }
 
 /// Removes the link and address of a container given to [`attach`].
@@ -240,14 +241,15 @@ pub fn remove_attachment(conf: &NetConf, owner: &str) -> io::Result<()> {
     AddressStore::open(&conf.data_dir, conf.pod_cidr)?.release(owner)
 }
 
-fn result(conf: &NetConf, call: &CmdArgs, address: Ipv4Addr, mac: [u8; 6]) -> Value {
+fn result(conf: &NetConf, args: &CmdArgs, address: Ipv4Addr, mac: [u8; 6]) -> Value {
     let mac = mac.map(|b| format!("{b:02x}")).join(":");
-    let ways: Vec<(IpNet, IpNet)> = conf.addresses(address).zip(conf.addresses(conf.gateway())).collect();
-    let ip = |(own, gateway): &(IpNet, IpNet)| {
-        let mut ip = json!({ "interface": 2, "address": own, "gateway": gateway.addr() });
+    let addresses_and_gateways: Vec<(IpNet, IpNet)> =
+        conf.addresses(address).zip(conf.addresses(conf.gateway())).collect();
+    let ip = |(cidr, gateway): &(IpNet, IpNet)| {
+        let mut ip = json!({ "interface": 2, "address": cidr, "gateway": gateway.addr() });
         // The field was removed in 1.0.0.
         if conf.cni_version.starts_with("0.") {
-            ip["version"] = if own.addr().is_ipv4() { "4" } else { "6" }.into();
+            ip["version"] = if cidr.addr().is_ipv4() { "4" } else { "6" }.into();
         }
         ip
     };
@@ -256,52 +258,52 @@ fn result(conf: &NetConf, call: &CmdArgs, address: Ipv4Addr, mac: [u8; 6]) -> Va
         "cniVersion": conf.cni_version,
         "interfaces": [
             { "name": BRIDGE },
-            { "name": call.host_link() },
-            { "name": call.interface, "mac": mac, "sandbox": call.netns },
+            { "name": args.host_link() },
+            { "name": args.interface, "mac": mac, "sandbox": args.netns },
         ],
-        "ips": ways.iter().map(ip).collect::<Vec<_>>(),
-        "routes": ways.iter().map(route).collect::<Vec<_>>(),
+        "ips": addresses_and_gateways.iter().map(ip).collect::<Vec<_>>(),
+        "routes": addresses_and_gateways.iter().map(route).collect::<Vec<_>>(),
     })
 }
 
 /// Returns the default route's destination for an address's family.
-fn default_destination(like: IpNet) -> IpNet {
-    match like {
+fn default_destination(address: IpNet) -> IpNet {
+    match address {
         IpNet::V4(_) => Ipv4Net::default().into(),
         IpNet::V6(_) => Ipv6Net::default().into(),
     }
 }
 
 /// Creates the bridge if it is missing, and the veth pair between it and the sandbox. Returns the pod's MAC address.
-fn setup_veth(conf: &NetConf, call: &CmdArgs, sandbox: &Path, address: Ipv4Addr) -> io::Result<[u8; 6]> {
-    setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, call, sandbox, address)
+fn setup_veth(conf: &NetConf, args: &CmdArgs, sandbox: &Path, address: Ipv4Addr) -> io::Result<[u8; 6]> {
+    setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, args, sandbox, address)
 }
 
 /// Runs [`setup_veth`] in the namespace `node`.
 fn setup_veth_in(
     node: &Path,
     conf: &NetConf,
-    call: &CmdArgs,
+    args: &CmdArgs,
     sandbox: &Path,
     address: Ipv4Addr,
 ) -> io::Result<[u8; 6]> {
-    let (outside, mtu, limits) = (conf.clone(), conf.mtu(), conf.runtime_config.bandwidth);
-    let host = call.host_link();
-    let (target, inner) = (sandbox.to_path_buf(), call.interface.clone());
+    let (node_conf, mtu, limits) = (conf.clone(), conf.mtu(), conf.runtime_config.bandwidth);
+    let host = args.host_link();
+    let (target, pod_link) = (sandbox.to_path_buf(), args.interface.clone());
     netns::run_in_async(node, move || async move {
         let links = Links::open()?;
-        ensure_bridge(&links, &outside).await?;
+        ensure_bridge(&links, &node_conf).await?;
         links.delete(&host).await?;
-        links.add_bridge_port(&host, BRIDGE, &inner, &target, mtu).await?;
+        links.add_bridge_port(&host, BRIDGE, &pod_link, &target, mtu).await?;
         // A rate limit applies to the traffic that an end of the pair sends.
         links.set_rate_limit(&host, limits.ingress_rate).await?;
         links.set_hairpin(&host).await
     })?;
-    let (interface, conf) = (call.interface.clone(), conf.clone());
+    let (interface, conf) = (args.interface.clone(), conf.clone());
     netns::run_in_async(sandbox, move || async move {
         let links = Links::open()?;
-        for own in conf.addresses(address) {
-            links.add_address(&interface, own.addr(), own.prefix_len()).await?;
+        for cidr in conf.addresses(address) {
+            links.add_address(&interface, cidr.addr(), cidr.prefix_len()).await?;
         }
         links.set_rate_limit(&interface, limits.egress_rate).await?;
         links.set_up(&interface).await?;
@@ -323,35 +325,35 @@ pub async fn ensure_bridge(links: &Links, conf: &NetConf) -> io::Result<()> {
     }
     // With `route_localnet`, a pod's host port is reachable at the node's loopback address. The proxy's rules block
     // this for other machines.
-    let local = format!("/proc/sys/net/ipv4/conf/{BRIDGE}/route_localnet");
-    if let Err(e) = std::fs::write(&local, "1") {
-        tracing::warn!("host ports are not reachable at 127.0.0.1: cannot write {local}: {e}");
+    let sysctl = format!("/proc/sys/net/ipv4/conf/{BRIDGE}/route_localnet");
+    if let Err(e) = std::fs::write(&sysctl, "1") {
+        tracing::warn!("host ports are not reachable at 127.0.0.1: cannot write {sysctl}: {e}");
     }
-    for own in conf.addresses(conf.gateway()) {
-        links.add_address(BRIDGE, own.addr(), own.prefix_len()).await?;
+    for cidr in conf.addresses(conf.gateway()) {
+        links.add_address(BRIDGE, cidr.addr(), cidr.prefix_len()).await?;
     }
     Ok(())
 }
 
-fn delete(conf: &NetConf, call: &CmdArgs) -> Result<(), CniError> {
-    Ok(remove_attachment(conf, &call.owner())?)
+fn delete(conf: &NetConf, args: &CmdArgs) -> Result<(), CniError> {
+    Ok(remove_attachment(conf, &args.owner())?)
 }
 
-fn check(conf: &NetConf, call: &CmdArgs) -> Result<(), CniError> {
-    let missing = |what: String| CniError::new(error_code::CHECK_FAILED, what);
-    if AddressStore::open(&conf.data_dir, conf.pod_cidr)?.find(&call.owner())?.is_none() {
-        return Err(missing(format!("container {} has no address", call.container)));
+fn check(conf: &NetConf, args: &CmdArgs) -> Result<(), CniError> {
+    let missing = |message: String| CniError::new(error_code::CHECK_FAILED, message);
+    if AddressStore::open(&conf.data_dir, conf.pod_cidr)?.find(&args.owner())?.is_none() {
+        return Err(missing(format!("container {} has no address", args.container)));
     }
-    let (host, inner) = (call.host_link(), call.interface.clone());
-    let outside = host.clone();
-    let there = netns::run_in_async("/proc/thread-self/ns/net".as_ref(), move || async move {
-        Links::open()?.find(&outside).await
+    let (host, pod_link) = (args.host_link(), args.interface.clone());
+    let host_name = host.clone();
+    let host_end = netns::run_in_async("/proc/thread-self/ns/net".as_ref(), move || async move {
+        Links::open()?.find(&host_name).await
     })?;
-    if there.is_none() {
+    if host_end.is_none() {
         return Err(missing(format!("link {host} is missing")));
     }
-    let found = netns::run_in_async(call.netns()?, move || async move { Links::open()?.find(&inner).await })?;
-    found.map(|_| ()).ok_or_else(|| missing(format!("link {} is missing", call.interface)))
+    let pod_end = netns::run_in_async(args.netns()?, move || async move { Links::open()?.find(&pod_link).await })?;
+    pod_end.map(|_| ()).ok_or_else(|| missing(format!("link {} is missing", args.interface)))
 }
 
 #[cfg(test)]

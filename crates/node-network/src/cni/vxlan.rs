@@ -103,7 +103,8 @@ impl PeerNode {
     }
 
     fn overlaps(&self, other: &Self) -> bool {
-        let mut pairs = self.pods.ranges().flat_map(|own| other.pods.ranges().map(move |theirs| (own, theirs)));
+        let mut pairs =
+            self.pods.ranges().flat_map(|this_node| other.pods.ranges().map(move |theirs| (this_node, theirs)));
         pairs.any(|(a, b)| a.contains(&b) || b.contains(&a))
     }
 }
@@ -114,7 +115,7 @@ pub struct Overlay {
     links: Links,
     monitor: RouteMonitor,
     backend: Backend,
-    own: PeerNode,
+    this_node: PeerNode,
     device: Link,
     /// The nodes with routes, which may be incomplete.
     peers: BTreeMap<String, PeerNode>,
@@ -124,68 +125,60 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Creates the device of the node `own`. An earlier agent's device is kept if it matches. Its routes lead to the
+    /// Creates the device of the node `this_node`. An earlier agent's device is kept if it matches. Its routes lead to the
     /// other nodes' pods until a server reports which nodes exist (see [`Overlay::remove_stale_routes`]).
     ///
     /// # Errors
     /// When no link has the node's address, or on a netlink failure.
-    pub async fn start(own: PeerNode, backend: Backend) -> io::Result<Self> {
+    pub async fn start(this_node: PeerNode, backend: Backend) -> io::Result<Self> {
         let links = Links::open()?;
-        let under = links.find_by_address(IpAddr::V4(own.address)).await?;
-        let wanted = VxlanConfig {
+        let underlay = links.find_by_address(IpAddr::V4(this_node.address)).await?;
+        let config = VxlanConfig {
             name: DEVICE.into(),
             vni: VNI,
             port: PORT,
-            local: own.address,
-            device: under.index,
-            mac: own.mac(),
-            mtu: under.mtu.saturating_sub(OVERHEAD),
+            local: this_node.address,
+            device: underlay.index,
+            mac: this_node.mac(),
+            mtu: underlay.mtu.saturating_sub(OVERHEAD),
         };
         // The device has an address of the node's podCIDR. If the podCIDR has changed, the device is created again.
-        let addressed = links.find_by_address(IpAddr::V4(own.overlay_address())).await.is_ok_and(|l| l.name == DEVICE);
-        if backend == Backend::HostGw || !addressed || !links.has_vxlan(&wanted).await? {
+        let has_address =
+            links.find_by_address(IpAddr::V4(this_node.overlay_address())).await.is_ok_and(|l| l.name == DEVICE);
+        if backend == Backend::HostGw || !has_address || !links.has_vxlan(&config).await? {
             links.delete(DEVICE).await?;
         }
         let device = match backend {
-            Backend::HostGw => under,
-            Backend::Vxlan => links.add_vxlan(&wanted).await?,
+            Backend::HostGw => underlay,
+            Backend::Vxlan => links.add_vxlan(&config).await?,
         };
-        let overlay = Self::with_device(links, device, own, backend)?;
+        let overlay = Self::with_device(links, device, this_node, backend)?;
         overlay.assign_addresses().await?;
         Ok(overlay)
     }
 
     /// Creates an overlay without routes on an existing device.
-    fn with_device(links: Links, device: Link, own: PeerNode, backend: Backend) -> io::Result<Self> {
-        let mut again = interval(RETRY_INTERVAL);
-        again.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (peers, open) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Self {
-            links,
-            monitor: RouteMonitor::open()?,
-            backend,
-            own,
-            device,
-            peers,
-            pending: open,
-            retry_timer: again,
-        })
+    fn with_device(links: Links, device: Link, this_node: PeerNode, backend: Backend) -> io::Result<Self> {
+        let mut retry_timer = interval(RETRY_INTERVAL);
+        retry_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (peers, pending) = (BTreeMap::new(), BTreeMap::new());
+        Ok(Self { links, monitor: RouteMonitor::open()?, backend, this_node, device, peers, pending, retry_timer })
     }
 
     /// Assigns the device's own addresses.
     async fn assign_addresses(&self) -> io::Result<()> {
         if self.backend == Backend::Vxlan {
-            self.links.add_address(&self.device.name, IpAddr::V4(self.own.overlay_address()), 32).await?;
+            self.links.add_address(&self.device.name, IpAddr::V4(self.this_node.overlay_address()), 32).await?;
         }
-        if self.own.pods.v6.is_some() {
-            self.links.add_address(&self.device.name, IpAddr::V6(self.own.link_address()), 64).await?;
+        if self.this_node.pods.v6.is_some() {
+            self.links.add_address(&self.device.name, IpAddr::V6(self.this_node.link_address()), 64).await?;
         }
         Ok(())
     }
 
-    /// Returns the MTU of pod links in bytes, for a link with the MTU `under`.
-    pub fn pod_mtu(under: u32, backend: Backend) -> u32 {
-        if backend == Backend::Vxlan { under.saturating_sub(OVERHEAD) } else { under }
+    /// Returns the MTU of pod links in bytes, for a link with the MTU `underlay_mtu`.
+    pub fn pod_mtu(underlay_mtu: u32, backend: Backend) -> u32 {
+        if backend == Backend::Vxlan { underlay_mtu.saturating_sub(OVERHEAD) } else { underlay_mtu }
     }
 
     /// Updates or removes a node. [`Overlay::repair`] retries failed changes. A node with an overlapping podCIDR is
@@ -204,9 +197,9 @@ impl Overlay {
         }
         if let Some(new) = peer {
             let others = self.peers.iter().filter(|(other, _)| *other != name).map(|(_, peer)| peer);
-            if let Some(other) = others.chain([&self.own]).find(|o| o.overlaps(&new)) {
-                let (pods, theirs, at) = (new.pods, other.pods, other.address);
-                let text = format!("pod network {pods} of node {name} overlaps {theirs} of {at}");
+            if let Some(other) = others.chain([&self.this_node]).find(|o| o.overlaps(&new)) {
+                let (pods, other_pods, other_ip) = (new.pods, other.pods, other.address);
+                let text = format!("pod network {pods} of node {name} overlaps {other_pods} of {other_ip}");
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
             }
             self.peers.insert(name.to_owned(), new);
@@ -216,16 +209,16 @@ impl Overlay {
         Ok(())
     }
 
-    /// Removes the routes to nodes that were deleted while no agent ran. `all` are the cluster's nodes. With
+    /// Removes the routes to nodes that were deleted while no agent ran. `nodes` are the cluster's nodes. With
     /// `host-gw`, routes may belong to other programs, so they stay.
     ///
     /// # Errors
     /// On a netlink failure.
-    pub async fn remove_stale_routes(&self, all: &[PeerNode]) -> io::Result<()> {
+    pub async fn remove_stale_routes(&self, nodes: &[PeerNode]) -> io::Result<()> {
         if self.backend == Backend::HostGw {
             return Ok(());
         }
-        let others = || all.iter().filter(|peer| peer.address != self.own.address);
+        let others = || nodes.iter().filter(|peer| peer.address != self.this_node.address);
         for range in self.links.static_routes(&self.device.name).await? {
             if !others().flat_map(|peer| peer.pods.ranges()).any(|pods| pods == range) {
                 self.links.delete_route(range, &self.device.name).await?;
@@ -246,37 +239,37 @@ impl Overlay {
 
     async fn add_routes(&self, new: PeerNode) -> io::Result<()> {
         let device = &self.device.name;
-        let (inner, link) = (IpAddr::V4(new.overlay_address()), IpAddr::V6(new.link_address()));
-        let next = match self.backend {
+        let (overlay_ip, link_local_ip) = (IpAddr::V4(new.overlay_address()), IpAddr::V6(new.link_address()));
+        let next_hop = match self.backend {
             Backend::HostGw => IpAddr::V4(new.address),
             Backend::Vxlan => {
-                self.links.add_neighbour(device, inner, new.mac()).await?;
+                self.links.add_neighbour(device, overlay_ip, new.mac()).await?;
                 self.links.add_fdb_entry(device, new.mac(), IpAddr::V4(new.address)).await?;
-                inner
+                overlay_ip
             }
         };
-        self.links.add_route(new.pods.v4.into(), Some(next), device, true).await?;
+        self.links.add_route(new.pods.v4.into(), Some(next_hop), device, true).await?;
         // A node without IPv6 pods needs no IPv6 routes to others.
-        let Some(range) = new.pods.v6.filter(|_| self.own.pods.v6.is_some()) else { return Ok(()) };
+        let Some(range) = new.pods.v6.filter(|_| self.this_node.pods.v6.is_some()) else { return Ok(()) };
         if self.backend == Backend::Vxlan {
-            self.links.add_neighbour(device, link, new.mac()).await?;
+            self.links.add_neighbour(device, link_local_ip, new.mac()).await?;
         }
-        self.links.add_route(range.into(), Some(link), device, false).await
+        self.links.add_route(range.into(), Some(link_local_ip), device, false).await
     }
 
     /// Waits until [`Overlay::repair`] has something to do. Safe to cancel: nothing is lost.
     pub async fn wait_for_repair(&mut self) {
         loop {
-            let happened = tokio::select! {
+            let event = tokio::select! {
                 // When many routes are lost at once, each causes an event. The timer lets them be repaired together.
                 _ = self.retry_timer.tick(), if !self.pending.is_empty() => return,
-                happened = self.monitor.next() => happened,
+                event = self.monitor.next() => event,
             };
-            let may_have_gone = match &happened {
+            let may_have_lost_routes = match &event {
                 RouteEvent::Change(change) => self.may_remove_routes(change),
                 RouteEvent::Overrun => true,
             };
-            for (name, peer) in self.peers.iter().filter(|_| may_have_gone) {
+            for (name, peer) in self.peers.iter().filter(|_| may_have_lost_routes) {
                 self.pending.entry(name.clone()).or_insert(Some(*peer));
             }
         }
@@ -292,8 +285,8 @@ impl Overlay {
             RouteNetlinkMessage::DelLink(link) => link.header.index == self.device.index,
             RouteNetlinkMessage::DelAddress(address) => address.header.index == self.device.index,
             RouteNetlinkMessage::DelRoute(route) => {
-                let to = destination(route);
-                self.peers.values().flat_map(|peer| peer.pods.ranges()).any(|range| Some(range) == to)
+                let deleted = destination(route);
+                self.peers.values().flat_map(|peer| peer.pods.ranges()).any(|range| Some(range) == deleted)
             }
             _ => false,
         }

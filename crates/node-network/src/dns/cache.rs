@@ -44,11 +44,12 @@ impl Default for Cache {
 
 impl Cache {
     /// Returns an answer that has not expired, with the remaining TTLs.
-    pub(super) fn get(&self, asked: &CacheKey) -> Option<DnsReply> {
-        let (now, all) = (Instant::now(), self.0.lock());
-        let kept = all.young.get(asked).or_else(|| all.old.get(asked)).filter(|kept| now < kept.expires_at)?;
-        let age = u32::try_from((now - kept.stored_at).as_secs()).unwrap_or(u32::MAX);
-        let mut reply = kept.reply.clone();
+    pub(super) fn get(&self, key: &CacheKey) -> Option<DnsReply> {
+        let (now, generations) = (Instant::now(), self.0.lock());
+        let entry =
+            generations.young.get(key).or_else(|| generations.old.get(key)).filter(|entry| now < entry.expires_at)?;
+        let age = u32::try_from((now - entry.stored_at).as_secs()).unwrap_or(u32::MAX);
+        let mut reply = entry.reply.clone();
         for record in reply.answers.iter_mut().chain(&mut reply.authorities) {
             record.ttl = record.ttl.saturating_sub(age);
         }
@@ -56,17 +57,17 @@ impl Cache {
     }
 
     /// Stores an answer if it may be cached.
-    pub(super) fn put(&self, asked: CacheKey, reply: &DnsReply) {
-        let stay = ttl(&asked.1, reply).min(MAX_TTL);
-        if stay.is_zero() {
+    pub(super) fn put(&self, key: CacheKey, reply: &DnsReply) {
+        let lifetime = ttl(&key.1, reply).min(MAX_TTL);
+        if lifetime.is_zero() {
             return;
         }
-        let (now, mut all) = (Instant::now(), self.0.lock());
-        if all.young.len() >= GENERATION_SIZE || now - all.started_at >= MAX_TTL {
-            all.old = std::mem::take(&mut all.young);
-            all.started_at = now;
+        let (now, mut generations) = (Instant::now(), self.0.lock());
+        if generations.young.len() >= GENERATION_SIZE || now - generations.started_at >= MAX_TTL {
+            generations.old = std::mem::take(&mut generations.young);
+            generations.started_at = now;
         }
-        all.young.insert(asked, CacheEntry { reply: reply.clone(), stored_at: now, expires_at: now + stay });
+        generations.young.insert(key, CacheEntry { reply: reply.clone(), stored_at: now, expires_at: now + lifetime });
     }
 }
 
@@ -77,9 +78,10 @@ fn ttl(question: &Question, reply: &DnsReply) -> Duration {
         return Duration::ZERO;
     }
     let shortest = reply.answers.iter().map(|r| r.ttl).min();
-    let is_there = reply.answers.iter().any(|r| r.record_type() == question.query.query_type);
-    let denied = || reply.authorities.iter().find_map(negative_ttl).map(|t| shortest.map_or(t, |s| s.min(t)));
-    let seconds = if is_there { shortest } else { denied() };
+    let is_positive = reply.answers.iter().any(|r| r.record_type() == question.query.query_type);
+    let negative_answer_ttl =
+        || reply.authorities.iter().find_map(negative_ttl).map(|t| shortest.map_or(t, |s| s.min(t)));
+    let seconds = if is_positive { shortest } else { negative_answer_ttl() };
     Duration::from_secs(seconds.unwrap_or(0).into())
 }
 
@@ -102,7 +104,7 @@ mod tests {
         Name::from_str(text).unwrap()
     }
 
-    fn asked(host: &str) -> CacheKey {
+    fn cache_key(host: &str) -> CacheKey {
         let query = Query::query(name(host), RecordType::A);
         (Upstream::default(), Question { query, dnssec_ok: None, checking_disabled: false })
     }
@@ -111,7 +113,7 @@ mod tests {
         Record::from_rdata(name("a.example."), ttl, RData::A(A([192, 0, 2, 1].into())))
     }
 
-    fn found(ttl: u32) -> DnsReply {
+    fn reply_with_ttl(ttl: u32) -> DnsReply {
         DnsReply { answers: vec![address(ttl)], ..DnsReply::default() }
     }
 
@@ -122,48 +124,48 @@ mod tests {
             vec![Record::from_rdata(name("example."), ttl, RData::SOA(soa))]
         };
         let alias = Record::from_rdata(name("w.example."), 7, RData::CNAME(CNAME(name("a.example."))));
-        let none = |code, authorities| DnsReply { code, authorities, ..DnsReply::default() };
-        for (what, reply, seconds) in [
+        let negative_reply = |code, authorities| DnsReply { code, authorities, ..DnsReply::default() };
+        for (case, reply, seconds) in [
             ("the shortest record", DnsReply { answers: vec![alias.clone(), address(60)], ..DnsReply::default() }, 7),
-            ("not cacheable", found(0), 0),
-            ("no such name", none(ResponseCode::NXDomain, soa(60, 20)), 20),
-            ("nothing of this type", none(ResponseCode::NoError, soa(15, 20)), 15),
+            ("not cacheable", reply_with_ttl(0), 0),
+            ("no such name", negative_reply(ResponseCode::NXDomain, soa(60, 20)), 20),
+            ("nothing of this type", negative_reply(ResponseCode::NoError, soa(15, 20)), 15),
             (
                 "an alias of nothing",
                 DnsReply { answers: vec![alias], authorities: soa(60, 20), ..DnsReply::default() },
                 7,
             ),
-            ("no SOA record", none(ResponseCode::NXDomain, Vec::new()), 0),
-            ("a failure", none(ResponseCode::ServFail, soa(60, 20)), 0),
-            ("truncated", DnsReply { truncated: true, ..found(60) }, 0),
+            ("no SOA record", negative_reply(ResponseCode::NXDomain, Vec::new()), 0),
+            ("a failure", negative_reply(ResponseCode::ServFail, soa(60, 20)), 0),
+            ("truncated", DnsReply { truncated: true, ..reply_with_ttl(60) }, 0),
         ] {
-            assert_eq!(ttl(&asked("w.example.").1, &reply), Duration::from_secs(seconds), "{what}");
+            assert_eq!(ttl(&cache_key("w.example.").1, &reply), Duration::from_secs(seconds), "{case}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn ttls_decrease_and_answers_expire_after_30_seconds() {
         let cache = Cache::default();
-        cache.put(asked("a.example."), &found(300));
+        cache.put(cache_key("a.example."), &reply_with_ttl(300));
         tokio::time::advance(Duration::from_secs(29)).await;
-        let older = cache.get(&asked("A.Example.")).unwrap();
+        let older = cache.get(&cache_key("A.Example.")).unwrap();
         assert_eq!(older.answers[0].ttl, 271);
-        let elsewhere = (Upstream::new(vec!["192.0.2.53:53".parse().unwrap()]), asked("a.example.").1);
-        assert_eq!(cache.get(&elsewhere), None, "other servers may have other answers");
+        let other_upstream = (Upstream::new(vec!["192.0.2.53:53".parse().unwrap()]), cache_key("a.example.").1);
+        assert_eq!(cache.get(&other_upstream), None, "other servers may have other answers");
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(cache.get(&asked("a.example.")), None);
+        assert_eq!(cache.get(&cache_key("a.example.")), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_size_is_bounded_and_the_newest_answers_stay() {
         let cache = Cache::default();
         for i in 0..3 * GENERATION_SIZE {
-            cache.put(asked(&format!("h{i}.example.")), &found(60));
+            cache.put(cache_key(&format!("h{i}.example.")), &reply_with_ttl(60));
         }
-        let all = cache.0.lock();
-        assert_eq!((all.young.len(), all.old.len()), (GENERATION_SIZE, GENERATION_SIZE));
-        drop(all);
-        assert!(cache.get(&asked(&format!("h{}.example.", 3 * GENERATION_SIZE - 1))).is_some());
-        assert!(cache.get(&asked("h0.example.")).is_none());
+        let generations = cache.0.lock();
+        assert_eq!((generations.young.len(), generations.old.len()), (GENERATION_SIZE, GENERATION_SIZE));
+        drop(generations);
+        assert!(cache.get(&cache_key(&format!("h{}.example.", 3 * GENERATION_SIZE - 1))).is_some());
+        assert!(cache.get(&cache_key("h0.example.")).is_none());
     }
 }

@@ -46,13 +46,13 @@ impl CustomConfig {
     pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut custom, mut problems) = (Self::default(), Vec::new());
         for (key, text) in data {
-            let read = match (parse_directives(text), key.rsplit_once('.')) {
+            let key_problems = match (parse_directives(text), key.rsplit_once('.')) {
                 (Ok(blocks), Some((_, "server"))) => blocks.iter().flat_map(|b| custom.apply_server_block(b)).collect(),
                 (Ok(lines), Some((_, "override"))) => custom.apply_directives(&[String::new()], &lines),
                 (Err(e), Some((_, "server" | "override"))) => vec![e],
                 _ => vec!["the key must end in .server or .override".to_owned()],
             };
-            problems.extend(read.into_iter().map(|problem| format!("{key}: {problem}")));
+            problems.extend(key_problems.into_iter().map(|problem| format!("{key}: {problem}")));
         }
         (custom, problems)
     }
@@ -85,7 +85,7 @@ impl CustomConfig {
     fn apply_server_block(&mut self, block: &Directive<'_>) -> Vec<String> {
         let zones: Vec<String> = block.args.iter().map(|word| normalize_zone(word)).collect();
         match zones.iter().find(|z| !is_name(z)) {
-            Some(wrong) => vec![format!("{wrong} is not a valid zone")],
+            Some(invalid) => vec![format!("{invalid} is not a valid zone")],
             None => self.apply_directives(&zones, &block.block),
         }
     }
@@ -93,14 +93,14 @@ impl CustomConfig {
     fn apply_directives(&mut self, zones: &[String], lines: &[Directive<'_>]) -> Vec<String> {
         let mut problems = Vec::new();
         for line in lines {
-            let done = match line.args.as_slice() {
+            let result = match line.args.as_slice() {
                 ["forward", from, to @ ..] => self.apply_forward(zones, from, to),
                 ["hosts"] => line.block.iter().try_for_each(|l| self.apply_host(&l.args)),
                 ["hosts", ..] => Err("hosts from files are not supported".to_owned()),
                 [word, ..] if IGNORED_PLUGINS.contains(word) => Ok(()),
                 words => Err(format!("{} is not supported", words.join(" "))),
             };
-            problems.extend(done.err());
+            problems.extend(result.err());
         }
         problems
     }
@@ -114,8 +114,8 @@ impl CustomConfig {
         let from = normalize_zone(from);
         for zone in zones {
             // If both are zones, `from` is the one below.
-            let inner = if from.is_empty() { zone } else { &from };
-            self.stub_domains.insert(inner.clone(), Upstream::new(servers.clone()));
+            let domain = if from.is_empty() { zone } else { &from };
+            self.stub_domains.insert(domain.clone(), Upstream::new(servers.clone()));
         }
         Ok(())
     }
@@ -158,16 +158,16 @@ fn parse_server(word: &str) -> Option<SocketAddr> {
 
 /// Parses the lines of a text with their blocks.
 fn parse_directives(text: &str) -> Result<Vec<Directive<'_>>, String> {
-    let mut open: Vec<Directive<'_>> = vec![Directive { args: Vec::new(), block: Vec::new() }];
+    let mut stack: Vec<Directive<'_>> = vec![Directive { args: Vec::new(), block: Vec::new() }];
     for line in text.lines() {
         let line = line.split('#').next().unwrap_or_default();
         let mut words: Vec<&str> = line.split_whitespace().collect();
         match words.last() {
             None => {}
-            Some(&"}") if words.len() == 1 && open.len() > 1 => close_block(&mut open),
+            Some(&"}") if words.len() == 1 && stack.len() > 1 => close_block(&mut stack),
             Some(&"{") => {
                 words.pop();
-                open.push(Directive { args: words, block: Vec::new() });
+                stack.push(Directive { args: words, block: Vec::new() });
             }
             Some(_) if words.iter().any(|w| w.contains(['{', '}'])) => {
                 return Err(
@@ -175,21 +175,21 @@ fn parse_directives(text: &str) -> Result<Vec<Directive<'_>>, String> {
                 );
             }
             Some(_) => {
-                open.push(Directive { args: words, block: Vec::new() });
-                close_block(&mut open);
+                stack.push(Directive { args: words, block: Vec::new() });
+                close_block(&mut stack);
             }
         }
     }
-    match open.pop() {
-        Some(all) if open.is_empty() => Ok(all.block),
+    match stack.pop() {
+        Some(root) if stack.is_empty() => Ok(root.block),
         _ => Err("a closing brace is missing".to_owned()),
     }
 }
 
 /// Moves the innermost open line into its parent.
-fn close_block(open: &mut Vec<Directive<'_>>) {
-    if let Some(line) = open.pop()
-        && let Some(outer) = open.last_mut()
+fn close_block(stack: &mut Vec<Directive<'_>>) {
+    if let Some(line) = stack.pop()
+        && let Some(outer) = stack.last_mut()
     {
         outer.block.push(line);
     }
@@ -199,17 +199,17 @@ fn close_block(open: &mut Vec<Directive<'_>>) {
 mod tests {
     use super::*;
 
-    fn read(entries: &[(&str, &str)]) -> (CustomConfig, Vec<String>) {
+    fn parse_entries(entries: &[(&str, &str)]) -> (CustomConfig, Vec<String>) {
         CustomConfig::parse(&entries.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())
     }
 
-    fn asked(custom: &CustomConfig, name: &str) -> String {
+    fn upstream_for(custom: &CustomConfig, name: &str) -> String {
         custom.upstream(name).map(|u| format!("{u:?}")).unwrap_or_default()
     }
 
     #[test]
     fn stub_domains_hosts_and_overrides_are_applied() {
-        let (custom, problems) = read(&[
+        let (custom, problems) = parse_entries(&[
             (
                 "corp.server",
                 "Corp.Example:53 b.example {\n  errors # of its own\n  cache 30\n  forward . 192.0.2.1 dns://192.0.2.2:5353\n}\n\
@@ -228,18 +228,18 @@ mod tests {
             ("x.deep.corp.example", "192.0.2.3:53"),
             ("notcorp.example", "192.0.2.9:53"),
         ] {
-            assert!(asked(&custom, name).contains(server), "{name}: {}", asked(&custom, name));
+            assert!(upstream_for(&custom, name).contains(server), "{name}: {}", upstream_for(&custom, name));
         }
         let addresses: Vec<_> = custom.addresses("a.example").into_iter().flatten().map(ToString::to_string).collect();
         assert_eq!(addresses, ["192.0.2.7", "192.0.2.8", "2001:db8::8"]);
         let names: Vec<_> = custom.names([192, 0, 2, 7].into()).into_iter().flatten().collect();
         assert_eq!(names, ["a.example", "b.test"]);
-        assert!(read(&[]).0.upstream("a.example").is_none());
+        assert!(parse_entries(&[]).0.upstream("a.example").is_none());
     }
 
     #[test]
     fn faulty_parts_are_reported_and_ignored() {
-        let (custom, problems) = read(&[
+        let (custom, problems) = parse_entries(&[
             ("a.server", "corp.example {\n  forward . tls://192.0.2.1\n  rewrite name a b\n}\n"),
             ("b.server", "corp.example { forward . 192.0.2.1 }"),
             ("c.server", "corp.example {\n forward . 192.0.2.1\n"),

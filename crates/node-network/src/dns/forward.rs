@@ -30,9 +30,9 @@ impl Question {
         message.metadata.recursion_desired = true;
         message.metadata.checking_disabled = self.checking_disabled;
         message.add_query(self.query.clone());
-        if let Some(wanted) = self.dnssec_ok {
+        if let Some(dnssec_ok) = self.dnssec_ok {
             let mut edns = Edns::new();
-            edns.set_max_payload(DEFAULT_MAX_PAYLOAD_LEN).set_dnssec_ok(wanted);
+            edns.set_max_payload(DEFAULT_MAX_PAYLOAD_LEN).set_dnssec_ok(dnssec_ok);
             message.set_edns(edns);
         }
         message
@@ -61,8 +61,8 @@ impl DnsReply {
 
 impl From<Message> for DnsReply {
     fn from(m: Message) -> Self {
-        let (code, cut) = (m.metadata.response_code, m.metadata.truncation);
-        Self { code, answers: m.answers, authorities: m.authorities, truncated: cut, authoritative: false }
+        let (code, truncated) = (m.metadata.response_code, m.metadata.truncation);
+        Self { code, answers: m.answers, authorities: m.authorities, truncated, authoritative: false }
     }
 }
 
@@ -76,8 +76,8 @@ pub struct Upstream {
 impl Upstream {
     /// Reads the servers in a `resolv.conf`. Loopback servers are skipped: they could be this server itself.
     pub fn from_resolv_conf(text: &str) -> Self {
-        let named = text.lines().filter_map(|l| l.trim().strip_prefix("nameserver"));
-        let addresses = named.filter_map(|a| a.trim().parse::<IpAddr>().ok()).filter(|a| !a.is_loopback());
+        let nameservers = text.lines().filter_map(|l| l.trim().strip_prefix("nameserver"));
+        let addresses = nameservers.filter_map(|a| a.trim().parse::<IpAddr>().ok()).filter(|a| !a.is_loopback());
         Self::from_addresses(&addresses.collect::<Vec<_>>())
     }
 
@@ -100,13 +100,13 @@ impl Upstream {
     pub(super) async fn query(&self, question: &Question) -> Option<DnsReply> {
         for server in &self.servers {
             let query = question.message();
-            let Ok(Ok(short)) = timeout(TIMEOUT, query_udp(*server, &query)).await else { continue };
-            if !short.metadata.truncation {
-                return Some(short.into());
+            let Ok(Ok(udp_response)) = timeout(TIMEOUT, query_udp(*server, &query)).await else { continue };
+            if !udp_response.metadata.truncation {
+                return Some(udp_response.into());
             }
             // If TCP fails, the truncated answer is better than none.
-            let whole = timeout(TIMEOUT, query_tcp(*server, &query)).await;
-            return Some(whole.ok().and_then(Result::ok).unwrap_or(short).into());
+            let tcp_response = timeout(TIMEOUT, query_tcp(*server, &query)).await;
+            return Some(tcp_response.ok().and_then(Result::ok).unwrap_or(udp_response).into());
         }
         None
     }
@@ -121,8 +121,8 @@ async fn query_udp(server: SocketAddr, query: &Message) -> io::Result<Message> {
     let mut buffer = vec![0; 4096];
     loop {
         let n = socket.recv(&mut buffer).await?;
-        if let Some(answer) = parse_response(query, &buffer[..n]) {
-            return Ok(answer);
+        if let Some(response) = parse_response(query, &buffer[..n]) {
+            return Ok(response);
         }
     }
 }
@@ -140,10 +140,12 @@ async fn query_tcp(server: SocketAddr, query: &Message) -> io::Result<Message> {
 
 /// Parses a response if it belongs to this query. Error responses may omit the question.
 fn parse_response(query: &Message, bytes: &[u8]) -> Option<Message> {
-    let answer = Message::from_vec(bytes).ok()?;
-    let is_answer = answer.metadata.message_type == MessageType::Response && answer.metadata.id == query.metadata.id;
-    let is_about_it = answer.queries == query.queries || (answer.queries.is_empty() && answer.answers.is_empty());
-    (is_answer && is_about_it).then_some(answer)
+    let response = Message::from_vec(bytes).ok()?;
+    let id_matches =
+        response.metadata.message_type == MessageType::Response && response.metadata.id == query.metadata.id;
+    let question_matches =
+        response.queries == query.queries || (response.queries.is_empty() && response.answers.is_empty());
+    (id_matches && question_matches).then_some(response)
 }
 
 #[cfg(test)]

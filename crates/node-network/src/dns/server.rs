@@ -83,7 +83,7 @@ impl DnsServer {
     /// Returns the code and records for a name of the cluster. None if the name is outside.
     fn lookup_cluster(&self, name: &Name, kind: RecordType) -> Option<(ResponseCode, Vec<Record>)> {
         let text = name.to_lowercase().to_ascii();
-        let wanted = match kind {
+        let query_type = match kind {
             RecordType::A => QueryType::Address(IpFamily::V4),
             RecordType::AAAA => QueryType::Address(IpFamily::V6),
             RecordType::SRV => QueryType::Srv,
@@ -92,7 +92,7 @@ impl DnsServer {
         };
         let record = |data| Record::from_rdata(name.clone(), TTL, data);
         let target = |t: &str| Name::from_str(&format!("{}.", t.trim_end_matches('.'))).ok();
-        let answers: Vec<Record> = match self.zone.read().lookup(text.trim_end_matches('.'), wanted) {
+        let answers: Vec<Record> = match self.zone.read().lookup(text.trim_end_matches('.'), query_type) {
             Answer::OutOfZone => return self.lookup_hosts(name, kind),
             Answer::NxDomain => return Some((ResponseCode::NXDomain, Vec::new())),
             Answer::NoData => Vec::new(),
@@ -126,8 +126,8 @@ impl DnsServer {
     fn soa_record(&self) -> Option<Record> {
         let domain = Name::from_str(&format!("{}.", self.zone.read().domain())).ok()?;
         let server = Name::from_str("ns.dns").ok()?.append_domain(&domain).ok()?;
-        let person = Name::from_str("hostmaster").ok()?.append_domain(&domain).ok()?;
-        let soa = SOA::new(server, person, 1, 7200, 1800, 86400, TTL);
+        let mailbox = Name::from_str("hostmaster").ok()?.append_domain(&domain).ok()?;
+        let soa = SOA::new(server, mailbox, 1, 7200, 1800, 86400, TTL);
         Some(Record::from_rdata(domain, TTL, RData::SOA(soa)))
     }
 
@@ -159,12 +159,12 @@ impl DnsServer {
         if upstream.is_empty() {
             return DnsReply::with_code(ResponseCode::Refused);
         }
-        let asked = (upstream, question);
-        if let Some(kept) = self.cache.get(&asked) {
-            return kept;
+        let key = (upstream, question);
+        if let Some(cached) = self.cache.get(&key) {
+            return cached;
         }
-        let Some(reply) = asked.0.query(&asked.1).await else { return DnsReply::with_code(ResponseCode::ServFail) };
-        self.cache.put(asked, &reply);
+        let Some(reply) = key.0.query(&key.1).await else { return DnsReply::with_code(ResponseCode::ServFail) };
+        self.cache.put(key, &reply);
         reply
     }
 }
@@ -172,13 +172,13 @@ impl DnsServer {
 #[async_trait::async_trait]
 impl RequestHandler for DnsServer {
     async fn handle_request<R: ResponseHandler, T: Time>(&self, request: &Request, mut out: R) -> ResponseInfo {
-        let signatures = request.edns.as_ref().map(|edns| edns.flags().dnssec_ok);
+        let dnssec_ok = request.edns.as_ref().map(|edns| edns.flags().dnssec_ok);
         let reply = match request.request_info() {
             Err(_) => DnsReply::with_code(ResponseCode::FormErr),
             Ok(info) if info.metadata.op_code != OpCode::Query => DnsReply::with_code(ResponseCode::NotImp),
             Ok(info) => {
-                let (query, unchecked) = (info.query.original().clone(), info.metadata.checking_disabled);
-                self.resolve(Question { query, dnssec_ok: signatures, checking_disabled: unchecked }).await
+                let (query, checking_disabled) = (info.query.original().clone(), info.metadata.checking_disabled);
+                self.resolve(Question { query, dnssec_ok, checking_disabled }).await
             }
         };
         let mut metadata = Metadata::response_from_request(&request.metadata);
@@ -187,9 +187,9 @@ impl RequestHandler for DnsServer {
         metadata.truncation = reply.truncated;
         metadata.recursion_available = true;
         // The EDNS record confirms the payload size that the client accepts.
-        let edns = request.edns.as_ref().map(|asked| {
+        let edns = request.edns.as_ref().map(|client_edns| {
             let mut edns = Edns::new();
-            edns.set_max_payload(asked.max_payload()).set_dnssec_ok(asked.flags().dnssec_ok);
+            edns.set_max_payload(client_edns.max_payload()).set_dnssec_ok(client_edns.flags().dnssec_ok);
             edns
         });
         let mut builder = MessageResponseBuilder::from_message_request(request);

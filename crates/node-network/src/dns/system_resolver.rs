@@ -30,18 +30,18 @@ pub(super) struct SystemResolver(Mutex<Option<(Instant, Upstream)>>);
 impl SystemResolver {
     /// Returns the current servers.
     pub(super) fn servers(&self) -> Upstream {
-        let (now, mut known) = (Instant::now(), self.0.lock());
-        if let Some((_, servers)) = known.as_ref().filter(|(read, _)| now - *read < REFRESH_INTERVAL) {
+        let (now, mut cached) = (Instant::now(), self.0.lock());
+        if let Some((_, servers)) = cached.as_ref().filter(|(read_at, _)| now - *read_at < REFRESH_INTERVAL) {
             return servers.clone();
         }
         let servers = Upstream::from_resolv_conf(&resolv_conf());
-        if servers.is_empty() && known.as_ref().is_none_or(|(_, before)| !before.is_empty()) {
+        if servers.is_empty() && cached.as_ref().is_none_or(|(_, previous)| !previous.is_empty()) {
             tracing::warn!(
                 files = ?RESOLV_CONF_FILES,
                 "cannot resolve names outside the cluster: no DNS server is configured; set --upstream-dns"
             );
         }
-        *known = Some((now, servers.clone()));
+        *cached = Some((now, servers.clone()));
         servers
     }
 }
@@ -53,8 +53,9 @@ mod tests {
     #[test]
     fn the_servers_of_a_loopback_resolver_are_found() {
         let (stub, real, none) = ("search a\nnameserver 127.0.0.53\n", "nameserver 192.0.2.1\n", "");
-        for (files, found) in [([stub, real], real), ([real, "nameserver 192.0.2.2\n"], real), ([stub, none], stub)] {
-            assert_eq!(choose_resolv_conf(files.map(str::to_owned)), found, "{files:?}");
+        for (files, expected) in [([stub, real], real), ([real, "nameserver 192.0.2.2\n"], real), ([stub, none], stub)]
+        {
+            assert_eq!(choose_resolv_conf(files.map(str::to_owned)), expected, "{files:?}");
         }
     }
 }

@@ -141,9 +141,9 @@ impl Zone {
     }
 
     /// Looks up a name, which is in lower case and has no final dot.
-    pub fn lookup(&self, name: &str, wanted: QueryType) -> Answer {
+    pub fn lookup(&self, name: &str, query_type: QueryType) -> Answer {
         if let Some(address) = parse_reverse_name(name) {
-            return self.lookup_ptr(address, wanted);
+            return self.lookup_ptr(address, query_type);
         }
         if name == self.domain {
             return Answer::NoData;
@@ -154,21 +154,21 @@ impl Zone {
         let labels: Vec<&str> = rest.split('.').collect();
         match labels.as_slice() {
             ["svc" | "pod"] => Answer::NoData,
-            [.., "svc"] => self.lookup_in_services(&labels[..labels.len() - 1], wanted),
-            [ip, namespace, "pod"] if !namespace.is_empty() => lookup_pod(ip, wanted),
+            [.., "svc"] => self.lookup_in_services(&labels[..labels.len() - 1], query_type),
+            [ip, namespace, "pod"] if !namespace.is_empty() => lookup_pod(ip, query_type),
             _ => Answer::NxDomain,
         }
     }
 
     /// Looks up the labels before `svc`: `name ns`, `host name ns` or `_port _proto name ns`.
-    fn lookup_in_services(&self, labels: &[&str], wanted: QueryType) -> Answer {
+    fn lookup_in_services(&self, labels: &[&str], query_type: QueryType) -> Answer {
         match labels {
             [namespace] => self.lookup_namespace(namespace),
-            [name, namespace] => self.lookup_service(&format!("{name}.{namespace}"), wanted),
+            [name, namespace] => self.lookup_service(&format!("{name}.{namespace}"), query_type),
             [port, protocol, name, namespace] if port.starts_with('_') && protocol.starts_with('_') => {
-                self.lookup_port(&format!("{name}.{namespace}"), &port[1..], &protocol[1..], wanted)
+                self.lookup_port(&format!("{name}.{namespace}"), &port[1..], &protocol[1..], query_type)
             }
-            [host, name, namespace] => self.lookup_endpoint(host, &format!("{name}.{namespace}"), wanted),
+            [host, name, namespace] => self.lookup_endpoint(host, &format!("{name}.{namespace}"), query_type),
             _ => Answer::NxDomain,
         }
     }
@@ -178,12 +178,12 @@ impl Zone {
         if self.services.keys().any(|k| k.ends_with(&suffix)) { Answer::NoData } else { Answer::NxDomain }
     }
 
-    fn lookup_service(&self, key: &str, wanted: QueryType) -> Answer {
+    fn lookup_service(&self, key: &str, query_type: QueryType) -> Answer {
         let Some(spec) = self.services.get(key) else { return Answer::NxDomain };
         if spec.kind == "ExternalName" {
             return Answer::Cname(spec.external_name.trim_end_matches('.').to_owned());
         }
-        match wanted {
+        match query_type {
             QueryType::Address(family) if spec.addresses().next().is_some() => address_answer(family, spec.addresses()),
             QueryType::Address(family) => address_answer(family, self.endpoints(key, spec).map(|(ip, _, _)| ip)),
             QueryType::Srv => self.srv_records(key, spec, |_| true),
@@ -191,24 +191,24 @@ impl Zone {
         }
     }
 
-    fn lookup_port(&self, key: &str, port: &str, protocol: &str, wanted: QueryType) -> Answer {
+    fn lookup_port(&self, key: &str, port: &str, protocol: &str, query_type: QueryType) -> Answer {
         let Some(spec) = self.services.get(key) else { return Answer::NxDomain };
-        let is = |p: &Port| p.name == port && p.protocol().eq_ignore_ascii_case(protocol);
-        match (self.srv_records(key, spec, is), wanted) {
+        let port_matches = |p: &Port| p.name == port && p.protocol().eq_ignore_ascii_case(protocol);
+        match (self.srv_records(key, spec, port_matches), query_type) {
             (Answer::NoData, _) => Answer::NxDomain,
             (found, QueryType::Srv) => found,
             _ => Answer::NoData,
         }
     }
 
-    fn srv_records(&self, key: &str, spec: &ServiceSpec, is: impl Fn(&Port) -> bool) -> Answer {
+    fn srv_records(&self, key: &str, spec: &ServiceSpec, port_matches: impl Fn(&Port) -> bool) -> Answer {
         let base = format!("{key}.svc.{}", self.domain);
         let found: BTreeSet<(u16, String)> = if spec.addresses().next().is_some() {
-            spec.ports.iter().filter(|p| is(p)).map(|p| (p.port, base.clone())).collect()
+            spec.ports.iter().filter(|p| port_matches(p)).map(|p| (p.port, base.clone())).collect()
         } else {
             self.endpoints(key, spec)
                 .flat_map(|(ip, host, ports)| ports.iter().map(move |p| (ip, host, p)))
-                .filter(|(_, _, p)| is(p))
+                .filter(|(_, _, p)| port_matches(p))
                 .map(|(ip, host, p)| (p.port, format!("{}.{base}", host_label(ip, host))))
                 .collect()
         };
@@ -216,11 +216,11 @@ impl Zone {
     }
 
     /// Looks up an endpoint of a Service by its host name.
-    fn lookup_endpoint(&self, host: &str, key: &str, wanted: QueryType) -> Answer {
+    fn lookup_endpoint(&self, host: &str, key: &str, query_type: QueryType) -> Answer {
         let Some(spec) = self.services.get(key) else { return Answer::NxDomain };
         let found = self.endpoints(key, spec).filter(|(ip, h, _)| host_label(*ip, h) == host);
         let found: Vec<IpAddr> = found.map(|(ip, _, _)| ip).collect();
-        match wanted {
+        match query_type {
             _ if found.is_empty() => Answer::NxDomain,
             QueryType::Address(family) => address_answer(family, found),
             _ => Answer::NoData,
@@ -239,7 +239,7 @@ impl Zone {
         })
     }
 
-    fn lookup_ptr(&self, address: IpAddr, wanted: QueryType) -> Answer {
+    fn lookup_ptr(&self, address: IpAddr, query_type: QueryType) -> Answer {
         let mut names: BTreeSet<String> = BTreeSet::new();
         if let Some(key) = self.reverse.get(&address) {
             names.insert(format!("{key}.svc.{}", self.domain));
@@ -248,7 +248,7 @@ impl Zone {
             let hosts = self.endpoints(key, spec).filter(|(ip, _, _)| *ip == address);
             names.extend(hosts.map(|(ip, h, _)| format!("{}.{key}.svc.{}", host_label(ip, h), self.domain)));
         }
-        match (names.is_empty(), wanted) {
+        match (names.is_empty(), query_type) {
             (true, _) => Answer::OutOfZone,
             (false, QueryType::Ptr) => Answer::Ptr(names.into_iter().collect()),
             _ => Answer::NoData,
@@ -267,9 +267,9 @@ fn host_label(ip: IpAddr, hostname: &str) -> String {
 }
 
 /// Looks up a pod by the address in its name, as in `10-42-0-5.ns.pod`.
-fn lookup_pod(label: &str, wanted: QueryType) -> Answer {
-    let written = |mark: &str| label.replace('-', mark).parse::<IpAddr>();
-    match (written(".").or_else(|_| written(":")), wanted) {
+fn lookup_pod(label: &str, query_type: QueryType) -> Answer {
+    let parse_with = |separator: &str| label.replace('-', separator).parse::<IpAddr>();
+    match (parse_with(".").or_else(|_| parse_with(":")), query_type) {
         (Ok(ip), QueryType::Address(family)) => address_answer(family, [ip]),
         (Ok(_), _) => Answer::NoData,
         (Err(_), _) => Answer::NxDomain,
@@ -285,8 +285,8 @@ pub(super) fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     }
     let mut digits: Vec<&str> = name.strip_suffix(".ip6.arpa")?.split('.').collect();
     digits.reverse();
-    let is_whole = digits.len() == 32 && digits.iter().all(|d| d.len() == 1);
-    let address = is_whole.then(|| u128::from_str_radix(&digits.concat(), 16).ok()).flatten()?;
+    let is_complete = digits.len() == 32 && digits.iter().all(|d| d.len() == 1);
+    let address = is_complete.then(|| u128::from_str_radix(&digits.concat(), 16).ok()).flatten()?;
     Some(Ipv6Addr::from(address).into())
 }
 
@@ -299,8 +299,8 @@ pub(super) mod tests {
 
     pub(in crate::dns) fn object(name: &str, labels: &[(&str, &str)], body: &Value) -> Object {
         let labels = labels.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
-        let head = ObjectMeta { name: name.into(), namespace: "d".into(), labels, ..ObjectMeta::default() };
-        Object { metadata: Arc::new(head), revision: 1, bytes: body.to_string().into() }
+        let metadata = ObjectMeta { name: name.into(), namespace: "d".into(), labels, ..ObjectMeta::default() };
+        Object { metadata: Arc::new(metadata), revision: 1, bytes: body.to_string().into() }
     }
 
     pub(in crate::dns) fn zone() -> Zone {
@@ -317,14 +317,14 @@ pub(super) mod tests {
             { "addresses": ["10.42.1.5"], "conditions": { "ready": true } },
             { "addresses": ["10.42.1.6"], "conditions": { "ready": false } } ] });
         z.apply_slice(EventType::Added, &object("db-x", &[(SERVICE_NAME_LABEL, "db")], &slice)).unwrap();
-        let six = json!({ "addressType": "IPv6", "ports": [{ "name": "http", "port": 8080, "protocol": "TCP" }], "endpoints": [
+        let ipv6_slice = json!({ "addressType": "IPv6", "ports": [{ "name": "http", "port": 8080, "protocol": "TCP" }], "endpoints": [
             { "addresses": ["fd42::5"], "hostname": "db-0", "conditions": { "ready": true } } ] });
-        z.apply_slice(EventType::Added, &object("db-y", &[(SERVICE_NAME_LABEL, "db")], &six)).unwrap();
+        z.apply_slice(EventType::Added, &object("db-y", &[(SERVICE_NAME_LABEL, "db")], &ipv6_slice)).unwrap();
         z
     }
 
     /// Returns the name for the reverse lookup of an IPv6 address.
-    fn six(address: &str) -> String {
+    fn ipv6_reverse_name(address: &str) -> String {
         let digits = format!("{:032x}", u128::from(address.parse::<Ipv6Addr>().unwrap()));
         let digits: Vec<String> = digits.chars().rev().map(String::from).collect();
         format!("{}.ip6.arpa", digits.join("."))
@@ -365,13 +365,13 @@ pub(super) mod tests {
             (format!("db-0.db.{base}"), AAAA, Answer::Addresses(vec![ip("fd42::5")])),
             (format!("10-42-1-5.db.{base}"), AAAA, Answer::NoData),
             ("fd42--9.d.pod.cluster.local".into(), AAAA, Answer::Addresses(vec![ip("fd42::9")])),
-            (six("fd43::7"), QueryType::Ptr, Answer::Ptr(vec![format!("web.{base}")])),
-            (six("fd42::5"), QueryType::Ptr, Answer::Ptr(vec![format!("db-0.db.{base}")])),
-            (six("fd42::6"), QueryType::Ptr, Answer::OutOfZone),
+            (ipv6_reverse_name("fd43::7"), QueryType::Ptr, Answer::Ptr(vec![format!("web.{base}")])),
+            (ipv6_reverse_name("fd42::5"), QueryType::Ptr, Answer::Ptr(vec![format!("db-0.db.{base}")])),
+            (ipv6_reverse_name("fd42::6"), QueryType::Ptr, Answer::OutOfZone),
             ("1.ip6.arpa".into(), QueryType::Ptr, Answer::OutOfZone),
         ];
-        for (name, wanted, expected) in cases {
-            assert_eq!(z.lookup(&name, wanted), expected, "{name} {wanted:?}");
+        for (name, query_type, expected) in cases {
+            assert_eq!(z.lookup(&name, query_type), expected, "{name} {query_type:?}");
         }
     }
 

@@ -18,21 +18,23 @@ type Sets<'a> = BTreeMap<&'a str, &'a Value>;
 type Matches = Vec<Option<Match>>;
 
 /// Parses a table. Returns None if its family does not filter routed IP packets.
-pub(super) fn parse(listed: &Value) -> Option<Table> {
-    let of = |kind: &'static str| {
-        listed["nftables"].as_array().into_iter().flatten().filter_map(move |entry| entry.get(kind))
+pub(super) fn parse(listing: &Value) -> Option<Table> {
+    let entries_of = |kind: &'static str| {
+        listing["nftables"].as_array().into_iter().flatten().filter_map(move |entry| entry.get(kind))
     };
-    let table = of("table").next()?;
+    let table = entries_of("table").next()?;
     let family = match table["family"].as_str()? {
         "ip" => Some(IpFamily::V4),
         "ip6" => Some(IpFamily::V6),
         "inet" => None,
         _ => return None,
     };
-    let sets: Sets<'_> =
-        of("set").chain(of("map")).filter_map(|set| Some((set["name"].as_str()?, &set["elem"]))).collect();
-    let mut chains: BTreeMap<String, Chain> = of("chain").filter_map(parse_chain).collect();
-    for rule in of("rule") {
+    let sets: Sets<'_> = entries_of("set")
+        .chain(entries_of("map"))
+        .filter_map(|set| Some((set["name"].as_str()?, &set["elem"])))
+        .collect();
+    let mut chains: BTreeMap<String, Chain> = entries_of("chain").filter_map(parse_chain).collect();
+    for rule in entries_of("rule") {
         if let Some(chain) = rule["chain"].as_str().and_then(|name| chains.get_mut(name)) {
             chain.rules.extend(parse_rules(rule["expr"].as_array().into_iter().flatten(), &sets));
         }
@@ -43,8 +45,8 @@ pub(super) fn parse(listed: &Value) -> Option<Table> {
 fn parse_chain(chain: &Value) -> Option<(String, Chain)> {
     // Chains of type `nat` translate addresses and accept everything.
     let hook = chain["hook"].as_str().filter(|_| chain["type"] == "filter").unwrap_or_default();
-    let read = Chain { hook: hook.into(), policy_drops: chain["policy"] == "drop", rules: Vec::new() };
-    Some((chain["name"].as_str()?.into(), read))
+    let parsed = Chain { hook: hook.into(), policy_drops: chain["policy"] == "drop", rules: Vec::new() };
+    Some((chain["name"].as_str()?.into(), parsed))
 }
 
 /// Returns a rule for each verdict. Empty if the statements have no verdict.
@@ -89,17 +91,17 @@ fn parse_verdict(kind: &str, body: &Value) -> Option<Verdict> {
 }
 
 /// Parses a verdict map as one rule for each element. An unsupported map is assumed to accept the packet.
-fn parse_verdict_map(body: &Value, sets: &Sets<'_>, before: &[Option<Match>]) -> Vec<Rule> {
+fn parse_verdict_map(body: &Value, sets: &Sets<'_>, earlier_matches: &[Option<Match>]) -> Vec<Rule> {
     let branch = |element: &Value| {
-        let (kind, of) = element[1].as_object()?.iter().next()?;
-        let mut matches = before.to_vec();
+        let (kind, argument) = element[1].as_object()?.iter().next()?;
+        let mut matches = earlier_matches.to_vec();
         add_condition(&body["key"], &element[0], false, sets, &mut matches);
-        Some(Rule { matches, verdict: parse_verdict(kind, of)? })
+        Some(Rule { matches, verdict: parse_verdict(kind, argument)? })
     };
-    let named = body["data"].as_str().and_then(|name| sets.get(name.strip_prefix('@')?).copied());
-    let elements = named.unwrap_or(&body["data"]["set"]).as_array();
+    let named_map = body["data"].as_str().and_then(|name| sets.get(name.strip_prefix('@')?).copied());
+    let elements = named_map.unwrap_or(&body["data"]["set"]).as_array();
     let all: Option<Vec<Rule>> = elements.and_then(|all| all.iter().map(branch).collect());
-    all.unwrap_or_else(|| vec![Rule { matches: [before, &[None]].concat(), verdict: Verdict::Accept }])
+    all.unwrap_or_else(|| vec![Rule { matches: [earlier_matches, &[None]].concat(), verdict: Verdict::Accept }])
 }
 
 /// Adds a condition after the one that it implies: only TCP packets have a TCP port.
@@ -164,16 +166,16 @@ fn parse_patterns(right: &Value, sets: &Sets<'_>) -> Option<Vec<Pattern>> {
             return all.map(|all| all.concat());
         }
         Value::Object(object) => {
-            let (kind, of) = object.iter().next()?;
+            let (kind, body) = object.iter().next()?;
             match kind.as_str() {
-                "set" => return parse_patterns(of, sets),
-                "elem" => return parse_patterns(&of["val"], sets),
+                "set" => return parse_patterns(body, sets),
+                "elem" => return parse_patterns(&body["val"], sets),
                 "prefix" => {
-                    Pattern::Network(IpNet::new(parse_address(&of["addr"])?, parse_prefix_len(&of["len"])?).ok()?)
+                    Pattern::Network(IpNet::new(parse_address(&body["addr"])?, parse_prefix_len(&body["len"])?).ok()?)
                 }
-                "range" => match (parse_port(&of[0]), parse_port(&of[1])) {
+                "range" => match (parse_port(&body[0]), parse_port(&body[1])) {
                     (Some(first), Some(last)) => Pattern::Ports(first, last),
-                    _ => Pattern::Addresses(parse_address(&of[0])?, parse_address(&of[1])?),
+                    _ => Pattern::Addresses(parse_address(&body[0])?, parse_address(&body[1])?),
                 },
                 _ => return None,
             }

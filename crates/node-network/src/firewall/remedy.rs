@@ -15,20 +15,20 @@ pub(super) struct AllowRule {
 }
 
 /// Returns the cause and the command for a packet that the table's chain blocks on this path.
-pub(super) fn remedy(table: &Table, chain: &str, route: PacketPath, allow: &AllowRule) -> (String, String) {
+pub(super) fn remedy(table: &Table, chain: &str, path: PacketPath, allow: &AllowRule) -> (String, String) {
     let family = IpFamily::of(allow.range.addr());
     let is_ufw = table.chains.keys().any(|name| name.starts_with("ufw-"));
     match table.iptables {
-        Some(_) if is_ufw => ("ufw blocks it".into(), ufw_command(route, allow)),
+        Some(_) if is_ufw => ("ufw blocks it".into(), ufw_command(path, allow)),
         Some(program) => {
-            let chain = base_chain(route);
-            let command = format!("{program} -I {chain} {}", iptables_rule(route, allow));
+            let chain = base_chain(path);
+            let command = format!("{program} -I {chain} {}", iptables_rule(path, allow));
             (format!("{program} blocks it in the chain {chain}"), command)
         }
-        None if table.name == "firewalld" => ("firewalld blocks it".into(), firewalld_command(family, route, allow)),
+        None if table.name == "firewalld" => ("firewalld blocks it".into(), firewalld_command(family, path, allow)),
         None => {
             let chain = format!("{} {} {chain}", table.family.map_or("inet", NftFamily::table_family), table.name);
-            let command = format!("nft insert rule {chain} {}", nftables_rule(family, route, allow));
+            let command = format!("nft insert rule {chain} {}", nftables_rule(family, path, allow));
             (format!("nftables blocks it in the chain {chain}"), command)
         }
     }
@@ -38,16 +38,16 @@ fn address(range: IpNet) -> String {
     if range.prefix_len() == range.max_prefix_len() { range.addr().to_string() } else { range.to_string() }
 }
 
-fn base_chain(route: PacketPath) -> &'static str {
-    match route {
+fn base_chain(path: PacketPath) -> &'static str {
+    match path {
         PacketPath::Input => "INPUT",
         PacketPath::Forward => "FORWARD",
         PacketPath::Output => "OUTPUT",
     }
 }
 
-fn ufw_command(route: PacketPath, allow: &AllowRule) -> String {
-    let verb = match route {
+fn ufw_command(path: PacketPath, allow: &AllowRule) -> String {
+    let verb = match path {
         PacketPath::Input => "allow",
         PacketPath::Forward => "route allow",
         PacketPath::Output => "allow out",
@@ -55,7 +55,7 @@ fn ufw_command(route: PacketPath, allow: &AllowRule) -> String {
     let protocol = allow.port.map_or_else(String::new, |(protocol, _)| format!(" proto {protocol}"));
     let port = allow.port.map_or_else(String::new, |(_, port)| format!(" port {port}"));
     let address = address(allow.range);
-    match route {
+    match path {
         PacketPath::Output => format!("ufw {verb}{protocol} to {address}{port}"),
         _ if allow.port.is_some() => format!("ufw {verb}{protocol} from {address} to any{port}"),
         _ => format!("ufw {verb} from {address}"),
@@ -63,8 +63,8 @@ fn ufw_command(route: PacketPath, allow: &AllowRule) -> String {
 }
 
 /// The zone `trusted` accepts everything.
-fn firewalld_command(family: IpFamily, route: PacketPath, allow: &AllowRule) -> String {
-    if route == PacketPath::Output {
+fn firewalld_command(family: IpFamily, path: PacketPath, allow: &AllowRule) -> String {
+    if path == PacketPath::Output {
         // Outgoing traffic is only blocked by a policy that the administrator has created.
         return "firewall-cmd --list-all-policies".into();
     }
@@ -79,14 +79,14 @@ fn firewalld_command(family: IpFamily, route: PacketPath, allow: &AllowRule) -> 
     format!("firewall-cmd --permanent {setting} && firewall-cmd --reload")
 }
 
-fn iptables_rule(route: PacketPath, allow: &AllowRule) -> String {
-    let side = if route == PacketPath::Output { "-d" } else { "-s" };
+fn iptables_rule(path: PacketPath, allow: &AllowRule) -> String {
+    let side = if path == PacketPath::Output { "-d" } else { "-s" };
     let port = allow.port.map_or_else(String::new, |(protocol, port)| format!(" -p {protocol} --dport {port}"));
     format!("{side} {}{port} -j ACCEPT", address(allow.range))
 }
 
-fn nftables_rule(family: IpFamily, route: PacketPath, allow: &AllowRule) -> String {
-    let side = if route == PacketPath::Output { "daddr" } else { "saddr" };
+fn nftables_rule(family: IpFamily, path: PacketPath, allow: &AllowRule) -> String {
+    let side = if path == PacketPath::Output { "daddr" } else { "saddr" };
     let port = allow.port.map_or_else(String::new, |(protocol, port)| format!(" {protocol} dport {port}"));
     format!("{} {side} {}{port} accept", family.table_family(), address(allow.range))
 }

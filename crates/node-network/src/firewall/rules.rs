@@ -187,15 +187,15 @@ impl Match {
 impl Rule {
     /// Returns whether the rule applies to the packet. None if unknown.
     fn applies_to(&self, packet: &Packet<'_>, unknown: Unknown) -> Option<bool> {
-        let mut all = Some(true);
+        let mut applies = Some(true);
         for condition in &self.matches {
             match condition.as_ref().map(|m| m.matches(packet)) {
                 Some(true) => {}
-                None if unknown == Unknown::Undecided => all = None,
+                None if unknown == Unknown::Undecided => applies = None,
                 Some(false) | None => return Some(false),
             }
         }
-        all
+        applies
     }
 }
 
@@ -216,7 +216,7 @@ impl Table {
     }
 
     fn evaluate_chain(&self, chain: &str, packet: &Packet<'_>, unknown: Unknown, depth: usize) -> Outcomes<'_> {
-        let mut all = Outcomes::default();
+        let mut outcomes = Outcomes::default();
         // A target that is no chain is an action, such as logging.
         let found = self.chains.get_key_value(chain).filter(|_| depth <= MAX_DEPTH);
         for rule in found.into_iter().flat_map(|(_, chain)| &chain.rules) {
@@ -224,21 +224,21 @@ impl Table {
             if applies == Some(false) {
                 continue;
             }
-            let one = match &rule.verdict {
+            let rule_outcomes = match &rule.verdict {
                 Verdict::Accept => Outcomes { accepted: true, ..Outcomes::default() },
                 Verdict::Drop => Outcomes { dropped: found.map(|(name, _)| name.as_str()), ..Outcomes::default() },
                 Verdict::Return => Outcomes { passed: true, ..Outcomes::default() },
                 Verdict::Jump(to) | Verdict::Goto(to) => self.evaluate_chain(to, packet, unknown, depth + 1),
             };
-            let comes_back = one.passed && matches!(rule.verdict, Verdict::Jump(_));
-            all.accepted |= one.accepted;
-            all.dropped = all.dropped.or(one.dropped);
-            all.passed |= one.passed && !comes_back;
-            if applies == Some(true) && !comes_back {
-                return all;
+            let returns_here = rule_outcomes.passed && matches!(rule.verdict, Verdict::Jump(_));
+            outcomes.accepted |= rule_outcomes.accepted;
+            outcomes.dropped = outcomes.dropped.or(rule_outcomes.dropped);
+            outcomes.passed |= rule_outcomes.passed && !returns_here;
+            if applies == Some(true) && !returns_here {
+                return outcomes;
             }
         }
-        all.passed = true;
-        all
+        outcomes.passed = true;
+        outcomes
     }
 }

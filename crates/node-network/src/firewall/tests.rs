@@ -68,14 +68,14 @@ fn node() -> RequiredTraffic {
 
 #[test]
 fn only_kyberns_own_rules_are_deleted() {
-    let listed = "\
+    let listing = "\
 -P FORWARD DROP
 -A FORWARD -s 10.42.0.0/16 -m comment --comment kybern -j ACCEPT
 -A FORWARD -s 10.0.0.0/8 -m comment --comment \"kybern and others\" -j ACCEPT
 -A FORWARD -i docker0 -j ACCEPT
 ";
     let deletion = "-D FORWARD -s 10.42.0.0/16 -m comment --comment kybern -j ACCEPT";
-    assert_eq!(own_rule_deletions(listed), [deletion.split(' ').collect::<Vec<_>>()]);
+    assert_eq!(own_rule_deletions(listing), [deletion.split(' ').collect::<Vec<_>>()]);
 }
 
 #[test]
@@ -155,14 +155,17 @@ fn blocked_traffic_is_reported_with_cause_and_remedy() {
 #[test]
 fn only_required_traffic_is_reported() {
     let count = |node: RequiredTraffic| node.report_blocked(&[nftables(NFTABLES)]).len();
-    let alone = RequiredTraffic { peers: Vec::new(), api_port: None, ..node() };
-    assert_eq!(count(alone.clone()), 2);
+    let single_node = RequiredTraffic { peers: Vec::new(), api_port: None, ..node() };
+    assert_eq!(count(single_node.clone()), 2);
     // The set `lan` of these rules has this node's address, and `vmap` accepts port 22.
-    assert_eq!(count(RequiredTraffic { peers: vec![[10, 0, 0, 12].into()], ..alone.clone() }), 2);
-    assert_eq!(count(RequiredTraffic { peers: vec![[10, 0, 0, 3].into()], backend: Backend::HostGw, ..alone }), 2);
+    assert_eq!(count(RequiredTraffic { peers: vec![[10, 0, 0, 12].into()], ..single_node.clone() }), 2);
+    assert_eq!(
+        count(RequiredTraffic { peers: vec![[10, 0, 0, 3].into()], backend: Backend::HostGw, ..single_node }),
+        2
+    );
     assert_eq!(count(RequiredTraffic { api_port: Some(22), ..node() }), 3);
-    let many = RequiredTraffic { peers: vec![[10, 0, 0, 3].into(), [10, 0, 0, 4].into()], ..node() };
-    let reports = many.report_blocked(&[nftables(NFTABLES)]);
+    let two_peers = RequiredTraffic { peers: vec![[10, 0, 0, 3].into(), [10, 0, 0, 4].into()], ..node() };
+    let reports = two_peers.report_blocked(&[nftables(NFTABLES)]);
     assert!(
         reports[1].contains("; run for each other node: nft insert rule inet filter input ip saddr 10.0.0.3 "),
         "{reports:?}"
@@ -172,13 +175,13 @@ fn only_required_traffic_is_reported() {
 #[test]
 fn an_unsupported_condition_does_not_count_as_blocking() {
     let packet = |table: &Table, unknown| {
-        let route = PacketPath::Input;
+        let path = PacketPath::Input;
         let (source, destination) = ([10, 42, 1, 2].into(), [10, 43, 0, 10].into());
         let (input, output, protocol) = (BRIDGE, "", "udp");
-        let packet = Packet { path: route, input, output, source, destination, protocol, port: 53, translated: false };
+        let packet = Packet { path, input, output, source, destination, protocol, port: 53, translated: false };
         table.blocking_chain(&packet, unknown).is_some()
     };
-    for (rules, open, closed) in [
+    for (rules, certainly_blocked, blocked_without_match) in [
         ("-P INPUT DROP\n-A INPUT -m set --match-set friends src -j ACCEPT", false, true),
         ("-P INPUT ACCEPT\n-A INPUT -m set --match-set enemies src -j DROP", false, false),
         ("-P INPUT DROP\n-A INPUT -m set --match-set x src -j x\n-A x -p tcp -j ACCEPT", true, true),
@@ -188,7 +191,11 @@ fn an_unsupported_condition_does_not_count_as_blocking() {
         ("-P INPUT DROP\n-A INPUT -j NFQUEUE --queue-num 0", false, false),
     ] {
         let table = iptables(rules);
-        assert_eq!((packet(&table, Unknown::Undecided), packet(&table, Unknown::False)), (open, closed), "{rules}");
+        assert_eq!(
+            (packet(&table, Unknown::Undecided), packet(&table, Unknown::False)),
+            (certainly_blocked, blocked_without_match),
+            "{rules}"
+        );
     }
 }
 
@@ -209,20 +216,23 @@ fn firewalls_that_drop_unknown_traffic_are_detected() {
 
 #[test]
 fn an_nft_error_is_returned() {
-    let lab = TestNetwork::new("nft", &["node"]);
-    let listed = netns::run_in_async(&netns::path(&lab.namespace("node")), || nft_list(&["table", "ip", "absent"]));
-    assert_eq!(listed.unwrap_err().to_string(), "Error: No such file or directory");
+    let test_network = TestNetwork::new("nft", &["node"]);
+    let listing =
+        netns::run_in_async(&netns::path(&test_network.namespace("node")), || nft_list(&["table", "ip", "absent"]));
+    assert_eq!(listing.unwrap_err().to_string(), "Error: No such file or directory");
 }
 
 /// Both variants of iptables may have rules at the same time, and each shows only its own.
 #[test]
 fn rules_of_iptables_legacy_are_supported() {
-    let lab = TestNetwork::new("legacy", &["node"]);
-    let sh = |line: &'static str| lab.run("node", move || std::process::Command::new("sh").args(["-c", line]).status());
+    let test_network = TestNetwork::new("legacy", &["node"]);
+    let sh = |line: &'static str| {
+        test_network.run("node", move || std::process::Command::new("sh").args(["-c", line]).status())
+    };
     if !sh("iptables -P FORWARD DROP && iptables-legacy -P FORWARD DROP").unwrap().success() {
         return eprintln!("skipped: this machine does not have both variants of iptables");
     }
-    let seen = netns::run_in_async(&netns::path(&lab.namespace("node")), || async {
+    let outcome = netns::run_in_async(&netns::path(&test_network.namespace("node")), || async {
         let blocked =
             async || Ok::<_, io::Error>(list_tables().await?.iter().map(drops_by_default).collect::<Vec<_>>());
         let before = blocked().await?;
@@ -236,7 +246,7 @@ fn rules_of_iptables_legacy_are_supported() {
         Ok((before, accepted("iptables").await?, accepted("iptables-legacy").await?))
     });
     // The rules of iptables, those of iptables-legacy, and nft's view of them.
-    assert_eq!(seen.unwrap(), (vec![true, true, true], true, true));
+    assert_eq!(outcome.unwrap(), (vec![true, true, true], true, true));
 }
 
 /// A fake iptables. The rules that it lists, and those that it was given, are in files beside it.

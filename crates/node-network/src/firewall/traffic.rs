@@ -32,10 +32,10 @@ pub(crate) struct RequiredTraffic {
     pub(crate) peers: Vec<IpAddr>,
 }
 
-/// A packet that must get through. Otherwise `who` cannot reach `what`.
+/// A packet that must get through. Otherwise `client` cannot reach `target`.
 struct RequiredPacket<'a> {
-    who: &'static str,
-    what: String,
+    client: &'static str,
+    target: String,
     packet: Packet<'a>,
     allow: AllowRule,
 }
@@ -60,75 +60,79 @@ impl RequiredTraffic {
     }
 
     fn report(&self, packets: &[RequiredPacket<'_>], tables: &[Table]) -> Vec<String> {
-        let mut found: BTreeMap<(&str, String), Vec<String>> = BTreeMap::new();
-        let mut known = BTreeSet::new();
-        for need in packets {
-            let blocked = tables.iter().find_map(|t| Some((t, t.blocking_chain(&need.packet, Unknown::Undecided)?)));
+        let mut targets_by_cause: BTreeMap<(&str, String), Vec<String>> = BTreeMap::new();
+        let mut reported = BTreeSet::new();
+        for required in packets {
+            let blocked =
+                tables.iter().find_map(|t| Some((t, t.blocking_chain(&required.packet, Unknown::Undecided)?)));
             let Some((table, chain)) = blocked else { continue };
-            if known.insert((need.who, need.what.clone())) {
-                let (cause, command) = remedy(table, chain, need.packet.path, &need.allow);
-                let is_one_of_many = need.allow.port.is_some() && self.peers.len() > 1;
+            if reported.insert((required.client, required.target.clone())) {
+                let (cause, command) = remedy(table, chain, required.packet.path, &required.allow);
+                let is_one_of_many = required.allow.port.is_some() && self.peers.len() > 1;
                 let run = if is_one_of_many { "run for each other node" } else { "run" };
-                found.entry((need.who, format!("{cause}; {run}: {command}"))).or_default().push(need.what.clone());
+                targets_by_cause
+                    .entry((required.client, format!("{cause}; {run}: {command}")))
+                    .or_default()
+                    .push(required.target.clone());
             }
         }
-        found
+        targets_by_cause
             .into_iter()
-            .map(|((who, reason), what)| format!("{who} cannot reach {}: {reason}", join_list(&what)))
+            .map(|((client, reason), target)| format!("{client} cannot reach {}: {reason}", join_list(&target)))
             .collect()
     }
 
     fn required_packets(&self) -> Vec<RequiredPacket<'_>> {
         let ranges = self.own_pod_cidrs.ranges().zip(self.pod_cidrs.ranges());
-        let of_pods = ranges.flat_map(|(own, all)| self.pod_packets(own, all));
-        of_pods.chain(self.peers.iter().flat_map(|peer| self.peer_packets(*peer))).collect()
+        let pod_packets = ranges.flat_map(|(node_cidr, cluster_cidr)| self.pod_packets(node_cidr, cluster_cidr));
+        pod_packets.chain(self.peers.iter().flat_map(|peer| self.peer_packets(*peer))).collect()
     }
 
-    /// Returns the packets that the pods in the node's range `own` need. `all` is the cluster's range.
-    fn pod_packets(&self, own: IpNet, all: IpNet) -> Vec<RequiredPacket<'_>> {
-        let [gateway, pod, other] = [1, 2, 3].map(|place| address_at(own, place));
-        let allow = AllowRule { range: all, port: None };
-        let need = |what: String, packet| RequiredPacket { who: "pods", what, packet, allow: allow.clone() };
+    /// Returns the packets that the pods in the node's range `node_cidr` need. `cluster_cidr` is the cluster's range.
+    fn pod_packets(&self, node_cidr: IpNet, cluster_cidr: IpNet) -> Vec<RequiredPacket<'_>> {
+        let [gateway, pod, other] = [1, 2, 3].map(|offset| address_at(node_cidr, offset));
+        let allow = AllowRule { range: cluster_cidr, port: None };
+        let required = |target: String, packet| RequiredPacket { client: "pods", target, packet, allow: allow.clone() };
         let local = |to, port| packet((PacketPath::Input, BRIDGE, ""), (pod, to), port);
-        let passed = |input, output, from, to| packet((PacketPath::Forward, input, output), (from, to), POD_PORT);
-        let mut needs = vec![need("pods of the same node".into(), passed(BRIDGE, BRIDGE, pod, other))];
-        if let Some(far) = self.remote_pod_address(own, all) {
-            let what = || "pods of other nodes".to_owned();
-            needs.push(need(what(), passed(BRIDGE, self.peer_link(), pod, far)));
-            needs.push(need(what(), passed(self.peer_link(), BRIDGE, far, pod)));
+        let forwarded = |input, output, from, to| packet((PacketPath::Forward, input, output), (from, to), POD_PORT);
+        let mut packets = vec![required("pods of the same node".into(), forwarded(BRIDGE, BRIDGE, pod, other))];
+        if let Some(remote_pod) = self.remote_pod_address(node_cidr, cluster_cidr) {
+            let target = || "pods of other nodes".to_owned();
+            packets.push(required(target(), forwarded(BRIDGE, self.peer_link(), pod, remote_pod)));
+            packets.push(required(target(), forwarded(self.peer_link(), BRIDGE, remote_pod, pod)));
         }
         for dns in self.dns.iter().filter(|dns| dns.is_ipv4() == pod.is_ipv4()) {
-            let what = || format!("the cluster's DNS ({dns})");
-            needs.extend(["udp", "tcp"].map(|protocol| need(what(), local(*dns, (protocol, DNS_PORT)))));
+            let target = || format!("the cluster's DNS ({dns})");
+            packets.extend(["udp", "tcp"].map(|protocol| required(target(), local(*dns, (protocol, DNS_PORT)))));
         }
         if let Some(port) = self.api_port.filter(|_| pod.is_ipv4() == self.address.is_ipv4()) {
             let packet = Packet { translated: true, ..local(self.address, ("tcp", port)) };
-            needs.push(need("the API on this node".into(), packet));
+            packets.push(required("the API on this node".into(), packet));
         }
         let probe = packet((PacketPath::Output, "", BRIDGE), (gateway, pod), POD_PORT);
-        needs.push(RequiredPacket { who: "probes", ..need("pods of this node".into(), probe) });
-        needs
+        packets.push(RequiredPacket { client: "probes", ..required("pods of this node".into(), probe) });
+        packets
     }
 
     /// Returns the packets that this node and another one exchange.
     fn peer_packets(&self, peer: IpAddr) -> Vec<RequiredPacket<'_>> {
-        let (own, link) = (self.address, self.link.as_str());
-        let mut needs = Vec::new();
+        let (node, link) = (self.address, self.link.as_str());
+        let mut packets = Vec::new();
         if self.backend == Backend::Vxlan {
             let port = ("udp", OVERLAY_PORT);
-            let (come, go) = ((PacketPath::Input, link, ""), (PacketPath::Output, "", link));
-            let [come, go] = [packet(come, (peer, own), port), packet(go, (own, peer), port)];
-            needs.push(peer_packet("other nodes", "the pod network of this node", peer, come));
-            needs.push(peer_packet("this node", "the pod network of other nodes", peer, go));
+            let (inbound, outbound) = ((PacketPath::Input, link, ""), (PacketPath::Output, "", link));
+            let [inbound, outbound] = [packet(inbound, (peer, node), port), packet(outbound, (node, peer), port)];
+            packets.push(peer_packet("other nodes", "the pod network of this node", peer, inbound));
+            packets.push(peer_packet("this node", "the pod network of other nodes", peer, outbound));
         }
-        needs.extend(self.api_packet(peer));
-        needs
+        packets.extend(self.api_packet(peer));
+        packets
     }
 
     /// Returns the packet with which another machine connects to the API on this one.
     fn api_packet(&self, peer: IpAddr) -> Option<RequiredPacket<'_>> {
-        let route = (PacketPath::Input, self.link.as_str(), "");
-        let packet = packet(route, (peer, self.address), ("tcp", self.api_port?));
+        let path = (PacketPath::Input, self.link.as_str(), "");
+        let packet = packet(path, (peer, self.address), ("tcp", self.api_port?));
         Some(peer_packet("other nodes", "the API on this node", peer, packet))
     }
 
@@ -138,31 +142,31 @@ impl RequiredTraffic {
     }
 
     /// Returns an example address of a pod on another node, if there are other nodes.
-    fn remote_pod_address(&self, own: IpNet, all: IpNet) -> Option<IpAddr> {
-        let ends = [address_at(all, 2), all.broadcast()];
-        ends.into_iter().find(|address| !own.contains(address) && !self.peers.is_empty())
+    fn remote_pod_address(&self, node_cidr: IpNet, cluster_cidr: IpNet) -> Option<IpAddr> {
+        let ends = [address_at(cluster_cidr, 2), cluster_cidr.broadcast()];
+        ends.into_iter().find(|address| !node_cidr.contains(address) && !self.peers.is_empty())
     }
 }
 
 /// Returns the need of a packet between this node and `peer`.
-fn peer_packet<'a>(who: &'static str, what: &str, peer: IpAddr, packet: Packet<'a>) -> RequiredPacket<'a> {
+fn peer_packet<'a>(client: &'static str, target: &str, peer: IpAddr, packet: Packet<'a>) -> RequiredPacket<'a> {
     let port = (packet.protocol, packet.port);
-    let what = format!("{what} ({} port {})", port.0.to_uppercase(), port.1);
-    RequiredPacket { who, what, packet, allow: AllowRule { range: peer.into(), port: Some(port) } }
+    let target = format!("{target} ({} port {})", port.0.to_uppercase(), port.1);
+    RequiredPacket { client, target, packet, allow: AllowRule { range: peer.into(), port: Some(port) } }
 }
 
 fn packet<'a>(
-    (route, input, output): (PacketPath, &'a str, &'a str),
+    (path, input, output): (PacketPath, &'a str, &'a str),
     (source, destination): (IpAddr, IpAddr),
     (protocol, port): (&'static str, u16),
 ) -> Packet<'a> {
-    Packet { path: route, input, output, source, destination, protocol, port, translated: false }
+    Packet { path, input, output, source, destination, protocol, port, translated: false }
 }
 
 /// Formats a list as `a, b and c`.
-fn join_list(all: &[String]) -> String {
-    match all {
+fn join_list(items: &[String]) -> String {
+    match items {
         [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
-        _ => all.concat(),
+        _ => items.concat(),
     }
 }

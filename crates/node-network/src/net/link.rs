@@ -59,10 +59,10 @@ pub struct VxlanConfig {
     pub mtu: u32,
 }
 
-pub(super) fn ignore_errors(result: Result<(), rtnetlink::Error>, fine: &[i32]) -> io::Result<()> {
+pub(super) fn ignore_errors(result: Result<(), rtnetlink::Error>, ignored_codes: &[i32]) -> io::Result<()> {
     match result {
         Ok(()) => Ok(()),
-        Err(rtnetlink::Error::NetlinkError(e)) if fine.contains(&e.raw_code().abs()) => Ok(()),
+        Err(rtnetlink::Error::NetlinkError(e)) if ignored_codes.contains(&e.raw_code().abs()) => Ok(()),
         Err(e) => Err(to_io(e)),
     }
 }
@@ -168,13 +168,13 @@ impl Links {
         mtu: u32,
     ) -> io::Result<()> {
         let (netns, bridge) = (std::fs::File::open(netns)?, self.get(bridge).await?.index);
-        let there = LinkUnspec::new_with_name(peer).mtu(mtu).setns_by_fd(netns.as_raw_fd()).build();
+        let peer_end = LinkUnspec::new_with_name(peer).mtu(mtu).setns_by_fd(netns.as_raw_fd()).build();
         let pair = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
             .name(name)
             .mtu(mtu)
             .controller(bridge)
             .up()
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(there)));
+            .set_info_data(InfoData::Veth(InfoVeth::Peer(peer_end)));
         self.handle.link().add(pair.build()).execute().await.map_err(to_io)
     }
 
@@ -182,32 +182,36 @@ impl Links {
     ///
     /// # Errors
     /// On a netlink failure.
-    pub async fn add_vxlan(&self, v: &VxlanConfig) -> io::Result<Link> {
-        let message = LinkVxlan::new(&v.name, v.vni)
-            .dev(v.device)
-            .port(v.port)
-            .local(v.local)
+    pub async fn add_vxlan(&self, config: &VxlanConfig) -> io::Result<Link> {
+        let message = LinkVxlan::new(&config.name, config.vni)
+            .dev(config.device)
+            .port(config.port)
+            .local(config.local)
             .learning(false)
-            .mtu(v.mtu)
-            .address(v.mac.to_vec())
+            .mtu(config.mtu)
+            .address(config.mac.to_vec())
             .up()
             .build();
         ignore_errors(self.handle.link().add(message).execute().await, &[EEXIST])?;
-        self.set_up(&v.name).await?;
-        self.get(&v.name).await
+        self.set_up(&config.name).await?;
+        self.get(&config.name).await
     }
 
     /// Returns true if a VXLAN device with exactly these settings exists.
     ///
     /// # Errors
     /// On a netlink failure.
-    pub async fn has_vxlan(&self, v: &VxlanConfig) -> io::Result<bool> {
-        let found = self.link_message(&v.name).await?;
+    pub async fn has_vxlan(&self, config: &VxlanConfig) -> io::Result<bool> {
+        let found = self.link_message(&config.name).await?;
         Ok(found.is_some_and(|m| {
             let link = to_link(&m);
-            let wanted =
-                [InfoVxlan::Id(v.vni), InfoVxlan::Link(v.device), InfoVxlan::Port(v.port), InfoVxlan::Local(v.local)];
-            (link.mac, link.mtu) == (v.mac, v.mtu) && wanted.iter().all(|w| vxlan_info(&m).contains(w))
+            let expected = [
+                InfoVxlan::Id(config.vni),
+                InfoVxlan::Link(config.device),
+                InfoVxlan::Port(config.port),
+                InfoVxlan::Local(config.local),
+            ];
+            (link.mac, link.mtu) == (config.mac, config.mtu) && expected.iter().all(|w| vxlan_info(&m).contains(w))
         }))
     }
 
@@ -314,9 +318,9 @@ impl Links {
             let mut get = RouteMessage::default();
             get.header.address_family = family;
             let all: Vec<_> = self.handle.route().get(get).execute().try_collect().await.map_err(to_io)?;
-            let made = all.iter().filter(|r| r.header.protocol == RouteProtocol::Static);
-            let through = made.filter(|r| r.attributes.contains(&RouteAttribute::Oif(index)));
-            found.extend(through.filter_map(destination));
+            let static_routes = all.iter().filter(|r| r.header.protocol == RouteProtocol::Static);
+            let via_device = static_routes.filter(|r| r.attributes.contains(&RouteAttribute::Oif(index)));
+            found.extend(via_device.filter_map(destination));
         }
         Ok(found)
     }
@@ -412,7 +416,8 @@ fn has_mac(n: &netlink_packet_route::neighbour::NeighbourMessage, mac: [u8; 6]) 
 /// Returns the settings of a VXLAN device. Empty for other links.
 fn vxlan_info(m: &LinkMessage) -> &[InfoVxlan] {
     let infos = m.attributes.iter().filter_map(|a| if let LinkAttribute::LinkInfo(i) = a { Some(i) } else { None });
-    let data = infos.flatten().find_map(|i| if let LinkInfo::Data(InfoData::Vxlan(v)) = i { Some(v) } else { None });
+    let data =
+        infos.flatten().find_map(|i| if let LinkInfo::Data(InfoData::Vxlan(config)) = i { Some(config) } else { None });
     data.map(Vec::as_slice).unwrap_or_default()
 }
 
@@ -480,14 +485,14 @@ mod tests {
                 mac,
                 mtu: 1400,
             };
-            let made = links.add_vxlan(&vxlan).await?;
+            let device = links.add_vxlan(&vxlan).await?;
             links.add_neighbour("vx0", "10.8.0.0".parse().unwrap(), mac).await?;
             links.add_fdb_entry("vx0", mac, "10.9.0.2".parse().unwrap()).await?;
             links.delete_route("10.8.0.0/24".parse().unwrap(), "br0").await?;
             links.delete_route("10.8.0.0/24".parse().unwrap(), "br0").await?;
             links.delete("v0").await?;
             links.delete("v0").await?;
-            Ok((made, links.find("v1").await?))
+            Ok((device, links.find("v1").await?))
         });
         netns::delete(&name).unwrap();
         let (vxlan, peer) = result.unwrap();

@@ -65,8 +65,8 @@ impl Socket {
     }
 
     /// Sends a request for an address family, or for all of them, with these attributes.
-    pub(crate) fn send(&self, kind: u16, flags: u16, of: Option<IpFamily>, attributes: &[u8]) -> io::Result<()> {
-        let family = match of {
+    pub(crate) fn send(&self, kind: u16, flags: u16, ip_family: Option<IpFamily>, attributes: &[u8]) -> io::Result<()> {
+        let family = match ip_family {
             None => AddressFamily::Unspec,
             Some(IpFamily::V4) => AddressFamily::Inet,
             Some(IpFamily::V6) => AddressFamily::Inet6,

@@ -48,10 +48,10 @@ pub fn create(name: &str) -> io::Result<()> {
 fn make_shared(dir: &Path) -> io::Result<()> {
     let lock = std::fs::File::open(dir)?;
     lock.lock()?;
-    let shared = || mount(None::<&str>, dir, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
-    if shared() == Err(Errno::EINVAL) {
+    let set_shared = || mount(None::<&str>, dir, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
+    if set_shared() == Err(Errno::EINVAL) {
         mount(Some(dir), dir, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
-        shared()?;
+        set_shared()?;
     }
     Ok(())
 }
@@ -130,10 +130,10 @@ mod tests {
         let name = format!("kybern-ut-{}", std::process::id());
         create(&name).unwrap();
         create(&name).unwrap();
-        let own = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
+        let original = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
         let inside = run_in(&path(&name), || std::fs::read_link("/proc/thread-self/ns/net")).unwrap();
-        assert_ne!(own, inside);
-        assert_eq!(own, std::fs::read_link("/proc/thread-self/ns/net").unwrap());
+        assert_ne!(original, inside);
+        assert_eq!(original, std::fs::read_link("/proc/thread-self/ns/net").unwrap());
         delete(&name).unwrap();
         assert!(!exists(&name) && !path(&name).exists());
         delete(&name).unwrap();
@@ -142,11 +142,11 @@ mod tests {
     #[test]
     fn a_namespace_can_be_removed_after_ip_netns_add() {
         let ip = |verb: &str| {
-            let done = std::process::Command::new("ip").args(["netns", verb, "theirs"]).status()?;
-            if done.success() { Ok(()) } else { Err(io::Error::other(format!("ip netns {verb}"))) }
+            let status = std::process::Command::new("ip").args(["netns", verb, "theirs"]).status()?;
+            if status.success() { Ok(()) } else { Err(io::Error::other(format!("ip netns {verb}"))) }
         };
         std::fs::create_dir_all(NETNS_DIR).unwrap();
-        let tried = run_on_thread(move || {
+        let result = run_on_thread(move || {
             // A mount namespace represents a machine without network namespaces.
             unshare(CloneFlags::CLONE_NEWNS)?;
             mount(None::<&str>, "/", None::<&str>, MsFlags::MS_PRIVATE | MsFlags::MS_REC, None::<&str>)?;
@@ -156,6 +156,6 @@ mod tests {
             delete("ours")?;
             ip("delete")
         });
-        tried.unwrap();
+        result.unwrap();
     }
 }

@@ -35,9 +35,9 @@ impl Links {
         message.attributes = vec![TcAttribute::Kind("tbf".into()), TcAttribute::Options(tbf_options(bits / 8))];
         let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewQueueDiscipline(message));
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
-        let mut answers = self.handle.clone().request(request).map_err(to_io)?;
-        while let Some(answer) = answers.next().await {
-            if let NetlinkPayload::Error(e) = answer.payload {
+        let mut responses = self.handle.clone().request(request).map_err(to_io)?;
+        while let Some(response) = responses.next().await {
+            if let NetlinkPayload::Error(e) = response.payload {
                 let text = format!("cannot limit bandwidth; the kernel module sch_tbf may be missing: {}", e.to_io());
                 return Err(io::Error::other(text));
             }
@@ -48,20 +48,20 @@ impl Links {
 
 /// Returns the filter's options for a rate in bytes per second.
 fn tbf_options(rate: u64) -> Vec<TcOption> {
-    let short = |n: u64| u32::try_from(n).unwrap_or(u32::MAX).to_ne_bytes();
+    let u32_bytes = |n: u64| u32::try_from(n).unwrap_or(u32::MAX).to_ne_bytes();
     let burst = (rate / BURSTS_PER_SECOND).max(MIN_BURST);
     // The kernel's `tc_tbf_qopt`: the rate, no peak rate, the queue limit in bytes, and two numbers that are derived
     // from the others. Each rate begins with the link layer.
     let mut parameters = vec![0, TC_LINKLAYER_ETHERNET, 0, 0, 0, 0, 0, 0];
-    parameters.extend(short(rate));
+    parameters.extend(u32_bytes(rate));
     parameters.extend([0; 12]);
-    parameters.extend(short(2 * burst));
+    parameters.extend(u32_bytes(2 * burst));
     parameters.extend([0; 8]);
     let option = |kind, value| TcOption::Other(DefaultNla::new(kind, value));
     vec![
         option(TCA_TBF_PARMS, parameters),
         option(TCA_TBF_RATE64, rate.to_ne_bytes().to_vec()),
-        option(TCA_TBF_BURST, short(burst).to_vec()),
+        option(TCA_TBF_BURST, u32_bytes(burst).to_vec()),
     ]
 }
 
@@ -75,17 +75,17 @@ mod tests {
     /// Compares with the output of `tc`.
     #[test]
     fn a_link_has_a_rate_limit() {
-        let lab = TestNetwork::new("shape", &["one"]);
-        lab.run_ip("one", "link add v0 type veth peer name v1");
-        let limited = netns::run_in_async(&netns::path(&lab.namespace("one")), || async {
+        let test_network = TestNetwork::new("shape", &["one"]);
+        test_network.run_ip("one", "link add v0 type veth peer name v1");
+        let output = netns::run_in_async(&netns::path(&test_network.namespace("one")), || async {
             let links = Links::open()?;
             links.set_rate_limit("v1", 0).await?;
             links.set_rate_limit("v0", 80_000_000_000).await?;
             links.set_rate_limit("v0", 8_000_000).await?;
             Command::new("tc").args(["qdisc", "show"]).output()
         });
-        let shown = String::from_utf8(limited.unwrap().stdout).unwrap();
-        assert!(shown.contains("tbf") && shown.contains("dev v0 root") && !shown.contains("dev v1"), "{shown}");
-        assert!(shown.contains("rate 8Mbit burst 72Kb"), "{shown}");
+        let qdiscs = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert!(qdiscs.contains("tbf") && qdiscs.contains("dev v0 root") && !qdiscs.contains("dev v1"), "{qdiscs}");
+        assert!(qdiscs.contains("rate 8Mbit burst 72Kb"), "{qdiscs}");
     }
 }

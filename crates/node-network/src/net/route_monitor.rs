@@ -29,9 +29,10 @@ impl RouteMonitor {
     /// Subscribes to the notifications. Must run inside a tokio runtime.
     pub(crate) fn open() -> io::Result<Self> {
         use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Route, Link};
-        let (connection, _, news) = rtnetlink::new_multicast_connection(&[Link, Ipv4Ifaddr, Ipv4Route, Ipv6Route])?;
+        let (connection, _, notifications) =
+            rtnetlink::new_multicast_connection(&[Link, Ipv4Ifaddr, Ipv4Route, Ipv6Route])?;
         tokio::spawn(connection);
-        Ok(Self(news))
+        Ok(Self(notifications))
     }
 
     /// Waits for the next notification. Safe to cancel: nothing is lost.

@@ -18,11 +18,11 @@ impl Links {
     /// On a netlink failure.
     pub async fn set_temporary_address(&self, link: u32, address: IpAddr, seconds: u32) -> io::Result<()> {
         let mut request = self.handle.address().add(link, address, IpNet::from(address).prefix_len()).replace();
-        let mut stay = CacheInfo::default();
+        let mut lifetime = CacheInfo::default();
         // An IPv6 address without a preferred lifetime is not chosen as a source.
-        (stay.ifa_valid, stay.ifa_preferred) = (seconds, 0);
+        (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, 0);
         let attributes = &mut request.message_mut().attributes;
-        attributes.push(AddressAttribute::CacheInfo(stay));
+        attributes.push(AddressAttribute::CacheInfo(lifetime));
         if address.is_ipv6() {
             // The previous owner may still have the address, so duplicate address detection would fail.
             attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
@@ -51,11 +51,11 @@ impl Links {
         let found = self.handle.address().get().set_link_index_filter(link).execute();
         let found: Vec<_> = found.try_collect().await.map_err(to_io)?;
         let network = |message: &netlink_packet_route::address::AddressMessage| {
-            let own = message.attributes.iter().find_map(|a| match a {
+            let ip = message.attributes.iter().find_map(|a| match a {
                 AddressAttribute::Address(address) => Some(*address),
                 _ => None,
             });
-            IpNet::new(own?, message.header.prefix_len).ok()
+            IpNet::new(ip?, message.header.prefix_len).ok()
         };
         Ok(found.iter().filter_map(network).collect())
     }

@@ -17,56 +17,56 @@ pub(crate) struct TestNetwork {
 }
 
 impl TestNetwork {
-    pub(crate) fn new(name: &str, parts: &'static [&'static str]) -> Self {
+    pub(crate) fn new(name: &str, hosts: &'static [&'static str]) -> Self {
         let number = NETWORKS.fetch_add(1, Ordering::Relaxed);
-        let lab = Self { name: format!("kybern-{name}-{}-{number}", std::process::id()), namespaces: parts };
-        for part in parts {
-            netns::create(&lab.namespace(part)).unwrap();
-            lab.run_ip(part, "link set lo up");
+        let network = Self { name: format!("kybern-{name}-{}-{number}", std::process::id()), namespaces: hosts };
+        for host in hosts {
+            netns::create(&network.namespace(host)).unwrap();
+            network.run_ip(host, "link set lo up");
         }
-        lab
+        network
     }
 
     /// Returns the name of a part's namespace.
-    pub(crate) fn namespace(&self, part: &str) -> String {
-        format!("{}-{part}", self.name)
+    pub(crate) fn namespace(&self, host: &str) -> String {
+        format!("{}-{host}", self.name)
     }
 
     pub(crate) fn run<T: Send + 'static>(
         &self,
-        part: &str,
+        host: &str,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        netns::run_in(&netns::path(&self.namespace(part)), work)
+        netns::run_in(&netns::path(&self.namespace(host)), work)
     }
 
     /// Runs `ip` in a part's namespace.
-    pub(crate) fn run_ip(&self, part: &str, line: &str) {
+    pub(crate) fn run_ip(&self, host: &str, line: &str) {
         let line = line.to_owned();
-        let ran = self.run(part, move || {
+        let result = self.run(host, move || {
             let out = Command::new("ip").args(line.split(' ')).output()?;
-            let said = String::from_utf8_lossy(&out.stderr).into_owned();
-            if out.status.success() { Ok(()) } else { Err(io::Error::other(format!("ip {line}: {said}"))) }
+            let stderr = String::from_utf8_lossy(&out.stderr).into_owned();
+            if out.status.success() { Ok(()) } else { Err(io::Error::other(format!("ip {line}: {stderr}"))) }
         });
-        ran.unwrap();
+        result.unwrap();
     }
 
     /// Enables forwarding, and applies the packet rules to bridged packets.
-    pub(crate) fn enable_forwarding(&self, part: &str) {
+    pub(crate) fn enable_forwarding(&self, host: &str) {
         let set = || {
             std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
             std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "1")
         };
-        self.run(part, set).unwrap();
+        self.run(host, set).unwrap();
     }
 
     /// Connects a part's `eth0` (with this address) to a link of another part.
-    pub(crate) fn connect(&self, part: &str, address: &str, to: &str, link: &str) {
-        let peer = self.namespace(part);
+    pub(crate) fn connect(&self, host: &str, address: &str, to: &str, link: &str) {
+        let peer = self.namespace(host);
         self.run_ip(to, &format!("link add {link} type veth peer name eth0 netns {peer}"));
         self.run_ip(to, &format!("link set {link} up"));
-        self.run_ip(part, &format!("addr add {address} dev eth0"));
-        self.run_ip(part, "link set eth0 up");
+        self.run_ip(host, &format!("addr add {address} dev eth0"));
+        self.run_ip(host, "link set eth0 up");
     }
 
     /// Returns true if a TCP connection can be established from this part.
@@ -77,8 +77,8 @@ impl TestNetwork {
 
 impl Drop for TestNetwork {
     fn drop(&mut self) {
-        for part in self.namespaces {
-            netns::delete(&self.namespace(part)).unwrap();
+        for host in self.namespaces {
+            netns::delete(&self.namespace(host)).unwrap();
         }
     }
 }

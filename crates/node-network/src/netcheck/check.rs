@@ -54,9 +54,9 @@ impl NetworkCheck {
 
     /// Runs the check in a namespace. Returns the problem, or None.
     pub(super) async fn run_in(self, netns: PathBuf) -> Option<String> {
-        let called = tokio::task::spawn_blocking(move || netns::run_in(&netns, move || Ok(self.run())));
-        match called.await.map_err(io::Error::other) {
-            Ok(Ok(wrong)) => wrong,
+        let task = tokio::task::spawn_blocking(move || netns::run_in(&netns, move || Ok(self.run())));
+        match task.await.map_err(io::Error::other) {
+            Ok(Ok(problem)) => problem,
             Ok(Err(e)) | Err(e) => Some(e.to_string()),
         }
     }
@@ -76,21 +76,21 @@ impl NetworkCheck {
 
     fn check_tcp(&self) -> Result<(), String> {
         let mut stream = self.connect()?;
-        let mut page = Vec::new();
-        let read = stream.set_read_timeout(Some(TIMEOUT)).and_then(|()| stream.read_to_end(&mut page));
+        let mut payload = Vec::new();
+        let read = stream.set_read_timeout(Some(TIMEOUT)).and_then(|()| stream.read_to_end(&mut payload));
         match read {
-            Ok(_) if page.len() == TCP_PAYLOAD_LEN && page.starts_with(&greeting(&self.name)) => Ok(()),
+            Ok(_) if payload.len() == TCP_PAYLOAD_LEN && payload.starts_with(&greeting(&self.name)) => Ok(()),
             Ok(_) => Err("TCP: another host answers".into()),
             Err(e) if is_timeout(&e) => {
-                Err(format!("TCP: received only {} of {TCP_PAYLOAD_LEN} bytes; check the MTU", page.len()))
+                Err(format!("TCP: received only {} of {TCP_PAYLOAD_LEN} bytes; check the MTU", payload.len()))
             }
             Err(e) => Err(describe_error("TCP", &e)),
         }
     }
 
     fn check_udp(&self) -> Result<(), String> {
-        let answer = query_udp(self.to, b"who?").map_err(|e| describe_error("UDP", &e))?;
-        if answer == greeting(&self.name) { Ok(()) } else { Err("UDP: another host answers".into()) }
+        let response = query_udp(self.to, b"who?").map_err(|e| describe_error("UDP", &e))?;
+        if response == greeting(&self.name) { Ok(()) } else { Err("UDP: another host answers".into()) }
     }
 
     fn check_dns(&self) -> Result<(), String> {
@@ -99,10 +99,10 @@ impl NetworkCheck {
         query.metadata.recursion_desired = true;
         query.add_query(Query::query(name, RecordType::A));
         let query = query.to_vec().map_err(|e| e.to_string())?;
-        let answer = query_udp(self.to, &query).map_err(|e| describe_error("DNS", &e))?;
-        let answer = Message::from_vec(&answer).map_err(|e| format!("DNS: {e}"))?;
-        match answer.metadata.response_code {
-            ResponseCode::NoError if !answer.answers.is_empty() => Ok(()),
+        let response = query_udp(self.to, &query).map_err(|e| describe_error("DNS", &e))?;
+        let response = Message::from_vec(&response).map_err(|e| format!("DNS: {e}"))?;
+        match response.metadata.response_code {
+            ResponseCode::NoError if !response.answers.is_empty() => Ok(()),
             ResponseCode::NoError => Err("DNS: the name has no address".into()),
             code => Err(format!("DNS: {code}")),
         }
@@ -135,10 +135,10 @@ fn query_udp(to: SocketAddr, text: &[u8]) -> io::Result<Vec<u8>> {
     socket.connect(to)?;
     socket.set_read_timeout(Some(TIMEOUT / 2))?;
     let mut buffer = [0; 2048];
-    for tried in 1.. {
+    for attempt in 1.. {
         socket.send(text)?;
         match socket.recv(&mut buffer) {
-            Err(e) if is_timeout(&e) && tried < MAX_ATTEMPTS => {}
+            Err(e) if is_timeout(&e) && attempt < MAX_ATTEMPTS => {}
             other => return other.map(|n| buffer[..n].to_vec()),
         }
     }
@@ -156,23 +156,23 @@ impl Responder {
         let bound = tokio::task::spawn_blocking(move || bind(&netns, (address, PORT).into()));
         let (tcp, udp) = bound.await.map_err(io::Error::other)??;
         let (tcp, udp) = (tokio::net::TcpListener::from_std(tcp)?, tokio::net::UdpSocket::from_std(udp)?);
-        let word = greeting(node);
-        let mut page = word.clone();
-        page.resize(TCP_PAYLOAD_LEN, b'.');
-        let pages = async move {
+        let udp_reply = greeting(node);
+        let mut payload = udp_reply.clone();
+        payload.resize(TCP_PAYLOAD_LEN, b'.');
+        let serve_tcp = async move {
             while let Ok((mut stream, _)) = tcp.accept().await {
-                let page = page.clone();
-                tokio::spawn(async move { tokio::time::timeout(TIMEOUT, stream.write_all(&page)).await });
+                let payload = payload.clone();
+                tokio::spawn(async move { tokio::time::timeout(TIMEOUT, stream.write_all(&payload)).await });
             }
         };
-        let words = async move {
+        let serve_udp = async move {
             let mut buffer = [0; 64];
             // If the answer does not arrive, the other side reports it.
             while let Ok((_, from)) = udp.recv_from(&mut buffer).await {
-                udp.send_to(&word, from).await.ok();
+                udp.send_to(&udp_reply, from).await.ok();
             }
         };
-        Ok(Self { _tasks: [tokio::spawn(pages), tokio::spawn(words)].map(AbortOnDropHandle::new) })
+        Ok(Self { _tasks: [tokio::spawn(serve_tcp), tokio::spawn(serve_udp)].map(AbortOnDropHandle::new) })
     }
 }
 

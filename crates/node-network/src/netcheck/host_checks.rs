@@ -6,18 +6,18 @@ use std::io::ErrorKind::NotFound;
 
 /// Returns the problems, each in one line with the failed action, the cause and the remedy.
 pub(super) async fn find_problems(traffic: &RequiredTraffic) -> Vec<String> {
-    let unmet = kernel::wrong_sysctls(traffic.pod_cidrs.v6.is_some());
-    let setting = |(name, value): (&str, &str)| {
+    let wrong_sysctls = kernel::wrong_sysctls(traffic.pod_cidrs.v6.is_some());
+    let describe = |(name, value): (&str, &str)| {
         let module = if name.contains("bridge") { "modprobe br_netfilter && " } else { "" };
         format!("the kernel may drop pods' packets: {name} is not {value}; run: {module}sysctl -w {name}={value}")
     };
-    let mut wrong: Vec<String> = unmet.map(setting).collect();
+    let mut problems: Vec<String> = wrong_sysctls.map(describe).collect();
     match firewall::list_tables().await {
-        Ok(tables) => wrong.extend(traffic.report_blocked(&tables)),
+        Ok(tables) => problems.extend(traffic.report_blocked(&tables)),
         Err(e) => {
             let remedy = if e.kind() == NotFound { "; install the Debian package nftables" } else { "" };
-            wrong.push(format!("cannot check the firewalls: nft: {e}{remedy}"));
+            problems.push(format!("cannot check the firewalls: nft: {e}{remedy}"));
         }
     }
-    wrong
+    problems
 }

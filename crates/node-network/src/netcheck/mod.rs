@@ -87,20 +87,20 @@ impl NetCheck {
         match verb {
             "begin" => {
                 let addresses = self.create_namespace().await.map_err(failed)?;
-                let wrong = match self.required_traffic(peers(query)).await {
+                let problems = match self.required_traffic(peers(query)).await {
                     Ok(traffic) => host_checks::find_problems(&traffic).await,
                     Err(e) => vec![format!("cannot check the firewalls: {e}")],
                 };
-                Ok(json!({ "addresses": addresses, "port": PORT, "dns": dns, "domain": domain, "wrong": wrong }))
+                Ok(json!({ "addresses": addresses, "port": PORT, "dns": dns, "domain": domain, "wrong": problems }))
             }
             "call" => {
-                let calls =
+                let checks =
                     parse_checks(query).ok_or_else(|| Status::bad_request("the checks are invalid or too many"))?;
-                Ok(self.run_checks(calls).await.into())
+                Ok(self.run_checks(checks).await.into())
             }
             "end" => {
-                let mut place = self.namespace.lock().await;
-                if place.take().is_some() {
+                let mut namespace = self.namespace.lock().await;
+                if namespace.take().is_some() {
                     self.remove_namespace().await.map_err(failed)?;
                 }
                 Ok(json!({}))
@@ -129,26 +129,26 @@ impl NetCheck {
     }
 
     async fn create_namespace(self: &Arc<Self>) -> io::Result<Vec<IpAddr>> {
-        let mut place = self.namespace.lock().await;
-        if let Some(place) = place.as_mut() {
-            place._expiry = self.schedule_removal();
-            return Ok(place.addresses.clone());
+        let mut namespace = self.namespace.lock().await;
+        if let Some(namespace) = namespace.as_mut() {
+            namespace._expiry = self.schedule_removal();
+            return Ok(namespace.addresses.clone());
         }
         let (conf, name) = (cni::read_installed(&self.config.plugin_dirs)?, self.netns());
         let path = netns::path(&name);
-        let wired = tokio::task::spawn_blocking(move || {
+        let attached = tokio::task::spawn_blocking(move || {
             netns::create(&name)?;
             let address = cni::attach(&conf, CONTAINER, &netns::path(&name), ipam::NODE_PSEUDO_POD)?;
-            io::Result::Ok(conf.addresses(address).map(|own| own.addr()).collect::<Vec<_>>())
+            io::Result::Ok(conf.addresses(address).map(|cidr| cidr.addr()).collect::<Vec<_>>())
         });
-        let addresses = wired.await.map_err(io::Error::other)??;
-        let mut answering = Vec::new();
+        let addresses = attached.await.map_err(io::Error::other)??;
+        let mut responders = Vec::new();
         for address in &addresses {
-            answering.push(Responder::start(path.clone(), *address, &self.config.node).await?);
+            responders.push(Responder::start(path.clone(), *address, &self.config.node).await?);
         }
-        *place = Some(CheckNamespace {
+        *namespace = Some(CheckNamespace {
             addresses: addresses.clone(),
-            _responders: answering,
+            _responders: responders,
             _expiry: self.schedule_removal(),
         });
         Ok(addresses)
@@ -159,11 +159,11 @@ impl NetCheck {
     /// # Errors
     /// When the namespace cannot be removed.
     pub(crate) async fn remove_leftovers(&self) -> io::Result<()> {
-        let place = self.namespace.lock().await;
+        let namespace = self.namespace.lock().await;
         let conf = cni::read_installed(&self.config.plugin_dirs)?;
         // The first pod or check creates the directory.
-        let held = ipam::allocations(&ipam::store_dir(&conf.data_dir)).unwrap_or_default();
-        if place.is_none() && held.values().any(|holder| holder.pod == ipam::NODE_PSEUDO_POD) {
+        let allocations = ipam::allocations(&ipam::store_dir(&conf.data_dir)).unwrap_or_default();
+        if namespace.is_none() && allocations.values().any(|allocation| allocation.pod == ipam::NODE_PSEUDO_POD) {
             self.remove_namespace().await?;
         }
         Ok(())
@@ -182,30 +182,30 @@ impl NetCheck {
 
     async fn remove_namespace(&self) -> io::Result<()> {
         let (conf, name) = (cni::read_installed(&self.config.plugin_dirs)?, self.netns());
-        let cleared = tokio::task::spawn_blocking(move || {
+        let removal = tokio::task::spawn_blocking(move || {
             cni::detach(&conf, CONTAINER)?;
             netns::delete(&name)
         });
-        cleared.await.map_err(io::Error::other)?
+        removal.await.map_err(io::Error::other)?
     }
 
     /// Returns the problem of each check. Null means that it passed.
-    async fn run_checks(&self, calls: Vec<NetworkCheck>) -> Vec<Value> {
+    async fn run_checks(&self, checks: Vec<NetworkCheck>) -> Vec<Value> {
         let path: PathBuf = netns::path(&self.netns());
-        let made = stream::iter(calls).map(|call| call.run_in(path.clone()));
-        made.buffered(MAX_CONCURRENT).map(Value::from).collect().await
+        let results = stream::iter(checks).map(|check| check.run_in(path.clone()));
+        results.buffered(MAX_CONCURRENT).map(Value::from).collect().await
     }
 }
 
 fn peers(query: &str) -> impl Iterator<Item = IpAddr> {
-    let named = form_urlencoded::parse(query.as_bytes()).filter(|(key, _)| key == "peer");
-    named.filter_map(|(_, peer)| peer.parse().ok())
+    let params = form_urlencoded::parse(query.as_bytes()).filter(|(key, _)| key == "peer");
+    params.filter_map(|(_, peer)| peer.parse().ok())
 }
 
 fn parse_checks(query: &str) -> Option<Vec<NetworkCheck>> {
-    let asked = form_urlencoded::parse(query.as_bytes()).filter(|(key, _)| key == "check");
-    let calls = asked.map(|(_, text)| NetworkCheck::parse(&text)).collect::<Option<Vec<_>>>()?;
-    (calls.len() <= MAX_CHECKS).then_some(calls)
+    let params = form_urlencoded::parse(query.as_bytes()).filter(|(key, _)| key == "check");
+    let checks = params.map(|(_, text)| NetworkCheck::parse(&text)).collect::<Option<Vec<_>>>()?;
+    (checks.len() <= MAX_CHECKS).then_some(checks)
 }
 
 #[cfg(test)]

@@ -26,8 +26,8 @@ fn paths(dir: &Path) -> PluginDirs {
 #[test]
 fn checks_are_parsed() {
     assert_eq!(parse_checks("check=pod,n2,10.42.1.7:10999&x=y&check=dns,a.b.,10.43.0.10:53").unwrap().len(), 2);
-    for wrong in ["check=pod,n2", "check=pod,n2,nowhere", "check=all,n2,10.42.1.7:1"] {
-        assert!(parse_checks(wrong).is_none(), "{wrong}");
+    for invalid in ["check=pod,n2", "check=pod,n2,nowhere", "check=all,n2,10.42.1.7:1"] {
+        assert!(parse_checks(invalid).is_none(), "{invalid}");
     }
 }
 
@@ -49,19 +49,23 @@ fn install_plugin(dir: &Path) -> io::Result<()> {
 async fn scenario(dir: PathBuf, node: String) -> io::Result<(Vec<Value>, Vec<Value>, bool)> {
     install_plugin(&dir)?;
     let check = NetCheck::new(config(&node, paths(&dir)));
-    let ask = async |verb: &str, query: &str| check.handle_request(verb, query).await.map_err(io::Error::other);
-    let begun = ask("begin", "").await?;
-    assert_eq!(ask("begin", "").await?["addresses"], begun["addresses"], "a second begin keeps the namespace");
-    let [address, six] = [0, 1].map(|i| begun["addresses"][i].as_str().unwrap_or_default().to_owned());
-    let own = format!(
-        "check=pod,{node},{address}:{PORT}&check=pod,other,{address}:{PORT}&check=port,x,{address}:9&check=pod,{node},[{six}]:{PORT}"
+    let request = async |verb: &str, query: &str| check.handle_request(verb, query).await.map_err(io::Error::other);
+    let begin_response = request("begin", "").await?;
+    assert_eq!(
+        request("begin", "").await?["addresses"],
+        begin_response["addresses"],
+        "a second begin keeps the namespace"
     );
-    let found = ask("call", &own).await?;
-    ask("end", "").await?;
-    let gone = ask("call", "check=port,x,10.42.8.1:9").await?;
-    let left = netns::exists(&format!("kybern-check-{node}")) || dir.join("addresses").join(&address).exists();
+    let [address, ipv6] = [0, 1].map(|i| begin_response["addresses"][i].as_str().unwrap_or_default().to_owned());
+    let checks = format!(
+        "check=pod,{node},{address}:{PORT}&check=pod,other,{address}:{PORT}&check=port,x,{address}:9&check=pod,{node},[{ipv6}]:{PORT}"
+    );
+    let results = request("call", &checks).await?;
+    request("end", "").await?;
+    let results_after_end = request("call", "check=port,x,10.42.8.1:9").await?;
+    let has_leftovers = netns::exists(&format!("kybern-check-{node}")) || dir.join("addresses").join(&address).exists();
     let list = |v: Value| v.as_array().cloned().unwrap_or_default();
-    Ok((list(found), list(gone), left))
+    Ok((list(results), list(results_after_end), has_leftovers))
 }
 
 #[test]
@@ -72,9 +76,9 @@ fn a_namespace_answers_checks_and_is_removed() {
     let (path, name) = (dir.path().to_owned(), node.clone());
     let outcome = netns::run_in_async(&netns::path(&node), || scenario(path, name));
     netns::delete(&node).unwrap();
-    let (found, gone, left) = outcome.unwrap();
-    assert_eq!(found, [Value::Null, "TCP: another host answers".into(), "TCP: refused".into(), Value::Null]);
-    assert!(gone[0].is_string() && !left, "{gone:?}");
+    let (results, results_after_end, has_leftovers) = outcome.unwrap();
+    assert_eq!(results, [Value::Null, "TCP: another host answers".into(), "TCP: refused".into(), Value::Null]);
+    assert!(results_after_end[0].is_string() && !has_leftovers, "{results_after_end:?}");
 }
 
 #[test]
@@ -88,12 +92,12 @@ fn the_next_agent_removes_the_namespace_of_an_interrupted_check() {
         let [killed, next] = [0, 1].map(|_| NetCheck::new(config(&name, paths(&path))));
         next.remove_leftovers().await?;
         killed.handle_request("begin", "").await.map_err(io::Error::other)?;
-        let held = || ipam::allocations(&ipam::store_dir(&path)).map(|held| held.len());
-        let before = held()?;
+        let allocations = || ipam::allocations(&ipam::store_dir(&path)).map(|allocations| allocations.len());
+        let before = allocations()?;
         killed.remove_leftovers().await?;
-        let during = held()?;
+        let during = allocations()?;
         next.remove_leftovers().await?;
-        Ok((before, during, held()?, netns::exists(&next.netns())))
+        Ok((before, during, allocations()?, netns::exists(&next.netns())))
     });
     netns::delete(&node).unwrap();
     assert_eq!(outcome.unwrap(), (1, 1, 0, false));
@@ -112,26 +116,26 @@ fn a_blocking_firewall_is_reported_with_a_working_remedy() {
         ..config(&node, paths(dir.path()))
     });
     let outcome = netns::run_in_async(&netns::path(&node), || async move {
-        let run = |line: &str| Command::new("sh").args(["-ec", line]).status().map(|done| assert!(done.success()));
+        let run = |line: &str| Command::new("sh").args(["-ec", line]).status().map(|status| assert!(status.success()));
         run("ip link set lo up; ip link add eth0 up type bridge; ip addr add 10.0.0.2/24 dev eth0")?;
         run("nft 'table inet mine { chain in { type filter hook input priority 0; policy drop; iif lo accept; }; }'")?;
-        let mut seen = Vec::new();
+        let mut reports = Vec::new();
         for _ in 0..2 {
             let blocked = host_checks::find_problems(&check.required_traffic(peers("peer=10.0.0.3")).await?).await;
-            let blocked: Vec<String> = blocked.into_iter().filter(|wrong| wrong.contains("cannot reach")).collect();
-            for (_, remedy) in blocked.iter().filter_map(|wrong| wrong.split_once("; run: ")) {
+            let blocked: Vec<String> = blocked.into_iter().filter(|problem| problem.contains("cannot reach")).collect();
+            for (_, remedy) in blocked.iter().filter_map(|problem| problem.split_once("; run: ")) {
                 run(remedy)?;
             }
-            seen.push(blocked);
+            reports.push(blocked);
         }
-        Ok(seen)
+        Ok(reports)
     });
     netns::delete(&node).unwrap();
-    let seen = outcome.unwrap();
+    let reports = outcome.unwrap();
     let network = "the pod network of this node (UDP port 8472)";
     let chain = "nftables blocks it in the chain inet mine in; run: nft insert rule inet mine in ip saddr";
     assert_eq!(
-        seen,
+        reports,
         [
             vec![
                 format!("other nodes cannot reach {network}: {chain} 10.0.0.3 udp dport 8472 accept"),

@@ -72,31 +72,31 @@ pub(super) fn source_set(family: IpFamily) -> &'static str {
 }
 
 /// Returns the name of an empty chain that identifies the version and the podCIDRs.
-pub(super) fn version_chain(own: ClusterCidrs) -> String {
-    format!("form-{FORMAT_VERSION}-{own}").replace(['.', '/', ',', ':'], "-")
+pub(super) fn version_chain(pod_cidrs: ClusterCidrs) -> String {
+    format!("form-{FORMAT_VERSION}-{pod_cidrs}").replace(['.', '/', ',', ':'], "-")
 }
 
 /// Returns the base rules for the node's podCIDRs, which deny all traffic and replace existing tables. `filtered` is
 /// true if the kernel applies the rules to bridged packets.
-pub(super) fn default_deny_rules(own: ClusterCidrs, filtered: bool) -> String {
+pub(super) fn default_deny_rules(pod_cidrs: ClusterCidrs, filtered: bool) -> String {
     let mut out = String::new();
-    let families = own.ranges().map(|r| IpFamily::of(r.addr()));
+    let families = pod_cidrs.ranges().map(|r| IpFamily::of(r.addr()));
     for table in families.map(IpFamily::table_family).chain(["bridge"]) {
         let _ = writeln!(out, "table {table} {TABLE}\ndelete table {table} {TABLE}");
     }
-    out.extend(own.ranges().map(|range| family_table(&version_chain(own), range)));
-    out + &bridge_table(own.v6.is_some(), filtered)
+    out.extend(pod_cidrs.ranges().map(|range| family_table(&version_chain(pod_cidrs), range)));
+    out + &bridge_table(pod_cidrs.v6.is_some(), filtered)
 }
 
-fn family_table(stamp: &str, own: IpNet) -> String {
-    let family = IpFamily::of(own.addr());
-    let (t, of, began, answers) =
+fn family_table(version_chain: &str, pod_cidrs: IpNet) -> String {
+    let family = IpFamily::of(pod_cidrs.addr());
+    let (t, address_type, client, server) =
         (family.table_family(), family.address_type(), client_address(family), server_address(family));
     let mut out = format!(
         "table {t} {TABLE} {{\n\
-         \x20 chain {stamp} {{ }}\n\
-         \x20 map ingress {{ type {of} : verdict; }}\n\
-         \x20 map egress {{ type {of} : verdict; }}\n\
+         \x20 chain {version_chain} {{ }}\n\
+         \x20 map ingress {{ type {address_type} : verdict; }}\n\
+         \x20 map egress {{ type {address_type} : verdict; }}\n\
          \x20 set judged {{ type mark; }}\n\
          \x20 chain passed {{ }}\n",
     );
@@ -112,11 +112,11 @@ fn family_table(stamp: &str, own: IpNet) -> String {
             out,
             "  chain {map}-door {{ type filter hook forward priority {priority};\n\
              {neighbours}\
-             \x20   ct state invalid,untracked {t} saddr {own} drop\n\
-             \x20   ct state invalid,untracked {t} daddr {own} drop\n\
+             \x20   ct state invalid,untracked {t} saddr {pod_cidrs} drop\n\
+             \x20   ct state invalid,untracked {t} daddr {pod_cidrs} drop\n\
              \x20   ct state invalid,untracked accept\n\
              \x20   ct mark @judged accept\n\
-             \x20   {side} != {own} accept\n\
+             \x20   {side} != {pod_cidrs} accept\n\
              \x20   {side} vmap @{map}\n\
              \x20   drop\n  }}\n"
         );
@@ -126,8 +126,8 @@ fn family_table(stamp: &str, own: IpNet) -> String {
         "  chain behind {{ type filter hook forward priority -8;\n\
          \x20   ct state invalid,untracked accept\n\
          \x20   ct mark @judged accept\n\
-         \x20   {began} {own} goto passed\n\
-         \x20   {answers} {own} goto passed\n  }}\n"
+         \x20   {client} {pod_cidrs} goto passed\n\
+         \x20   {server} {pod_cidrs} goto passed\n  }}\n"
     );
     out + "}\n"
 }
@@ -148,11 +148,11 @@ mld-listener-report, mld-listener-done, mld2-listener-report } accept
 /// IP, which the policy rules filter. If the kernel does not apply these to bridged packets, all such traffic is
 /// dropped. Other bridges of the node are not affected.
 fn bridge_table(dual_stack: bool, filtered: bool) -> String {
-    let (six, known) = match dual_stack {
+    let (ipv6_rules, ipv6_jump) = match dual_stack {
         true => (IPV6_BRIDGE_RULES, "    ether type ip6 goto six\n"),
         false => ("", ""),
     };
-    let unseen = match filtered {
+    let drop_unfiltered = match filtered {
         true => String::new(),
         false => format!(
             "  chain forward {{ type filter hook forward priority 0; iifname \"{HOST_LINK_PREFIX}*\" ether type {{ ip, ip6 }} drop; }}\n"
@@ -161,13 +161,13 @@ fn bridge_table(dual_stack: bool, filtered: bool) -> String {
     format!(
         "table bridge {TABLE} {{\n\
          \x20 set sources {{ type ifname . ipv4_addr; }}\n\
-         {six}\
+         {ipv6_rules}\
          \x20 chain prerouting {{ type filter hook prerouting priority -300;\n\
          \x20   iifname != \"{HOST_LINK_PREFIX}*\" accept\n\
          \x20   ether type ip iifname . ip saddr != @sources drop\n\
          \x20   ether type arp iifname . arp saddr ip != @sources drop\n\
-         {known}\
+         {ipv6_jump}\
          \x20   ether type != {{ ip, arp }} drop\n  }}\n\
-         {unseen}}}\n"
+         {drop_unfiltered}}}\n"
     )
 }

@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The wait before a failed step is retried.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of queued updates.
 const QUEUE_LENGTH: usize = 16;
 const BRIDGE_NF_CALL_IPTABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
@@ -40,52 +40,52 @@ const BRIDGE_NF_CALL_IP6TABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6t
 ///
 /// # Errors
 /// When `nft` rejects the rules.
-pub async fn install_default_deny(own: ClusterCidrs) -> Result<(), NftError> {
-    if !is_bridge_filtered(own) {
+pub async fn install_default_deny(pod_cidrs: ClusterCidrs) -> Result<(), NftError> {
+    if !is_bridge_filtered(pod_cidrs) {
         tracing::error!(
             "pods of this node cannot reach each other: {BRIDGE_NF_CALL_IPTABLES} is not 1; run modprobe br_netfilter"
         );
     }
     let mut table = NftTable::open(TABLE).map_err(NftError::Run)?;
-    match table.has_chain("ip", &base_rules::version_chain(own)).await? {
+    match table.has_chain("ip", &base_rules::version_chain(pod_cidrs)).await? {
         true => Ok(()),
-        false => table.apply(&base_rules::default_deny_rules(own, is_bridge_filtered(own))).await,
+        false => table.apply(&base_rules::default_deny_rules(pod_cidrs, is_bridge_filtered(pod_cidrs))).await,
     }
 }
 
 /// Returns true if the kernel applies the rules to bridged packets.
-fn is_bridge_filtered(own: ClusterCidrs) -> bool {
-    let shows = |setting: &str| std::fs::read_to_string(setting).is_ok_and(|v| v.trim() == "1");
-    shows(BRIDGE_NF_CALL_IPTABLES) && (own.v6.is_none() || shows(BRIDGE_NF_CALL_IP6TABLES))
+fn is_bridge_filtered(pod_cidrs: ClusterCidrs) -> bool {
+    let is_enabled = |setting: &str| std::fs::read_to_string(setting).is_ok_and(|v| v.trim() == "1");
+    is_enabled(BRIDGE_NF_CALL_IPTABLES) && (pod_cidrs.v6.is_none() || is_enabled(BRIDGE_NF_CALL_IP6TABLES))
 }
 
 /// Keeps the rules in line with the servers' updates, for the pods that have addresses in `directory`.
-pub async fn run(feed: &dyn ClusterConnection, own: ClusterCidrs, directory: &Path) {
+pub async fn run(api: &dyn ClusterConnection, pod_cidrs: ClusterCidrs, directory: &Path) {
     let (sender, mut updates) = mpsc::channel(QUEUE_LENGTH);
     // Both parts run in one task, so that a panic in either restarts both.
-    tokio::join!(receive_updates(feed, sender), enforce(own, directory, &mut updates));
+    tokio::join!(receive_updates(api, sender), enforce(pod_cidrs, directory, &mut updates));
 }
 
-async fn enforce(own: ClusterCidrs, directory: &Path, updates: &mut mpsc::Receiver<PolicyUpdate>) {
-    let (mut state, mut held) = (PolicyState::default(), BTreeMap::new());
+async fn enforce(pod_cidrs: ClusterCidrs, directory: &Path, updates: &mut mpsc::Receiver<PolicyUpdate>) {
+    let (mut state, mut allocations) = (PolicyState::default(), BTreeMap::new());
     loop {
-        let failed = match Enforcer::open(own, directory, held.clone()).await {
+        let error = match Enforcer::open(pod_cidrs, directory, allocations.clone()).await {
             Ok(mut enforcer) => {
-                let failed = enforcer.run(updates, &mut state).await;
-                held = enforcer.allocations;
-                failed
+                let error = enforcer.run(updates, &mut state).await;
+                allocations = enforcer.allocations;
+                error
             }
             Err(e) => e,
         };
-        tracing::error!("cannot apply the network policies: {failed}; retrying");
-        tokio::time::sleep(RETRY).await;
+        tracing::error!("cannot apply the network policies: {error}; retrying");
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Forwards the servers' updates. Reconnects after a connection ends.
-async fn receive_updates(feed: &dyn ClusterConnection, out: mpsc::Sender<PolicyUpdate>) {
+async fn receive_updates(api: &dyn ClusterConnection, out: mpsc::Sender<PolicyUpdate>) {
     loop {
-        match feed.policies().await {
+        match api.policies().await {
             Ok(mut updates) => {
                 while let Some(update) = updates.next().await {
                     if out.send(update).await.is_err() {
@@ -95,7 +95,7 @@ async fn receive_updates(feed: &dyn ClusterConnection, out: mpsc::Sender<PolicyU
             }
             Err(e) => tracing::warn!("cannot get the network policies from the server: {e}"),
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -114,21 +114,26 @@ struct Enforcer<'a> {
 }
 
 impl<'a> Enforcer<'a> {
-    async fn open(own: ClusterCidrs, directory: &'a Path, held: BTreeMap<Ipv4Addr, Allocation>) -> io::Result<Self> {
+    async fn open(
+        pod_cidrs: ClusterCidrs,
+        directory: &'a Path,
+        allocations: BTreeMap<Ipv4Addr, Allocation>,
+    ) -> io::Result<Self> {
         std::fs::create_dir_all(directory)?;
-        let given = FileEvents::new()?;
-        let of_files = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE;
-        given.watch(directory, of_files | AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF)?;
+        let file_events = FileEvents::new()?;
+        let file_flags = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE;
+        file_events.watch(directory, file_flags | AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF)?;
         let table = NftTable::open(TABLE)?;
-        let inherited = table.has_chain("ip", &base_rules::version_chain(own)).await.map_err(io::Error::other)?;
+        let has_old_rules =
+            table.has_chain("ip", &base_rules::version_chain(pod_cidrs)).await.map_err(io::Error::other)?;
         Ok(Self {
             table,
-            pod_cidrs: own,
+            pod_cidrs,
             address_dir: directory,
-            file_events: given,
+            file_events,
             links: Links::open()?,
-            allocations: held,
-            has_old_rules: inherited,
+            allocations,
+            has_old_rules,
             committed: None,
         })
     }
@@ -155,17 +160,17 @@ impl<'a> Enforcer<'a> {
     /// Reads the owners of all addresses. If the file of an address was lost but its link still exists, the file is
     /// written again. Otherwise the address could be allocated twice.
     async fn read_allocations(&mut self) -> io::Result<()> {
-        let mut held = ipam::allocations(self.address_dir)?;
-        for (address, holder) in &self.allocations {
-            if held.contains_key(address) || self.links.find(&holder.host_link()).await?.is_none() {
+        let mut allocations = ipam::allocations(self.address_dir)?;
+        for (address, allocation) in &self.allocations {
+            if allocations.contains_key(address) || self.links.find(&allocation.host_link()).await?.is_none() {
                 continue;
             }
-            if ipam::restore(self.address_dir, *address, holder)? {
-                tracing::warn!(%address, pod = holder.pod, "restored the lost file of an address in use");
-                held.insert(*address, holder.clone());
+            if ipam::restore(self.address_dir, *address, allocation)? {
+                tracing::warn!(%address, pod = allocation.pod, "restored the lost file of an address in use");
+                allocations.insert(*address, allocation.clone());
             }
         }
-        self.allocations = held;
+        self.allocations = allocations;
         Ok(())
     }
 
@@ -175,7 +180,7 @@ impl<'a> Enforcer<'a> {
             IpFamily::V4 => Some(IpAddr::V4(*v4)),
             IpFamily::V6 => cni::paired_ipv6(self.pod_cidrs, *v4).map(IpAddr::V6),
         };
-        self.allocations.iter().filter_map(|(v4, holder)| Some((address(v4)?, holder))).collect()
+        self.allocations.iter().filter_map(|(v4, allocation)| Some((address(v4)?, allocation))).collect()
     }
 
     /// Applies the rules. Before the first update from a server, pods with existing verdicts keep them. All others
@@ -184,21 +189,22 @@ impl<'a> Enforcer<'a> {
         self.read_allocations().await?;
         self.has_old_rules &= !state.received;
         let families: Vec<IpFamily> = self.pod_cidrs.ranges().map(|r| IpFamily::of(r.addr())).collect();
-        let wanted: Vec<Ruleset> =
+        let desired: Vec<Ruleset> =
             families.iter().map(|f| Ruleset::from_state(*f, state, &self.family_allocations(*f))).collect();
-        let closed: Vec<Ruleset> = families.into_iter().map(Ruleset::deny_all).collect();
-        let since = |old: &[Ruleset]| wanted.iter().zip(old).map(|(new, old)| new.diff(old)).collect::<String>();
+        let deny_all: Vec<Ruleset> = families.into_iter().map(Ruleset::deny_all).collect();
+        let diff_from = |old: &[Ruleset]| desired.iter().zip(old).map(|(new, old)| new.diff(old)).collect::<String>();
         let text = match &self.committed {
-            Some(old) => since(old),
-            None if self.has_old_rules => since(&closed),
+            Some(old) => diff_from(old),
+            None if self.has_old_rules => diff_from(&deny_all),
             None => {
-                base_rules::default_deny_rules(self.pod_cidrs, is_bridge_filtered(self.pod_cidrs)) + &since(&closed)
+                base_rules::default_deny_rules(self.pod_cidrs, is_bridge_filtered(self.pod_cidrs))
+                    + &diff_from(&deny_all)
             }
         };
         if !text.is_empty() {
             self.table.apply(&text).await.map_err(io::Error::other)?;
         }
-        self.committed = (!self.has_old_rules).then_some(wanted);
+        self.committed = (!self.has_old_rules).then_some(desired);
         Ok(())
     }
 }

@@ -43,8 +43,8 @@ impl PolicyState {
             set.with_ports = change.with_ports;
             let members = Arc::make_mut(&mut set.members);
             let member = |m: &kybern_wire::node::SetMember| (address(m), u16::try_from(m.port).unwrap_or_default());
-            for gone in &change.remove {
-                members.remove(&member(gone));
+            for removed in &change.remove {
+                members.remove(&member(removed));
             }
             members.extend(change.add.iter().map(member));
         }

@@ -26,8 +26,8 @@ fn peer_matches(direction: Direction, family: IpFamily, rule: &PolicyRule, sets:
         return vec![String::new()];
     }
     let side = direction.peer_address(family);
-    let known = rule.sets.iter().filter(|id| sets.get(*id).is_some_and(|s| !s.with_ports));
-    let mut peers: Vec<String> = known.map(|id| format!("{side} @s-{id} ")).collect();
+    let set_ids = rule.sets.iter().filter(|id| sets.get(*id).is_some_and(|s| !s.with_ports));
+    let mut peers: Vec<String> = set_ids.map(|id| format!("{side} @s-{id} ")).collect();
     if !blocks.is_empty() {
         peers.push(format!("{side} {} ", nft_set(&blocks)));
     }
@@ -36,26 +36,26 @@ fn peer_matches(direction: Direction, family: IpFamily, rule: &PolicyRule, sets:
 
 /// Returns the addresses of a family in all blocks, without overlaps.
 fn effective_blocks(family: IpFamily, blocks: &[PolicyBlock]) -> Vec<IpNet> {
-    let own =
+    let parse_cidr =
         |text: &String| text.parse().ok().map(|net: IpNet| net.trunc()).filter(|n| IpFamily::of(n.addr()) == family);
-    let mut all = Vec::new();
+    let mut cidrs = Vec::new();
     for block in blocks {
-        let Some(whole) = own(&block.cidr) else { continue };
-        let except: Vec<IpNet> = block.except.iter().filter_map(own).collect();
-        subtract_blocks(whole, &except, &mut all);
+        let Some(cidr) = parse_cidr(&block.cidr) else { continue };
+        let except: Vec<IpNet> = block.except.iter().filter_map(parse_cidr).collect();
+        subtract_blocks(cidr, &except, &mut cidrs);
     }
-    IpNet::aggregate(&all)
+    IpNet::aggregate(&cidrs)
 }
 
 /// Subtracts the exceptions from a block by splitting it into halves.
-fn subtract_blocks(whole: IpNet, except: &[IpNet], out: &mut Vec<IpNet>) {
-    if except.iter().any(|e| e.contains(&whole)) {
+fn subtract_blocks(cidr: IpNet, except: &[IpNet], out: &mut Vec<IpNet>) {
+    if except.iter().any(|e| e.contains(&cidr)) {
         return;
     }
-    let inside: Vec<IpNet> = except.iter().filter(|e| whole.contains(*e)).copied().collect();
-    match whole.subnets(whole.prefix_len() + 1) {
+    let inside: Vec<IpNet> = except.iter().filter(|e| cidr.contains(*e)).copied().collect();
+    match cidr.subnets(cidr.prefix_len() + 1) {
         Ok(halves) if !inside.is_empty() => halves.for_each(|half| subtract_blocks(half, &inside, out)),
-        _ => out.push(whole),
+        _ => out.push(cidr),
     }
 }
 
@@ -79,11 +79,11 @@ fn port_matches(family: IpFamily, rule: &PolicyRule, sets: &Sets) -> Vec<String>
             [] => {}
             [ALL_PORTS] => out.push(protocol_match(protocol)),
             ranges => {
-                let shown = ranges.iter().map(|(first, last)| match first == last {
+                let formatted = ranges.iter().map(|(first, last)| match first == last {
                     true => first.to_string(),
                     false => format!("{first}-{last}"),
                 });
-                out.push(format!("{}ct reply proto-src {} ", protocol_match(protocol), nft_set(shown)));
+                out.push(format!("{}ct reply proto-src {} ", protocol_match(protocol), nft_set(formatted)));
             }
         }
     }
@@ -118,7 +118,7 @@ fn merge_ranges(mut ranges: Vec<PortRange>) -> Vec<PortRange> {
     let mut out: Vec<PortRange> = Vec::new();
     for (first, last) in ranges {
         match out.last_mut() {
-            Some(before) if first <= before.1.saturating_add(1) => before.1 = before.1.max(last),
+            Some(previous) if first <= previous.1.saturating_add(1) => previous.1 = previous.1.max(last),
             _ => out.push((first, last)),
         }
     }
@@ -141,11 +141,11 @@ mod tests {
         PolicyBlock { cidr: cidr.into(), except: except.iter().map(|e| (*e).to_owned()).collect() }
     }
 
-    fn numbered(protocol: &str, first: u32, last: u32) -> PolicyPort {
+    fn port_numbers(protocol: &str, first: u32, last: u32) -> PolicyPort {
         PolicyPort { protocol: protocol.into(), first, last, targets: String::new() }
     }
 
-    fn shown(rule: &PolicyRule) -> Vec<String> {
+    fn ingress_lines(rule: &PolicyRule) -> Vec<String> {
         rule_lines(Direction::Ingress, IpFamily::V4, rule, &BTreeMap::new())
     }
 
@@ -157,9 +157,9 @@ mod tests {
             any_port: true,
             ..PolicyRule::default()
         };
-        assert!(shown(&rule).is_empty());
-        let ports = vec![numbered("ICMP", 1, 1), numbered("TCP", 70_000, 70_000)];
-        assert!(shown(&PolicyRule { anybody: true, ports, ..PolicyRule::default() }).is_empty());
+        assert!(ingress_lines(&rule).is_empty());
+        let ports = vec![port_numbers("ICMP", 1, 1), port_numbers("TCP", 70_000, 70_000)];
+        assert!(ingress_lines(&PolicyRule { anybody: true, ports, ..PolicyRule::default() }).is_empty());
     }
 
     #[test]
@@ -167,16 +167,16 @@ mod tests {
         let blocks =
             vec![block("10.0.0.0/30", &["10.0.0.1/32"]), block("10.0.0.2/31", &[]), block("192.0.2.0/24", &[])];
         let ports = vec![
-            numbered("TCP", 80, 80),
-            numbered("TCP", 90, 100),
-            numbered("TCP", 101, 110),
-            numbered("UDP", 53, 53),
-            numbered("SCTP", 0, 0),
-            numbered("SCTP", 7, 7),
+            port_numbers("TCP", 80, 80),
+            port_numbers("TCP", 90, 100),
+            port_numbers("TCP", 101, 110),
+            port_numbers("UDP", 53, 53),
+            port_numbers("SCTP", 0, 0),
+            port_numbers("SCTP", 7, 7),
         ];
         let side = "ct original ip saddr { 10.0.0.0/32, 10.0.0.2/31, 192.0.2.0/24 } ct original protocol";
         assert_eq!(
-            shown(&PolicyRule { blocks, ports, ..PolicyRule::default() }),
+            ingress_lines(&PolicyRule { blocks, ports, ..PolicyRule::default() }),
             [
                 format!("{side} sctp accept"),
                 format!("{side} tcp ct reply proto-src {{ 80, 90-110 }} accept"),
@@ -184,12 +184,15 @@ mod tests {
             ]
         );
         let everywhere = vec![block("0.0.0.0/1", &[]), block("128.0.0.0/1", &[])];
-        assert_eq!(shown(&PolicyRule { blocks: everywhere, any_port: true, ..PolicyRule::default() }), ["accept"]);
+        assert_eq!(
+            ingress_lines(&PolicyRule { blocks: everywhere, any_port: true, ..PolicyRule::default() }),
+            ["accept"]
+        );
     }
 
     #[test]
     fn ten_thousand_blocks_are_one_rule() {
         let blocks = (0..10_000u32).map(|n| block(&format!("{}/32", std::net::Ipv4Addr::from(n * 2)), &[])).collect();
-        assert_eq!(shown(&PolicyRule { blocks, any_port: true, ..PolicyRule::default() }).len(), 1);
+        assert_eq!(ingress_lines(&PolicyRule { blocks, any_port: true, ..PolicyRule::default() }).len(), 1);
     }
 }

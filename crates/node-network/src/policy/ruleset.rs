@@ -47,7 +47,11 @@ impl Ruleset {
 
     /// Returns the rules of a family for pods with these addresses. Traffic of a pod that the servers have not sent
     /// stays denied.
-    pub(super) fn from_state(family: IpFamily, state: &PolicyState, held: &BTreeMap<IpAddr, &Allocation>) -> Self {
+    pub(super) fn from_state(
+        family: IpFamily,
+        state: &PolicyState,
+        allocations: &BTreeMap<IpAddr, &Allocation>,
+    ) -> Self {
         let mut rules = Self { sets: state.sets.clone(), ..Self::deny_all(family) };
         for (name, policy) in &state.policies {
             for (direction, list) in [(Ingress, &policy.from), (Egress, &policy.to)] {
@@ -55,11 +59,12 @@ impl Ruleset {
                 rules.chains.insert(policy_chain(direction, name), lines);
             }
         }
-        for (address, holder) in held {
-            rules.allowed_sources.insert((holder.host_link(), *address));
-            let none = Vec::new();
-            let known = state.pods.get(&holder.pod).or_else(|| (holder.pod == NODE_PSEUDO_POD).then_some(&none));
-            let Some(policies) = known else { continue };
+        for (address, allocation) in allocations {
+            rules.allowed_sources.insert((allocation.host_link(), *address));
+            let no_policies = Vec::new();
+            let pod_policies =
+                state.pods.get(&allocation.pod).or_else(|| (allocation.pod == NODE_PSEUDO_POD).then_some(&no_policies));
+            let Some(policies) = pod_policies else { continue };
             for direction in [Ingress, Egress] {
                 let verdict = rules.pod_verdict(direction, *address, policies, state);
                 rules.verdicts.insert((direction, *address), verdict);
@@ -76,18 +81,18 @@ impl Ruleset {
         policies: &[String],
         state: &PolicyState,
     ) -> String {
-        let holds = |name: &&String| {
+        let applies = |name: &&String| {
             // A policy that is listed but unknown applies, and denies all traffic.
             state.policies.get(*name).is_none_or(|p| if direction == Ingress { p.ingress } else { p.egress })
         };
-        let holding: Vec<&String> = policies.iter().filter(holds).collect();
-        if holding.is_empty() {
+        let applicable: Vec<&String> = policies.iter().filter(applies).collect();
+        if applicable.is_empty() {
             return "accept".into();
         }
         // A pod can always reach itself.
         let mut lines = vec![format!("{} {address} accept", direction.peer_address(self.family))];
-        let known = holding.into_iter().filter(|name| state.policies.contains_key(*name));
-        lines.extend(known.map(|name| format!("jump {}", policy_chain(direction, name))));
+        let received = applicable.into_iter().filter(|name| state.policies.contains_key(*name));
+        lines.extend(received.map(|name| format!("jump {}", policy_chain(direction, name))));
         lines.push("drop".into());
         let chain = format!("{}-{}", direction.map_name(), address.to_string().replace(['.', ':'], "-"));
         self.chains.insert(chain.clone(), lines);
@@ -136,9 +141,9 @@ impl Ruleset {
             .difference(&self.allowed_sources)
             .for_each(|source| write_source(&mut out, "delete", source));
         self.allowed_sources.difference(&old.allowed_sources).for_each(|source| write_source(&mut out, "add", source));
-        let gone: Vec<&String> = old.chains.keys().filter(|name| !self.chains.contains_key(*name)).collect();
+        let removed_chains: Vec<&String> = old.chains.keys().filter(|name| !self.chains.contains_key(*name)).collect();
         for verb in ["flush", "delete"] {
-            for name in &gone {
+            for name in &removed_chains {
                 let _ = writeln!(out, "{verb} chain {t} {TABLE} {name}");
             }
         }
@@ -184,13 +189,13 @@ fn write_source(out: &mut String, verb: &str, (link, address): &(String, IpAddr)
 fn diff_set(out: &mut String, family: IpFamily, id: &str, old: Option<&MemberSet>, new: &MemberSet) {
     if old.is_none() {
         let port = if new.with_ports { " . inet_service" } else { "" };
-        let (t, of) = (family.table_family(), family.address_type());
-        let _ = writeln!(out, "add set {t} {TABLE} s-{id} {{ type {of}{port}; }}");
+        let (t, address_type) = (family.table_family(), family.address_type());
+        let _ = writeln!(out, "add set {t} {TABLE} s-{id} {{ type {address_type}{port}; }}");
     }
-    let none = Members::new();
-    let had = old.map_or(&none, |set| set.members.as_ref());
-    write_elements(out, ("delete", family), id, new.with_ports, had.difference(&new.members));
-    write_elements(out, ("add", family), id, new.with_ports, new.members.difference(had));
+    let empty = Members::new();
+    let old_members = old.map_or(&empty, |set| set.members.as_ref());
+    write_elements(out, ("delete", family), id, new.with_ports, old_members.difference(&new.members));
+    write_elements(out, ("add", family), id, new.with_ports, new.members.difference(old_members));
 }
 
 fn write_elements<'a>(
@@ -200,11 +205,11 @@ fn write_elements<'a>(
     with_ports: bool,
     members: impl Iterator<Item = &'a (IpAddr, u16)>,
 ) {
-    let shown = |(address, port): &(IpAddr, u16)| match with_ports {
+    let format_member = |(address, port): &(IpAddr, u16)| match with_ports {
         true => format!("{address} . {port}"),
         false => address.to_string(),
     };
-    let members: Vec<String> = members.filter(|(a, _)| IpFamily::of(*a) == family).map(shown).collect();
+    let members: Vec<String> = members.filter(|(a, _)| IpFamily::of(*a) == family).map(format_member).collect();
     let t = family.table_family();
     for chunk in members.chunks(CHUNK_SIZE) {
         let _ = writeln!(out, "{verb} element {t} {TABLE} s-{id} {{ {} }}", chunk.join(", "));

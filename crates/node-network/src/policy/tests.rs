@@ -6,7 +6,7 @@ use crate::net::netns;
 use kybern_wire::node::PolicyPod;
 use std::process::Command;
 
-fn own() -> ClusterCidrs {
+fn pod_cidrs() -> ClusterCidrs {
     "10.42.3.0/24".parse().expect("a network")
 }
 
@@ -16,64 +16,64 @@ fn nft(line: &str) -> io::Result<String> {
 }
 
 /// Waits until the ruleset fulfils the condition.
-async fn until(what: &str, wanted: impl Fn(&str) -> bool) -> io::Result<()> {
+async fn wait_for_rules(description: &str, condition: impl Fn(&str) -> bool) -> io::Result<()> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
     loop {
         let rules = nft("list ruleset")?;
-        if wanted(&rules) {
+        if condition(&rules) {
             return Ok(());
         }
         if tokio::time::Instant::now() > deadline {
-            return Err(io::Error::other(format!("{what}: {rules}")));
+            return Err(io::Error::other(format!("{description}: {rules}")));
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-fn everything() -> PolicyUpdate {
+fn full_update() -> PolicyUpdate {
     let pods = vec![PolicyPod { name: "d/p".into(), policies: Vec::new() }];
     PolicyUpdate { whole: true, pods, ..PolicyUpdate::default() }
 }
 
 async fn scenario(directory: &Path) -> io::Result<()> {
-    let addresses = AddressStore::open(directory, own().v4)?;
-    let inside = ipam::store_dir(directory);
+    let addresses = AddressStore::open(directory, pod_cidrs().v4)?;
+    let store_dir = ipam::store_dir(directory);
     let link = Allocation { owner: "c1\neth0".into(), ..Allocation::default() }.host_link();
-    install_default_deny(own()).await.map_err(io::Error::other)?;
-    let (out, mut updates) = mpsc::channel(QUEUE_LENGTH);
+    install_default_deny(pod_cidrs()).await.map_err(io::Error::other)?;
+    let (sender, mut updates) = mpsc::channel(QUEUE_LENGTH);
     let steps = async {
         addresses.allocate("c1\neth0", "d/p")?;
         nft("flush ruleset")?;
-        let shut = |r: &str| r.contains("\" . 10.42.3.2") && !r.contains("10.42.3.2 : accept");
-        until("flushed before the first update: only the node is allowed", shut).await?;
-        out.send(everything()).await.map_err(io::Error::other)?;
-        let open = |r: &str| r.matches("10.42.3.2 : accept").count() == 2 && r.contains("\" . 10.42.3.2");
-        until("an allocated address is allowed", open).await?;
+        let is_denied = |r: &str| r.contains("\" . 10.42.3.2") && !r.contains("10.42.3.2 : accept");
+        wait_for_rules("flushed before the first update: only the node is allowed", is_denied).await?;
+        sender.send(full_update()).await.map_err(io::Error::other)?;
+        let is_allowed = |r: &str| r.matches("10.42.3.2 : accept").count() == 2 && r.contains("\" . 10.42.3.2");
+        wait_for_rules("an allocated address is allowed", is_allowed).await?;
         for line in ["flush ruleset", "flush map ip kybern-policy egress", "delete table bridge kybern-policy"] {
             nft(line)?;
-            until(line, open).await?;
+            wait_for_rules(line, is_allowed).await?;
         }
         Links::open()?.add_veth(&link, "other", 1500).await?;
         for lost in ["address", "directory"] {
             match lost {
-                "address" => std::fs::remove_file(inside.join("10.42.3.2"))?,
-                _ => std::fs::rename(&inside, directory.join("away"))?,
+                "address" => std::fs::remove_file(store_dir.join("10.42.3.2"))?,
+                _ => std::fs::rename(&store_dir, directory.join("away"))?,
             }
             let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
-            while ipam::allocations(&inside).unwrap_or_default().len() != 1 {
+            while ipam::allocations(&store_dir).unwrap_or_default().len() != 1 {
                 assert!(tokio::time::Instant::now() < deadline, "the {lost} is not restored");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            until("the address is allowed again", open).await?;
+            wait_for_rules("the address is allowed again", is_allowed).await?;
         }
         Links::open()?.delete(&link).await?;
-        let addresses = AddressStore::open(directory, own().v4)?;
+        let addresses = AddressStore::open(directory, pod_cidrs().v4)?;
         addresses.release("c1\neth0")?;
-        until("a released address is denied", |r| !r.contains("10.42.3.2")).await
+        wait_for_rules("a released address is denied", |r| !r.contains("10.42.3.2")).await
     };
     tokio::select! {
-        () = enforce(own(), &inside, &mut updates) => Ok(()),
-        done = steps => done,
+        () = enforce(pod_cidrs(), &store_dir, &mut updates) => Ok(()),
+        result = steps => result,
     }
 }
 
@@ -93,18 +93,18 @@ fn the_rules_of_an_earlier_agent_stay_until_the_first_update() {
     let name = format!("kybern-enl-{}", std::process::id());
     netns::create(&name).unwrap();
     let outcome = netns::run_in_async(&netns::path(&name), || async {
-        install_default_deny(own()).await.map_err(io::Error::other)?;
+        install_default_deny(pod_cidrs()).await.map_err(io::Error::other)?;
         nft("add element ip kybern-policy egress { 10.42.3.9 : accept }")?;
-        install_default_deny(own()).await.map_err(io::Error::other)?;
-        let kept = nft("list ruleset")?;
+        install_default_deny(pod_cidrs()).await.map_err(io::Error::other)?;
+        let after_restart = nft("list ruleset")?;
         install_default_deny("10.42.4.0/24".parse().map_err(io::Error::other)?).await.map_err(io::Error::other)?;
-        Ok((kept, nft("list ruleset")?))
+        Ok((after_restart, nft("list ruleset")?))
     });
     netns::delete(&name).unwrap();
-    let (kept, other) = outcome.unwrap();
-    assert!(kept.contains("10.42.3.9 : accept"), "{kept}");
+    let (after_restart, after_cidr_change) = outcome.unwrap();
+    assert!(after_restart.contains("10.42.3.9 : accept"), "{after_restart}");
     assert!(
-        !other.contains("10.42.3") && other.contains("10.42.4.0/24"),
-        "another podCIDR replaces the tables: {other}"
+        !after_cidr_change.contains("10.42.3") && after_cidr_change.contains("10.42.4.0/24"),
+        "another podCIDR replaces the tables: {after_cidr_change}"
     );
 }

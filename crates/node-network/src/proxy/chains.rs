@@ -47,25 +47,25 @@ impl MapElement {
 }
 
 impl PortRules {
-    pub(super) fn for_port(n: &NetworkCidrs, key: &str, port: &ServicePort) -> Self {
-        let mut parts = Self::default();
-        parts.add_internal_chain(n, key, port);
-        parts.add_external_chains(n, key, port);
-        parts.add_affinity_chains(key, port);
+    pub(super) fn for_port(cidrs: &NetworkCidrs, key: &str, port: &ServicePort) -> Self {
+        let mut rules = Self::default();
+        rules.add_internal_chain(cidrs, key, port);
+        rules.add_external_chains(cidrs, key, port);
+        rules.add_affinity_chains(key, port);
         for frontend in &port.frontends {
             match *frontend {
-                Frontend::ClusterIp(ip, p) if port.affinity_seconds.is_none() => parts.add_cluster_ip(port, ip, p),
-                other => parts.elements.push(frontend_element(key, port, other)),
+                Frontend::ClusterIp(ip, p) if port.affinity_seconds.is_none() => rules.add_cluster_ip(port, ip, p),
+                other => rules.elements.push(frontend_element(key, port, other)),
             }
         }
         if port.cluster_endpoints.is_empty() {
-            parts.elements.extend(port.frontends.iter().filter_map(|f| reject_element(n, port, *f)));
+            rules.elements.extend(port.frontends.iter().filter_map(|f| reject_element(cidrs, port, *f)));
         }
-        parts.local_endpoints =
+        rules.local_endpoints =
             port.cluster_endpoints.iter().chain(&port.local_endpoints).filter(|e| e.local).map(|e| e.ip).collect();
-        parts.local_endpoints.sort_unstable();
-        parts.local_endpoints.dedup();
-        parts
+        rules.local_endpoints.sort_unstable();
+        rules.local_endpoints.dedup();
+        rules
     }
 
     /// Adds a cluster IP without session affinity, which uses shared chains: see [`super::shared_rules`].
@@ -77,21 +77,25 @@ impl PortRules {
             // Only other nodes have endpoints, so the packet is dropped. The client retries, as with kube-proxy.
             0 => "drop".to_owned(),
             1 => "goto pick-0".to_owned(),
-            n => format!("goto of-{n}"),
+            cidrs => format!("goto of-{cidrs}"),
         };
-        let at = format!("{ip} . {} . {number}", port.protocol);
+        let map_key = format!("{ip} . {} . {number}", port.protocol);
         for (i, e) in endpoints.iter().enumerate() {
-            self.elements.push(MapElement::new(format!("endpoints-{i}"), at.clone(), format!("{} . {}", e.ip, e.port)));
+            self.elements.push(MapElement::new(
+                format!("endpoints-{i}"),
+                map_key.clone(),
+                format!("{} . {}", e.ip, e.port),
+            ));
         }
-        self.elements.push(MapElement::new("service-ips", at, verdict));
-        self.endpoint_count = Some(endpoints.len()).filter(|n| *n > 0);
+        self.elements.push(MapElement::new("service-ips", map_key, verdict));
+        self.endpoint_count = Some(endpoints.len()).filter(|cidrs| *cidrs > 0);
     }
 
-    fn add_internal_chain(&mut self, n: &NetworkCidrs, key: &str, port: &ServicePort) {
+    fn add_internal_chain(&mut self, cidrs: &NetworkCidrs, key: &str, port: &ServicePort) {
         if port.affinity_seconds.is_none() || !port.frontends.iter().any(|f| matches!(f, Frontend::ClusterIp(..))) {
             return;
         }
-        let pods = n.pod_cidrs.range(port.family);
+        let pods = cidrs.pod_cidrs.range(port.family);
         let mut rules: Vec<String> = pods
             .map(|pods| format!("{} saddr != {pods} {}", port.family.table_family(), masquerade_rule()))
             .into_iter()
@@ -104,7 +108,7 @@ impl PortRules {
         self.chains.push((chain_name("svc", key), if port.cluster_endpoints.is_empty() { Vec::new() } else { rules }));
     }
 
-    fn add_external_chains(&mut self, n: &NetworkCidrs, key: &str, port: &ServicePort) {
+    fn add_external_chains(&mut self, cidrs: &NetworkCidrs, key: &str, port: &ServicePort) {
         if port.frontends.iter().all(|f| matches!(f, Frontend::ClusterIp(..))) {
             return;
         }
@@ -121,36 +125,38 @@ impl PortRules {
             }
             ExternalTraffic::Local => {
                 // Clients inside the cluster reach all endpoints, as in kube-proxy.
-                let all = chain_name("all", key);
-                rules.extend(n.pod_cidrs.range(port.family).map(|pods| format!("{t} saddr {pods} goto {all}")));
-                rules.push(format!("fib saddr type local {} goto {all}", masquerade_rule()));
+                let all_chain = chain_name("all", key);
+                rules.extend(
+                    cidrs.pod_cidrs.range(port.family).map(|pods| format!("{t} saddr {pods} goto {all_chain}")),
+                );
+                rules.push(format!("fib saddr type local {} goto {all_chain}", masquerade_rule()));
                 rules.extend(dispatch_rules(key, port, &port.local_endpoints));
-                self.chains.push((all, dispatch_rules(key, port, &port.cluster_endpoints)));
+                self.chains.push((all_chain, dispatch_rules(key, port, &port.cluster_endpoints)));
             }
         }
-        let outside = chain_name("ext", key);
+        let external_chain = chain_name("ext", key);
         if let Some(sources) = &port.source_ranges {
-            let open = match sources.is_empty() {
+            let source_filter = match sources.is_empty() {
                 true => "drop".to_owned(),
                 false => format!("{t} saddr != {{ {} }} drop", join_list(sources)),
             };
-            self.chains.push((chain_name("lb", key), vec![open, format!("goto {outside}")]));
+            self.chains.push((chain_name("lb", key), vec![source_filter, format!("goto {external_chain}")]));
         }
         // Without endpoints, the packet continues to the rule that rejects unknown Service addresses, or to the
         // node's closed port.
-        self.chains.push((outside, if port.cluster_endpoints.is_empty() { Vec::new() } else { rules }));
+        self.chains.push((external_chain, if port.cluster_endpoints.is_empty() { Vec::new() } else { rules }));
     }
 
     /// Adds a chain for each endpoint of a port with session affinity.
     fn add_affinity_chains(&mut self, key: &str, port: &ServicePort) {
         let Some(seconds) = port.affinity_seconds else { return };
-        let mut all: Vec<&Endpoint> = port.cluster_endpoints.iter().chain(&port.local_endpoints).collect();
-        all.sort();
-        all.dedup();
-        for e in all {
+        let mut endpoints: Vec<&Endpoint> = port.cluster_endpoints.iter().chain(&port.local_endpoints).collect();
+        endpoints.sort();
+        endpoints.dedup();
+        for e in endpoints {
             let set = affinity_set(key, e, seconds);
-            let keep = format!("update @{set} {{ {} saddr }}", port.family.table_family());
-            self.chains.push((endpoint_chain(key, e), vec![keep, dnat_rule(port.family, e)]));
+            let record_client = format!("update @{set} {{ {} saddr }}", port.family.table_family());
+            self.chains.push((endpoint_chain(key, e), vec![record_client, dnat_rule(port.family, e)]));
             self.sets.push((set, seconds));
         }
     }
@@ -162,16 +168,16 @@ fn dispatch_rules(key: &str, port: &ServicePort, endpoints: &[Endpoint]) -> Vec<
     if endpoints.is_empty() {
         return if port.cluster_endpoints.is_empty() { Vec::new() } else { vec!["drop".to_owned()] };
     }
-    let n = endpoints.len();
+    let cidrs = endpoints.len();
     if let Some(seconds) = port.affinity_seconds {
         let t = port.family.table_family();
-        let kept =
+        let affinity_rule =
             |e: &Endpoint| format!("{t} saddr @{} goto {}", affinity_set(key, e, seconds), endpoint_chain(key, e));
-        let mut rules: Vec<String> = endpoints.iter().map(kept).collect();
+        let mut rules: Vec<String> = endpoints.iter().map(affinity_rule).collect();
         let choice = endpoints.iter().enumerate().map(|(i, e)| format!("{i} : goto {}", endpoint_chain(key, e)));
         rules.push(match endpoints {
             [only] => format!("goto {}", endpoint_chain(key, only)),
-            _ => format!("numgen random mod {n} vmap {{ {} }}", join_list(choice)),
+            _ => format!("numgen random mod {cidrs} vmap {{ {} }}", join_list(choice)),
         });
         return rules;
     }
@@ -180,7 +186,10 @@ fn dispatch_rules(key: &str, port: &ServicePort, endpoints: &[Endpoint]) -> Vec<
     }
     let choice = endpoints.iter().enumerate().map(|(i, e)| format!("{i} : {} . {}", e.ip, e.port));
     let t = port.family.table_family();
-    vec![format!("meta l4proto {{ tcp, udp, sctp }} dnat {t} to numgen random mod {n} map {{ {} }}", join_list(choice))]
+    vec![format!(
+        "meta l4proto {{ tcp, udp, sctp }} dnat {t} to numgen random mod {cidrs} map {{ {} }}",
+        join_list(choice)
+    )]
 }
 
 fn dnat_rule(family: IpFamily, e: &Endpoint) -> String {
@@ -200,26 +209,26 @@ fn join_list(items: impl IntoIterator<Item: Display>) -> String {
 /// Returns the map element that sends a frontend's traffic to its chain.
 fn frontend_element(key: &str, port: &ServicePort, frontend: Frontend) -> MapElement {
     let protocol = port.protocol;
-    let (map, at, first) = match frontend {
+    let (map, map_key, chain_prefix) = match frontend {
         Frontend::ClusterIp(ip, p) => ("service-ips", format!("{ip} . {protocol} . {p}"), "svc"),
         Frontend::ExternalIp(ip, p) => ("external-ips", format!("{ip} . {protocol} . {p}"), "ext"),
         Frontend::LoadBalancerIp(ip, p) => {
-            let first = if port.source_ranges.is_some() { "lb" } else { "ext" };
-            ("external-ips", format!("{ip} . {protocol} . {p}"), first)
+            let chain_prefix = if port.source_ranges.is_some() { "lb" } else { "ext" };
+            ("external-ips", format!("{ip} . {protocol} . {p}"), chain_prefix)
         }
         Frontend::NodePort(p) => ("node-ports", format!("{protocol} . {p}"), "ext"),
         Frontend::HostPort(p) => ("host-ports", format!("{protocol} . {p}"), "ext"),
     };
-    MapElement::new(map, at, format!("goto {}", chain_name(first, key)))
+    MapElement::new(map, map_key, format!("goto {}", chain_name(chain_prefix, key)))
 }
 
 /// Returns the element that rejects traffic to a cluster IP without endpoints. It is only needed outside the primary
 /// Service CIDRs, which have a rule for that.
-fn reject_element(n: &NetworkCidrs, port: &ServicePort, frontend: Frontend) -> Option<MapElement> {
+fn reject_element(cidrs: &NetworkCidrs, port: &ServicePort, frontend: Frontend) -> Option<MapElement> {
     let Frontend::ClusterIp(ip, p) = frontend else { return None };
-    let known = n.service_cidrs.range(port.family).is_some_and(|range| range.contains(&ip));
-    let at = || format!("{ip} . {} . {p}", port.protocol);
-    (!known).then(|| MapElement::new("unserved", at(), "goto refuse".to_owned()))
+    let in_primary_cidr = cidrs.service_cidrs.range(port.family).is_some_and(|range| range.contains(&ip));
+    let map_key = || format!("{ip} . {} . {p}", port.protocol);
+    (!in_primary_cidr).then(|| MapElement::new("unserved", map_key(), "goto refuse".to_owned()))
 }
 
 /// Returns a chain's name: a readable part, made unique by a digest.

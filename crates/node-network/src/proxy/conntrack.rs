@@ -69,16 +69,20 @@ struct StaleFlows {
     new_service_cidrs: Option<ClusterCidrs>,
 }
 
-/// Removes the stale entries. `unruled` are the Service CIDRs if there may have been no rules until now; `dns` are
+/// Removes the stale entries. `new_service_cidrs` are the Service CIDRs if there may have been no rules until now; `dns` are
 /// the cluster's DNS addresses. Errors are only logged: the new rules are already active, and old entries expire when
 /// their clients pause.
-pub(super) async fn clean_stale_entries(changes: &[PortChange], unruled: Option<ClusterCidrs>, dns: &[IpAddr]) {
+pub(super) async fn clean_stale_entries(
+    changes: &[PortChange],
+    new_service_cidrs: Option<ClusterCidrs>,
+    dns: &[IpAddr],
+) {
     let stale_flows = StaleFlows {
         ports: changes.iter().filter_map(changed_udp_port).collect(),
         dns: dns.to_vec(),
-        new_service_cidrs: unruled,
+        new_service_cidrs,
     };
-    if stale_flows.ports.is_empty() && unruled.is_none() {
+    if stale_flows.ports.is_empty() && new_service_cidrs.is_none() {
         return;
     }
     let outcome = tokio::task::spawn_blocking(move || stale_flows.clean()).await.map_err(io::Error::other);
@@ -117,22 +121,22 @@ fn changed_udp_port(change: &PortChange) -> Option<ChangedPort> {
 }
 
 impl ChangedPort {
-    /// `node` are the node's addresses. A node port only matches on these, because other hosts use the same port
+    /// `node_ips` are the node's addresses. A node port only matches on these, because other hosts use the same port
     /// numbers.
-    fn is_stale(&self, flow: &Flow<'_>, node: &BTreeSet<IpAddr>) -> bool {
-        let at_node = node.contains(&flow.to.0) && self.node_ports.contains(&flow.to.1);
-        let ours = at_node || self.addresses.contains(&flow.to);
-        ours && IpFamily::of(flow.to.0) == self.family && !self.endpoints.contains(&flow.from)
+    fn is_stale(&self, flow: &Flow<'_>, node_ips: &BTreeSet<IpAddr>) -> bool {
+        let at_node = node_ips.contains(&flow.to.0) && self.node_ports.contains(&flow.to.1);
+        let matches_port = at_node || self.addresses.contains(&flow.to);
+        matches_port && IpFamily::of(flow.to.0) == self.family && !self.endpoints.contains(&flow.from)
     }
 }
 
 impl StaleFlows {
-    fn is_stale(&self, flow: &Flow<'_>, node: &BTreeSet<IpAddr>) -> bool {
+    fn is_stale(&self, flow: &Flow<'_>, node_ips: &BTreeSet<IpAddr>) -> bool {
         let range = self.new_service_cidrs.and_then(|services| services.range(IpFamily::of(flow.to.0)));
         // Only the node's own DNS server answers on an address in the Service CIDRs. All other Services are
         // translated.
-        let nowhere = !flow.seen_reply && flow.from == flow.to && range.is_some_and(|r| r.contains(&flow.to.0));
-        nowhere || (flow.udp && self.ports.iter().any(|port| port.is_stale(flow, node)))
+        let is_untranslated = !flow.seen_reply && flow.from == flow.to && range.is_some_and(|r| r.contains(&flow.to.0));
+        is_untranslated || (flow.udp && self.ports.iter().any(|port| port.is_stale(flow, node_ips)))
     }
 
     /// Returns the addresses on which node ports and host ports are served.
@@ -146,15 +150,15 @@ impl StaleFlows {
     }
 
     fn clean(&self) -> io::Result<()> {
-        let (list, delete, node) = (Socket::open()?, Socket::open()?, self.node_addresses()?);
+        let (list, delete, node_ips) = (Socket::open()?, Socket::open()?, self.node_addresses()?);
         // Requests the entries of one family if all changes belong to it, else of both.
-        let one = self.ports.first().map(|p| p.family).filter(|f| self.ports.iter().all(|p| p.family == *f));
-        list.send(IPCTNL_MSG_CT_GET, REQUEST | DUMP, one.filter(|_| self.new_service_cidrs.is_none()), &[])?;
+        let only_family = self.ports.first().map(|p| p.family).filter(|f| self.ports.iter().all(|p| p.family == *f));
+        list.send(IPCTNL_MSG_CT_GET, REQUEST | DUMP, only_family.filter(|_| self.new_service_cidrs.is_none()), &[])?;
         receive(&list, |entry| {
-            let Some(flow) = parse_flow(entry).filter(|flow| self.is_stale(flow, &node)) else { return Ok(()) };
-            let mut named = encode_attribute(CTA_TUPLE_ORIG | NESTED, flow.original);
-            named.extend(encode_attribute(CTA_ID, flow.id));
-            delete.send(IPCTNL_MSG_CT_DELETE, REQUEST | ACK, Some(IpFamily::of(flow.to.0)), &named)?;
+            let Some(flow) = parse_flow(entry).filter(|flow| self.is_stale(flow, &node_ips)) else { return Ok(()) };
+            let mut identity = encode_attribute(CTA_TUPLE_ORIG | NESTED, flow.original);
+            identity.extend(encode_attribute(CTA_ID, flow.id));
+            delete.send(IPCTNL_MSG_CT_DELETE, REQUEST | ACK, Some(IpFamily::of(flow.to.0)), &identity)?;
             match receive(&delete, |_| Ok(())) {
                 // The entry has expired meanwhile.
                 Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -246,32 +250,33 @@ mod tests {
                 node_ports: BTreeSet::new(),
                 endpoints: endpoints.iter().copied().collect(),
             };
-            let node = BTreeSet::new();
-            assert!(port(&[]).is_stale(&found, &node) && !port(&[pod]).is_stale(&found, &node));
+            let node_ips = BTreeSet::new();
+            assert!(port(&[]).is_stale(&found, &node_ips) && !port(&[pod]).is_stale(&found, &node_ips));
             assert_eq!(parse_flow(&entry[..entry.len() - 8]), None, "truncated");
         }
     }
     /// If a pod uses the host port 53, connections of other pods to external DNS servers must stay.
     #[test]
     fn entries_to_node_ports_match_only_on_the_nodes_addresses() {
-        let end = |address: &str| (address.parse().unwrap(), 53);
+        let port_53 = |address: &str| (address.parse().unwrap(), 53);
         let port = ChangedPort {
             family: IpFamily::V4,
             addresses: BTreeSet::new(),
             node_ports: [53].into(),
-            endpoints: [end("10.42.1.5")].into(),
+            endpoints: [port_53("10.42.1.5")].into(),
         };
         let stale_flows = StaleFlows { ports: vec![port], dns: Vec::new(), new_service_cidrs: None };
-        let node = ["10.0.0.2", "127.0.0.1"].map(|a| a.parse().unwrap()).into();
-        for (to, from, astray) in [
+        let node_ips = ["10.0.0.2", "127.0.0.1"].map(|a| a.parse().unwrap()).into();
+        for (to, from, is_stale) in [
             ("9.9.9.9", "9.9.9.9", false),
             ("10.43.0.10", "10.43.0.10", false),
             ("10.0.0.2", "10.0.0.2", true),
             ("10.0.0.2", "10.42.1.4", true),
             ("10.0.0.2", "10.42.1.5", false),
         ] {
-            let flow = Flow { to: end(to), from: end(from), seen_reply: true, udp: true, original: &[], id: &[] };
-            assert_eq!(stale_flows.is_stale(&flow, &node), astray, "{to}");
+            let flow =
+                Flow { to: port_53(to), from: port_53(from), seen_reply: true, udp: true, original: &[], id: &[] };
+            assert_eq!(stale_flows.is_stale(&flow, &node_ips), is_stale, "{to}");
         }
     }
 

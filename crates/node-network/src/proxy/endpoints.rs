@@ -42,7 +42,7 @@ pub(super) struct Candidates<'a> {
 
 impl<'a> Candidates<'a> {
     pub(super) fn for_port(
-        place: &'a NodeTopology,
+        topology: &'a NodeTopology,
         slices: impl Iterator<Item = &'a EndpointSlice>,
         port: &Port,
         family: IpFamily,
@@ -51,15 +51,19 @@ impl<'a> Candidates<'a> {
         let protocol = if port.protocol.is_empty() { "TCP" } else { &port.protocol };
         for slice in slices.filter(|s| s.address_type == family.as_str()) {
             let Some(target) = slice.port(&port.name, protocol) else { continue };
-            all.extend(slice.endpoints.iter().filter_map(|e| candidate(place, e, target, family)));
+            all.extend(slice.endpoints.iter().filter_map(|e| candidate(topology, e, target, family)));
         }
-        Self { topology: place, all }
+        Self { topology, all }
     }
 
     /// Returns the endpoints in the whole cluster, or only those with hints for this node if the hints are complete.
     pub(super) fn cluster(&self) -> Vec<Endpoint> {
-        let near = self.matching_hints();
-        prefer_ready(self.all.iter().filter(|c| !c.ready || near.is_none_or(|near| near(self.topology, c.hints))))
+        let matches_hints = self.matching_hints();
+        prefer_ready(
+            self.all.iter().filter(|c| {
+                !c.ready || matches_hints.is_none_or(|matches_hints| matches_hints(self.topology, c.hints))
+            }),
+        )
     }
 
     /// Returns the endpoints on this node.
@@ -79,8 +83,10 @@ impl<'a> Candidates<'a> {
             [(|h| !h.for_nodes.is_empty(), for_node), (|h| !h.for_zones.is_empty(), for_zone)];
         let ready = || self.all.iter().filter(|c| c.ready);
         has.into_iter()
-            .find(|(has, near)| ready().all(|c| has(c.hints)) && ready().any(|c| near(self.topology, c.hints)))
-            .map(|(_, near)| near)
+            .find(|(has, matches_hints)| {
+                ready().all(|c| has(c.hints)) && ready().any(|c| matches_hints(self.topology, c.hints))
+            })
+            .map(|(_, matches_hints)| matches_hints)
     }
 }
 
@@ -89,23 +95,23 @@ type HasHints = fn(&Hints) -> bool;
 /// Returns true if the hints are for this node.
 type MatchesHints = fn(&NodeTopology, &Hints) -> bool;
 
-fn for_node(place: &NodeTopology, hints: &Hints) -> bool {
-    hints.for_nodes.iter().any(|n| n.name == place.node)
+fn for_node(topology: &NodeTopology, hints: &Hints) -> bool {
+    hints.for_nodes.iter().any(|n| n.name == topology.node)
 }
 
-fn for_zone(place: &NodeTopology, hints: &Hints) -> bool {
-    hints.for_zones.iter().any(|z| z.name == place.zone)
+fn for_zone(topology: &NodeTopology, hints: &Hints) -> bool {
+    hints.for_zones.iter().any(|z| z.name == topology.zone)
 }
 
 fn candidate<'a>(
-    place: &NodeTopology,
+    topology: &NodeTopology,
     e: &'a endpoints::Endpoint,
     port: u16,
     family: IpFamily,
 ) -> Option<Candidate<'a>> {
     let ip = e.address().filter(|a| IpFamily::of(*a) == family)?;
     let ready = e.is_ready();
-    let endpoint = Endpoint { ip, port, local: e.node_name == place.node };
+    let endpoint = Endpoint { ip, port, local: e.node_name == topology.node };
     (ready || e.is_serving_terminating()).then_some(Candidate { endpoint, ready, hints: &e.hints })
 }
 

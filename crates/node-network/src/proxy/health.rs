@@ -74,7 +74,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
-    async fn ask(port: u16) -> std::io::Result<String> {
+    async fn get_healthz(port: u16) -> std::io::Result<String> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").await?;
         let mut text = String::new();
@@ -89,20 +89,20 @@ mod tests {
         let mut checks = HealthChecks::default();
         checks.set("d/web", Some(HealthCheck { port, local_endpoints: 2 }));
         let first = loop {
-            match ask(port).await {
+            match get_healthz(port).await {
                 Ok(text) => break text,
                 Err(_) => tokio::task::yield_now().await,
             }
         };
         assert!(first.starts_with("HTTP/1.1 200") && first.contains("x-load-balancing-endpoint-weight: 2"), "{first}");
         let body: serde_json::Value = serde_json::from_str(first.split("\r\n\r\n").nth(1).unwrap()).unwrap();
-        let want = serde_json::json!({"service": {"namespace": "d", "name": "web"}, "localEndpoints": 2,
+        let expected = serde_json::json!({"service": {"namespace": "d", "name": "web"}, "localEndpoints": 2,
             "serviceProxyHealthy": true});
-        assert_eq!(body, want);
+        assert_eq!(body, expected);
         checks.set("d/web", Some(HealthCheck { port, local_endpoints: 0 }));
-        assert!(ask(port).await.unwrap().starts_with("HTTP/1.1 503"));
+        assert!(get_healthz(port).await.unwrap().starts_with("HTTP/1.1 503"));
         checks.set("d/web", None);
-        while ask(port).await.is_ok() {
+        while get_healthz(port).await.is_ok() {
             tokio::task::yield_now().await;
         }
     }

@@ -47,15 +47,15 @@ pub(super) async fn accept<R>(listener: &TcpListener, respond: R)
 where
     R: Fn(&str) -> Reply + Clone + Send + 'static,
 {
-    let room = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let mut open = JoinSet::new();
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let mut connections = JoinSet::new();
     // The semaphore is never closed.
-    while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
-        while open.try_join_next().is_some() {}
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+        while connections.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((stream, _)) => {
                 let respond = respond.clone();
-                open.spawn(async move {
+                connections.spawn(async move {
                     serve_connection(stream, respond).await;
                     drop(permit);
                 });

@@ -48,12 +48,12 @@ impl Proxy {
     /// Creates a proxy for the node `node` with this network. Its table is [`TABLE`].
     pub fn new(node: &str, network: NetworkCidrs, nft: NftTable) -> Self {
         let model = Model::new(node, network.pod_cidrs.v6.is_some(), &network.dns);
-        let (committed, claims, shared) = (BTreeMap::new(), PortOwners::default(), SharedRules::default());
+        let (committed, port_owners, shared) = (BTreeMap::new(), PortOwners::default(), SharedRules::default());
         Self {
             model,
             network,
             committed,
-            port_owners: claims,
+            port_owners,
             shared_rules: shared,
             dirty: BTreeSet::new(),
             table: nft,
@@ -73,19 +73,20 @@ impl Proxy {
     /// When `nft` rejects the transaction.
     pub async fn sync(&mut self) -> Result<BTreeSet<String>, NftError> {
         self.dirty.append(&mut self.model.take_changed());
-        let mut claims = std::mem::take(&mut self.port_owners);
-        let changes = self.compute_changes(&mut claims);
-        self.port_owners = claims;
-        let frame = if self.has_base_rules { String::new() } else { rules::base_tables(&self.network) };
-        let text = frame + &rules::transaction(&self.network, &mut self.shared_rules, &changes);
+        let mut port_owners = std::mem::take(&mut self.port_owners);
+        let changes = self.compute_changes(&mut port_owners);
+        self.port_owners = port_owners;
+        let base_tables = if self.has_base_rules { String::new() } else { rules::base_tables(&self.network) };
+        let text = base_tables + &rules::transaction(&self.network, &mut self.shared_rules, &changes);
         if !text.is_empty()
             && let Err(e) = self.table.apply(&text).await
         {
             self.invalidate();
             return Err(e);
         }
-        let unruled = (!std::mem::replace(&mut self.has_base_rules, true)).then_some(self.network.service_cidrs);
-        conntrack::clean_stale_entries(&changes, unruled, &self.network.dns).await;
+        let new_service_cidrs =
+            (!std::mem::replace(&mut self.has_base_rules, true)).then_some(self.network.service_cidrs);
+        conntrack::clean_stale_entries(&changes, new_service_cidrs, &self.network.dns).await;
         for change in changes {
             match change.new {
                 Some(port) => self.committed.insert(change.key, port),
@@ -110,24 +111,24 @@ impl Proxy {
 
     /// Computes the changes. If two owners want the same port of an address, the present one keeps it. The other one
     /// gets it when it is released.
-    fn compute_changes(&self, claims: &mut PortOwners) -> Vec<PortChange> {
-        let mut wanted: BTreeMap<String, ServicePort> = BTreeMap::new();
+    fn compute_changes(&self, port_owners: &mut PortOwners) -> Vec<PortChange> {
+        let mut desired: BTreeMap<String, ServicePort> = BTreeMap::new();
         let mut touched = self.dirty.clone();
         let mut next = touched.clone();
         while !next.is_empty() {
             let ports: BTreeMap<String, ServicePort> = next.iter().flat_map(|k| self.model.ports(k)).collect();
             let present = next.iter().flat_map(|k| self.committed_ports(k));
             let waiting: BTreeSet<String> =
-                present.flat_map(|(key, had)| claims.release(had, ports.get(key))).collect();
-            wanted.extend(ports);
+                present.flat_map(|(key, old_port)| port_owners.release(old_port, ports.get(key))).collect();
+            desired.extend(ports);
             next = waiting.into_iter().map(|k| owner(&k).to_owned()).filter(|k| !touched.contains(k)).collect();
             touched.extend(next.iter().cloned());
         }
-        let gone = touched.iter().flat_map(|k| self.committed_ports(k)).filter(|(k, _)| !wanted.contains_key(*k));
+        let removed = touched.iter().flat_map(|k| self.committed_ports(k)).filter(|(k, _)| !desired.contains_key(*k));
         let mut changes: Vec<PortChange> =
-            gone.map(|(k, old)| PortChange { key: k.clone(), old: Some(old.clone()), new: None }).collect();
-        for (key, mut port) in wanted {
-            claims.claim(&key, &mut port);
+            removed.map(|(k, old)| PortChange { key: k.clone(), old: Some(old.clone()), new: None }).collect();
+        for (key, mut port) in desired {
+            port_owners.claim(&key, &mut port);
             let old = self.committed.get(&key).cloned();
             if old.as_ref() != Some(&port) {
                 changes.push(PortChange { key, old, new: Some(port) });

@@ -103,8 +103,8 @@ impl Model {
     /// Creates an empty model for the node `node`, which serves the addresses `dns` itself. `dual_stack` is true if
     /// it also has IPv6 pods.
     pub fn new(node: &str, dual_stack: bool, dns: &[IpAddr]) -> Self {
-        let place = NodeTopology { node: node.into(), zone: String::new() };
-        Self { topology: place, dual_stack, dns: dns.to_vec(), ..Self::default() }
+        let topology = NodeTopology { node: node.into(), zone: String::new() };
+        Self { topology, dual_stack, dns: dns.to_vec(), ..Self::default() }
     }
 
     fn families(&self) -> &'static [IpFamily] {
@@ -202,28 +202,28 @@ impl Model {
             return self.families().iter().flat_map(|family| host_ports(key, pod, *family)).collect();
         }
         let Some(service) = self.services.get(key) else { return BTreeMap::new() };
-        let mut all = BTreeMap::new();
+        let mut ports = BTreeMap::new();
         for family in self.families() {
-            let cluster = cluster_addresses(service, *family);
-            if cluster.is_empty() {
+            let cluster_ips = cluster_addresses(service, *family);
+            if cluster_ips.is_empty() {
                 continue;
             }
-            let answered = |p: &&Port| p.port == DNS_PORT && cluster.iter().any(|a| self.dns.contains(a));
-            for p in service.spec.ports.iter().filter(|p| !answered(p)) {
+            let is_served_by_node = |p: &&Port| p.port == DNS_PORT && cluster_ips.iter().any(|a| self.dns.contains(a));
+            for p in service.spec.ports.iter().filter(|p| !is_served_by_node(p)) {
                 let Some(protocol) = protocol(&p.protocol) else { continue };
-                let port = self.service_port(key, service, p, (protocol, *family), &cluster);
-                all.insert(port_key(key, &p.port.to_string(), protocol, *family), port);
+                let port = self.service_port(key, service, p, (protocol, *family), &cluster_ips);
+                ports.insert(port_key(key, &p.port.to_string(), protocol, *family), port);
             }
         }
-        all
+        ports
     }
 
     /// Returns the health check of a Service. Only load balancers with `externalTrafficPolicy: Local` have one.
     pub fn health_check(&self, key: &str) -> Option<HealthCheck> {
         let service = self.services.get(key)?;
         let spec = &service.spec;
-        let asked = spec.kind == "LoadBalancer" && spec.external_traffic_policy == "Local";
-        if !asked || spec.health_check_node_port == 0 {
+        let is_local_balancer = spec.kind == "LoadBalancer" && spec.external_traffic_policy == "Local";
+        if !is_local_balancer || spec.health_check_node_port == 0 {
             return None;
         }
         // A pod has an address of each family, but counts once.
@@ -243,7 +243,7 @@ impl Model {
         service: &Service,
         p: &Port,
         (protocol, family): (&'static str, IpFamily),
-        cluster: &[IpAddr],
+        cluster_ips: &[IpAddr],
     ) -> ServicePort {
         let spec = &service.spec;
         let candidates = self.candidates(key, p, family);
@@ -256,11 +256,11 @@ impl Model {
         if key == API_SERVICE && !endpoints.iter().all(is_lost) {
             endpoints.retain(|e| !is_lost(e));
         }
-        let own = |r: &IpNet| IpFamily::of(r.addr()) == family;
+        let is_same_family = |r: &IpNet| IpFamily::of(r.addr()) == family;
         ServicePort {
             family,
             protocol,
-            frontends: frontends(service, p, family, cluster),
+            frontends: frontends(service, p, family, cluster_ips),
             cluster_endpoints: endpoints,
             local_endpoints: if internal_local || external_local { candidates.local() } else { Vec::new() },
             internal_policy_local: internal_local,
@@ -268,7 +268,7 @@ impl Model {
             affinity_seconds: (spec.session_affinity == "ClientIP").then_some(seconds),
             // If all ranges belong to the other family, nobody is allowed here.
             source_ranges: (!ranges.is_empty())
-                .then(|| ranges.iter().filter_map(|r| r.trim().parse().ok()).filter(own).collect()),
+                .then(|| ranges.iter().filter_map(|r| r.trim().parse().ok()).filter(is_same_family).collect()),
         }
     }
 }
@@ -285,11 +285,11 @@ pub(crate) fn replace_entry<T: PartialEq>(map: &mut BTreeMap<String, T>, key: &s
     true
 }
 
-/// Returns a port's key. IPv6 ports have a suffix. `outside` is the port's number, preceded by its address if it has
+/// Returns a port's key. IPv6 ports have a suffix. `port` is the port's number, preceded by its address if it has
 /// one.
-fn port_key(key: &str, outside: &str, protocol: &str, family: IpFamily) -> String {
-    let mark = if family == IpFamily::V6 { "6" } else { "" };
-    format!("{key}:{outside}/{protocol}{mark}")
+fn port_key(key: &str, port: &str, protocol: &str, family: IpFamily) -> String {
+    let suffix = if family == IpFamily::V6 { "6" } else { "" };
+    format!("{key}:{port}/{protocol}{suffix}")
 }
 
 fn cluster_addresses(service: &Service, family: IpFamily) -> Vec<IpAddr> {
@@ -299,9 +299,9 @@ fn cluster_addresses(service: &Service, family: IpFamily) -> Vec<IpAddr> {
     addresses(family, service.spec.cluster_ips.iter().map(String::as_str))
 }
 
-fn frontends(service: &Service, p: &Port, family: IpFamily, cluster: &[IpAddr]) -> Vec<Frontend> {
+fn frontends(service: &Service, p: &Port, family: IpFamily, cluster_ips: &[IpAddr]) -> Vec<Frontend> {
     let spec = &service.spec;
-    let mut all: Vec<Frontend> = cluster.iter().map(|a| Frontend::ClusterIp(*a, p.port)).collect();
+    let mut all: Vec<Frontend> = cluster_ips.iter().map(|a| Frontend::ClusterIp(*a, p.port)).collect();
     // Load balancer IPs come before external IPs, so that the source ranges apply to an address that is both.
     if spec.kind == "LoadBalancer" {
         // With the mode "Proxy", traffic must go through the load balancer itself.
@@ -336,13 +336,13 @@ fn host_ports(key: &str, pod: &Pod, family: IpFamily) -> BTreeMap<String, Servic
     published_ports(&pod.spec)
         .filter_map(|p| {
             let protocol = protocol(&p.protocol)?;
-            let at: Option<IpAddr> = if p.host_ip.is_empty() { None } else { Some(p.host_ip.parse().ok()?) };
-            if at.is_some_and(|a| IpFamily::of(a) != family) {
+            let host_ip: Option<IpAddr> = if p.host_ip.is_empty() { None } else { Some(p.host_ip.parse().ok()?) };
+            if host_ip.is_some_and(|a| IpFamily::of(a) != family) {
                 return None;
             }
-            let frontend = match at.filter(|a| !a.is_unspecified()) {
+            let frontend = match host_ip.filter(|a| !a.is_unspecified()) {
                 None => Frontend::HostPort(p.host_port),
-                Some(at) => Frontend::ExternalIp(at, p.host_port),
+                Some(host_ip) => Frontend::ExternalIp(host_ip, p.host_port),
             };
             let port = ServicePort {
                 family,
@@ -368,13 +368,13 @@ pub(super) mod tests {
     use std::sync::Arc;
 
     pub(crate) fn object(namespace: &str, name: &str, labels: &[(&str, &str)], body: Value) -> Object {
-        let head = ObjectMeta {
+        let metadata = ObjectMeta {
             name: name.into(),
             namespace: namespace.into(),
             labels: labels.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect(),
             ..ObjectMeta::default()
         };
-        Object { metadata: Arc::new(head), revision: 1, bytes: body.to_string().into() }
+        Object { metadata: Arc::new(metadata), revision: 1, bytes: body.to_string().into() }
     }
 
     pub(crate) fn web(namespace: &str, ip: &str, node_port: u16) -> Object {
@@ -449,9 +449,9 @@ pub(super) mod tests {
         let mut m = Model::new("n1", false, &[]);
         m.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
         m.apply_node(EventType::Added, &object("", "n1", &[(ZONE_LABEL, "b")], json!({}))).unwrap();
-        for (zones, want) in [(["a", "b"], 1), (["a", ""], 2), (["a", "a"], 2), (["b", "b"], 2)] {
+        for (zones, expected) in [(["a", "b"], 1), (["a", ""], 2), (["a", "a"], 2), (["b", "b"], 2)] {
             m.apply_slice(EventType::Modified, &hinted(zones)).unwrap();
-            assert_eq!(m.ports("d/web")["d/web:80/tcp"].cluster_endpoints.len(), want, "{zones:?}");
+            assert_eq!(m.ports("d/web")["d/web:80/tcp"].cluster_endpoints.len(), expected, "{zones:?}");
         }
         m.apply_slice(EventType::Modified, &hinted(["a", "b"])).unwrap();
         m.take_changed();
@@ -461,7 +461,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn unreachable_servers_are_no_endpoints_of_the_api() {
+    fn unreachable_servers_are_removed_from_the_api_endpoints() {
         let mut m = Model::new("n1", false, &[]);
         let spec = json!({"clusterIPs": ["10.43.0.1"], "ports": [{"port": 443}]});
         m.apply_service(EventType::Added, &object("default", "kubernetes", &[], json!({ "spec": spec }))).unwrap();
@@ -470,10 +470,14 @@ pub(super) mod tests {
         m.apply_slice(EventType::Added, &object("default", "kubernetes", &[(SERVICE_NAME_LABEL, "kubernetes")], body))
             .unwrap();
         m.take_changed();
-        for (lost, left) in [(&["10.0.0.1"][..], 1), (&["10.0.0.1", "10.0.0.2"], 2), (&[], 2)] {
+        for (lost, remaining) in [(&["10.0.0.1"][..], 1), (&["10.0.0.1", "10.0.0.2"], 2), (&[], 2)] {
             m.set_unreachable_servers(lost.iter().map(|a| a.parse().unwrap()).collect());
             assert_eq!(m.take_changed().len(), 1);
-            assert_eq!(m.ports(API_SERVICE)["default/kubernetes:443/tcp"].cluster_endpoints.len(), left, "{lost:?}");
+            assert_eq!(
+                m.ports(API_SERVICE)["default/kubernetes:443/tcp"].cluster_endpoints.len(),
+                remaining,
+                "{lost:?}"
+            );
         }
     }
 

@@ -43,14 +43,14 @@ pub(super) fn owner(key: &str) -> &str {
 
 impl PortOwners {
     /// Releases the frontends that a port had and no longer wants. Returns the ports that waited for them.
-    pub(super) fn release(&mut self, had: &ServicePort, wants: Option<&ServicePort>) -> BTreeSet<String> {
-        let wants: BTreeSet<MapKey> = wants.into_iter().flat_map(map_keys).collect();
-        let mut waited = BTreeSet::new();
-        for slot in map_keys(had).filter(|s| !wants.contains(s)) {
+    pub(super) fn release(&mut self, old: &ServicePort, new: Option<&ServicePort>) -> BTreeSet<String> {
+        let new: BTreeSet<MapKey> = new.into_iter().flat_map(map_keys).collect();
+        let mut waiting = BTreeSet::new();
+        for slot in map_keys(old).filter(|s| !new.contains(s)) {
             self.owners.remove(&slot);
-            waited.append(&mut self.waiting.remove(&slot).unwrap_or_default());
+            waiting.append(&mut self.waiting.remove(&slot).unwrap_or_default());
         }
-        waited
+        waiting
     }
 
     /// Claims the port's frontends. Those of other owners are removed from the port.

@@ -78,7 +78,7 @@ impl ProxyHealth {
     /// Returns kube-proxy's response. Only `/healthz` depends on the node.
     fn respond(&self, path: &str, node: Option<&Object>) -> Reply {
         let is_eligible = match path {
-            "/healthz" => Some(node.is_some_and(stays)),
+            "/healthz" => Some(node.is_some_and(is_node_eligible)),
             "/livez" => None,
             _ => return not_found(),
         };
@@ -130,7 +130,7 @@ struct Taint {
 }
 
 /// Returns true if the node is not about to be deleted.
-fn stays(node: &Object) -> bool {
+fn is_node_eligible(node: &Object) -> bool {
     let node = node.deserialize::<Node>();
     node.is_ok_and(|n| n.metadata.deletion_timestamp.is_none() && n.spec.taints.iter().all(|t| t.key != TO_BE_DELETED))
 }
@@ -153,7 +153,7 @@ mod tests {
         Object { metadata: Arc::default(), revision: 1, bytes: tree.to_string().into() }
     }
 
-    async fn ask(health: &ProxyHealth, path: &str, node: Option<&Object>) -> (u16, Value) {
+    async fn get_health(health: &ProxyHealth, path: &str, node: Option<&Object>) -> (u16, Value) {
         let reply = health.respond(path, node);
         let code = reply.status().as_u16();
         let body = reply.into_body().collect().await.unwrap().to_bytes();
@@ -163,28 +163,28 @@ mod tests {
     #[tokio::test]
     async fn a_proxy_that_cannot_write_its_rules_becomes_unhealthy() {
         let clock = Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap()));
-        let (health, own) = (ProxyHealth::new(None, true, clock.clone()), node(json!({ "metadata": {} })));
-        let (code, body) = ask(&health, "/healthz", Some(&own)).await;
+        let (health, this_node) = (ProxyHealth::new(None, true, clock.clone()), node(json!({ "metadata": {} })));
+        let (code, body) = get_health(&health, "/healthz", Some(&this_node)).await;
         let time = "2026-01-01T00:00:00Z";
         let starting = json!({ "lastUpdated": time, "currentTime": time, "healthy": true, "nodeEligible": true });
         assert_eq!((code, body), (200, starting), "it is still starting");
         health.begin_update();
         health.finish_update();
         clock.advance(UPDATE_TIMEOUT * 2);
-        let (code, body) = ask(&health, "/livez", None).await;
+        let (code, body) = get_health(&health, "/livez", None).await;
         assert_eq!((code, &body["lastUpdated"], &body["nodeEligible"]), (200, &body["currentTime"], &Value::Null));
         assert_eq!(body["status"]["IPv6"], json!({ "lastUpdated": time, "healthy": true }));
         health.begin_update();
         clock.advance(UPDATE_TIMEOUT / 2);
         health.begin_update();
-        assert_eq!(ask(&health, "/healthz", Some(&own)).await.0, 200, "the update is not late yet");
+        assert_eq!(get_health(&health, "/healthz", Some(&this_node)).await.0, 200, "the update is not late yet");
         clock.advance(UPDATE_TIMEOUT / 2);
         for path in ["/healthz", "/livez"] {
-            let (code, body) = ask(&health, path, Some(&own)).await;
+            let (code, body) = get_health(&health, path, Some(&this_node)).await;
             assert_eq!((code, &body["lastUpdated"], &body["healthy"]), (503, &json!(time), &json!(false)), "{path}");
         }
         health.finish_update();
-        assert_eq!(ask(&health, "/livez", None).await.0, 200);
+        assert_eq!(get_health(&health, "/livez", None).await.0, 200);
     }
 
     #[tokio::test]
@@ -195,9 +195,9 @@ mod tests {
         for (node, code) in
             [(Some(taint("other")), 200), (Some(taint(TO_BE_DELETED)), 503), (Some(deleted), 503), (None, 503)]
         {
-            let (found, body) = ask(&health, "/healthz", node.as_ref()).await;
+            let (found, body) = get_health(&health, "/healthz", node.as_ref()).await;
             assert_eq!((found, &body["nodeEligible"]), (code, &json!(code == 200)));
-            assert_eq!(ask(&health, "/livez", node.as_ref()).await.0, 200);
+            assert_eq!(get_health(&health, "/livez", node.as_ref()).await.0, 200);
         }
     }
 
@@ -208,7 +208,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let respond = move |path: &str| health.respond(path, None);
         let serving = health_server::accept(&listener, respond);
-        let asking = async {
+        let client = async {
             let mut replies = Vec::new();
             for path in ["/livez", "/healthz", "/other"] {
                 let mut stream = TcpStream::connect(address).await.unwrap();
@@ -222,7 +222,7 @@ mod tests {
         };
         tokio::select! {
             () = serving => panic!("the server has stopped"),
-            replies = asking => assert_eq!(replies, ["HTTP/1.1 200", "HTTP/1.1 503", "HTTP/1.1 404"]),
+            replies = client => assert_eq!(replies, ["HTTP/1.1 200", "HTTP/1.1 503", "HTTP/1.1 404"]),
         }
     }
 }

@@ -44,29 +44,31 @@ pub struct PortChange {
 const REJECT_RULE: &str = "meta l4proto tcp reject with tcp reset; reject;";
 
 /// Returns the base tables, one per family, with maps and hooks. They replace existing tables.
-pub fn base_tables(n: &NetworkCidrs) -> String {
-    IpFamily::ALL.into_iter().filter_map(|family| base_table(n, family)).collect()
+pub fn base_tables(cidrs: &NetworkCidrs) -> String {
+    IpFamily::ALL.into_iter().filter_map(|family| base_table(cidrs, family)).collect()
 }
 
-fn base_table(n: &NetworkCidrs, family: IpFamily) -> Option<String> {
-    let (pods, services) = (n.pod_cidrs.range(family)?, n.service_cidrs.range(family)?);
-    let (t, of, loopback) = (family.table_family(), family.address_type(), family.loopback());
-    let dns = || n.dns.iter().filter(move |a| IpFamily::of(**a) == family);
+fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
+    let (pods, services) = (cidrs.pod_cidrs.range(family)?, cidrs.service_cidrs.range(family)?);
+    let (t, address_type, loopback) = (family.table_family(), family.address_type(), family.loopback());
+    let dns = || cidrs.dns.iter().filter(move |a| IpFamily::of(**a) == family);
     let not_dns: String = dns().map(|a| format!("{t} daddr != {a} ")).collect();
     // The DNS addresses are on the node's loopback link, but node ports and host ports do not apply to them.
     let dns: String = dns().map(|a| format!("    {t} daddr {a} return\n")).collect();
-    let own = n.own_pod_cidrs.and_then(|own| own.range(family)).filter(|own| is_private(*own));
-    let outgoing = own.map_or_else(String::new, |own| format!("    {t} saddr {own} {t} daddr != {pods} masquerade\n"));
+    let node_cidr =
+        cidrs.own_pod_cidrs.and_then(|node_cidr| node_cidr.range(family)).filter(|node_cidr| is_private(*node_cidr));
+    let outgoing = node_cidr
+        .map_or_else(String::new, |node_cidr| format!("    {t} saddr {node_cidr} {t} daddr != {pods} masquerade\n"));
     Some(format!(
         "table {t} kybern\n\
          delete table {t} kybern\n\
          table {t} kybern {{\n\
-         \x20 map service-ips {{ type {of} . inet_proto . inet_service : verdict; }}\n\
-         \x20 map external-ips {{ type {of} . inet_proto . inet_service : verdict; }}\n\
+         \x20 map service-ips {{ type {address_type} . inet_proto . inet_service : verdict; }}\n\
+         \x20 map external-ips {{ type {address_type} . inet_proto . inet_service : verdict; }}\n\
          \x20 map node-ports {{ type inet_proto . inet_service : verdict; }}\n\
          \x20 map host-ports {{ type inet_proto . inet_service : verdict; }}\n\
-         \x20 map unserved {{ type {of} . inet_proto . inet_service : verdict; }}\n\
-         \x20 set own-endpoints {{ type {of} . {of}; }}\n\
+         \x20 map unserved {{ type {address_type} . inet_proto . inet_service : verdict; }}\n\
+         \x20 set own-endpoints {{ type {address_type} . {address_type}; }}\n\
          \x20 chain services {{\n\
          \x20   {t} daddr . meta l4proto . th dport vmap @service-ips\n\
          \x20   {t} daddr . meta l4proto . th dport vmap @external-ips\n\
@@ -111,36 +113,36 @@ fn is_private(pods: IpNet) -> bool {
 ///
 /// Old elements are deleted first, so that ports can change their owner in one transaction. Unused chains and sets
 /// are deleted last.
-pub fn transaction(n: &NetworkCidrs, shared: &mut SharedRules, changes: &[PortChange]) -> String {
-    let parts = |port: &Option<ServicePort>, key: &str| {
-        port.as_ref().map(|p| PortRules::for_port(n, key, p)).unwrap_or_default()
+pub fn transaction(cidrs: &NetworkCidrs, shared: &mut SharedRules, changes: &[PortChange]) -> String {
+    let rules_for = |port: &Option<ServicePort>, key: &str| {
+        port.as_ref().map(|p| PortRules::for_port(cidrs, key, p)).unwrap_or_default()
     };
     let family = |c: &PortChange| c.old.as_ref().or(c.new.as_ref()).map_or(IpFamily::V4, |p| p.family);
-    let both: Vec<(IpFamily, PortRules, PortRules)> =
-        changes.iter().map(|c| (family(c), parts(&c.old, &c.key), parts(&c.new, &c.key))).collect();
+    let changed_rules: Vec<(IpFamily, PortRules, PortRules)> =
+        changes.iter().map(|c| (family(c), rules_for(&c.old, &c.key), rules_for(&c.new, &c.key))).collect();
     let mut out = String::new();
-    let gone = both.iter().flat_map(|(f, old, new)| element_diff(*f, old, new));
-    write_elements(&mut out, "delete", gone, |e| e.key.clone());
-    for (family, old, new) in &both {
-        shared.acquire(&mut out, n, *family, new);
+    let removed = changed_rules.iter().flat_map(|(f, old, new)| element_diff(*f, old, new));
+    write_elements(&mut out, "delete", removed, |e| e.key.clone());
+    for (family, old, new) in &changed_rules {
+        shared.acquire(&mut out, cidrs, *family, new);
         write_chains(&mut out, *family, old, new);
     }
-    let come = both.iter().flat_map(|(f, old, new)| element_diff(*f, new, old));
-    write_elements(&mut out, "add", come, |e| format!("{} : {}", e.key, e.value));
-    for (family, old, new) in &both {
+    let added = changed_rules.iter().flat_map(|(f, old, new)| element_diff(*f, new, old));
+    write_elements(&mut out, "add", added, |e| format!("{} : {}", e.key, e.value));
+    for (family, old, new) in &changed_rules {
         remove_unused(&mut out, family.table_family(), old, new);
         shared.release(&mut out, *family, old);
     }
     out
 }
 
-/// Returns the elements of `of` that `other` does not have.
+/// Returns the elements of `rules` that `other` does not have.
 fn element_diff<'a>(
     family: IpFamily,
-    of: &'a PortRules,
+    rules: &'a PortRules,
     other: &'a PortRules,
 ) -> impl Iterator<Item = (IpFamily, &'a MapElement)> {
-    of.elements.iter().filter(|e| !other.elements.contains(e)).map(move |e| (family, e))
+    rules.elements.iter().filter(|e| !other.elements.contains(e)).map(move |e| (family, e))
 }
 
 /// Writes one command per map, because nft reads ten thousand elements much faster than ten thousand commands.
@@ -148,11 +150,11 @@ fn write_elements<'a>(
     out: &mut String,
     verb: &str,
     elements: impl Iterator<Item = (IpFamily, &'a MapElement)>,
-    shown: impl Fn(&MapElement) -> String,
+    format_element: impl Fn(&MapElement) -> String,
 ) {
     let mut maps: BTreeMap<(IpFamily, &str), Vec<String>> = BTreeMap::new();
     for (family, element) in elements {
-        maps.entry((family, &element.map)).or_default().push(shown(element));
+        maps.entry((family, &element.map)).or_default().push(format_element(element));
     }
     for ((family, map), elements) in maps {
         let _ = writeln!(out, "{verb} element {} kybern {map} {{ {} }}", family.table_family(), elements.join(", "));
@@ -161,9 +163,12 @@ fn write_elements<'a>(
 
 /// Writes the new and changed chains and sets. Unchanged chains, and the content of sets, are kept.
 fn write_chains(out: &mut String, family: IpFamily, old: &PortRules, new: &PortRules) {
-    let (t, of) = (family.table_family(), family.address_type());
+    let (t, address_type) = (family.table_family(), family.address_type());
     for (set, seconds) in new.sets.iter().filter(|s| !old.sets.contains(s)) {
-        let _ = writeln!(out, "add set {t} kybern {set} {{ type {of}; flags dynamic, timeout; timeout {seconds}s; }}");
+        let _ = writeln!(
+            out,
+            "add set {t} kybern {set} {{ type {address_type}; flags dynamic, timeout; timeout {seconds}s; }}"
+        );
     }
     let changed = || new.chains.iter().filter(|c| !old.chains.contains(c));
     for (chain, _) in changed() {
@@ -177,11 +182,11 @@ fn write_chains(out: &mut String, family: IpFamily, old: &PortRules, new: &PortR
 }
 
 fn remove_unused(out: &mut String, t: &str, old: &PortRules, new: &PortRules) {
-    let gone = || old.chains.iter().map(|(c, _)| c).filter(|c| !new.chains.iter().any(|(n, _)| n == *c));
-    for chain in gone() {
+    let removed = || old.chains.iter().map(|(c, _)| c).filter(|c| !new.chains.iter().any(|(n, _)| n == *c));
+    for chain in removed() {
         let _ = writeln!(out, "flush chain {t} kybern {chain}");
     }
-    for chain in gone() {
+    for chain in removed() {
         let _ = writeln!(out, "delete chain {t} kybern {chain}");
     }
     for (set, _) in old.sets.iter().filter(|s| !new.sets.contains(s)) {
@@ -221,12 +226,12 @@ pub(super) mod tests {
     }
 
     fn change(old: Option<ServicePort>, new: Option<ServicePort>) -> String {
-        let (n, mut shared, key) = (network(), SharedRules::default(), "d/web:80/tcp".to_owned());
-        transaction(&n, &mut shared, &[PortChange { key: key.clone(), old: None, new: old.clone() }]);
-        transaction(&n, &mut shared, &[PortChange { key, old, new }])
+        let (cidrs, mut shared, key) = (network(), SharedRules::default(), "d/web:80/tcp".to_owned());
+        transaction(&cidrs, &mut shared, &[PortChange { key: key.clone(), old: None, new: old.clone() }]);
+        transaction(&cidrs, &mut shared, &[PortChange { key, old, new }])
     }
 
-    const TWO: [[u8; 4]; 2] = [[10, 42, 1, 2], [10, 42, 2, 2]];
+    const TWO_ENDPOINTS: [[u8; 4]; 2] = [[10, 42, 1, 2], [10, 42, 2, 2]];
 
     /// CVE-2020-8558: neighbouring hosts could reach services on a node's loopback address.
     #[test]
@@ -241,13 +246,13 @@ pub(super) mod tests {
 
     #[test]
     fn a_change_only_affects_its_own_chains_and_elements() {
-        let text = change(Some(port(&[])), Some(port(&TWO)));
+        let text = change(Some(port(&[])), Some(port(&TWO_ENDPOINTS)));
         assert!(!text.contains("delete chain") && !text.contains("node-ports"), "the node's port stays: {text}");
         assert!(text.contains("numgen random mod 2 map { 0 : 10.42.1.2 . 8080, 1 : 10.42.2.2 . 8080 }"), "{text}");
         assert!(text.contains("own-endpoints { 10.42.1.2 . 10.42.1.2 }"), "a local endpoint reaches itself: {text}");
-        assert_eq!(change(Some(port(&TWO)), Some(port(&TWO))), "");
-        let moved = ServicePort { frontends: vec![Frontend::NodePort(30081)], ..port(&TWO) };
-        let text = change(Some(port(&TWO)), Some(moved));
+        assert_eq!(change(Some(port(&TWO_ENDPOINTS)), Some(port(&TWO_ENDPOINTS))), "");
+        let moved = ServicePort { frontends: vec![Frontend::NodePort(30081)], ..port(&TWO_ENDPOINTS) };
+        let text = change(Some(port(&TWO_ENDPOINTS)), Some(moved));
         assert_eq!(text.lines().filter(|l| l.starts_with("delete element")).count(), 4, "{text}");
     }
 
@@ -256,34 +261,34 @@ pub(super) mod tests {
     fn a_plain_service_only_needs_elements_of_shared_maps() {
         let plain =
             |e: &[[u8; 4]]| ServicePort { frontends: vec![Frontend::ClusterIp([10, 43, 0, 7].into(), 80)], ..port(e) };
-        let (n, mut shared) = (network(), SharedRules::default());
-        let mut put = |key: &str, old: &[[u8; 4]], new: &[[u8; 4]]| {
+        let (cidrs, mut shared) = (network(), SharedRules::default());
+        let mut apply = |key: &str, old: &[[u8; 4]], new: &[[u8; 4]]| {
             let (old, new) = ([old, new]).map(|e| (!e.is_empty()).then(|| plain(e))).into();
-            transaction(&n, &mut shared, &[PortChange { key: key.into(), old, new }])
+            transaction(&cidrs, &mut shared, &[PortChange { key: key.into(), old, new }])
         };
-        assert!(put("d/a:80/tcp", &[], &TWO).contains("add chain ip kybern of-2"));
-        let second = put("d/b:80/tcp", &[], &TWO);
+        assert!(apply("d/a:80/tcp", &[], &TWO_ENDPOINTS).contains("add chain ip kybern of-2"));
+        let second = apply("d/b:80/tcp", &[], &TWO_ENDPOINTS);
         assert!(second.lines().all(|l| l.starts_with("add element")), "{second}");
         assert!(second.contains("service-ips { 10.43.0.7 . tcp . 80 : goto of-2 }"), "{second}");
         assert!(second.contains("endpoints-1 { 10.43.0.7 . tcp . 80 : 10.42.2.2 . 8080 }"), "{second}");
-        let fewer = put("d/a:80/tcp", &TWO, &TWO[..1]);
+        let fewer = apply("d/a:80/tcp", &TWO_ENDPOINTS, &TWO_ENDPOINTS[..1]);
         assert!(!fewer.contains("chain"), "the other Service still has two endpoints: {fewer}");
-        let last = put("d/b:80/tcp", &TWO, &[]);
+        let last = apply("d/b:80/tcp", &TWO_ENDPOINTS, &[]);
         assert!(last.contains("delete chain ip kybern of-2") && !last.contains("own-endpoints"), "{last}");
-        assert!(put("d/a:80/tcp", &TWO[..1], &[]).contains("delete element ip kybern own-endpoints"));
+        assert!(apply("d/a:80/tcp", &TWO_ENDPOINTS[..1], &[]).contains("delete element ip kybern own-endpoints"));
     }
 
     #[test]
     fn session_affinity_survives_changes_of_other_endpoints() {
         let sticky = |e: &[[u8; 4]]| ServicePort { affinity_seconds: Some(60), ..port(e) };
-        let text = change(None, Some(sticky(&TWO)));
+        let text = change(None, Some(sticky(&TWO_ENDPOINTS)));
         assert_eq!(text.lines().filter(|l| l.starts_with("add set") && l.contains("timeout 60s")).count(), 2, "{text}");
-        let text = change(Some(sticky(&TWO)), Some(sticky(&TWO[..1])));
+        let text = change(Some(sticky(&TWO_ENDPOINTS)), Some(sticky(&TWO_ENDPOINTS[..1])));
         assert!(!text.contains("add set"), "{text}");
         assert_eq!(text.lines().filter(|l| l.starts_with("delete set")).count(), 1, "{text}");
         assert_eq!(text.lines().filter(|l| l.starts_with("delete chain")).count(), 1, "{text}");
-        let longer = ServicePort { affinity_seconds: Some(61), ..sticky(&TWO) };
-        let text = change(Some(sticky(&TWO)), Some(longer));
+        let longer = ServicePort { affinity_seconds: Some(61), ..sticky(&TWO_ENDPOINTS) };
+        let text = change(Some(sticky(&TWO_ENDPOINTS)), Some(longer));
         assert_eq!(
             text.lines().filter(|l| l.starts_with("delete set")).count(),
             2,
@@ -294,12 +299,12 @@ pub(super) mod tests {
     #[test]
     fn the_local_policy_keeps_the_source_or_drops_the_packet() {
         let local = |e: &[[u8; 4]]| ServicePort { external_traffic: ExternalTraffic::Local, ..port(e) };
-        let text = change(None, Some(local(&TWO)));
+        let text = change(None, Some(local(&TWO_ENDPOINTS)));
         let ext: Vec<&str> = text.lines().filter(|l| l.starts_with("add rule ip kybern ext-")).collect();
         assert!(ext[0].contains("ip saddr 10.42.0.0/16 goto all-"), "pods use all endpoints: {ext:?}");
         assert!(ext[1].contains("fib saddr type local meta mark set"), "{ext:?}");
         assert!(ext.last().unwrap().ends_with("dnat ip to 10.42.1.2:8080"), "{ext:?}");
-        let text = change(None, Some(local(&TWO[1..])));
+        let text = change(None, Some(local(&TWO_ENDPOINTS[1..])));
         assert!(text.lines().any(|l| l.starts_with("add rule ip kybern ext-") && l.ends_with(" drop")), "{text}");
         let text = change(None, Some(local(&[])));
         assert!(!text.contains(" drop"), "without any endpoint, the packet is rejected: {text}");
@@ -307,17 +312,19 @@ pub(super) mod tests {
 
     #[test]
     fn a_load_balancer_only_accepts_its_source_ranges() {
-        let closed = ServicePort {
+        let restricted = ServicePort {
             frontends: vec![Frontend::LoadBalancerIp([192, 0, 2, 1].into(), 80)],
             source_ranges: Some(vec!["198.51.100.0/24".parse().unwrap()]),
-            ..port(&TWO)
+            ..port(&TWO_ENDPOINTS)
         };
-        let text = change(None, Some(closed.clone()));
+        let text = change(None, Some(restricted.clone()));
         assert!(text.contains("ip saddr != { 198.51.100.0/24 } drop"), "{text}");
         assert!(text.contains("192.0.2.1 . tcp . 80 : goto lb-"), "{text}");
-        let none = ServicePort { source_ranges: Some(Vec::new()), ..closed };
+        let no_sources = ServicePort { source_ranges: Some(Vec::new()), ..restricted };
         assert!(
-            change(None, Some(none)).lines().any(|l| l.starts_with("add rule ip kybern lb-") && l.ends_with(" drop"))
+            change(None, Some(no_sources))
+                .lines()
+                .any(|l| l.starts_with("add rule ip kybern lb-") && l.ends_with(" drop"))
         );
     }
 }

@@ -55,21 +55,21 @@ pub struct SharedRules {
 impl SharedRules {
     /// Returns the largest number of endpoints, which is the number of `pick-` chains.
     fn max_endpoints(&self, family: IpFamily) -> usize {
-        self.endpoint_counts.0.range((family, 0)..=(family, usize::MAX)).next_back().map_or(0, |((_, among), _)| *among)
+        self.endpoint_counts.0.range((family, 0)..=(family, usize::MAX)).next_back().map_or(0, |((_, count), _)| *count)
     }
 
     /// Writes the shared rules that these ports need and that do not exist yet.
-    pub(super) fn acquire(&mut self, out: &mut String, n: &NetworkCidrs, family: IpFamily, parts: &PortRules) {
+    pub(super) fn acquire(&mut self, out: &mut String, cidrs: &NetworkCidrs, family: IpFamily, port_rules: &PortRules) {
         let t = family.table_family();
-        if let Some(among) = parts.endpoint_count {
-            (self.max_endpoints(family)..among).for_each(|i| write_endpoint_chain(out, n, family, i));
-            if self.endpoint_counts.acquire((family, among)) && among > 1 {
-                let choice: Vec<String> = (0..among).map(|i| format!("{i} : goto pick-{i}")).collect();
-                let rule = format!("numgen random mod {among} vmap {{ {} }}", choice.join(", "));
-                let _ = writeln!(out, "add chain {t} kybern of-{among}\nadd rule {t} kybern of-{among} {rule}");
+        if let Some(count) = port_rules.endpoint_count {
+            (self.max_endpoints(family)..count).for_each(|i| write_endpoint_chain(out, cidrs, family, i));
+            if self.endpoint_counts.acquire((family, count)) && count > 1 {
+                let choice: Vec<String> = (0..count).map(|i| format!("{i} : goto pick-{i}")).collect();
+                let rule = format!("numgen random mod {count} vmap {{ {} }}", choice.join(", "));
+                let _ = writeln!(out, "add chain {t} kybern of-{count}\nadd rule {t} kybern of-{count} {rule}");
             }
         }
-        for ip in &parts.local_endpoints {
+        for ip in &port_rules.local_endpoints {
             if self.local_endpoints.acquire(*ip) {
                 let _ = writeln!(out, "add element {t} kybern own-endpoints {{ {ip} . {ip} }}");
             }
@@ -77,19 +77,19 @@ impl SharedRules {
     }
 
     /// Deletes the shared rules that only these ports needed.
-    pub(super) fn release(&mut self, out: &mut String, family: IpFamily, parts: &PortRules) {
+    pub(super) fn release(&mut self, out: &mut String, family: IpFamily, port_rules: &PortRules) {
         let t = family.table_family();
-        if let Some(among) = parts.endpoint_count {
+        if let Some(count) = port_rules.endpoint_count {
             let before = self.max_endpoints(family);
-            if self.endpoint_counts.release(&(family, among)) && among > 1 {
-                let _ = writeln!(out, "flush chain {t} kybern of-{among}\ndelete chain {t} kybern of-{among}");
+            if self.endpoint_counts.release(&(family, count)) && count > 1 {
+                let _ = writeln!(out, "flush chain {t} kybern of-{count}\ndelete chain {t} kybern of-{count}");
             }
             for i in self.max_endpoints(family)..before {
                 let _ = writeln!(out, "flush chain {t} kybern pick-{i}\ndelete chain {t} kybern pick-{i}");
                 let _ = writeln!(out, "delete map {t} kybern endpoints-{i}");
             }
         }
-        for ip in &parts.local_endpoints {
+        for ip in &port_rules.local_endpoints {
             if self.local_endpoints.release(ip) {
                 let _ = writeln!(out, "delete element {t} kybern own-endpoints {{ {ip} . {ip} }}");
             }
@@ -98,14 +98,14 @@ impl SharedRules {
 }
 
 /// Writes the chain for endpoint number `i`, and the map in which the endpoint is looked up.
-fn write_endpoint_chain(out: &mut String, n: &NetworkCidrs, family: IpFamily, i: usize) {
-    let (t, of) = (family.table_family(), family.address_type());
+fn write_endpoint_chain(out: &mut String, cidrs: &NetworkCidrs, family: IpFamily, i: usize) {
+    let (t, address_type) = (family.table_family(), family.address_type());
     let _ = writeln!(
         out,
-        "add map {t} kybern endpoints-{i} {{ type {of} . inet_proto . inet_service : {of} . inet_service; }}\n\
+        "add map {t} kybern endpoints-{i} {{ type {address_type} . inet_proto . inet_service : {address_type} . inet_service; }}\n\
          add chain {t} kybern pick-{i}"
     );
-    if let Some(pods) = n.pod_cidrs.range(family) {
+    if let Some(pods) = cidrs.pod_cidrs.range(family) {
         let _ = writeln!(out, "add rule {t} kybern pick-{i} {t} saddr != {pods} {}", masquerade_rule());
     }
     let _ = writeln!(

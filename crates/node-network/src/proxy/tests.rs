@@ -16,29 +16,29 @@ fn proxy() -> std::io::Result<Proxy> {
 }
 
 /// A proxy, and the kernel's rules after each step.
-struct Played {
+struct Recorder {
     proxy: Proxy,
-    seen: Vec<String>,
+    listings: Vec<String>,
 }
 
-impl Played {
+impl Recorder {
     async fn step(&mut self) -> std::io::Result<()> {
         self.proxy.sync().await.map_err(std::io::Error::other)?;
-        self.seen.push(listing());
+        self.listings.push(listing());
         Ok(())
     }
 }
 
 /// Runs a scenario in a new namespace, and returns the rules after each step.
-fn play<F, Fut>(name: &str, scenario: F) -> Vec<String>
+fn run_scenario<F, Fut>(name: &str, scenario: F) -> Vec<String>
 where
-    F: FnOnce(Played) -> Fut + Send + 'static,
+    F: FnOnce(Recorder) -> Fut + Send + 'static,
     Fut: Future<Output = std::io::Result<Vec<String>>>,
 {
     let name = format!("kybern-{name}-{}", std::process::id());
     netns::create(&name).unwrap();
     let outcome = netns::run_in_async(&netns::path(&name), || async {
-        scenario(Played { proxy: proxy()?, seen: Vec::new() }).await
+        scenario(Recorder { proxy: proxy()?, listings: Vec::new() }).await
     });
     netns::delete(&name).unwrap();
     outcome.unwrap()
@@ -52,34 +52,38 @@ fn listing() -> String {
 
 #[test]
 fn the_kernel_accepts_all_transactions_and_matches_the_model() {
-    let seen = play("nft", |mut p| async move {
-        p.proxy.model().apply_service(EventType::Added, &web("d", "10.43.0.7", 30080)).unwrap();
-        p.step().await?;
+    let listings = run_scenario("nft", |mut recorder| async move {
+        recorder.proxy.model().apply_service(EventType::Added, &web("d", "10.43.0.7", 30080)).unwrap();
+        recorder.step().await?;
         let both = slice("d", &[("10.42.1.2", "n1", Some(true)), ("10.42.2.2", "n2", Some(true))]);
-        p.proxy.model().apply_slice(EventType::Added, &both).unwrap();
-        p.step().await?;
-        p.proxy.model().apply_service(EventType::Modified, &web("d", "10.43.0.8", 30081)).unwrap();
-        p.step().await?;
-        p.proxy.invalidate();
-        p.step().await?;
-        p.proxy.model().apply_service(EventType::Deleted, &web("d", "10.43.0.8", 30081)).unwrap();
-        p.step().await?;
+        recorder.proxy.model().apply_slice(EventType::Added, &both).unwrap();
+        recorder.step().await?;
+        recorder.proxy.model().apply_service(EventType::Modified, &web("d", "10.43.0.8", 30081)).unwrap();
+        recorder.step().await?;
+        recorder.proxy.invalidate();
+        recorder.step().await?;
+        recorder.proxy.model().apply_service(EventType::Deleted, &web("d", "10.43.0.8", 30081)).unwrap();
+        recorder.step().await?;
         std::process::Command::new("nft").args(["flush", "ruleset"]).status()?;
-        p.proxy.wait_for_external_change().await;
-        p.proxy.invalidate();
-        p.step().await?;
-        Ok(p.seen)
+        recorder.proxy.wait_for_external_change().await;
+        recorder.proxy.invalidate();
+        recorder.step().await?;
+        Ok(recorder.listings)
     });
-    assert!(seen[0].contains("10.43.0.7 . tcp . 80") && !seen[0].contains("dnat ip to"), "{}", seen[0]);
-    assert!(seen[1].contains("10.42.2.2 . 8080"), "{}", seen[1]);
-    assert!(seen[2].contains("10.43.0.8 . tcp . 80") && !seen[2].contains("10.43.0.7"), "{}", seen[2]);
-    assert!(seen[2].contains("tcp . 30081") && !seen[2].contains("30080"), "{}", seen[2]);
-    assert_eq!(seen[2].lines().count(), seen[3].lines().count(), "writing everything again has the same result");
-    assert!(!seen[4].contains("ext-") && !seen[4].contains("10.43.0.8"), "{}", seen[4]);
-    assert_eq!(seen[4], seen[5], "all rules are restored after a flush");
+    assert!(listings[0].contains("10.43.0.7 . tcp . 80") && !listings[0].contains("dnat ip to"), "{}", listings[0]);
+    assert!(listings[1].contains("10.42.2.2 . 8080"), "{}", listings[1]);
+    assert!(listings[2].contains("10.43.0.8 . tcp . 80") && !listings[2].contains("10.43.0.7"), "{}", listings[2]);
+    assert!(listings[2].contains("tcp . 30081") && !listings[2].contains("30080"), "{}", listings[2]);
+    assert_eq!(
+        listings[2].lines().count(),
+        listings[3].lines().count(),
+        "writing everything again has the same result"
+    );
+    assert!(!listings[4].contains("ext-") && !listings[4].contains("10.43.0.8"), "{}", listings[4]);
+    assert_eq!(listings[4], listings[5], "all rules are restored after a flush");
 }
 
-fn rich(name: &str, ranges: &[&str]) -> kybern_api::object::Object {
+fn load_balancer_service(name: &str, ranges: &[&str]) -> kybern_api::object::Object {
     let port = json!({"name": "http", "port": 80, "protocol": "TCP", "nodePort": 30090});
     let spec = json!({"type": "LoadBalancer", "clusterIPs": [if name == "web" { "10.43.0.7" } else { "10.43.0.8" }],
         "ports": [port], "externalTrafficPolicy": "Local", "healthCheckNodePort": 30091,
@@ -97,52 +101,64 @@ fn pod(port: u16, host_ip: &str) -> kybern_api::object::Object {
 
 #[test]
 fn affinity_source_ranges_host_ports_and_conflicts_are_handled() {
-    let seen = play("nft2", |mut p| async move {
-        p.proxy.model().apply_service(EventType::Added, &rich("web", &["198.51.100.0/24"])).unwrap();
+    let listings = run_scenario("nft2", |mut recorder| async move {
+        recorder
+            .proxy
+            .model()
+            .apply_service(EventType::Added, &load_balancer_service("web", &["198.51.100.0/24"]))
+            .unwrap();
         let both = slice("d", &[("10.42.1.2", "n1", Some(true)), ("10.42.2.2", "n2", Some(true))]);
-        p.proxy.model().apply_slice(EventType::Added, &both).unwrap();
-        p.proxy.model().apply_pod(EventType::Added, &pod(53, "")).unwrap();
-        p.step().await?;
+        recorder.proxy.model().apply_slice(EventType::Added, &both).unwrap();
+        recorder.proxy.model().apply_pod(EventType::Added, &pod(53, "")).unwrap();
+        recorder.step().await?;
         let one = slice("d", &[("10.42.1.2", "n1", Some(true))]);
-        p.proxy.model().apply_slice(EventType::Modified, &one).unwrap();
-        p.proxy.model().apply_pod(EventType::Modified, &pod(53, "127.0.0.1")).unwrap();
-        p.proxy.model().apply_service(EventType::Added, &rich("rival", &[])).unwrap();
-        p.step().await?;
-        p.proxy.model().apply_service(EventType::Deleted, &rich("web", &[])).unwrap();
-        p.proxy.model().apply_pod(EventType::Deleted, &pod(53, "")).unwrap();
-        p.step().await?;
-        Ok(p.seen)
+        recorder.proxy.model().apply_slice(EventType::Modified, &one).unwrap();
+        recorder.proxy.model().apply_pod(EventType::Modified, &pod(53, "127.0.0.1")).unwrap();
+        recorder.proxy.model().apply_service(EventType::Added, &load_balancer_service("rival", &[])).unwrap();
+        recorder.step().await?;
+        recorder.proxy.model().apply_service(EventType::Deleted, &load_balancer_service("web", &[])).unwrap();
+        recorder.proxy.model().apply_pod(EventType::Deleted, &pod(53, "")).unwrap();
+        recorder.step().await?;
+        Ok(recorder.listings)
     });
-    assert_eq!(seen[0].matches("set aff-").count(), 2, "{}", seen[0]);
-    assert!(seen[0].contains("ip saddr != 198.51.100.0/24 drop") && seen[0].contains("udp . 53"), "{}", seen[0]);
-    assert_eq!(seen[1].matches("set aff-").count(), 1, "{}", seen[1]);
-    assert!(seen[1].contains("127.0.0.1 . udp . 53") && seen[1].contains("10.43.0.8 . tcp . 80"), "{}", seen[1]);
-    assert!(seen[1].contains("192.0.2.1 . tcp . 80 : goto lb-"), "the owner keeps the address: {}", seen[1]);
+    assert_eq!(listings[0].matches("set aff-").count(), 2, "{}", listings[0]);
     assert!(
-        seen[2].contains("192.0.2.1 . tcp . 80 : goto ext-"),
-        "a released address gets its next owner: {}",
-        seen[2]
+        listings[0].contains("ip saddr != 198.51.100.0/24 drop") && listings[0].contains("udp . 53"),
+        "{}",
+        listings[0]
     );
-    assert!(!seen[2].contains("10.43.0.7") && !seen[2].contains("udp . 53"), "{}", seen[2]);
+    assert_eq!(listings[1].matches("set aff-").count(), 1, "{}", listings[1]);
+    assert!(
+        listings[1].contains("127.0.0.1 . udp . 53") && listings[1].contains("10.43.0.8 . tcp . 80"),
+        "{}",
+        listings[1]
+    );
+    assert!(listings[1].contains("192.0.2.1 . tcp . 80 : goto lb-"), "the owner keeps the address: {}", listings[1]);
+    assert!(
+        listings[2].contains("192.0.2.1 . tcp . 80 : goto ext-"),
+        "a released address gets its next owner: {}",
+        listings[2]
+    );
+    assert!(!listings[2].contains("10.43.0.7") && !listings[2].contains("udp . 53"), "{}", listings[2]);
 }
 
 /// Creates a client outside (`c`), a node (`n`), and its pod (`p`), which listens on port 8080.
 fn three_hosts(name: &str) -> (TestNetwork, TcpListener) {
-    let lab = TestNetwork::new(name, &["n", "c", "p"]);
-    lab.connect("c", "198.51.100.9/24", "n", "out");
-    lab.connect("p", "10.42.1.2/24", "n", "pod");
+    let test_network = TestNetwork::new(name, &["n", "c", "p"]);
+    test_network.connect("c", "198.51.100.9/24", "n", "out");
+    test_network.connect("p", "10.42.1.2/24", "n", "pod");
     for (link, address) in [("out", "198.51.100.1/24"), ("pod", "10.42.1.1/24")] {
-        lab.run_ip("n", &format!("addr add {address} dev {link}"));
+        test_network.run_ip("n", &format!("addr add {address} dev {link}"));
     }
-    lab.run_ip("c", "route add default via 198.51.100.1");
-    lab.run_ip("p", "route add default via 10.42.1.1");
-    lab.enable_forwarding("n");
-    let listener = lab.run("p", || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080))).unwrap();
-    (lab, listener)
+    test_network.run_ip("c", "route add default via 198.51.100.1");
+    test_network.run_ip("p", "route add default via 10.42.1.1");
+    test_network.enable_forwarding("n");
+    let listener = test_network.run("p", || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080))).unwrap();
+    (test_network, listener)
 }
 
 /// Writes the node's rules again. A Service with 10.43.0.7 and these external IPs leads to the pod.
-fn write_rules(lab: &TestNetwork, ips: &[&str], policy: &str) {
+fn write_rules(test_network: &TestNetwork, ips: &[&str], policy: &str) {
     let spec = json!({"type": "ClusterIP", "clusterIPs": ["10.43.0.7"], "externalIPs": ips,
         "externalTrafficPolicy": policy, "ports": [{"name": "http", "port": 80, "protocol": "TCP"}]});
     let service = object("d", "web", &[], json!({"spec": spec}));
@@ -152,39 +168,42 @@ fn write_rules(lab: &TestNetwork, ips: &[&str], policy: &str) {
         proxy.model().apply_slice(EventType::Added, &slice("d", &[("10.42.1.2", "n1", Some(true))])).unwrap();
         proxy.sync().await.map(drop).map_err(std::io::Error::other)
     };
-    netns::run_in_async(&netns::path(&lab.namespace("n")), work).unwrap();
+    netns::run_in_async(&netns::path(&test_network.namespace("n")), work).unwrap();
 }
 
 /// The external traffic policy determines the source address that the pod sees.
 #[test]
 fn packets_to_an_external_ip_reach_the_pod() {
-    let (lab, listener) = three_hosts("ext");
+    let (test_network, listener) = three_hosts("ext");
     let external = SocketAddr::from(([192, 0, 2, 10], 80));
     for (policy, client) in [("Cluster", [10, 42, 1, 1]), ("Local", [198, 51, 100, 9])] {
-        write_rules(&lab, &["192.0.2.10"], policy);
-        assert!(lab.reaches("c", external), "{policy}");
+        write_rules(&test_network, &["192.0.2.10"], policy);
+        assert!(test_network.reaches("c", external), "{policy}");
         assert_eq!(listener.accept().unwrap().1.ip(), Ipv4Addr::from(client), "{policy}");
     }
-    write_rules(&lab, &[], "Cluster");
-    assert!(!lab.reaches("c", external), "the external IP was removed");
+    write_rules(&test_network, &[], "Cluster");
+    assert!(!test_network.reaches("c", external), "the external IP was removed");
 }
 
 /// The connection's first packet was sent while there were no rules. Without the cleanup, the kernel would treat all
 /// others alike.
 #[test]
 fn a_connection_that_started_without_rules_is_established() {
-    let (lab, _listener) = three_hosts("gap");
+    let (test_network, _listener) = three_hosts("gap");
     // As on a real node, other rules track connections, and there is a default route.
-    let others = "add table ip others; add chain ip others c { type filter hook forward priority 0; }; \
+    let other_rules = "add table ip others; add chain ip others c { type filter hook forward priority 0; }; \
         add rule ip others c ct state new accept";
-    lab.run("n", move || std::process::Command::new("nft").arg(others).status().map(|done| assert!(done.success())))
+    test_network
+        .run("n", move || {
+            std::process::Command::new("nft").arg(other_rules).status().map(|status| assert!(status.success()))
+        })
         .unwrap();
-    lab.run_ip("n", "route add default via 10.42.1.2");
-    let (service, connect_limit) = (SocketAddr::from(([10, 43, 0, 7], 80)), Duration::from_secs(10));
+    test_network.run_ip("n", "route add default via 10.42.1.2");
+    let (service, timeout) = (SocketAddr::from(([10, 43, 0, 7], 80)), Duration::from_secs(10));
     std::thread::scope(|threads| {
-        let connecting = threads.spawn(|| lab.run("c", move || TcpStream::connect_timeout(&service, connect_limit)));
+        let connecting = threads.spawn(|| test_network.run("c", move || TcpStream::connect_timeout(&service, timeout)));
         std::thread::sleep(Duration::from_millis(300));
-        write_rules(&lab, &[], "Cluster");
+        write_rules(&test_network, &[], "Cluster");
         connecting.join().unwrap().unwrap();
     });
 }
@@ -192,8 +211,8 @@ fn a_connection_that_started_without_rules_is_established() {
 /// A client that is sending its first packet ignores ICMP errors, so a TCP reset is needed.
 #[test]
 fn a_service_without_endpoints_resets_connections() {
-    let (lab, _listener) = three_hosts("refuse");
-    lab.run_ip("n", "route add default via 10.42.1.2");
+    let (test_network, _listener) = three_hosts("refuse");
+    test_network.run_ip("n", "route add default via 10.42.1.2");
     let work = || async {
         let mut proxy = proxy()?;
         proxy.model().apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
@@ -201,11 +220,11 @@ fn a_service_without_endpoints_resets_connections() {
         proxy.model().apply_service(EventType::Added, &web("e", "10.44.0.7", 0)).unwrap();
         proxy.sync().await.map(drop).map_err(std::io::Error::other)
     };
-    netns::run_in_async(&netns::path(&lab.namespace("n")), work).unwrap();
+    netns::run_in_async(&netns::path(&test_network.namespace("n")), work).unwrap();
     for from in ["c", "p", "n"] {
         for service in [[10, 43, 0, 7], [10, 43, 9, 9], [10, 44, 0, 7]] {
             let to = SocketAddr::from((service, 80));
-            let refused = lab.run(from, move || TcpStream::connect_timeout(&to, Duration::from_millis(300)));
+            let refused = test_network.run(from, move || TcpStream::connect_timeout(&to, Duration::from_millis(300)));
             assert_eq!(refused.unwrap_err().kind(), ErrorKind::ConnectionRefused, "{from} {to}");
         }
     }
@@ -214,9 +233,9 @@ fn a_service_without_endpoints_resets_connections() {
 /// The node has the cluster's DNS address on its loopback link, but host ports do not apply to it.
 #[test]
 fn a_host_port_53_does_not_affect_cluster_dns() {
-    let (lab, _pod) = three_hosts("dns53");
-    lab.run_ip("n", "addr add 10.43.0.10/32 dev lo");
-    let dns = lab.run("n", || TcpListener::bind((Ipv4Addr::new(10, 43, 0, 10), 53))).unwrap();
+    let (test_network, _pod) = three_hosts("dns53");
+    test_network.run_ip("n", "addr add 10.43.0.10/32 dev lo");
+    let dns = test_network.run("n", || TcpListener::bind((Ipv4Addr::new(10, 43, 0, 10), 53))).unwrap();
     let port = json!({"containerPort": 8080, "hostPort": 53, "protocol": "TCP"});
     let spec = json!({"nodeName": "n1", "containers": [{"ports": [port]}]});
     let body = json!({"spec": spec, "status": {"phase": "Running", "podIPs": [{"ip": "10.42.1.2"}]}});
@@ -225,10 +244,10 @@ fn a_host_port_53_does_not_affect_cluster_dns() {
         proxy.model().apply_pod(EventType::Added, &object("d", "p", &[], body)).unwrap();
         proxy.sync().await.map(drop).map_err(std::io::Error::other)
     };
-    netns::run_in_async(&netns::path(&lab.namespace("n")), work).unwrap();
-    assert!(lab.reaches("c", SocketAddr::from(([198, 51, 100, 1], 53))), "the host port");
+    netns::run_in_async(&netns::path(&test_network.namespace("n")), work).unwrap();
+    assert!(test_network.reaches("c", SocketAddr::from(([198, 51, 100, 1], 53))), "the host port");
     dns.set_nonblocking(true).unwrap();
     assert_eq!(dns.accept().unwrap_err().kind(), ErrorKind::WouldBlock, "the connection went to the pod");
-    assert!(lab.reaches("c", SocketAddr::from(([10, 43, 0, 10], 53))), "the cluster's DNS");
+    assert!(test_network.reaches("c", SocketAddr::from(([10, 43, 0, 10], 53))), "the cluster's DNS");
     assert!(dns.accept().is_ok());
 }

@@ -56,19 +56,20 @@ impl Test {
     }
 
     async fn watch(&self) -> Result<()> {
-        let from = self.maps.list(&ListParams::default()).await?.metadata.resource_version.context("a revision")?;
-        let mut events = self.maps.watch(&WatchParams::default().timeout(30), &from).await?.boxed();
+        let resource_version =
+            self.maps.list(&ListParams::default()).await?.metadata.resource_version.context("a revision")?;
+        let mut events = self.maps.watch(&WatchParams::default().timeout(30), &resource_version).await?.boxed();
         self.maps.create(&PostParams::default(), &map("seen", "1")).await?;
         self.maps.patch("seen", &PatchParams::default(), &Patch::Merge(json!({"data": {"key": "2"}}))).await?;
         self.maps.delete("seen", &DeleteParams::default()).await?;
-        for want in ["added", "modified", "deleted"] {
-            let told = match events.try_next().await?.context("the stream ended")? {
+        for expected in ["added", "modified", "deleted"] {
+            let event = match events.try_next().await?.context("the stream ended")? {
                 WatchEvent::Added(o) => ("added", o.name_any()),
                 WatchEvent::Modified(o) => ("modified", o.name_any()),
                 WatchEvent::Deleted(o) => ("deleted", o.name_any()),
                 other => bail!("{other:?}"),
             };
-            ensure!(told == (want, "seen".to_owned()), "{told:?}");
+            ensure!(event == (expected, "seen".to_owned()), "{event:?}");
         }
         // The watcher of the runtime, with a streaming list and with a paged one, then the changes.
         for config in [watcher::Config::default(), watcher::Config::default().streaming_lists()] {
@@ -84,11 +85,11 @@ impl Test {
     }
 
     async fn patch(&self) -> Result<()> {
-        let none = PatchParams::default();
-        let merged = self.maps.patch("a", &none, &Patch::Merge(json!({"data": {"more": "x"}}))).await?;
+        let params = PatchParams::default();
+        let merged = self.maps.patch("a", &params, &Patch::Merge(json!({"data": {"more": "x"}}))).await?;
         ensure!(merged.data.context("data")?.len() == 2);
         let remove: json_patch::Patch = serde_json::from_value(json!([{"op": "remove", "path": "/data/more"}]))?;
-        let removed = self.maps.patch("a", &none, &Patch::Json::<()>(remove)).await?;
+        let removed = self.maps.patch("a", &params, &Patch::Json::<()>(remove)).await?;
         ensure!(removed.data.context("data")?.len() == 1);
         let deployments: Api<Deployment> = Api::namespaced(self.client.clone(), &self.namespace);
         let deployment: Deployment = serde_json::from_value(json!({
@@ -102,7 +103,7 @@ impl Test {
         }))?;
         deployments.create(&PostParams::default(), &deployment).await?;
         let strategic = json!({"spec": {"template": {"spec": {"containers": [{"name": "b", "image": "y:2"}]}}}});
-        let patched = deployments.patch("kube", &none, &Patch::Strategic(strategic)).await?;
+        let patched = deployments.patch("kube", &params, &Patch::Strategic(strategic)).await?;
         let containers = patched.spec.and_then(|s| s.template.spec).context("a pod spec")?.containers;
         let images: Vec<_> = containers.into_iter().filter_map(|c| c.image).collect();
         ensure!(images == ["x:1", "y:2"], "{images:?}");
@@ -130,9 +131,9 @@ impl Test {
         let (resource, _) =
             discovery::pinned_kind(&self.client, &kube::core::GroupVersionKind::gvk("", "v1", "ConfigMap")).await?;
         let dynamic: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &self.namespace, &resource);
-        let read = dynamic.get("applied").await?;
-        ensure!(read.data["data"]["key"] == "2");
-        ensure!(read.managed_fields().iter().any(|m| m.manager.as_deref() == Some("second")));
+        let object = dynamic.get("applied").await?;
+        ensure!(object.data["data"]["key"] == "2");
+        ensure!(object.managed_fields().iter().any(|m| m.manager.as_deref() == Some("second")));
         Ok(())
     }
 

@@ -41,11 +41,11 @@ impl DevicePlugin for Plugin {
     }
 
     async fn list_and_watch(&self, _: Request<pb::Empty>) -> Result<Response<Self::ListAndWatchStream>, Status> {
-        let all = |devices: Devices| {
+        let to_response = |devices: Devices| {
             let devices = devices.into_iter().map(device).collect();
             Ok(pb::ListAndWatchResponse { devices })
         };
-        Ok(Response::new(WatchStream::new(self.0.clone()).map(all).boxed()))
+        Ok(Response::new(WatchStream::new(self.0.clone()).map(to_response).boxed()))
     }
 
     async fn get_preferred_allocation(

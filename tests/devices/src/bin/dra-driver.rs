@@ -86,8 +86,8 @@ impl Driver {
             "metadata": {"name": format!("{}-{DRIVER}", self.node), "ownerReferences": [owner]},
             "spec": {"driver": DRIVER, "nodeName": self.node, "pool": pool, "devices": names},
         });
-        let at = ObjectPath { resource: &slices, namespace: "", name: "", subresource: "" };
-        match Writer::new(self.api.clone(), DRIVER, 0).create(at, &slice).await {
+        let path = ObjectPath { resource: &slices, namespace: "", name: "", subresource: "" };
+        match Writer::new(self.api.clone(), DRIVER, 0).create(path, &slice).await {
             Err(e) if e.reason != Reason::AlreadyExists => Err(e.into()),
             _ => Ok(()),
         }
@@ -101,8 +101,8 @@ impl Driver {
         let found = found.tree()?;
         let results = found["status"]["allocation"]["devices"]["results"].as_array().context("no devices")?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let own = results.iter().filter(|result| result["driver"] == DRIVER);
-        let devices: Vec<pb::Device> = own
+        let driver_results = results.iter().filter(|result| result["driver"] == DRIVER);
+        let devices: Vec<pb::Device> = driver_results
             .map(|result| pb::Device {
                 request_names: vec![text(&result["request"])],
                 pool_name: text(&result["pool"]),
@@ -111,7 +111,7 @@ impl Driver {
                 share_id: None,
             })
             .collect();
-        let file = specification(&claim.uid);
+        let file = cdi_file(&claim.uid);
         let partial = file.with_extension("partial");
         std::fs::create_dir_all(CDI_DIR)?;
         std::fs::write(&partial, cdi_specification(&devices).to_string())?;
@@ -121,7 +121,7 @@ impl Driver {
 }
 
 /// Returns the file that describes the devices of a claim.
-fn specification(claim: &str) -> PathBuf {
+fn cdi_file(claim: &str) -> PathBuf {
     Path::new(CDI_DIR).join(format!("{DRIVER}-{claim}.json"))
 }
 
@@ -157,7 +157,7 @@ impl DraPlugin for Driver {
         request: Request<pb::NodeUnprepareResourcesRequest>,
     ) -> Result<Response<pb::NodeUnprepareResourcesResponse>, Status> {
         let release = |claim: pb::Claim| {
-            let error = match std::fs::remove_file(specification(&claim.uid)) {
+            let error = match std::fs::remove_file(cdi_file(&claim.uid)) {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => e.to_string(),
                 _ => String::new(),
             };

@@ -1,13 +1,13 @@
 //! Fields of a pod as files, in volumes of their own and in projected volumes.
 
 use super::{namespace, pod, run_to_end, start, wait_for_output};
-use Source::{Own, Projected};
+use Source::{DownwardApi, Projected};
 use serde_json::{Value, json};
 
 /// A kind of volume whose files are fields of the pod.
 #[derive(Debug, Clone, Copy)]
 enum Source {
-    Own,
+    DownwardApi,
     Projected,
 }
 
@@ -17,7 +17,7 @@ impl Source {
         let mut item = item.clone();
         item["path"] = "value".into();
         match self {
-            Own => json!({"downwardAPI": {"items": [item]}}),
+            DownwardApi => json!({"downwardAPI": {"items": [item]}}),
             Projected => json!({"projected": {"sources": [{"downwardAPI": {"items": [item]}}]}}),
         }
     }
@@ -43,7 +43,7 @@ impl Source {
     fn check_mode(self, item: &Value, default_mode: Option<u32>) {
         let mut volume = self.volume(item);
         if let Some(mode) = default_mode {
-            let kind = if matches!(self, Own) { "downwardAPI" } else { "projected" };
+            let kind = if matches!(self, DownwardApi) { "downwardAPI" } else { "projected" };
             volume[kind]["defaultMode"] = mode.into();
         }
         let pod = pod("stat -Lc %a /volumes/0/value; cat /volumes/0/value", &[volume]);
@@ -89,70 +89,70 @@ fn whole_units(quantity: &str) -> u64 {
 
 /// "DownwardAPI volume, CPU limits"
 #[test]
-fn own_volume_with_cpu_limit() {
-    Own.check(&resource_field("limits.cpu", "1"), &resources(), "2");
+fn downward_api_volume_with_cpu_limit() {
+    DownwardApi.check(&resource_field("limits.cpu", "1"), &resources(), "2");
 }
 
 /// "DownwardAPI volume, CPU request"
 #[test]
-fn own_volume_with_cpu_request() {
-    Own.check(&resource_field("requests.cpu", "1m"), &resources(), "250");
+fn downward_api_volume_with_cpu_request() {
+    DownwardApi.check(&resource_field("requests.cpu", "1m"), &resources(), "250");
 }
 
 /// "DownwardAPI volume, memory limits"
 #[test]
-fn own_volume_with_memory_limit() {
-    Own.check(&resource_field("limits.memory", "1"), &resources(), "67108864");
+fn downward_api_volume_with_memory_limit() {
+    DownwardApi.check(&resource_field("limits.memory", "1"), &resources(), "67108864");
 }
 
 /// "DownwardAPI volume, memory request"
 #[test]
-fn own_volume_with_memory_request() {
-    Own.check(&resource_field("requests.memory", "1"), &resources(), "33554432");
+fn downward_api_volume_with_memory_request() {
+    DownwardApi.check(&resource_field("requests.memory", "1"), &resources(), "33554432");
 }
 
 /// "DownwardAPI volume, CPU limit, default node allocatable"
 #[test]
-fn own_volume_with_cpu_limit_of_the_node() {
-    Own.check_allocatable("cpu");
+fn downward_api_volume_with_cpu_limit_of_the_node() {
+    DownwardApi.check_allocatable("cpu");
 }
 
 /// "DownwardAPI volume, memory limit, default node allocatable"
 #[test]
-fn own_volume_with_memory_limit_of_the_node() {
-    Own.check_allocatable("memory");
+fn downward_api_volume_with_memory_limit_of_the_node() {
+    DownwardApi.check_allocatable("memory");
 }
 
 /// "DownwardAPI volume, pod name"
 #[test]
-fn own_volume_with_pod_name() {
-    Own.check(&pod_field("metadata.name"), &json!({}), "p");
+fn downward_api_volume_with_pod_name() {
+    DownwardApi.check(&pod_field("metadata.name"), &json!({}), "p");
 }
 
 /// "DownwardAPI volume, volume mode 0400"
 #[test]
-fn own_volume_with_default_mode() {
-    Own.check_mode(&pod_field("metadata.name"), Some(0o400));
+fn downward_api_volume_with_default_mode() {
+    DownwardApi.check_mode(&pod_field("metadata.name"), Some(0o400));
 }
 
 /// "DownwardAPI volume, file mode 0400"
 #[test]
-fn own_volume_with_file_mode() {
+fn downward_api_volume_with_file_mode() {
     let mut item = pod_field("metadata.name");
     item["mode"] = json!(0o400);
-    Own.check_mode(&item, None);
+    DownwardApi.check_mode(&item, None);
 }
 
 /// "DownwardAPI volume, update annotations"
 #[test]
-fn own_volume_with_update_of_annotations() {
-    Own.check_update("metadata.annotations", "annotate", "builder");
+fn downward_api_volume_with_update_of_annotations() {
+    DownwardApi.check_update("metadata.annotations", "annotate", "builder");
 }
 
 /// "DownwardAPI volume, update label"
 #[test]
-fn own_volume_with_update_of_labels() {
-    Own.check_update("metadata.labels", "label", "color");
+fn downward_api_volume_with_update_of_labels() {
+    DownwardApi.check_update("metadata.labels", "label", "color");
 }
 
 /// "Projected Volume, DownwardAPI, CPU limits"

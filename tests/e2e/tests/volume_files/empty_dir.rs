@@ -41,7 +41,7 @@ fn directory_in_memory() {
 
 /// "EmptyDir, Shared volumes between containers"
 #[test]
-fn directory_of_two_containers() {
+fn directory_shared_by_two_containers() {
     let (ns, file) = (namespace(), "/volumes/0/file");
     let mut pod = pod(&format!("until cat {file} 2>/dev/null; do sleep 0.1; done"), &[on_disk()]);
     let mut writer = pod["spec"]["containers"][0].clone();

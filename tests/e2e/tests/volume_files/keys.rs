@@ -80,8 +80,8 @@ impl Source {
         self.change(&ns, "keys");
         ns.run(&["patch", kind, "keys", "-p", r#"{"immutable": true}"#]);
         for patch in [r#"{"data": {"data-2": "bmV3"}}"#, r#"{"immutable": false}"#] {
-            let refused = ns.run_expecting_error(&["patch", kind, "keys", "-p", patch]);
-            assert!(refused.contains("field is immutable when `immutable` is set"), "{refused}");
+            let error = ns.run_expecting_error(&["patch", kind, "keys", "-p", patch]);
+            assert!(error.contains("field is immutable when `immutable` is set"), "{error}");
         }
         ns.run(&["label", kind, "keys", "color=green"]);
         ns.run(&["delete", kind, "keys"]);

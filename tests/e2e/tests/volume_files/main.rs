@@ -18,12 +18,12 @@ fn namespace() -> Namespace {
 
 /// Returns the pod `p` that runs a shell command. The volumes are mounted at `/volumes/0`, `/volumes/1` and so on.
 fn pod(command: &str, volumes: &[Value]) -> Value {
-    let (mut named, mut mounts) = (Vec::new(), Vec::new());
+    let (mut named_volumes, mut mounts) = (Vec::new(), Vec::new());
     for (index, volume) in volumes.iter().enumerate() {
         let (mut volume, name) = (volume.clone(), format!("v{index}"));
         mounts.push(json!({"name": name, "mountPath": format!("/volumes/{index}")}));
         volume["name"] = name.into();
-        named.push(volume);
+        named_volumes.push(volume);
     }
     let container = json!({
         "name": "main", "image": "kybern.local/web:1", "command": ["/bin/sh", "-c", command], "volumeMounts": mounts,
@@ -32,7 +32,7 @@ fn pod(command: &str, volumes: &[Value]) -> Value {
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": "p", "labels": {"color": "green"}, "annotations": {"builder": "first"}},
         "spec": {
-            "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [container], "volumes": named,
+            "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [container], "volumes": named_volumes,
         },
     })
 }

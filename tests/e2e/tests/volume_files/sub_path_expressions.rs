@@ -5,11 +5,11 @@ use kybern_e2e::{Namespace, ensure, eventually};
 use serde_json::{Value, json};
 
 /// Creates a pod that mounts the part of a volume that the variable `PART` names. The container must not start.
-fn create_refused(ns: &Namespace, part: &Value) {
+fn create_with_invalid_sub_path(ns: &Namespace, env_var: &Value) {
     let mut pod = pod("sleep 3600", &[json!({"emptyDir": {}})]);
     pod["metadata"]["annotations"]["part"] = "/absolute".into();
     let container = &mut pod["spec"]["containers"][0];
-    container["env"] = json!([part]);
+    container["env"] = json!([env_var]);
     container["volumeMounts"][0]["subPathExpr"] = "$(PART)".into();
     create(ns, &pod);
     eventually("the container is refused", || {
@@ -40,13 +40,13 @@ fn path_whose_annotation_is_removed() {
 /// "VolumeSubpathEnvExpansion, subpath with absolute path"
 #[test]
 fn absolute_path() {
-    create_refused(&namespace(), &json!({"name": "PART", "value": "/tmp"}));
+    create_with_invalid_sub_path(&namespace(), &json!({"name": "PART", "value": "/tmp"}));
 }
 
 /// "VolumeSubpathEnvExpansion, subpath with backticks"
 #[test]
 fn path_out_of_the_volume() {
-    create_refused(&namespace(), &json!({"name": "PART", "value": ".."}));
+    create_with_invalid_sub_path(&namespace(), &json!({"name": "PART", "value": ".."}));
 }
 
 /// "VolumeSubpathEnvExpansion, subpath ready from failed state"
@@ -54,7 +54,7 @@ fn path_out_of_the_volume() {
 fn path_that_is_corrected() {
     let ns = namespace();
     let annotation = json!({"fieldRef": {"fieldPath": "metadata.annotations['part']"}});
-    create_refused(&ns, &json!({"name": "PART", "valueFrom": annotation}));
+    create_with_invalid_sub_path(&ns, &json!({"name": "PART", "valueFrom": annotation}));
     ns.run(&["annotate", "pod", "p", "part=relative", "--overwrite"]);
     ns.wait_until_ready("p");
 }

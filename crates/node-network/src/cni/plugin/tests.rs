@@ -15,7 +15,7 @@ fn conf(dir: &Path) -> NetConf {
     }
 }
 
-fn call(id: &str, netns: &str) -> CmdArgs {
+fn cmd_args(id: &str, netns: &str) -> CmdArgs {
     CmdArgs { container: id.into(), netns: Some(netns::path(netns)), interface: "eth0".into(), pod: String::new() }
 }
 
@@ -30,18 +30,18 @@ fn attached_pods_reach_each_other() {
     for n in &names {
         netns::create(n).unwrap();
     }
-    let (conf, calls) = (conf(&dir), [call("a", &names[1]), call("b", &names[2])]);
+    let (conf, pods) = (conf(&dir), [cmd_args("a", &names[1]), cmd_args("b", &names[2])]);
     // The plugin works in the caller's namespace, so it runs on a thread inside the node's.
     let outcome = netns::run_in(&netns::path(&names[0]), move || {
-        let a = setup_veth_here(&conf, &calls[0])?;
-        let b = setup_veth_here(&conf, &calls[1])?;
+        let a = setup_veth_here(&conf, &pods[0])?;
+        let b = setup_veth_here(&conf, &pods[1])?;
         let mut reached = Vec::new();
-        for to in conf.addresses(b).map(|own| (own.addr(), 80)) {
-            let listener = netns::run_in(calls[1].netns.as_deref().unwrap(), move || std::net::TcpListener::bind(to))?;
-            for from in &calls {
+        for to in conf.addresses(b).map(|cidr| (cidr.addr(), 80)) {
+            let listener = netns::run_in(pods[1].netns.as_deref().unwrap(), move || std::net::TcpListener::bind(to))?;
+            for from in &pods {
                 let connected = netns::run_in(from.netns.as_deref().unwrap(), move || {
-                    let limit = std::time::Duration::from_secs(2);
-                    std::net::TcpStream::connect_timeout(&to.into(), limit).map(drop)
+                    let timeout = std::time::Duration::from_secs(2);
+                    std::net::TcpStream::connect_timeout(&to.into(), timeout).map(drop)
                 });
                 reached.push(connected.is_ok());
             }
@@ -58,26 +58,26 @@ fn attached_pods_reach_each_other() {
 }
 
 /// Runs ADD without leaving the calling thread's namespace, because a test process has many threads.
-fn setup_veth_here(conf: &NetConf, call: &CmdArgs) -> io::Result<Ipv4Addr> {
-    let address = AddressStore::open(&conf.data_dir, conf.pod_cidr)?.allocate(&call.owner(), &call.pod)?;
-    setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, call, call.netns.as_deref().unwrap(), address)?;
+fn setup_veth_here(conf: &NetConf, args: &CmdArgs) -> io::Result<Ipv4Addr> {
+    let address = AddressStore::open(&conf.data_dir, conf.pod_cidr)?.allocate(&args.owner(), &args.pod)?;
+    setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, args, args.netns.as_deref().unwrap(), address)?;
     Ok(address)
 }
 
 /// The configuration has the runtime's form of the pod's annotations.
 #[test]
 fn a_pods_bandwidth_is_limited_in_both_directions() {
-    let lab = TestNetwork::new("bandwidth", &["node", "pod"]);
+    let test_network = TestNetwork::new("bandwidth", &["node", "pod"]);
     let dir = tempfile::tempdir().unwrap();
     let mut conf = conf(dir.path());
     let limits = json!({"bandwidth": {"IngressRate": 8_000_000, "IngressBurst": u32::MAX, "egressRate": 16_000_000}});
     conf.runtime_config = serde_json::from_value(limits).unwrap();
-    let pod = call("a", &lab.namespace("pod"));
-    lab.run("node", move || setup_veth_here(&conf, &pod)).unwrap();
-    for (part, rate) in [("node", "rate 8Mbit"), ("pod", "rate 16Mbit")] {
-        let shown = lab.run(part, || Command::new("tc").args(["qdisc", "show"]).output()).unwrap();
-        let shown = String::from_utf8(shown.stdout).unwrap();
-        assert!(shown.contains("tbf") && shown.contains(rate), "{part}: {shown}");
+    let pod = cmd_args("a", &test_network.namespace("pod"));
+    test_network.run("node", move || setup_veth_here(&conf, &pod)).unwrap();
+    for (host, rate) in [("node", "rate 8Mbit"), ("pod", "rate 16Mbit")] {
+        let qdiscs = test_network.run(host, || Command::new("tc").args(["qdisc", "show"]).output()).unwrap();
+        let qdiscs = String::from_utf8(qdiscs.stdout).unwrap();
+        assert!(qdiscs.contains("tbf") && qdiscs.contains(rate), "{host}: {qdiscs}");
     }
 }
 
@@ -92,7 +92,7 @@ fn results_have_the_format_of_the_requested_version() {
         ("1.1.0", json!([null, null])),
     ] {
         let conf = NetConf { cni_version: version.into(), ..conf(dir.path()) };
-        let result = result(&conf, &call("a", "x"), [10, 42, 7, 2].into(), [0; 6]);
+        let result = result(&conf, &cmd_args("a", "x"), [10, 42, 7, 2].into(), [0; 6]);
         assert_eq!(result["cniVersion"], version);
         assert_eq!(json!([result["ips"][0]["version"], result["ips"][1]["version"]]), families, "{version}");
         assert_eq!(super::version(&serde_json::to_string(&conf).unwrap()), version);
@@ -103,7 +103,7 @@ fn results_have_the_format_of_the_requested_version() {
 /// GC and STATUS have no container.
 #[test]
 fn unused_attachments_are_collected() {
-    let lab = TestNetwork::new("gc", &["node"]);
+    let test_network = TestNetwork::new("gc", &["node"]);
     let dir = tempfile::tempdir().unwrap();
     let mut conf = serde_json::to_value(NetConf { cni_version: "1.1.0".into(), ..conf(dir.path()) }).unwrap();
     let network = "10.42.7.0/24".parse().unwrap();
@@ -113,8 +113,8 @@ fn unused_attachments_are_collected() {
     }
     let run = |command: &'static str, conf: &Value| {
         let text = conf.to_string();
-        let done = lab.run("node", move || Ok(dispatch(command, &text, |_| String::new())));
-        done.unwrap()
+        let outcome = test_network.run("node", move || Ok(dispatch(command, &text, |_| String::new())));
+        outcome.unwrap()
     };
     assert_eq!(run("STATUS", &conf), Ok(Value::Null));
     // A power failure may leave such a file.
@@ -140,10 +140,10 @@ fn the_pod_is_read_from_cni_args() {
 
 #[test]
 fn host_links_fit_and_differ_by_container_and_interface() {
-    let a = call("0123456789abcdef0123456789abcdef", "x");
-    let mut b = call("0123456789abcdef0123456789abcdef", "x");
+    let a = cmd_args("0123456789abcdef0123456789abcdef", "x");
+    let mut b = cmd_args("0123456789abcdef0123456789abcdef", "x");
     b.interface = "eth1".into();
     assert!(a.host_link().len() <= 15);
     assert_ne!(a.host_link(), b.host_link());
-    assert_eq!(a.host_link(), call("0123456789abcdef0123456789abcdef", "y").host_link());
+    assert_eq!(a.host_link(), cmd_args("0123456789abcdef0123456789abcdef", "y").host_link());
 }

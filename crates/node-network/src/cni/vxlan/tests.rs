@@ -25,7 +25,7 @@ fn two_nodes(tag: &str) -> [String; 2] {
     })
     .unwrap();
     for (i, n) in names.iter().enumerate() {
-        let me = peer(i as u8 + 1);
+        let this_node = peer(i as u8 + 1);
         netns::run_in_async(&netns::path(n), move || async move {
             let links = Links::open()?;
             if links.find("eth0").await?.is_none() {
@@ -33,9 +33,9 @@ fn two_nodes(tag: &str) -> [String; 2] {
             }
             links.set_up("lo").await?;
             links.set_up("eth0").await?;
-            links.add_address("eth0", IpAddr::V4(me.address), 24).await?;
-            for (own, prefix) in me.pods.addresses_at(1).zip([32, 128]) {
-                links.add_address("lo", own, prefix).await?;
+            links.add_address("eth0", IpAddr::V4(this_node.address), 24).await?;
+            for (address, prefix) in this_node.pods.addresses_at(1).zip([32, 128]) {
+                links.add_address("lo", address, prefix).await?;
             }
             std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")
         })
@@ -52,7 +52,7 @@ fn connects(from: &str, to: SocketAddr) -> bool {
 /// Retries for some seconds until all connect. A new link's IPv6 address works only after duplicate address
 /// detection.
 fn eventually(connected: impl Fn() -> Vec<bool>) -> Vec<bool> {
-    (0..20).map(|_| connected()).find(|all| all.iter().all(|yes| *yes)).unwrap_or_default()
+    (0..20).map(|_| connected()).find(|all| all.iter().all(|ok| *ok)).unwrap_or_default()
 }
 
 /// Returns the addresses of the second node's pods, with listeners on them.
@@ -68,31 +68,31 @@ fn pods_reach_each_other(tag: &str, backend: Backend) {
     let connected = || targets.iter().map(|to| connects(&names[0], *to)).collect::<Vec<_>>();
     let before = connected();
     for (i, n) in names.iter().enumerate() {
-        let (me, they) = (peer(i as u8 + 1), peer(2 - i as u8));
+        let (this_node, other_node) = (peer(i as u8 + 1), peer(2 - i as u8));
         netns::run_in_async(&netns::path(n), move || async move {
-            let mut o = Overlay::start(me, backend).await?;
-            o.set_peer("other", Some(they)).await?;
-            o.set_peer("other", Some(they)).await?;
-            assert!(o.set_peer("clash", Some(they)).await.is_err());
+            let mut overlay = Overlay::start(this_node, backend).await?;
+            overlay.set_peer("other", Some(other_node)).await?;
+            overlay.set_peer("other", Some(other_node)).await?;
+            assert!(overlay.set_peer("clash", Some(other_node)).await.is_err());
             Ok(())
         })
         .unwrap();
     }
     let during = eventually(connected);
-    let gone = netns::run_in_async(&netns::path(&names[0]), move || async move {
+    let removal = netns::run_in_async(&netns::path(&names[0]), move || async move {
         let device = if backend == Backend::Vxlan { DEVICE } else { "eth0" };
         let links = Links::open()?;
         let device = links.get(device).await?;
-        let mut o = Overlay::with_device(links, device, peer(1), backend)?;
-        o.peers.insert("other".into(), peer(2));
-        o.set_peer("other", None).await
+        let mut overlay = Overlay::with_device(links, device, peer(1), backend)?;
+        overlay.peers.insert("other".into(), peer(2));
+        overlay.set_peer("other", None).await
     });
     let after = connected();
     drop(listeners);
     for n in &names {
         netns::delete(n).unwrap();
     }
-    gone.unwrap();
+    removal.unwrap();
     assert_eq!((before, during, after), (vec![false; 2], vec![true; 2], vec![false; 2]));
 }
 
@@ -112,43 +112,43 @@ fn pods_reach_other_nodes_while_the_agent_restarts() {
     let names = two_nodes("s");
     let (targets, listeners) = listen(&names[1]);
     let connected = || targets.iter().map(|to| connects(&names[0], *to)).collect::<Vec<_>>();
-    let begun = [(0, 1, 2), (1, 2, 1)].map(|(node, own, other)| {
+    let start_results = [(0, 1, 2), (1, 2, 1)].map(|(node, this_node, other)| {
         netns::run_in_async(&netns::path(&names[node]), move || async move {
-            Overlay::start(peer(own), Backend::Vxlan).await?.set_peer("other", Some(peer(other))).await
+            Overlay::start(peer(this_node), Backend::Vxlan).await?.set_peer("other", Some(peer(other))).await
         })
     });
     // Returns the device's index after a restart with these nodes.
-    let again = |own: PeerNode, all: Vec<PeerNode>| {
+    let restart = |this_node: PeerNode, nodes: Vec<PeerNode>| {
         netns::run_in_async(&netns::path(&names[0]), move || async move {
-            let overlay = Overlay::start(own, Backend::Vxlan).await?;
-            overlay.remove_stale_routes(&all).await?;
+            let overlay = Overlay::start(this_node, Backend::Vxlan).await?;
+            overlay.remove_stale_routes(&nodes).await?;
             Ok(overlay.device.index)
         })
     };
-    let first = again(peer(1), vec![peer(1), peer(2)]);
+    let first = restart(peer(1), vec![peer(1), peer(2)]);
     let during = eventually(connected);
-    let second = again(peer(1), vec![peer(1)]);
+    let second = restart(peer(1), vec![peer(1)]);
     let after = connected();
-    let moved = again(PeerNode { pods: peer(3).pods, ..peer(1) }, Vec::new());
+    let moved = restart(PeerNode { pods: peer(3).pods, ..peer(1) }, Vec::new());
     drop(listeners);
     for n in &names {
         netns::delete(n).unwrap();
     }
-    assert!(begun.iter().all(io::Result::is_ok), "{begun:?}");
+    assert!(start_results.iter().all(io::Result::is_ok), "{start_results:?}");
     assert_eq!((during, after), (vec![true; 2], vec![false; 2]), "a deleted node has no routes");
     let [first, second, moved] = [first, second, moved].map(io::Result::unwrap);
     assert!(first == second && moved != first, "another podCIDR replaces the device");
 }
 
 fn run_ip(line: &str) -> io::Result<()> {
-    let done = Command::new("ip").args(line.split(' ')).status()?;
-    if done.success() { Ok(()) } else { Err(io::Error::other(format!("ip {line}"))) }
+    let status = Command::new("ip").args(line.split(' ')).status()?;
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("ip {line}"))) }
 }
 
 /// Repairs the overlay until the other node's pods are reachable, for at most five seconds.
 async fn repair_until_reachable(overlay: &mut Overlay, targets: &[SocketAddr]) -> io::Result<bool> {
     let reached = |to: &SocketAddr| TcpStream::connect_timeout(to, Duration::from_millis(300)).is_ok();
-    let mending = async {
+    let repair_loop = async {
         while !targets.iter().all(reached) {
             // Neighbour discovery takes time, so a failed connection need not mean a missing route.
             if tokio::time::timeout(Duration::from_millis(100), overlay.wait_for_repair()).await.is_ok() {
@@ -157,7 +157,7 @@ async fn repair_until_reachable(overlay: &mut Overlay, targets: &[SocketAddr]) -
         }
         Ok(())
     };
-    tokio::time::timeout(Duration::from_secs(5), mending).await.map_or(Ok(false), |done| done.map(|()| true))
+    tokio::time::timeout(Duration::from_secs(5), repair_loop).await.map_or(Ok(false), |result| result.map(|()| true))
 }
 
 /// Routes are restored within seconds if they could not be added, or if another program removed them with or without
@@ -165,7 +165,7 @@ async fn repair_until_reachable(overlay: &mut Overlay, targets: &[SocketAddr]) -
 fn check_route_repair(tag: &str, backend: Backend) {
     let names = two_nodes(tag);
     let (targets, listeners) = listen(&names[1]);
-    let far = netns::run_in_async(&netns::path(&names[1]), move || async move {
+    let remote_setup = netns::run_in_async(&netns::path(&names[1]), move || async move {
         Overlay::start(peer(2), backend).await?.set_peer("other", Some(peer(1))).await
     });
     let steps = netns::run_in_async(&netns::path(&names[0]), move || async move {
@@ -177,26 +177,26 @@ fn check_route_repair(tag: &str, backend: Backend) {
         run_ip(&up)?;
         let mut steps =
             vec![("refused", refused), ("made late", repair_until_reachable(&mut overlay, &targets).await?)];
-        for (what, lines) in [
+        for (step, commands) in [
             ("a route is deleted", vec!["route del 10.42.2.0/24"]),
             ("an IPv6 route is deleted", vec!["-6 route del fd42:0:0:2::/64"]),
             ("the link was down", vec![down.as_str(), up.as_str()]),
         ] {
-            lines.into_iter().try_for_each(run_ip)?;
-            steps.push((what, repair_until_reachable(&mut overlay, &targets).await?));
+            commands.into_iter().try_for_each(run_ip)?;
+            steps.push((step, repair_until_reachable(&mut overlay, &targets).await?));
         }
         run_ip(&format!("link del {device}"))?;
-        let gone = tokio::time::timeout(Duration::from_secs(5), overlay.wait_for_repair()).await.is_ok();
-        steps.push(("the link is gone", gone && overlay.repair().await.is_err()));
+        let noticed = tokio::time::timeout(Duration::from_secs(5), overlay.wait_for_repair()).await.is_ok();
+        steps.push(("the link is gone", noticed && overlay.repair().await.is_err()));
         Ok(steps)
     });
     drop(listeners);
     for n in &names {
         netns::delete(n).unwrap();
     }
-    far.unwrap();
+    remote_setup.unwrap();
     let steps = steps.unwrap();
-    assert!(steps.iter().all(|(_, done)| *done), "{steps:?}");
+    assert!(steps.iter().all(|(_, passed)| *passed), "{steps:?}");
 }
 
 #[test]

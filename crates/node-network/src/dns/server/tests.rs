@@ -17,38 +17,38 @@ struct TestServers {
 }
 
 impl TestServers {
-    /// Starts both servers. `own` are additional Services in the cluster, `others` are those of the upstream.
-    async fn start(own: &[(&str, Value)], others: &[(&str, Value)]) -> Self {
+    /// Starts both servers. `cluster_services` are additional Services in the cluster, `upstream_services` are those of the upstream.
+    async fn start(cluster_services: &[(&str, Value)], upstream_services: &[(&str, Value)]) -> Self {
         let cancel = CancellationToken::new();
-        let ((upper_udp, upper_tcp), (udp, tcp)) = (sockets().await, sockets().await);
-        let (upper, at) = (upper_udp.local_addr().unwrap(), udp.local_addr().unwrap());
-        let with = |mut zone: Zone, services: &[(&str, Value)]| {
+        let ((upstream_udp, upstream_tcp), (udp, tcp)) = (sockets().await, sockets().await);
+        let (upstream_address, address) = (upstream_udp.local_addr().unwrap(), udp.local_addr().unwrap());
+        let with_services = |mut zone: Zone, services: &[(&str, Value)]| {
             for (name, spec) in services {
                 zone.apply_service(EventType::Added, &object(name, &[], &json!({ "spec": spec }))).unwrap();
             }
             Arc::new(RwLock::new(zone))
         };
-        let outside = with(Zone::new("example.org"), others);
-        let upstream = DnsServer::new(outside.clone(), Some(Upstream::default()));
-        let dns = DnsServer::new(with(zone(), own), Some(Upstream::new(vec![upper])));
+        let upstream_zone = with_services(Zone::new("example.org"), upstream_services);
+        let upstream = DnsServer::new(upstream_zone.clone(), Some(Upstream::default()));
+        let dns = DnsServer::new(with_services(zone(), cluster_services), Some(Upstream::new(vec![upstream_address])));
         let custom = dns.custom();
-        tokio::spawn(upstream.serve_on(upper_udp, upper_tcp, cancel.clone()));
+        tokio::spawn(upstream.serve_on(upstream_udp, upstream_tcp, cancel.clone()));
         tokio::spawn(dns.serve_on(udp, tcp, cancel.clone()));
-        Self { address: at, upstream: upper, upstream_zone: outside, custom, _serving: cancel.drop_guard() }
+        Self { address, upstream: upstream_address, upstream_zone, custom, _serving: cancel.drop_guard() }
     }
 
     async fn query(&self, name: &str, kind: RecordType) -> Message {
         self.query_with_size(name, kind, None).await
     }
 
-    /// Sends a query. `room` is the client's EDNS payload size.
-    async fn query_with_size(&self, name: &str, kind: RecordType, room: Option<u16>) -> Message {
+    /// Sends a query. `max_payload` is the client's EDNS payload size.
+    async fn query_with_size(&self, name: &str, kind: RecordType, max_payload: Option<u16>) -> Message {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let mut message = Message::new(7, MessageType::Query, OpCode::Query);
         message.add_query(Query::query(Name::from_str(name).unwrap(), kind));
-        if let Some(room) = room {
+        if let Some(max_payload) = max_payload {
             let mut edns = Edns::new();
-            edns.set_max_payload(room);
+            edns.set_max_payload(max_payload);
             message.set_edns(edns);
         }
         socket.send_to(&message.to_vec().unwrap(), self.address).await.unwrap();
@@ -86,20 +86,20 @@ async fn queries_are_answered_over_the_wire() {
     let web = servers.query("WEB.d.svc.cluster.local.", RecordType::A).await;
     assert_eq!(web.answers.len(), 1);
     assert!(web.metadata.authoritative);
-    let none = servers.query("nope.d.svc.cluster.local.", RecordType::A).await;
-    assert_eq!(none.metadata.response_code, ResponseCode::NXDomain);
-    assert_eq!(none.authorities.len(), 1, "a negative answer carries the SOA");
-    let six = servers.query("web.d.svc.cluster.local.", RecordType::AAAA).await;
-    assert_eq!(six.answers[0].data, RData::AAAA(AAAA("fd43::7".parse().unwrap())));
+    let missing = servers.query("nope.d.svc.cluster.local.", RecordType::A).await;
+    assert_eq!(missing.metadata.response_code, ResponseCode::NXDomain);
+    assert_eq!(missing.authorities.len(), 1, "a negative answer carries the SOA");
+    let ipv6 = servers.query("web.d.svc.cluster.local.", RecordType::AAAA).await;
+    assert_eq!(ipv6.answers[0].data, RData::AAAA(AAAA("fd43::7".parse().unwrap())));
     let empty = servers.query("web.d.svc.cluster.local.", RecordType::TXT).await;
     assert_eq!((empty.metadata.response_code, empty.answers.len()), (ResponseCode::NoError, 0));
-    let foreign = servers.query("x.example.org.", RecordType::A).await;
-    assert_eq!(foreign.metadata.response_code, ResponseCode::NXDomain, "the upstream's own answer");
-    assert_eq!(foreign.authorities.len(), 1, "with its own SOA");
+    let forwarded = servers.query("x.example.org.", RecordType::A).await;
+    assert_eq!(forwarded.metadata.response_code, ResponseCode::NXDomain, "the upstream's own answer");
+    assert_eq!(forwarded.authorities.len(), 1, "with its own SOA");
 }
 
 #[tokio::test]
-async fn a_config_map_overrides_all_names_but_the_clusters() {
+async fn a_config_map_overrides_all_names_except_cluster_names() {
     let servers = TestServers::start(&[], &[]).await;
     let data = [
         (
@@ -109,29 +109,30 @@ async fn a_config_map_overrides_all_names_but_the_clusters() {
         ("y.server", format!("example.org {{\n forward . {}\n}}\n", servers.upstream)),
     ];
     servers.custom.store(Arc::new(CustomConfig::parse(&data.map(|(k, v)| (k.to_owned(), v)).into()).0));
-    let listed = servers.query("X.example.org.", RecordType::A).await;
-    assert_eq!(listed.answers[0].data, RData::A(A([192, 0, 2, 7].into())));
-    let named = servers.query("7.2.0.192.in-addr.arpa.", RecordType::PTR).await;
-    assert_eq!(named.answers.len(), 2);
+    let static_host = servers.query("X.example.org.", RecordType::A).await;
+    assert_eq!(static_host.answers[0].data, RData::A(A([192, 0, 2, 7].into())));
+    let reverse = servers.query("7.2.0.192.in-addr.arpa.", RecordType::PTR).await;
+    assert_eq!(reverse.answers.len(), 2);
     assert_eq!(servers.query("x.example.org.", RecordType::AAAA).await.answers.len(), 0);
     let stub = servers.query("y.example.org.", RecordType::A).await;
     assert_eq!(stub.metadata.response_code, ResponseCode::NXDomain, "the stub's own answer");
-    let own = servers.query("nope.d.svc.cluster.local.", RecordType::A).await;
-    assert!(own.metadata.authoritative, "the cluster's names cannot be overridden");
+    let cluster_name = servers.query("nope.d.svc.cluster.local.", RecordType::A).await;
+    assert!(cluster_name.metadata.authoritative, "the cluster's names cannot be overridden");
 }
 
 #[tokio::test]
 async fn an_external_name_includes_its_targets_addresses() {
-    let own = [
+    let services = [
         ("far", external("www.d.svc.example.org")),
         ("near", external("web.d.svc.cluster.local.")),
         ("via", external("far.d.svc.cluster.local")),
         ("lost", external("nowhere.example.org")),
         ("ring", external("ring.d.svc.cluster.local")),
     ];
-    let servers = TestServers::start(&own, &[("www", json!({ "clusterIPs": ["192.0.2.7", "2001:db8::7"] }))]).await;
+    let servers =
+        TestServers::start(&services, &[("www", json!({ "clusterIPs": ["192.0.2.7", "2001:db8::7"] }))]).await;
     let far = "www.d.svc.example.org.";
-    for (name, kind, said, code) in [
+    for (name, kind, expected, code) in [
         ("far", RecordType::A, vec![far, "192.0.2.7"], ResponseCode::NoError),
         ("far", RecordType::AAAA, vec![far, "2001:db8::7"], ResponseCode::NoError),
         ("far", RecordType::CNAME, vec![far], ResponseCode::NoError),
@@ -140,7 +141,7 @@ async fn an_external_name_includes_its_targets_addresses() {
         ("lost", RecordType::A, vec!["nowhere.example.org."], ResponseCode::NXDomain),
     ] {
         let found = servers.query_data(&format!("{name}.d.svc.cluster.local."), kind).await;
-        assert_eq!(found, (said.into_iter().map(str::to_owned).collect(), code), "{name} {kind}");
+        assert_eq!(found, (expected.into_iter().map(str::to_owned).collect(), code), "{name} {kind}");
     }
     let (ring, _) = servers.query_data("ring.d.svc.cluster.local.", RecordType::A).await;
     assert!(ring.iter().all(|to| to == "ring.d.svc.cluster.local."), "a loop ends: {ring:?}");
@@ -154,10 +155,10 @@ async fn a_large_upstream_answer_is_complete_or_truncated() {
     let slice = object("crowd-x", &[("kubernetes.io/service-name", "crowd")], &slice);
     servers.upstream_zone.write().apply_slice(EventType::Added, &slice).unwrap();
     let name = "crowd.d.svc.example.org.";
-    let whole = servers.query_with_size(name, RecordType::A, Some(4096)).await;
-    assert_eq!((whole.answers.len(), whole.metadata.truncation), (60, false));
-    let short = servers.query(name, RecordType::A).await;
-    assert!(short.answers.len() < 60 && short.metadata.truncation, "{}", short.answers.len());
+    let complete = servers.query_with_size(name, RecordType::A, Some(4096)).await;
+    assert_eq!((complete.answers.len(), complete.metadata.truncation), (60, false));
+    let truncated = servers.query(name, RecordType::A).await;
+    assert!(truncated.answers.len() < 60 && truncated.metadata.truncation, "{}", truncated.answers.len());
 }
 
 #[tokio::test]

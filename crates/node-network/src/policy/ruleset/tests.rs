@@ -15,12 +15,16 @@ use std::time::Duration;
 const A: Ipv4Addr = Ipv4Addr::new(10, 42, 1, 2);
 const B: Ipv4Addr = Ipv4Addr::new(10, 42, 1, 3);
 
-fn own() -> ClusterCidrs {
+fn pod_cidrs() -> ClusterCidrs {
     "10.42.1.0/24".parse().unwrap()
 }
 
-fn rules_of(state: &PolicyState, held: &BTreeMap<Ipv4Addr, Allocation>) -> Ruleset {
-    Ruleset::from_state(IpFamily::V4, state, &held.iter().map(|(a, holder)| ((*a).into(), holder)).collect())
+fn rules_of(state: &PolicyState, allocations: &BTreeMap<Ipv4Addr, Allocation>) -> Ruleset {
+    Ruleset::from_state(
+        IpFamily::V4,
+        state,
+        &allocations.iter().map(|(a, allocation)| ((*a).into(), allocation)).collect(),
+    )
 }
 
 fn pod(name: &str, policies: &[&str]) -> PolicyPod {
@@ -35,20 +39,20 @@ fn set(id: &str, with_ports: bool, members: &[(Ipv4Addr, u32)]) -> AddressSet {
     AddressSet { id: id.into(), with_ports, fresh: true, add, remove: Vec::new() }
 }
 
-fn numbered(protocol: &str, first: u32, last: u32) -> PolicyPort {
+fn port_numbers(protocol: &str, first: u32, last: u32) -> PolicyPort {
     PolicyPort { protocol: protocol.into(), first, last, targets: String::new() }
 }
 
-fn holder(name: &str) -> Allocation {
+fn allocation(name: &str) -> Allocation {
     Allocation { owner: name.into(), pod: format!("d/{name}") }
 }
 
-fn held() -> BTreeMap<Ipv4Addr, Allocation> {
-    BTreeMap::from([(A, holder("a")), (B, holder("b"))])
+fn allocations() -> BTreeMap<Ipv4Addr, Allocation> {
+    BTreeMap::from([(A, allocation("a")), (B, allocation("b"))])
 }
 
 /// Returns a state in which a policy selects `b`, with `rule` as its only ingress rule.
-fn world(rule: Option<PolicyRule>, sets: Vec<AddressSet>) -> PolicyState {
+fn state_with_rule(rule: Option<PolicyRule>, sets: Vec<AddressSet>) -> PolicyState {
     let mut state = PolicyState::default();
     let policies = vec![PolicyRules {
         name: "d/p".into(),
@@ -70,23 +74,23 @@ fn world(rule: Option<PolicyRule>, sets: Vec<AddressSet>) -> PolicyState {
 fn unknown_pods_and_unknown_policies_deny_all_traffic() {
     let mut state = PolicyState::default();
     state.apply(PolicyUpdate { whole: true, pods: vec![pod("d/a", &["d/lost"])], ..PolicyUpdate::default() });
-    let rules = rules_of(&state, &held());
+    let rules = rules_of(&state, &allocations());
     assert_eq!(rules.verdicts.keys().map(|(_, a)| *a).collect::<Vec<_>>(), [A, A]);
-    let ours = BTreeMap::from([(B, Allocation { owner: "b".into(), pod: NODE_PSEUDO_POD.into() })]);
-    assert!(rules_of(&state, &ours).verdicts.values().eq(["accept", "accept"]), "the node's own check");
+    let node_check = BTreeMap::from([(B, Allocation { owner: "b".into(), pod: NODE_PSEUDO_POD.into() })]);
+    assert!(rules_of(&state, &node_check).verdicts.values().eq(["accept", "accept"]), "the node's own check");
     assert_eq!(rules.chains["ingress-10-42-1-2"], ["ct original ip saddr 10.42.1.2 accept", "drop"]);
 }
 
 #[test]
-fn a_new_member_is_one_element() {
+fn a_new_set_member_adds_a_single_element() {
     let peers = PolicyRule { sets: vec!["aa".into()], any_port: true, ..PolicyRule::default() };
-    let mut state = world(Some(peers), vec![set("aa", false, &[(A, 0)])]);
-    let before = rules_of(&state, &held());
+    let mut state = state_with_rule(Some(peers), vec![set("aa", false, &[(A, 0)])]);
+    let before = rules_of(&state, &allocations());
     state.apply(PolicyUpdate {
         sets: vec![AddressSet { fresh: false, ..set("aa", false, &[(Ipv4Addr::new(10, 42, 9, 9), 0)]) }],
         ..PolicyUpdate::default()
     });
-    let after = rules_of(&state, &held());
+    let after = rules_of(&state, &allocations());
     let text = after.diff(&before);
     let (change, rest) = text.split_once('\n').unwrap();
     assert_eq!(change, "add element ip kybern-policy s-aa { 10.42.9.9 }");
@@ -97,80 +101,83 @@ fn a_new_member_is_one_element() {
 
 #[test]
 fn an_invalid_set_id_is_ignored() {
-    assert!(world(None, vec![set("x y", false, &[])]).sets.is_empty());
+    assert!(state_with_rule(None, vec![set("x y", false, &[])]).sets.is_empty());
 }
 
 /// Creates a node with two pods on a bridge, for tests with real packets.
 fn node() -> TestNetwork {
-    let lab = TestNetwork::new("pol", &["n", "a", "b"]);
-    lab.run_ip("n", &format!("link add {BRIDGE} type bridge"));
-    lab.run_ip("n", &format!("addr add 10.42.1.1/24 dev {BRIDGE}"));
-    lab.run_ip("n", &format!("link set {BRIDGE} up"));
-    for (part, address) in [("a", A), ("b", B)] {
-        let link = holder(part).host_link();
-        lab.connect(part, &format!("{address}/24"), "n", &link);
-        lab.run_ip("n", &format!("link set {link} master {BRIDGE}"));
-        lab.run_ip(part, "route add default via 10.42.1.1");
+    let network = TestNetwork::new("pol", &["n", "a", "b"]);
+    network.run_ip("n", &format!("link add {BRIDGE} type bridge"));
+    network.run_ip("n", &format!("addr add 10.42.1.1/24 dev {BRIDGE}"));
+    network.run_ip("n", &format!("link set {BRIDGE} up"));
+    for (host, address) in [("a", A), ("b", B)] {
+        let link = allocation(host).host_link();
+        network.connect(host, &format!("{address}/24"), "n", &link);
+        network.run_ip("n", &format!("link set {link} master {BRIDGE}"));
+        network.run_ip(host, "route add default via 10.42.1.1");
     }
-    lab.enable_forwarding("n");
-    lab
+    network.enable_forwarding("n");
+    network
 }
 
-fn apply(lab: &TestNetwork, text: String) {
+fn apply(network: &TestNetwork, text: String) {
     let work = move || async move { NftTable::open(TABLE)?.apply(&text).await.map_err(io::Error::other) };
-    netns::run_in_async(&netns::path(&lab.namespace("n")), work).unwrap();
+    netns::run_in_async(&netns::path(&network.namespace("n")), work).unwrap();
 }
 
 #[test]
 fn rules_apply_to_new_and_existing_connections() {
     use std::io::{Read, Write};
     let node = node();
-    let mut kernel = Ruleset::deny_all(IpFamily::V4);
-    let mut put = |state: &PolicyState, held: &BTreeMap<Ipv4Addr, Allocation>| {
-        let next = rules_of(state, held);
-        apply(&node, next.diff(&kernel));
-        kernel = next;
+    let mut committed = Ruleset::deny_all(IpFamily::V4);
+    let mut sync = |state: &PolicyState, allocations: &BTreeMap<Ipv4Addr, Allocation>| {
+        let next = rules_of(state, allocations);
+        apply(&node, next.diff(&committed));
+        committed = next;
     };
-    apply(&node, default_deny_rules(own(), true));
+    apply(&node, default_deny_rules(pod_cidrs(), true));
     apply(&node, "table ip nat { chain p { type nat hook prerouting priority dstnat; ip daddr 10.43.0.7 tcp dport 80 dnat ip to 10.42.1.3:8080;\n }\n }\n".into());
-    put(&PolicyState::default(), &held());
+    sync(&PolicyState::default(), &allocations());
     let listener = node.run("b", || TcpListener::bind((B, 8080))).unwrap();
     let (direct, service) = (SocketAddr::from((B, 8080)), SocketAddr::from(([10, 43, 0, 7], 80)));
     assert!(!node.reaches("a", direct), "denied before the first update");
     assert!(node.reaches("n", direct), "the node itself always reaches its pods");
 
     let open = PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() };
-    put(&world(Some(open), Vec::new()), &held());
+    sync(&state_with_rule(Some(open), Vec::new()), &allocations());
     assert!(node.reaches("a", direct) && node.reaches("a", service), "open to everybody");
-    let mut running = node.run("a", move || TcpStream::connect(service)).unwrap();
-    running.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+    let mut client = node.run("a", move || TcpStream::connect(service)).unwrap();
+    client.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     let mut accepted = listener.accept().unwrap().0;
     (0..3).for_each(|_| accepted = listener.accept().unwrap().0);
     accepted.write_all(b"1").unwrap();
     let mut byte = [0];
-    running.read_exact(&mut byte).unwrap();
+    client.read_exact(&mut byte).unwrap();
 
-    put(&world(None, Vec::new()), &held());
+    sync(&state_with_rule(None, Vec::new()), &allocations());
     assert!(!node.reaches("a", direct) && !node.reaches("a", service), "denied, by address and by Service");
     accepted.write_all(b"2").unwrap();
-    assert!(running.read_exact(&mut byte).is_err(), "an existing connection is blocked in both directions");
+    assert!(client.read_exact(&mut byte).is_err(), "an existing connection is blocked in both directions");
 
     let targets = PolicyRule {
         sets: vec!["aa".into()],
         ports: vec![PolicyPort { protocol: "TCP".into(), targets: "bb".into(), ..PolicyPort::default() }],
         ..PolicyRule::default()
     };
-    put(&world(Some(targets), vec![set("aa", false, &[(A, 0)]), set("bb", true, &[(B, 8080)])]), &held());
+    sync(
+        &state_with_rule(Some(targets), vec![set("aa", false, &[(A, 0)]), set("bb", true, &[(B, 8080)])]),
+        &allocations(),
+    );
     assert!(node.reaches("a", direct) && node.reaches("a", service), "by selector and a port's name");
     let except = PolicyBlock { cidr: "10.0.0.0/8".into(), except: vec!["10.42.1.2/32".into()] };
     let blocked = PolicyRule { blocks: vec![except], any_port: true, ..PolicyRule::default() };
-    put(&world(Some(blocked), Vec::new()), &held());
+    sync(&state_with_rule(Some(blocked), Vec::new()), &allocations());
     assert!(!node.reaches("a", direct), "an exception of a block");
-    let ranged = PolicyRule { anybody: true, ports: vec![numbered("TCP", 8000, 8079)], ..PolicyRule::default() };
-    put(&world(Some(ranged.clone()), Vec::new()), &held());
+    let ranged = PolicyRule { anybody: true, ports: vec![port_numbers("TCP", 8000, 8079)], ..PolicyRule::default() };
+    sync(&state_with_rule(Some(ranged.clone()), Vec::new()), &allocations());
     assert!(!node.reaches("a", direct), "a port outside the range");
-    let ranged = PolicyRule { ports: vec![numbered("TCP", 8000, 8080), numbered("SCTP", 0, 0)], ..ranged };
-    put(&world(Some(ranged), Vec::new()), &held());
+    let ranged = PolicyRule { ports: vec![port_numbers("TCP", 8000, 8080), port_numbers("SCTP", 0, 0)], ..ranged };
+    sync(&state_with_rule(Some(ranged), Vec::new()), &allocations());
     assert!(node.reaches("a", direct), "a port inside the range");
 
     let a = node.run("a", || UdpSocket::bind((A, 5000))).unwrap();
@@ -178,18 +185,21 @@ fn rules_apply_to_new_and_existing_connections() {
     [&a, &b].iter().for_each(|s| s.set_read_timeout(Some(Duration::from_millis(300))).unwrap());
     a.send_to(b"x", (B, 5000)).unwrap();
     assert!(b.recv_from(&mut byte).is_err(), "another protocol");
-    let b_begins = b.send_to(b"x", (A, 5000)).and_then(|_| a.recv_from(&mut byte));
-    assert!(b_begins.is_ok(), "the selected pod may open connections");
+    let from_b = b.send_to(b"x", (A, 5000)).and_then(|_| a.recv_from(&mut byte));
+    assert!(from_b.is_ok(), "the selected pod may open connections");
     a.send_to(b"y", (B, 5000)).unwrap();
     assert!(b.recv_from(&mut byte).is_ok(), "and receives the replies");
 
-    let (_other, back) = (node.run("a", || TcpListener::bind((A, 9000))).unwrap(), SocketAddr::from((A, 9000)));
-    assert!(node.reaches("b", back), "the other pod accepts connections");
-    put(&world(None, Vec::new()), &BTreeMap::from([(B, holder("b"))]));
-    assert!(!node.reaches("b", back), "a released address is denied");
-    put(&PolicyState::default(), &BTreeMap::new());
+    let (_other, a_address) = (node.run("a", || TcpListener::bind((A, 9000))).unwrap(), SocketAddr::from((A, 9000)));
+    assert!(node.reaches("b", a_address), "the other pod accepts connections");
+    sync(&state_with_rule(None, Vec::new()), &BTreeMap::from([(B, allocation("b"))]));
+    assert!(!node.reaches("b", a_address), "a released address is denied");
+    sync(&PolicyState::default(), &BTreeMap::new());
 
-    put(&world(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()), &held());
+    sync(
+        &state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()),
+        &allocations(),
+    );
     a.send_to(b"1", (B, 5000)).unwrap();
     assert!(b.recv_from(&mut byte).is_ok());
     let other = Ipv4Addr::new(10, 42, 1, 9);
@@ -206,50 +216,53 @@ fn packets_over_ipv6_follow_the_same_rules() {
     let [gateway, a, b, other]: [IpAddr; 4] =
         ["fd42::1", "fd42::2", "fd42::3", "fd42::9"].map(|address| address.parse().unwrap());
     node.run_ip("n", &format!("addr add {gateway}/64 dev {BRIDGE} nodad"));
-    for (part, address) in [("a", a), ("b", b)] {
-        node.run_ip(part, &format!("addr add {address}/64 dev eth0 nodad"));
+    for (host, address) in [("a", a), ("b", b)] {
+        node.run_ip(host, &format!("addr add {address}/64 dev eth0 nodad"));
     }
-    let call = || std::fs::write("/proc/sys/net/bridge/bridge-nf-call-ip6tables", "1");
-    node.run("n", call).unwrap();
-    let (held, mut kernel) = (held(), Ruleset::deny_all(IpFamily::V6));
-    let held: BTreeMap<IpAddr, &Allocation> = [a, b].into_iter().zip(held.values()).collect();
-    let mut put = |state: &PolicyState| {
-        let next = Ruleset::from_state(IpFamily::V6, state, &held);
-        apply(&node, next.diff(&kernel));
-        kernel = next;
+    let enable_bridge_filter = || std::fs::write("/proc/sys/net/bridge/bridge-nf-call-ip6tables", "1");
+    node.run("n", enable_bridge_filter).unwrap();
+    let (allocations, mut committed) = (allocations(), Ruleset::deny_all(IpFamily::V6));
+    let allocations: BTreeMap<IpAddr, &Allocation> = [a, b].into_iter().zip(allocations.values()).collect();
+    let mut sync = |state: &PolicyState| {
+        let next = Ruleset::from_state(IpFamily::V6, state, &allocations);
+        apply(&node, next.diff(&committed));
+        committed = next;
     };
     apply(&node, default_deny_rules("10.42.1.0/24,fd42::/64".parse().unwrap(), true));
-    put(&PolicyState::default());
+    sync(&PolicyState::default());
     let _listener = node.run("b", move || TcpListener::bind((b, 8080))).unwrap();
     let to = SocketAddr::from((b, 8080));
     assert!(!node.reaches("a", to), "denied before the first update");
     assert!(node.reaches("n", to), "the node itself always reaches its pods");
-    put(&world(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
+    sync(&state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
     assert!(node.reaches("a", to), "open to everybody");
-    put(&world(None, Vec::new()));
+    sync(&state_with_rule(None, Vec::new()));
     assert!(!node.reaches("a", to), "denied");
     let member = |address: IpAddr| match address {
         IpAddr::V6(v6) => SetMember { address6: v6.octets().to_vec().into(), ..SetMember::default() },
         IpAddr::V4(_) => SetMember::default(),
     };
     let peers = PolicyRule { sets: vec!["aa".into()], any_port: true, ..PolicyRule::default() };
-    put(&world(Some(peers), vec![AddressSet { add: vec![member(a)], ..set("aa", false, &[]) }]));
+    sync(&state_with_rule(Some(peers), vec![AddressSet { add: vec![member(a)], ..set("aa", false, &[]) }]));
     assert!(node.reaches("a", to), "by selector");
     let except = PolicyBlock { cidr: "fd42::/16".into(), except: vec![format!("{a}/128")] };
-    put(&world(Some(PolicyRule { blocks: vec![except], any_port: true, ..PolicyRule::default() }), Vec::new()));
+    sync(&state_with_rule(
+        Some(PolicyRule { blocks: vec![except], any_port: true, ..PolicyRule::default() }),
+        Vec::new(),
+    ));
     assert!(!node.reaches("a", to), "an exception of a block");
 
-    put(&world(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
+    sync(&state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
     node.run_ip("a", &format!("addr add {other}/64 dev eth0 nodad"));
     let receiver = node.run("b", move || UdpSocket::bind((b, 5000))).unwrap();
     receiver.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
-    let heard = |from: IpAddr| {
+    let is_received = |from: IpAddr| {
         let sender = node.run("a", move || UdpSocket::bind((from, 5000))).unwrap();
         sender.send_to(b"x", (b, 5000)).ok();
         receiver.recv_from(&mut [0]).is_ok()
     };
-    assert!(heard(a) && !heard(other), "packets with a forged source address");
-    let theirs = SocketAddr::from((other, 8081));
-    let _forged = node.run("a", move || TcpListener::bind(theirs)).unwrap();
-    assert!(!node.reaches("n", theirs), "forged neighbour advertisements are dropped");
+    assert!(is_received(a) && !is_received(other), "packets with a forged source address");
+    let forged_address = SocketAddr::from((other, 8081));
+    let _forged = node.run("a", move || TcpListener::bind(forged_address)).unwrap();
+    assert!(!node.reaches("n", forged_address), "forged neighbour advertisements are dropped");
 }

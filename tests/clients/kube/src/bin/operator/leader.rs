@@ -29,50 +29,50 @@ impl Election {
 
     /// Waits until this replica holds the Lease.
     pub async fn win(&mut self) {
-        while !self.try_hold().await.unwrap_or_else(|error| self.report(&error)) {
+        while !self.try_acquire_or_renew().await.unwrap_or_else(|error| self.log_failure(&error)) {
             sleep(RETRY_PERIOD).await;
         }
     }
 
     /// Renews the Lease. Ends when another replica holds it, or when no renewal has succeeded in time.
     pub async fn keep(&mut self) {
-        let mut renewed = Instant::now();
-        while renewed.elapsed() < LEASE_DURATION {
+        let mut last_renewal = Instant::now();
+        while last_renewal.elapsed() < LEASE_DURATION {
             sleep(RETRY_PERIOD).await;
-            match self.try_hold().await {
-                Ok(true) => renewed = Instant::now(),
+            match self.try_acquire_or_renew().await {
+                Ok(true) => last_renewal = Instant::now(),
                 Ok(false) => return,
-                Err(error) => _ = self.report(&error),
+                Err(error) => _ = self.log_failure(&error),
             }
         }
     }
 
-    fn report(&self, error: &kube::Error) -> bool {
+    fn log_failure(&self, error: &kube::Error) -> bool {
         eprintln!("{} cannot take the Lease: {error}", self.replica);
         false
     }
 
     /// Creates or renews the Lease, or takes it over if it is free. Returns whether this replica holds it.
-    async fn try_hold(&mut self) -> kube::Result<bool> {
+    async fn try_acquire_or_renew(&mut self) -> kube::Result<bool> {
         let now = MicroTime(Timestamp::now());
         let Some(mut lease) = self.leases.get_opt(&self.lease).await? else {
             let metadata = ObjectMeta { name: Some(self.lease.clone()), ..ObjectMeta::default() };
             let lease = Lease { metadata, spec: Some(self.held_since(now, 0)) };
             return self.leases.create(&PostParams::default(), &lease).await.map(|_| true);
         };
-        let known = lease.spec.take().unwrap_or_default();
-        if self.observed.as_ref().is_none_or(|(spec, _)| *spec != known) {
-            self.observed = Some((known.clone(), Instant::now()));
+        let current = lease.spec.take().unwrap_or_default();
+        if self.observed.as_ref().is_none_or(|(spec, _)| *spec != current) {
+            self.observed = Some((current.clone(), Instant::now()));
         }
-        let is_own = known.holder_identity.as_ref() == Some(&self.replica);
+        let is_holder = current.holder_identity.as_ref() == Some(&self.replica);
         let is_renewed = self.observed.as_ref().is_some_and(|(_, changed)| changed.elapsed() < LEASE_DURATION);
-        if !is_own && is_renewed && known.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty()) {
+        if !is_holder && is_renewed && current.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty()) {
             return Ok(false);
         }
-        let transitions = known.lease_transitions.unwrap_or_default();
-        let mut spec = self.held_since(now, if is_own { transitions } else { transitions + 1 });
-        if is_own {
-            spec.acquire_time = known.acquire_time;
+        let transitions = current.lease_transitions.unwrap_or_default();
+        let mut spec = self.held_since(now, if is_holder { transitions } else { transitions + 1 });
+        if is_holder {
+            spec.acquire_time = current.acquire_time;
         }
         lease.spec = Some(spec);
         // The revision that was read guards against another replica that does the same.

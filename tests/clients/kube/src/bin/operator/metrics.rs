@@ -26,7 +26,7 @@ pub async fn run(client: &Client) -> Result<()> {
     Ok(())
 }
 
-fn answer(path: &str, _: &[u8]) -> (StatusCode, Value) {
+fn handle_request(path: &str, _: &[u8]) -> (StatusCode, Value) {
     let name = |variable_name: &str| variable(variable_name).unwrap_or_default();
     match path.strip_prefix("/apis/metrics.k8s.io/v1beta1") {
         Some("") => (StatusCode::OK, resources()),

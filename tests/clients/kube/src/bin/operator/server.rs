@@ -16,10 +16,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 
 /// Answers a request, given its path and body.
-pub type Answer = fn(&str, &[u8]) -> (StatusCode, Value);
+pub type Handler = fn(&str, &[u8]) -> (StatusCode, Value);
 
 /// Serves requests. Does not end.
-pub async fn serve(port: u16, tls: ServerConfig, answer: Answer) -> Result<()> {
+pub async fn serve(port: u16, tls: ServerConfig, handler: Handler) -> Result<()> {
     let (listener, acceptor) = (TcpListener::bind(("0.0.0.0", port)).await?, TlsAcceptor::from(Arc::new(tls)));
     loop {
         let (stream, _) = listener.accept().await?;
@@ -31,7 +31,7 @@ pub async fn serve(port: u16, tls: ServerConfig, answer: Answer) -> Result<()> {
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return,
                 Err(error) => return eprintln!("a TLS handshake failed: {error}"),
             };
-            let service = service_fn(move |request| respond(request, answer));
+            let service = service_fn(move |request| respond(request, handler));
             if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await {
                 eprintln!("a connection failed: {error}");
             }
@@ -39,7 +39,7 @@ pub async fn serve(port: u16, tls: ServerConfig, answer: Answer) -> Result<()> {
     }
 }
 
-async fn respond(request: Request<Incoming>, answer: Answer) -> Result<Response<Full<Bytes>>, hyper::Error> {
+async fn respond(request: Request<Incoming>, handler: Handler) -> Result<Response<Full<Bytes>>, hyper::Error> {
     let (parts, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     let (code, content) = answer(parts.uri.path(), &body);
