@@ -8,19 +8,19 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 use tokio::sync::watch;
 
-/// The node's connection to the servers, as far as the network uses it. Objects do not come from here, but from the
-/// node's informers.
+/// The part of the node's connection to the servers that the network uses. API objects come from the node's informers
+/// instead.
 #[async_trait::async_trait]
 pub trait ClusterConnection: Debug + Send + Sync {
     /// Returns true while a server is connected.
     fn is_connected(&self) -> bool;
-    /// Returns the addresses of the servers that this node cannot reach now. The node knows this before the cluster
-    /// does.
+    /// Returns the addresses of the servers that this node currently cannot reach. The node detects a lost server
+    /// before the cluster does.
     fn unreachable_servers(&self) -> watch::Receiver<BTreeSet<IpAddr>>;
     /// Returns the network policies for this node's pods, as updates from the connected server. The stream ends when
-    /// the server changes.
+    /// the node switches to another server.
     ///
     /// # Errors
-    /// When the server refuses the request or is lost.
+    /// When the server rejects the request, or the connection is lost.
     async fn policies(&self) -> Result<BoxStream<'static, PolicyUpdate>, Status>;
 }

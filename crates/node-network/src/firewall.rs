@@ -1,6 +1,7 @@
-//! Other firewalls on the node (ufw, firewalld, Docker's rules, ...). A packet that one chain drops is lost, whatever
-//! Kybern's own tables say. So the agent accepts pod traffic in iptables' chain FORWARD if that drops unknown
-//! traffic. Traffic to the node itself is left to the administrator: `kybern net check` reports what is blocked.
+//! Handles other firewalls on the node (ufw, firewalld, Docker's rules, ...). A packet that any chain drops is lost,
+//! even if Kybern's tables accept it. So if iptables' FORWARD chain drops traffic by default, the agent adds rules
+//! there that accept pod traffic. Traffic to the node itself is left to the administrator: `kybern net check` reports
+//! what is blocked.
 
 mod iptables;
 mod nftables;
@@ -28,15 +29,15 @@ use tokio::process::Command;
 
 /// The nftables table that iptables writes to.
 const TABLE: &str = "filter";
-/// iptables' chain for packets that the node passes on.
+/// The iptables chain for forwarded packets.
 pub(crate) const FORWARD_CHAIN: &str = "FORWARD";
-/// The comment of Kybern's rules, and the prefix of its tables' names.
+/// The comment that marks Kybern's rules, and the prefix of its table names.
 const OWN_PREFIX: &str = "kybern";
-/// The wait after a change, because firewalls change many rules in a row.
+/// The delay after a change, because firewalls change many rules in a row.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 
-/// Keeps pod traffic accepted, also when a firewall is started or reloaded later. The kernel reports no changes of
-/// iptables-legacy, so its rules are checked at the start and when others change.
+/// Keeps pod traffic accepted, even if a firewall is started or reloaded later. The kernel does not report changes to
+/// iptables-legacy rules, so these are checked at startup and whenever the nftables rules change.
 pub async fn accept_pod_traffic(pods: ClusterCidrs) {
     let mut table = match nft::NftTable::open(TABLE) {
         Ok(table) => table,
@@ -109,7 +110,7 @@ pub(crate) async fn stop_accepting_pod_traffic() -> io::Result<()> {
     Ok(())
 }
 
-/// Returns iptables' arguments that delete Kybern's rules in the output of `iptables -S`.
+/// Given the output of `iptables -S`, returns the iptables arguments that delete each of Kybern's rules.
 fn own_rule_deletions(listing: &str) -> Vec<Vec<&str>> {
     let rules = listing.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let own_rules = rules.filter(|words| words.windows(2).any(|pair| pair == ["--comment", OWN_PREFIX]));
@@ -147,8 +148,9 @@ async fn nft_list(arguments: &[&str]) -> io::Result<Value> {
     Ok(serde_json::from_slice(&listing.stdout)?)
 }
 
-/// Returns the iptables programs that have rules of a family: `iptables` for those in nftables (`in_nftables`),
-/// `iptables-legacy` for those that nft does not show. Others are not run, because listing may create empty chains.
+/// Returns the iptables programs that have rules for a family: `iptables` if `in_nftables` is set, and
+/// `iptables-legacy` if there are legacy rules, which nft does not show. A program without rules is left out, because
+/// running it may create empty chains.
 fn iptables_programs(family: IpFamily, in_nftables: bool) -> Vec<&'static str> {
     let (program, legacy_program, legacy_tables) = match family {
         IpFamily::V4 => ("iptables", "iptables-legacy", "/proc/thread-self/net/ip_tables_names"),
@@ -181,8 +183,8 @@ fn drops_by_default(table: &Table) -> bool {
     })
 }
 
-/// Accepts packets from and to these addresses if the firewall drops unknown ones. Returns true if it has added
-/// rules.
+/// Adds rules that accept packets from and to `range` if the firewall drops packets by default. Returns true if any
+/// rule was added.
 async fn accept_range(program: &Path, range: IpNet) -> io::Result<bool> {
     let listing = match run_iptables(program, &["-S"]).await {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),

@@ -21,8 +21,7 @@ const MODULES: [(&str, &str); 4] = [
 const SYSCTLS: [(&str, &str); 4] = [
     ("net/ipv4/ip_forward", "1"),
     ("net/bridge/bridge-nf-call-iptables", "1"),
-    // The loose mode, because responses may leave through another interface than the one that the requests arrived
-    // on.
+    // Loose mode, because a response may leave through a different interface than the one on which the request arrived.
     ("net/ipv4/conf/all/rp_filter", "2"),
     ("net/ipv4/conf/default/rp_filter", "2"),
 ];
@@ -34,11 +33,11 @@ fn sysctls(dual_stack: bool) -> impl Iterator<Item = (&'static str, &'static str
     SYSCTLS.into_iter().chain(DUAL_STACK_SYSCTLS.into_iter().filter(move |_| dual_stack))
 }
 
-/// Returns the settings that have other values.
+/// Returns the required sysctls that currently have a different value.
 pub(crate) fn wrong_sysctls(dual_stack: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
     sysctls(dual_stack).filter(|(name, value)| {
         let current = std::fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap_or_default();
-        // No source filter at all is fine, too.
+        // Disabling reverse path filtering is also fine.
         current.trim() != *value && !(name.ends_with("rp_filter") && current.trim() == "0")
     })
 }
@@ -74,8 +73,8 @@ pub fn parse_version(text: &str) -> [u32; 3] {
     std::array::from_fn(|_| numbers.next().unwrap_or(0))
 }
 
-/// Returns which of kernel and nft is too old or missing for Services and network policies, with the remedy. `nft` is
-/// the output of `nft --version`. None if it is not installed.
+/// Returns a message with the remedy if the kernel or nft is too old for Services and network policies. `nft` is the
+/// output of `nft --version`, or None if nft is not installed.
 fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
     let [a, b, c] = MIN_NFT_VERSION;
     let kernel = (parse_version(kernel) < MIN_KERNEL_VERSION).then(|| {
@@ -90,15 +89,15 @@ fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
             let version =
                 output.trim_start_matches(|c: char| !c.is_ascii_digit()).split(' ').next().unwrap_or_default();
             (parse_version(version) < MIN_NFT_VERSION)
-                .then(|| format!("nft {version} is older than {a}.{b}.{c}: install a newer package nftables"))
+                .then(|| format!("nft {version} is older than {a}.{b}.{c}: install a newer nftables package"))
         }
     };
     let problems: Vec<String> = kernel.into_iter().chain(nft).collect();
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
-/// Returns which of this machine's kernel and nft is too old or missing for Services and network policies, with the
-/// remedy.
+/// Returns a message with the remedy if this machine's kernel or nft is too old for Services and network policies, or
+/// if nft is missing.
 pub fn find_old_versions() -> Option<String> {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let nft = Command::new("nft").arg("--version").output().ok();

@@ -1,5 +1,5 @@
-//! The node's network. Waits for the node's podCIDR, installs the CNI configuration, and keeps the overlay, the
-//! Service rules and DNS in line with the cluster's objects.
+//! The node's network. Waits for the node's podCIDR, installs the CNI configuration, and keeps the overlay, the Service
+//! rules and DNS in sync with the cluster's objects.
 
 mod dns;
 
@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The wait before a failed step is retried.
+/// The delay before a failed step is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time that a node with a stored podCIDR waits for the API to confirm it.
@@ -56,17 +56,18 @@ pub struct NetworkConfig {
     pub domain: String,
     /// The backend that carries pod traffic between nodes.
     pub backend: Backend,
-    /// The directory of the allocated addresses.
+    /// The directory in which address allocations are stored.
     pub data_dir: PathBuf,
-    /// The file that stores the node's podCIDR for a start without the API.
+    /// The file that stores the node's podCIDR, so that the node can start while the API is unreachable.
     pub pod_cidr_file: PathBuf,
     /// The directories in which the runtime looks for CNI plugins.
     pub plugin_dirs: PluginDirs,
     /// The path of this program, which is also the CNI plugin.
     pub program: PathBuf,
-    /// True if the container runtime is not the agent's own. It gets the CNI plugin in its default directories.
+    /// True if the agent did not start the container runtime. The CNI plugin is then also installed in the runtime's
+    /// default directories.
     pub external_runtime: bool,
-    /// DNS servers for names outside the cluster. None uses the machine's own.
+    /// DNS servers for names outside the cluster. If None, the machine's DNS servers are used.
     pub upstream: Option<Upstream>,
     /// Determines the traffic that firewalls must accept.
     pub check: Arc<NetCheck>,
@@ -109,7 +110,7 @@ impl NetworkInformers {
 }
 
 impl NodeNetwork {
-    /// Starts the tasks on the node's informers. `node_pods` is the informer for the node's pods.
+    /// Starts the tasks, with informers from `factory`. `node_pods` is the informer for the node's pods.
     pub fn start(
         config: NetworkConfig,
         factory: &SharedInformerFactory,
@@ -156,7 +157,7 @@ impl NodeNetwork {
     }
 }
 
-/// The node's own podCIDR, once known.
+/// This node's podCIDRs and address, once they are known.
 type OwnNode = watch::Receiver<Option<PeerNode>>;
 
 /// The context that every task gets a copy of when it starts.
@@ -235,7 +236,7 @@ async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own_node: 
         // Routes do not wait for these steps.
         let check = async {
             if let Err(e) = config.check.remove_leftovers().await {
-                tracing::warn!("cannot remove what an interrupted network check has left: {e}");
+                tracing::warn!("cannot clean up after an interrupted network check: {e}");
             }
             if let Err(e) = warn_about_firewalls(&config.check, &nodes).await {
                 tracing::warn!("cannot check the firewalls on this node: {e}");
@@ -253,7 +254,7 @@ async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own_node: 
     }
 }
 
-/// Logs the required traffic that firewalls on the node block now. `kybern net check` reports the same on request.
+/// Logs the required traffic that the node's firewalls currently block. `kybern net check` reports the same on request.
 async fn warn_about_firewalls(check: &NetCheck, nodes: &Informer) -> io::Result<()> {
     let peers =
         nodes.list().into_iter().filter_map(|node| Some(IpAddr::V4(PeerNode::from_node(&node.object)?.address)));
@@ -263,7 +264,7 @@ async fn warn_about_firewalls(check: &NetCheck, nodes: &Informer) -> io::Result<
     Ok(())
 }
 
-/// Keeps the routes to the other nodes' pods until the overlay's device is lost.
+/// Maintains the routes to the other nodes' pods. Fails if the overlay's device is lost.
 async fn sync_peers(node: &str, nodes: &Informer, mut overlay: Overlay) -> io::Result<()> {
     let mut deltas = nodes.subscribe();
     let mut removed_stale = false;
@@ -384,13 +385,13 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
                 None => return,
             },
             () = proxy.wait_for_external_change() => proxy.invalidate(),
-            // The connection owns the sender.
+            // The connection keeps the sender alive, so an error needs no handling.
             Ok(()) = unreachable.changed() => {}
         }
     }
 }
 
-/// Opens the proxy's table. Retries until the kernel allows the table to be watched.
+/// Opens the proxy's table, and retries until that succeeds.
 async fn open_table() -> NftTable {
     loop {
         match NftTable::open(proxy::TABLE) {
@@ -415,7 +416,10 @@ pub(crate) fn apply_delta(delta: &Delta, apply: impl FnOnce(EventType, &Object) 
         Some(Err(e)) => e.to_string(),
         None => "a panic".to_owned(),
     };
-    tracing::warn!(object = %item.object.metadata.key(), "cannot read an object for the network; skipping it: {reason}");
+    tracing::warn!(
+        object = %item.object.metadata.key(),
+        "cannot read an object for the network; skipping it: {reason}"
+    );
 }
 
 #[cfg(test)]

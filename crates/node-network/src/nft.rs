@@ -1,5 +1,5 @@
-//! An nftables table that belongs to Kybern. It is changed in whole transactions and watched for other programs'
-//! changes, so that flushed rules can be written again at once.
+//! An nftables table that belongs to Kybern. It is changed in atomic transactions and watched for changes by other
+//! programs, so that flushed rules can be restored immediately.
 
 use crate::net::netfilter::{NetlinkMessage, Socket, find_attribute, messages};
 use nix::errno::Errno;
@@ -16,9 +16,10 @@ const NFTABLES_GROUP: u32 = 1 << 6;
 const NFTABLES_SUBSYSTEM: u16 = 10;
 /// The attribute with the table's name, the same in messages about tables, chains, rules, sets and elements.
 const TABLE_ATTRIBUTE: u16 = 1;
-/// Bytes for unread notifications. A transaction that writes ten thousand Services sends all of them at once.
+/// The buffer size for unread notifications, in bytes. A transaction that writes ten thousand Services sends all its
+/// notifications in one burst.
 const RECEIVE_BUFFER_SIZE: usize = 32 << 20;
-/// The wait after notifications could not be read.
+/// The delay after a failure to read notifications.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A failed transaction.
@@ -27,7 +28,7 @@ pub enum NftError {
     /// `nft` could not be run.
     #[error("cannot run nft (Debian package nftables)")]
     Run(#[source] io::Error),
-    /// The kernel or `nft` refused the transaction. Nothing has changed.
+    /// The kernel or `nft` rejected the transaction. Nothing has changed.
     #[error("nft rejected the rules: {0}")]
     Refused(String),
 }
@@ -46,14 +47,14 @@ impl NftTable {
     /// Starts to watch the table, which need not exist yet.
     ///
     /// # Errors
-    /// When the kernel does not open the socket.
+    /// When the netlink socket cannot be opened.
     #[expect(deprecated, reason = "its replacement is unsafe because descriptors may change; this one is owned")]
     pub fn open(name: &'static str) -> io::Result<Self> {
         let events = AsyncFd::new(Socket::subscribe(NFTABLES_GROUP, RECEIVE_BUFFER_SIZE)?)?;
         Ok(Self { program: "nft".into(), name, events, changed_externally: false })
     }
 
-    /// Applies a transaction as a whole.
+    /// Applies a transaction atomically.
     ///
     /// # Errors
     /// When `nft` cannot be run or rejects the transaction. Then nothing has changed.
@@ -96,8 +97,8 @@ impl NftTable {
         tracing::warn!(table = self.name, "another program has changed the nftables rules");
     }
 
-    /// Waits for a change as [`Self::wait_for_external_change`] does, without a warning: for tables that other
-    /// programs may change.
+    /// Like [`Self::wait_for_external_change`], but logs no warning. For tables that other programs are expected to
+    /// change.
     pub async fn wait_for_change(&mut self) {
         while !std::mem::take(&mut self.changed_externally) {
             if let Err(e) = self.wait_for_events().await {
@@ -113,7 +114,7 @@ impl NftTable {
         self.read_events(None).await
     }
 
-    /// Reads the pending notifications, except those of the process `own_pid`.
+    /// Reads the pending notifications, and ignores those caused by the process `own_pid`.
     async fn read_events(&mut self, own_pid: Option<u32>) -> Result<(), NftError> {
         let mut buffer = vec![0; 64 * 1024];
         let mut overflowed = false;
@@ -191,7 +192,7 @@ mod tests {
             }
             run_nft("delete table ip kybern-t").await?;
             let _ = apply(&mut table, "add element ip kybern-t s { 10.0.0.2 }").await;
-            seen_by_step.push(("amid our own", change_is_reported(&mut table, long_timeout).await));
+            seen_by_step.push(("just before our own", change_is_reported(&mut table, long_timeout).await));
             Ok(seen_by_step)
         });
         netns::delete(&name).unwrap();

@@ -8,7 +8,7 @@ use kybern_api::net::{ClusterCidrs, address_at};
 use std::io;
 use std::net::IpAddr;
 
-/// The properties that the traffic of a machine depends on.
+/// The properties of a machine that determine which traffic it needs.
 #[derive(Debug, Clone)]
 pub struct PlannedMachine {
     /// The machine's address.
@@ -56,7 +56,7 @@ pub async fn find_blocked_traffic(machine: &PlannedMachine) -> io::Result<Vec<St
     Ok(blocked.into_iter().map(|line| explain_example(line, machine.peer, peer)).collect())
 }
 
-/// Says that an address in a line is only an example, if the other machines are not known.
+/// Appends a note to `line` if it contains an example address, which is used when no other machine is known.
 fn explain_example(line: String, known_peer: Option<IpAddr>, used_peer: Option<IpAddr>) -> String {
     match used_peer.filter(|used_peer| known_peer != Some(*used_peer)).map(|used_peer| used_peer.to_string()) {
         Some(used_peer) if line.contains(&used_peer) => {

@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 /// The nftables tables of a node.
 const TABLES: [&str; 2] = [proxy::TABLE, policy::TABLE];
-/// The directory in which container runtimes keep the results of CNI plugins, and the prefix of those of this network.
+/// The directory in which container runtimes cache CNI results, and the file name prefix of this network's results.
 const CNI_RESULTS: &str = "/var/lib/cni/results";
 const CNI_RESULT_PREFIX: &str = "kybern-";
 /// The number of hexadecimal digits in the name of a pod's link.
@@ -27,7 +27,7 @@ pub async fn remove_network(dns: &[IpAddr]) -> io::Result<()> {
     removed.and(remove_check_namespaces()).and(remove_cni_results(Path::new(CNI_RESULTS)))
 }
 
-/// Removes what belongs to the calling thread's network namespace.
+/// Removes the tables, firewall rules, links and DNS addresses in the calling thread's network namespace.
 async fn remove_rules_and_links(dns: &[IpAddr]) -> io::Result<()> {
     let steps = [
         remove_tables().await,
@@ -95,13 +95,13 @@ fn remove_check_namespaces() -> io::Result<()> {
     names.filter(|name| name.starts_with(netcheck::NETNS_PREFIX)).try_for_each(|name| netns::delete(&name))
 }
 
-/// Removes the results of the pods' CNI plugin, and the directory if no other network has any.
+/// Removes this network's cached CNI results, and the directory if it is then empty.
 fn remove_cni_results(directory: &Path) -> io::Result<()> {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
     for file in files.filter(|file| file.file_name().to_string_lossy().starts_with(CNI_RESULT_PREFIX)) {
         std::fs::remove_file(file.path())?;
     }
-    // Runtimes create both again.
+    // Runtimes recreate the directory and its parent.
     for dir in directory.ancestors().take(2) {
         let _ = std::fs::remove_dir(dir);
     }

@@ -28,7 +28,7 @@ async fn sync_attachment(cluster: &Cluster, driver: &Driver, finalizer: &str, at
     let node = node_id(cluster, driver, tree::text(attachment, "spec.nodeName"));
     if is_deleting(attachment) {
         if driver.has(Capability::PublishUnpublishVolume) {
-            // Without an id, the driver detaches the volume from all nodes.
+            // Without a node ID, the driver detaches the volume from all nodes.
             let (volume_id, node_id) = (handle.to_owned(), node.unwrap_or_default());
             let request = pb::ControllerUnpublishVolumeRequest { volume_id, node_id, ..Default::default() };
             driver.controller().controller_unpublish_volume(request).await.context("cannot detach the volume")?;
@@ -40,7 +40,7 @@ async fn sync_attachment(cluster: &Cluster, driver: &Driver, finalizer: &str, at
         || cluster.protect(Kind::Volume, &volume, finalizer).await?
         || tree::flag(attachment, "status.attached")
     {
-        // The change of the finalizers leads to another pass.
+        // A change of the finalizers triggers another pass.
         return Ok(());
     }
     let result = match node {
@@ -71,20 +71,20 @@ async fn attach(driver: &Driver, volume: &Value, handle: &str, node_id: String) 
     Ok(json!(response.into_inner().publish_context))
 }
 
-/// Returns the driver's id for a node.
+/// Returns the driver's ID for a node.
 fn node_id(cluster: &Cluster, driver: &Driver, node: &str) -> Option<String> {
     let node = cluster.get(Kind::CsiNode, "", node)?;
     let node_driver = tree::list(&node, "spec.drivers").iter().find(|entry| entry["name"] == driver.name)?;
     Some(tree::text(node_driver, "nodeID").to_owned())
 }
 
-/// Returns true if a volume is attached to any node, or was.
+/// Returns true if any VolumeAttachment refers to the volume.
 pub fn is_attached(cluster: &Cluster, volume: &Value) -> bool {
     let name = &volume["metadata"]["name"];
     cluster.all(Kind::Attachment).iter().any(|item| item["spec"]["source"]["persistentVolumeName"] == *name)
 }
 
-/// Lets a deleted volume go when it is attached to no node.
+/// Removes the finalizer of a deleted volume once it is no longer attached to any node.
 async fn release_volume(cluster: &Cluster, finalizer: &str, volume: &Value) -> Result<()> {
     if !is_deleting(volume) || is_attached(cluster, volume) {
         return Ok(());

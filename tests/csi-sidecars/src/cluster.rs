@@ -1,4 +1,4 @@
-//! The cluster's API, with copies of the objects that the sidecars follow.
+//! A client for the cluster's API, with a cache of the objects that the sidecars watch.
 
 use crate::RETRY_PERIOD;
 use anyhow::{Context, Result, anyhow};
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 /// Directory with the token of the pod's service account.
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// A kind of object that the sidecars follow.
+/// A kind of object that the sidecars watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Claim,
@@ -35,7 +35,7 @@ pub enum Kind {
     SnapshotClass,
 }
 
-/// All kinds with group and plural. Those of snapshots are custom resources, which may not be installed.
+/// All kinds, with their group and plural. The snapshot kinds are custom resources, which may not be installed.
 const KINDS: [(Kind, &str, &str); 10] = [
     (Kind::Claim, "", "persistentvolumeclaims"),
     (Kind::Volume, "", "persistentvolumes"),
@@ -59,11 +59,11 @@ impl Kind {
     }
 }
 
-/// The API, with the pod's identity.
+/// An API client that uses the pod's service account.
 pub struct Cluster {
     writer: Writer,
     informers: SharedInformerFactory,
-    /// Number of changes.
+    /// Counts the changes to all watched objects.
     changes: watch::Sender<u64>,
 }
 
@@ -117,7 +117,7 @@ impl Cluster {
         }
     }
 
-    /// Changes an object or its status, if it has not changed since it was read.
+    /// Patches an object or its status. Fails if the object has changed since it was read.
     pub async fn patch(&self, kind: Kind, object: &Value, subresource: &str, mut change: Value) -> Result<()> {
         change["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
         let resource = kind.resource();
@@ -126,7 +126,7 @@ impl Cluster {
         written.map(drop).map_err(|status| failure("change", &resource, object, &status))
     }
 
-    /// Deletes an object, unless it is being deleted.
+    /// Deletes an object, unless it is already being deleted.
     pub async fn delete(&self, kind: Kind, object: &Value) -> Result<()> {
         if is_deleting(object) {
             return Ok(());
@@ -177,14 +177,14 @@ pub fn is_deleting(object: &Value) -> bool {
     tree::at(object, "metadata.deletionTimestamp").is_some_and(|at| !at.is_null())
 }
 
-/// Calls a function for each object of a kind after every change in the cluster, and again after a failure. Objects do
-/// not wait for each other. Does not end.
+/// Calls `sync` for each object of a kind after every change in the cluster, and retries after a failure. Objects are
+/// processed concurrently. Runs forever.
 pub async fn follow(cluster: &Cluster, kind: Kind, verb: &str, sync: impl AsyncFn(&Value) -> Result<()>) {
-    /// The place of a number of changes while the function runs.
+    /// The value in `synced` while a call for the object is running.
     const RUNNING: u64 = u64::MAX;
     let (mut changes, sync) = (cluster.changes.subscribe(), &sync);
     let mut running = FuturesUnordered::new();
-    // The number of changes before the last successful call, by the object's uid.
+    // For each object UID, the change count at the start of the last successful call.
     let mut synced: HashMap<String, u64> = HashMap::new();
     loop {
         let latest = *changes.borrow_and_update();

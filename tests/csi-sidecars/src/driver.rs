@@ -1,4 +1,4 @@
-//! The driver beside the sidecars.
+//! A client for the CSI driver that runs next to the sidecars.
 
 use anyhow::{Context, Result};
 use kybern_api::tree;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::collections::HashSet;
 use tonic::transport::{Channel, Endpoint};
 
-/// A driver that answers.
+/// A connection to a driver that has responded to a probe.
 pub struct Driver {
     pub name: String,
     client: ControllerClient<Channel>,
@@ -48,14 +48,14 @@ impl Driver {
         self.capabilities.contains(&i32::from(capability))
     }
 
-    /// Returns the id of a PersistentVolume of this driver.
+    /// Returns a PersistentVolume's volume handle, or None if the volume does not belong to this driver.
     pub fn handle<'a>(&self, volume: &'a Value) -> Option<&'a str> {
         let handle = tree::text(volume, "spec.csi.volumeHandle");
         (tree::text(volume, "spec.csi.driver") == self.name && !handle.is_empty()).then_some(handle)
     }
 }
 
-/// Returns the use of a volume from the spec of a claim or PersistentVolume.
+/// Builds the CSI volume capability from the spec of a claim or PersistentVolume.
 pub fn volume_capability(spec: &Value, fs_type: &str) -> Result<pb::VolumeCapability> {
     let modes = tree::list(spec, "accessModes");
     let mode = [

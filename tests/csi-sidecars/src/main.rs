@@ -1,8 +1,8 @@
 //! Stand-ins for the sidecars of a CSI driver: external-provisioner, external-attacher, external-resizer,
 //! external-snapshotter and its snapshot-controller.
 //!
-//! They run in one process beside the driver and use the same objects, annotations, finalizers and calls as the real
-//! ones, with less care for large clusters: each change leads to a pass over all objects.
+//! They run in one process next to the driver, and use the same objects, annotations, finalizers and calls as the real
+//! sidecars. They do not scale to large clusters: each change triggers a pass over all objects.
 //!
 //! The only argument is the path of the driver's socket.
 
@@ -22,7 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Pause after a failure.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
-/// Runs all sidecars. Does not end.
+/// Runs all sidecars forever.
 async fn run(socket: &str) -> Result<()> {
     let driver = Driver::connect(socket).await?;
     println!("the driver is {}", driver.name);
@@ -39,7 +39,7 @@ async fn run(socket: &str) -> Result<()> {
 #[tokio::main]
 async fn main() -> Result<()> {
     let socket = std::env::args().nth(1).context("the first argument is the path of the driver's socket")?;
-    // The first process of a container ignores the signal unless it asks for it.
+    // PID 1 in a container ignores SIGTERM unless it installs a handler.
     let mut terminated = signal(SignalKind::terminate())?;
     tokio::select! {
         result = run(&socket) => result,

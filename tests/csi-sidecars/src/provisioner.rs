@@ -108,7 +108,7 @@ fn content_source(cluster: &Cluster, claim: &Value) -> ContentSource {
     found.map_or(ContentSource::NotReady, ContentSource::Copy)
 }
 
-/// Returns the labels of a node that its driver uses as topology. None without a node or such labels.
+/// Returns the node's labels that the driver uses as topology keys. None if there is no such node or no such label.
 fn node_topology(cluster: &Cluster, driver: &Driver, node: &str) -> Option<pb::Topology> {
     let (node, csi_node) = (cluster.get(Kind::Node, "", node)?, cluster.get(Kind::CsiNode, "", node)?);
     let node_driver = tree::list(&csi_node, "spec.drivers").iter().find(|entry| entry["name"] == driver.name)?;
@@ -124,7 +124,7 @@ fn persistent_volume(
     (name, fs_type): (&str, &str),
     volume: pb::Volume,
 ) -> Result<Value> {
-    // 0 means that the driver does not know the size.
+    // 0 means that the driver does not report the size.
     let size = if volume.capacity_bytes == 0 { requested_size(claim)? } else { volume.capacity_bytes };
     let metadata = &claim["metadata"];
     let mut spec = json!({

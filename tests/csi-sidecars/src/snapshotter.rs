@@ -1,6 +1,6 @@
 //! Creates and deletes snapshots, as snapshot-controller and external-snapshotter do together.
 //!
-//! A VolumeSnapshot belongs to a namespace, and gets a VolumeSnapshotContent as a claim gets a volume.
+//! A VolumeSnapshot is namespaced, and is bound to a VolumeSnapshotContent just as a claim is bound to a volume.
 
 use crate::cluster::{Cluster, Kind, SNAPSHOT_GROUP, annotation, follow, is_deleting};
 use crate::driver::Driver;
@@ -70,8 +70,8 @@ async fn create_content(cluster: &Cluster, driver: &Driver, snapshot: &Value, na
             "driver": driver.name,
             "source": {"volumeHandle": handle},
             "volumeSnapshotClassName": class["metadata"]["name"],
-            "volumeSnapshotRef": {"kind": "VolumeSnapshot", "namespace": metadata["namespace"], "name": metadata["name"],
-                "uid": metadata["uid"]},
+            "volumeSnapshotRef": {"kind": "VolumeSnapshot", "namespace": metadata["namespace"],
+                "name": metadata["name"], "uid": metadata["uid"]},
         },
     });
     cluster.create(Kind::SnapshotContent, &content).await
@@ -93,7 +93,7 @@ async fn sync_content(cluster: &Cluster, driver: &Driver, content: &Value) -> Re
     if tree::flag(content, "status.readyToUse") {
         return Ok(());
     }
-    // The same name means the same snapshot, so this also asks whether an earlier one is complete.
+    // CreateSnapshot is idempotent by name, so calling it again also checks whether the snapshot is ready.
     let request = pb::CreateSnapshotRequest {
         source_volume_id: tree::text(content, "spec.source.volumeHandle").to_owned(),
         name: format!("snapshot-{}", tree::text(content, "spec.volumeSnapshotRef.uid")),

@@ -1,5 +1,5 @@
 //! Shared code of the example device plugin and the example DRA driver: [`registration`] registers them with a node,
-//! and [`run`] serves two devices, whose health people can change while the program runs.
+//! and [`run`] serves two devices whose health can be changed while the program runs.
 
 pub mod registration;
 
@@ -14,10 +14,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio_stream::wrappers::UnixListenerStream;
 
-/// The socket through which the running program gets changes.
+/// The socket on which the running program receives requests to change a device's health.
 const CONTROL_SOCKET: &str = "/tmp/control.sock";
 
-/// The devices by name. False for those that are broken.
+/// The health of each device, by name. True means healthy.
 pub type Devices = BTreeMap<String, bool>;
 
 /// Runs a program with these devices until it is terminated. With arguments such as `unhealthy example-0`, changes a
@@ -44,7 +44,7 @@ where
     }
 }
 
-/// Listens on a Unix socket, in place of an earlier process.
+/// Listens on a Unix socket, and replaces a socket file that an earlier process has left.
 ///
 /// # Errors
 /// When the socket cannot be created.

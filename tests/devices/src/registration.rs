@@ -1,4 +1,4 @@
-//! Registers a plugin with its node, in place of a sidecar such as csi-node-driver-registrar.
+//! Registers a plugin with its node, which is usually the job of a sidecar such as csi-node-driver-registrar.
 
 use crate::listen;
 use anyhow::Result;
@@ -15,8 +15,8 @@ struct RegistrationService {
     registered: Arc<Notify>,
 }
 
-/// Keeps a plugin registered through this socket, which must be in the node's directory `plugins_registry`. Notifies
-/// `registered` each time that the node has accepted the plugin.
+/// Keeps a plugin registered through this socket, which must be in the node's `plugins_registry` directory. Notifies
+/// `registered` each time the node accepts the plugin.
 ///
 /// # Errors
 /// When the socket cannot be served.

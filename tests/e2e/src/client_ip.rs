@@ -1,4 +1,4 @@
-//! Pods that return the client address they see. It shows the path that a packet has taken.
+//! Pods that respond with the client address that they see, which shows the path that a packet has taken.
 
 use crate::Namespace;
 use anyhow::{Context, Result};
@@ -30,7 +30,7 @@ fn workload(kind: &str, mut spec: Value) -> String {
     json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": "who"}, "spec": spec}).to_string()
 }
 
-/// Returns a Service for these pods, or for those that its spec selects.
+/// Returns a Service for these pods, unless `spec` has its own selector.
 pub fn client_ip_service(name: &str, port: u16, mut spec: Value) -> String {
     if spec["selector"].is_null() {
         spec["selector"] = json!({"app": "who"});
@@ -44,10 +44,10 @@ pub fn unmap_ipv4(text: &str) -> String {
     text.replace("[::ffff:", "").replace(']', "")
 }
 
-/// Calls such a Service eight times from a pod. Returns the responding pods and the addresses that they saw.
+/// Calls such a Service eight times from a pod. Returns the responding pod and the client address for each call.
 ///
 /// # Errors
-/// If a call is not answered within seconds.
+/// If a call gets no response within three seconds.
 pub fn call_eight_times(ns: &Namespace, pod: &str, service: &str) -> Result<Vec<(String, String)>> {
     let call = format!("timeout 3 wget -q -O - http://{service}{CLIENT_IP_PATH} || exit 1");
     let output = ns.kubectl(&["exec", pod, "--", "sh", "-c", &format!("for i in 1 2 3 4 5 6 7 8; do {call}; done")])?;
@@ -57,6 +57,6 @@ pub fn call_eight_times(ns: &Namespace, pod: &str, service: &str) -> Result<Vec<
     };
     unmap_ipv4(&output)
         .lines()
-        .map(|line| parse_response(line).with_context(|| format!("{line:?} is no answer")))
+        .map(|line| parse_response(line).with_context(|| format!("{line:?} is not a valid response")))
         .collect()
 }

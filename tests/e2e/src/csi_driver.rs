@@ -9,7 +9,7 @@ const MANIFEST: &str = include_str!("../../csi-sidecars/deploy.yaml");
 
 /// The installed driver with the StorageClass `csi-disks`. The first pod of a claim runs on `node-1`.
 ///
-/// Dropping this value deletes its objects, and prints what has happened if the test fails.
+/// Dropping this value deletes its objects. If the test has failed, it first prints the pods, claims, events and logs.
 #[derive(Debug)]
 pub struct CsiDriver<'a> {
     ns: &'a Namespace,
@@ -17,7 +17,8 @@ pub struct CsiDriver<'a> {
 }
 
 impl<'a> CsiDriver<'a> {
-    /// Installs the driver, and waits until both nodes of a dev cluster use it. `data` is a directory that both have.
+    /// Installs the driver, and waits until both nodes of a dev cluster have registered it. `data` is a directory that
+    /// both nodes share.
     ///
     /// # Panics
     /// If the cluster rejects it, or it is not ready within a minute.

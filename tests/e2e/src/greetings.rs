@@ -5,7 +5,7 @@ use crate::{Kubectl, Namespace, ensure, eventually, run};
 use anyhow::Result;
 use serde_json::{Value, json};
 
-/// Returns the image with the operators, or nothing if the cluster does not have it.
+/// Returns the image with the operators, or None if the cluster does not have it.
 pub fn operators_image() -> Option<String> {
     let image = std::env::var("KYBERN_OPERATORS").ok();
     if image.is_none() {
@@ -14,8 +14,8 @@ pub fn operators_image() -> Option<String> {
     image
 }
 
-/// Greetings of an API group of their own. Dropping this value deletes everything of the group that is not in the
-/// test's namespace.
+/// Greetings in a separate API group for one test. Dropping this value deletes them and the group's cluster-scoped
+/// objects.
 #[derive(Debug)]
 pub struct Greetings {
     group: String,
@@ -24,7 +24,7 @@ pub struct Greetings {
 }
 
 impl Greetings {
-    /// Names the API group `PREFIX.example.com`. Nothing is created yet.
+    /// Uses the API group `PREFIX.example.com`. Nothing is created yet.
     pub fn new(prefix: &str, ns: &Namespace) -> Self {
         Self { group: format!("{prefix}.example.com"), namespace: ns.name().to_owned(), client: ns.client() }
     }
@@ -34,7 +34,7 @@ impl Greetings {
         &self.group
     }
 
-    /// Returns the name of the operator's objects that are in no namespace: webhook configurations and ClusterRole.
+    /// Returns the name of the operator's cluster-scoped objects: its webhook configurations and its ClusterRole.
     pub fn registration(&self) -> String {
         format!("{}.example.com", self.namespace)
     }
@@ -62,30 +62,31 @@ impl Greetings {
             .to_string()
     }
 
-    /// Creates a Greeting without storing it. Returns it as it went through the webhooks.
+    /// Creates a Greeting in a server-side dry run. Returns it with the webhooks' changes.
     ///
     /// # Errors
-    /// If it is refused.
+    /// If it is rejected.
     pub fn try_create(&self, text: &str) -> Result<Value> {
         let args = ["create", "--dry-run=server", "-o", "json", "-f", "-"];
         Ok(serde_json::from_str(&self.client.run(&args, Some(&self.manifest("trial", text)))?)?)
     }
 
-    /// Creates a Greeting as soon as the webhooks allow it. Each API server learns of their certificate by itself.
+    /// Creates a Greeting, and retries until the webhooks allow it. Each API server picks up their certificate
+    /// independently.
     ///
     /// # Panics
-    /// After a minute, with the last refusal.
+    /// After a minute, with the last error.
     pub fn create(&self, name: &str, text: &str) {
         let manifest = self.manifest(name, text);
         eventually("a Greeting is created", || self.client.run(&["create", "-f", "-"], Some(&manifest)));
     }
 
-    /// Waits until Greetings with this text are refused, and the message contains `reason`.
+    /// Waits until Greetings with this text are rejected with a message that contains `reason`.
     ///
     /// # Panics
-    /// After a minute, with what was said instead.
+    /// After a minute, with the last response.
     pub fn wait_until_refused(&self, text: &str, reason: &str) {
-        eventually(&format!("a Greeting {text:?} is refused because of: {reason}"), || {
+        eventually(&format!("a Greeting {text:?} is rejected with: {reason}"), || {
             let response = match self.try_create(text) {
                 Ok(accepted) => format!("accepted: {accepted}"),
                 Err(error) => format!("{error:#}"),
@@ -107,7 +108,8 @@ impl Greetings {
         })
     }
 
-    /// Deletes what a failed test has left. The operator may not run anymore, so nobody else removes its finalizers.
+    /// Deletes the objects that a failed test has left. Also removes their finalizers, because the operator may no
+    /// longer be running.
     fn delete_all(&self) -> Result<()> {
         let (plural, registration) = (self.plural(), self.registration());
         let kinds = "mutatingwebhookconfiguration,validatingwebhookconfiguration,clusterrolebinding,clusterrole";

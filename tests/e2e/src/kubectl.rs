@@ -55,7 +55,7 @@ impl Kubectl {
         self
     }
 
-    /// Adds arguments that precede those of every call.
+    /// Adds global arguments, which precede the arguments of every call.
     #[must_use]
     pub fn with_args(mut self, leading: &[&str]) -> Self {
         self.global_args.extend(leading.iter().map(|a| (*a).to_owned()));
@@ -76,7 +76,7 @@ impl Kubectl {
         command
     }
 
-    /// Runs it and returns its output and status.
+    /// Runs kubectl and returns its output and status.
     ///
     /// # Errors
     /// If it cannot be started.
@@ -84,7 +84,7 @@ impl Kubectl {
         wait_with_input(self.command(args), input)
     }
 
-    /// Runs it and returns its standard output.
+    /// Runs kubectl and returns its standard output.
     ///
     /// # Errors
     /// If it fails, with its standard error.
@@ -96,8 +96,7 @@ impl Kubectl {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Runs it in a terminal of `columns` by `rows` with `input`. Returns the terminal's output and the exit
-    /// code.
+    /// Runs kubectl in a terminal of `columns` by `rows` with `input`. Returns the terminal's output and the exit code.
     ///
     /// # Errors
     /// If `script` (from util-linux) cannot be started.
@@ -113,7 +112,7 @@ impl Kubectl {
         Ok((String::from_utf8_lossy(&output.stdout).into_owned(), output.status.code().unwrap_or(-1)))
     }
 
-    /// Starts it in the background, for example for a watch or a port-forward. It is killed when the returned
+    /// Starts kubectl in the background, for example for a watch or a port-forward. It is killed when the returned
     /// value is dropped.
     ///
     /// # Panics
@@ -146,7 +145,7 @@ impl Kubectl {
         let reader = std::thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Ok(n @ 1..) = pipe.read(&mut buffer) {
-                sink.lock().expect("what was read").extend_from_slice(&buffer[..n]);
+                sink.lock().expect("the output buffer").extend_from_slice(&buffer[..n]);
             }
         });
         BackgroundKubectl { child, text, reader: Some(reader), _stdin: stdin }
@@ -180,10 +179,10 @@ impl BackgroundKubectl {
     /// # Panics
     /// If its reader has panicked.
     pub fn output_so_far(&self) -> String {
-        String::from_utf8_lossy(&self.text.lock().expect("what was read")).into_owned()
+        String::from_utf8_lossy(&self.text.lock().expect("the output buffer")).into_owned()
     }
 
-    /// Kills it and returns its output.
+    /// Kills the process and returns its output.
     pub fn finish(mut self) -> String {
         self.kill();
         self.output_so_far()

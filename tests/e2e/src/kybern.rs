@@ -1,4 +1,4 @@
-//! The tested cluster's own program, and load on the cluster.
+//! Runs the `kybern` program of the cluster under test, and generates load on the cluster.
 
 use crate::{Namespace, TempDir, ensure, eventually};
 use std::fs::OpenOptions;
@@ -6,7 +6,7 @@ use std::io::Write;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The program and the administrator's kubeconfig of the tested cluster.
+/// The `kybern` program and the administrator's kubeconfig of the cluster under test.
 #[derive(Debug, Clone)]
 pub struct Kybern {
     /// Path of the program.
@@ -56,7 +56,7 @@ impl Kybern {
     }
 }
 
-/// Copies the program in `KYBERN`, and adds a byte that it ignores, so that it counts as another one.
+/// Copies the program in `KYBERN` and appends a byte, so that the copy works the same but counts as a different build.
 ///
 /// # Panics
 /// If there is no program, or if it cannot be copied.

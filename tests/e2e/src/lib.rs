@@ -1,8 +1,8 @@
 //! Helpers for end-to-end tests: kubectl, and a namespace for each test.
 //!
 //! This crate does not depend on the server's code. `KUBECONFIG` selects the cluster, `KUBECTL` the client, and
-//! `KYBERN` the program that causes failures. Tests that need it are skipped on other clusters. Each file in
-//! `tests/` covers one topic; shared helpers are here.
+//! `KYBERN` the program with which tests inject failures. Tests that need `KYBERN` are skipped on other clusters. Each
+//! file in `tests/` covers one topic; shared helpers are here.
 
 mod client_ip;
 mod csi_driver;

@@ -38,8 +38,8 @@ impl Drop for TempDir {
     }
 }
 
-/// Returns an unused port of the loopback address. It is below the kernel's range for client ports, so it stays
-/// free until the test's program uses it.
+/// Returns an unused port on the loopback address. It is below the kernel's ephemeral port range, so it stays free
+/// until the test's program uses it.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(21_000);
     loop {
@@ -62,7 +62,7 @@ pub struct HttpResponse {
 /// Sends `GET PATH` and returns the response, regardless of its status.
 ///
 /// # Errors
-/// If there is no response within seconds.
+/// If there is no response within a few seconds.
 pub fn http_get(host: &str, port: u16, path: &str) -> Result<HttpResponse> {
     let address = SocketAddr::new(host.parse()?, port);
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))?;
@@ -76,7 +76,7 @@ pub fn http_get(host: &str, port: u16, path: &str) -> Result<HttpResponse> {
 /// Sends `GET /` and returns the headers and the body.
 ///
 /// # Errors
-/// If there is no response with status 200 within seconds.
+/// If there is no response with status 200 within a few seconds.
 pub fn http_get_ok(host: &str, port: u16) -> Result<String> {
     let text = http_get(host, port, "/")?.text;
     ensure(text.contains("200 OK"), || text.clone())?;

@@ -1,9 +1,10 @@
-//! Servers of further clusters, which the tests start and kill on the loopback address.
+//! Servers of additional clusters, which tests start on the loopback address and kill again.
 
 use crate::{Kubectl, Process, TempDir, eventually, free_port, run_kybern};
 use std::process::Command;
 
-/// The ranges of the tested cluster, see tests/e2e/run.sh: some servers have its objects.
+/// The CIDRs of the cluster under test (see tests/e2e/run.sh). They must match, because some servers load that
+/// cluster's objects.
 const RANGES: [&str; 4] = ["--cluster-cidr", "10.42.0.0/16,fd42::/56", "--service-cidr", "10.43.0.0/16,fd43::/112"];
 
 /// A server with its own ports and data directory. It is killed when this value is dropped.
@@ -17,7 +18,7 @@ pub struct LocalServer {
 }
 
 impl LocalServer {
-    /// Starts a server with the program in `KYBERN`. `flags` are added to those that it needs on this machine.
+    /// Starts a server with the program in `KYBERN`. `flags` are appended to the flags for its name, paths and ports.
     pub fn start(dir: &TempDir, name: &str, flags: &[&str]) -> Self {
         let (api, peer) = (free_port().to_string(), free_port().to_string());
         let (data_dir, kubeconfig) = (dir.path(name), dir.path(&format!("{name}.yaml")));
@@ -31,7 +32,7 @@ impl LocalServer {
         server
     }
 
-    /// Starts it again after [`Self::kill`].
+    /// Starts the server again after [`Self::kill`].
     ///
     /// # Panics
     /// If the program cannot be started.
@@ -40,12 +41,12 @@ impl LocalServer {
         self.process = Some(Process::start(command.args(&self.args)));
     }
 
-    /// Kills it without a graceful shutdown.
+    /// Kills the server without a graceful shutdown.
     pub fn kill(&mut self) {
         drop(self.process.take());
     }
 
-    /// Waits until it serves requests.
+    /// Waits until the server is ready.
     pub fn wait_until_ready(&self) {
         eventually("the server is ready", || self.kubectl().run(&["get", "--raw", "/readyz"], None));
     }

@@ -64,7 +64,7 @@ impl Namespace {
     /// If it succeeds.
     pub fn run_expecting_error(&self, args: &[&str]) -> String {
         match self.kubectl(args) {
-            Ok(out) => panic!("kubectl {args:?} should have failed, but said: {out}"),
+            Ok(out) => panic!("kubectl {args:?} should have failed, but printed: {out}"),
             Err(e) => format!("{e:#}"),
         }
     }

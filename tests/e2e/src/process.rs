@@ -1,4 +1,4 @@
-//! Processes of the tests.
+//! Child processes that tests start.
 
 use std::process::{Child, Command, Stdio};
 
@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 pub struct Process(Child);
 
 impl Process {
-    /// Starts a program without input and output.
+    /// Starts a program with no input, and discards its output.
     ///
     /// # Panics
     /// If it cannot be started.

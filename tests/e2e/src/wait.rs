@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// Default timeout.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Repeats `check` until it succeeds, at most for [`DEFAULT_TIMEOUT`].
+/// Repeats `check` until it succeeds or [`DEFAULT_TIMEOUT`] has passed.
 ///
 /// # Panics
 /// After the timeout, with the last error.
@@ -14,7 +14,7 @@ pub fn eventually<T>(description: &str, check: impl FnMut() -> Result<T>) -> T {
     eventually_within(description, DEFAULT_TIMEOUT, check)
 }
 
-/// Repeats `check` until it succeeds, at most for `timeout`.
+/// Repeats `check` until it succeeds or `timeout` has passed.
 ///
 /// # Panics
 /// After the timeout, with the last error.

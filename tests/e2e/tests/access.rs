@@ -1,4 +1,4 @@
-//! Tests of permissions: the three ways to bind a role, and a user from `kybern kubeconfig create` to its
+//! Tests of permissions: the three ways to bind a role, and the lifecycle of a user from `kybern kubeconfig create` to
 //! revocation.
 
 use kybern_e2e::{Namespace, TempDir, ensure, eventually, run};
@@ -116,7 +116,7 @@ fn a_user_is_created_authorized_and_revoked() {
     assert!(Command::new("openssl").args(decode).status().expect("openssl").success());
     let (revoked, output) = kybern(&["certificate", "revoke", &certificate, "--reason", "lost laptop"]);
     assert!(revoked, "{output}");
-    eventually("it is refused", || match list() {
+    eventually("the revoked certificate is rejected", || match list() {
         Err(e) => {
             let text = format!("{e:#}");
             ensure(text.contains("Unauthorized") || text.contains("logged in"), || text.clone())

@@ -1,4 +1,4 @@
-//! Tests that a snapshot of the running cluster becomes a new one with the same objects.
+//! Tests that a snapshot of the running cluster can be restored as a new cluster with the same objects.
 
 use kybern_e2e::{
     Kubectl, Kybern, LocalServer, Namespace, Process, TempDir, ensure, eventually, free_port, under_load,
@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// Returns an object without its revision.
+/// Returns an object without its resourceVersion.
 fn object(client: &Kubectl, ns: &Namespace, resource: &str) -> Value {
     let json = client.run(&["--namespace", ns.name(), "get", resource, "-o", "json"], None).expect(resource);
     let mut object: Value = serde_json::from_str(&json).expect("JSON");
@@ -66,7 +66,7 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     assert!(restore(&[]).expect_err("no passphrase").contains("--passphrase-file"));
     assert!(!Path::new(&data).join("server").exists(), "nothing was changed");
     restore(&passphrase_args).expect("restored");
-    assert!(restore(&passphrase_args).expect_err("it holds a cluster").contains("holds the data of a cluster"));
+    assert!(restore(&passphrase_args).expect_err("the directory is in use").contains("holds the data of a cluster"));
 
     let copy = dir.path("copy.snapshot");
     let local = ["save", &copy, "--local", "--data-dir", &data];
@@ -98,7 +98,7 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     let in_namespace = |args: &[&str]| new.run(&[&["--namespace", ns.name()], args].concat(), None);
     assert!(in_namespace(&["get", "configmap", "later"]).is_err(), "it was created after the snapshot");
     in_namespace(&["create", "configmap", "new"]).expect("the new cluster accepts writes");
-    assert!(ns.kubectl(&["get", "configmap", "new"]).is_err(), "the old cluster is another one");
+    assert!(ns.kubectl(&["get", "configmap", "new"]).is_err(), "the old cluster does not see the write");
 
     let extract = ["extract", &file, "secret/login", "-n", ns.name()];
     let extracted = kybern.snapshot(&[&extract[..], &passphrase_args].concat()).expect("an object");

@@ -3,7 +3,7 @@
 use kybern_e2e::{Namespace, eventually};
 use std::time::{Duration, Instant};
 
-/// Bandwidth in bits per second, and a file that takes two seconds with it.
+/// The limit in bits per second, and a command that serves a file whose transfer takes two seconds at that limit.
 const BANDWIDTH: &str = "8M";
 const SERVE_FILE: &str = "dd if=/dev/zero of=/tmp/part bs=1M count=2 2>/dev/null; mv /tmp/part /tmp/zeros; \
     exec httpd -f -p 8080 -h /tmp";
@@ -19,7 +19,7 @@ fn fetch_duration(ns: &Namespace, from: &str, to: &str) -> Duration {
 #[test]
 fn bandwidth_annotations_limit_ingress_and_egress() {
     if std::env::var("KYBERN").is_err() {
-        eprintln!("skipped: a foreign cluster's network may not know these annotations (KYBERN is not set)");
+        eprintln!("skipped: another cluster's network may not support these annotations (KYBERN is not set)");
         return;
     }
     let ns = Namespace::new("bandwidth");

@@ -1,5 +1,5 @@
-//! Tests with other clients: the Python client and the `kube` crate each list, watch, patch, apply and execute.
-//! Missing clients are skipped.
+//! Tests with other clients: the Python client and the `kube` crate each list, watch, patch, apply and exec. The test
+//! of a client that is not installed is skipped.
 
 use kybern_e2e::{Namespace, shell_pod};
 use std::process::Command;

@@ -159,7 +159,7 @@ fn kubectl_proxy_serves_the_api_and_service_proxies() {
     assert!(!direct.is_empty());
     assert!(get("/api/v1/namespaces/none/pods/x").is_err(), "404 stays an error");
     drop(proxy);
-    assert!(http_get_ok("127.0.0.1", port).is_err(), "it has ended");
+    assert!(http_get_ok("127.0.0.1", port).is_err(), "the proxy has stopped");
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn wait_supports_conditions_jsonpath_creation_and_deletion() {
     let deletion_waiter = ns.background(&["wait", "--for=delete", "configmap/c", "--timeout=30s"]);
     std::thread::sleep(Duration::from_millis(300));
     ns.run(&["delete", "configmap", "c"]);
-    eventually("the wait for its end ends", || {
+    eventually("the wait for its deletion ends", || {
         ensure(deletion_waiter.output_so_far().contains("configmap/c condition met"), || {
             deletion_waiter.output_so_far()
         })

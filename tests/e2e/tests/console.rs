@@ -1,6 +1,6 @@
-//! The console in Chromium, with `console/console.mjs`.
+//! Tests the console in Chromium, with `console/console.mjs`.
 //!
-//! Needs KYBERN_PLAYWRIGHT, the directory of Playwright, and a Kybern cluster. The screenshots are in
+//! Needs a Kybern cluster, and Playwright's directory in KYBERN_PLAYWRIGHT. Screenshots are written to
 //! KYBERN_SCREENSHOTS.
 
 use kybern_e2e::{Namespace, TempDir, eventually, run, shell_pod, web_deployment};

@@ -1,4 +1,4 @@
-//! Tests the volumes of a CSI driver on a node, while the driver and the node's agent die.
+//! Tests the volumes of a CSI driver on a node, while the driver and the node's agent are killed.
 //!
 //! Needs KYBERN_CSI_DRIVER, an image from `crates/csi-example/image.sh`, and a dev cluster.
 
@@ -34,7 +34,7 @@ impl<'a> DriverPod<'a> {
         self.ns.kubectl(&words)
     }
 
-    /// Asks for a fault in the next call of a method.
+    /// Injects a fault into the next call of a method.
     fn set_fault(&self, method: &str, fault: &str) {
         let script = format!("busybox mkdir -p /csi/data/faults; echo {fault} > /csi/data/faults/{method}");
         self.exec(&["busybox", "sh", "-c", &script]).unwrap();
@@ -54,7 +54,7 @@ impl<'a> DriverPod<'a> {
     }
 }
 
-/// Returns a pod of node-1 that runs a command with a volume at /data.
+/// Returns a pod on node-1 that runs a command with a volume at /data.
 fn pod(name: &str, command: &str, source: &str) -> String {
     let pod = shell_pod(name, command).replacen("spec:\n", "spec:\n  nodeName: node-1\n", 1);
     let mount = "    volumeMounts: [{ name: data, mountPath: /data }]\n";
@@ -93,7 +93,8 @@ fn kill_agent(program: &str) {
     assert!(status.success(), "kybern dev kill");
 }
 
-/// Kills the agent between the effect of each call and its answer. `source` is a volume with a file that no pod uses.
+/// Kills the agent after each CSI call has taken effect, but before the driver responds. `source` is a volume that
+/// contains a file and that no pod uses.
 fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, handle: &str) {
     let ns = driver.ns;
     for (name, method) in [
@@ -117,9 +118,9 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, 
             ns.run(&["delete", "pod", name, "--wait=false"]);
         }
         let file = format!("/csi/data/faults/{method}");
-        eventually("the answer is late", || driver.exec(&["busybox", "cat", &format!("{file}.delayed")]));
+        eventually("the response is delayed", || driver.exec(&["busybox", "cat", &format!("{file}.delayed")]));
         kill_agent(program);
-        eventually("the driver may answer", || driver.exec(&["busybox", "rm", "-f", &file]));
+        eventually("the delay is removed", || driver.exec(&["busybox", "rm", "-f", &file]));
         if is_mounting {
             wait_for_file();
             ns.run(&["delete", "pod", name]);
@@ -145,7 +146,7 @@ fn volumes_survive_a_crash_of_the_driver_and_of_the_agent() {
     let source = "persistentVolumeClaim: { claimName: data }";
     ns.apply(&pod("writer", "echo kept > /data/file; sleep 3600", source));
     ns.wait_until_ready("writer");
-    // One for the node and one for the pod.
+    // One staging mount for the node, and one mount for the pod.
     driver.wait_for_mounts(&handle, 2);
 
     kill_agent(&program);
@@ -158,7 +159,7 @@ fn volumes_survive_a_crash_of_the_driver_and_of_the_agent() {
     ns.wait_until_ready("reader");
     assert_eq!(ns.run(&["logs", "reader"]), "kept");
     let restarts = ns.jsonpath(&["pod", &driver.name], "{.status.containerStatuses[0].restartCount}").unwrap();
-    assert_eq!(restarts, "1", "the driver has died after it had mounted the volume");
+    assert_eq!(restarts, "1", "the driver crashed after mounting the volume");
     driver.wait_for_mounts(&handle, 3);
 
     ns.run(&["delete", "pod", "writer", "reader"]);
@@ -170,7 +171,11 @@ fn volumes_survive_a_crash_of_the_driver_and_of_the_agent() {
     driver.wait_for_mounts("/data/volumes/", 1);
     ns.run(&["delete", "pod", "inline"]);
     driver.wait_for_mounts("/data/volumes/", 0);
-    assert_eq!(driver.exec(&["busybox", "ls", "/csi/data/volumes"]).unwrap().trim(), handle, "only it has ended");
+    assert_eq!(
+        driver.exec(&["busybox", "ls", "/csi/data/volumes"]).unwrap().trim(),
+        handle,
+        "only the claim's is left"
+    );
 
     ns.run(&["delete", "pvc", "data"]);
     run(&["delete", "pv", ns.name()], None).unwrap();

@@ -1,11 +1,11 @@
-//! Tests the life of a CSI driver's volume: it is provisioned, attached, expanded, copied, moved and deleted.
+//! Tests the lifecycle of a CSI driver's volume: it is provisioned, attached, expanded, copied, moved and deleted.
 //!
 //! Needs KYBERN_CSI_DRIVER, an image from `crates/csi-example/image.sh`, and a dev cluster.
 
 use anyhow::Result;
 use kybern_e2e::{CsiDriver, Namespace, TempDir, ensure, eventually, run, shell_pod};
 
-/// Returns a claim. `source` is the origin of its first content, or `null`.
+/// Returns a claim. `source` is its `dataSource`, or `null`.
 fn claim(name: &str, size: &str, source: &str) -> String {
     format!(
         r#"
@@ -109,7 +109,7 @@ fn move_to_other_node(ns: &Namespace, volume: &str) {
     assert_eq!(attachments(volume).unwrap(), "node-2=true");
 }
 
-/// Deletes all claims and the snapshot. The driver then has nothing left in its directory.
+/// Deletes all claims and the snapshot, and checks that nothing is left in the driver's directory.
 fn delete(ns: &Namespace, data: &TempDir) {
     ns.run(&["delete", "pod", "reader", "restored", "cloned"]);
     ns.run(&["delete", "pvc,volumesnapshots", "--all", "--timeout=60s"]);
@@ -130,7 +130,7 @@ fn a_volume_is_provisioned_expanded_copied_moved_and_deleted() {
     let (Ok(image), Ok(_)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
         return eprintln!("skipped: needs a dev cluster with the image that KYBERN_CSI_DRIVER names");
     };
-    // The nodes of a dev cluster have the same files.
+    // The nodes of a dev cluster share the host's file system.
     let data = TempDir::new("csi");
     let ns = Namespace::new("disks");
     let _driver = CsiDriver::install(&ns, &image, &data.path("disks"));

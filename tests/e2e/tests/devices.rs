@@ -1,4 +1,4 @@
-//! Tests devices: one of a device plugin and one of a driver of dynamic resource allocation, both from `tests/devices`.
+//! Tests devices from a device plugin and from a dynamic resource allocation (DRA) driver, both in `tests/devices`.
 //!
 //! Needs KYBERN_DEVICES, the image from `tests/devices/image.sh`.
 
@@ -16,7 +16,7 @@ metadata: {name: one}
 spec: {spec: {devices: {requests: [{name: device, exactly: {deviceClassName: example-devices}}]}}}
 ";
 
-/// Deletes the driver's objects without a namespace when the test ends, even if it fails.
+/// Deletes the driver's cluster-scoped objects when the test ends, even if it fails.
 struct ClusterObjects;
 
 impl Drop for ClusterObjects {
@@ -31,7 +31,7 @@ impl Drop for ClusterObjects {
     }
 }
 
-/// Returns a pod with a device of each kind. `placement` are further fields of its spec.
+/// Returns a pod with a device of each kind. `placement` contains additional fields for its spec.
 fn pod(name: &str, placement: &str) -> String {
     format!(
         r#"
@@ -139,7 +139,7 @@ fn pods_keep_their_devices_when_they_become_unhealthy_or_the_agent_restarts() {
         assert_eq!(container(&ns.object_json(&["pod", "first"]).expect("the pod")), before);
         assert_eq!(devices(&ns, "first"), first);
     }
-    // The scheduler counts the device of the first pod, although it is broken. So the node needs two healthy ones.
+    // The scheduler counts the first pod's device even though it is broken, so the node needs two healthy devices.
     ns.run(&["exec", &programs[0], "--", "device-plugin", "healthy", &first[0]]);
     wait_for_allocatable(&ns, &node, "2");
     ns.apply(&pod("second", &format!("  nodeSelector: {{ kubernetes.io/hostname: {node} }}")));

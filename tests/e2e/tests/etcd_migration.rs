@@ -1,5 +1,5 @@
-//! Moves the objects of the cluster into Debian's etcd, and from there into a new cluster. Needs KYBERN, and in
-//! ETCD_PROGRAMS the directory with etcd and etcdctl.
+//! Moves the objects of the cluster into Debian's etcd, and from there into a new cluster. Needs KYBERN, and the
+//! directory of etcd and etcdctl in ETCD_PROGRAMS.
 
 use kybern_e2e::{Kubectl, LocalServer, Namespace, Process, TempDir, ensure, eventually, free_port, web_deployment};
 use serde_json::{Value, json};
@@ -74,7 +74,8 @@ impl Etcd {
     }
 }
 
-/// Creates a custom resource whose group belongs to the namespace. Its definition is deleted with this value.
+/// A custom resource whose API group is named after the namespace. Its definition is deleted when this value is
+/// dropped.
 struct Widget {
     definition: String,
 }
@@ -107,7 +108,7 @@ impl Drop for Widget {
     }
 }
 
-/// Returns an object without its revision.
+/// Returns an object without its resourceVersion.
 fn object(client: &Kubectl, ns: &Namespace, resource: &str) -> anyhow::Result<Value> {
     let json = client.run(&["--namespace", ns.name(), "get", resource, "-o", "json"], None)?;
     let mut object: Value = serde_json::from_str(&json)?;

@@ -1,5 +1,5 @@
-//! Tests that etcdctl gets the same answers from Kybern's servers as from etcd. Needs KYBERN, and in ETCD_PROGRAMS the
-//! directory with etcd and etcdctl.
+//! Tests that etcdctl gets the same responses from Kybern's servers as from etcd. Needs KYBERN, and the directory of
+//! etcd and etcdctl in ETCD_PROGRAMS.
 
 use kybern_e2e::{Kubectl, LocalServer, Process, TempDir, ensure, eventually, free_port, run_kybern};
 use serde_json::{Value, json};
@@ -30,14 +30,14 @@ const READS_AND_WRITES: &[&str] = &[
     "get key/ --prefix",
 ];
 
-/// Transactions: comparisons, the requests if they hold, and the requests if they do not.
+/// Input for `etcdctl txn`: the comparisons, the requests on success, and the requests on failure.
 const TRANSACTIONS: &[&str] = &[
     "value(\"key/a\") = \"12\"\nmod(\"key/b\") > \"0\"\n\nput key/d 4\nget key/ --prefix\ndel key/b\n\nput key/e 5\n\n",
     "ver(\"key/a\") = \"1\"\n\n\nget key/a\n\n",
     "\nput key/a 1\nput key/a 2\n\n\n",
 ];
 
-/// Commands with the lease LEASE of 600 seconds.
+/// Commands that use a lease of 600 seconds. LEASE stands for its ID.
 const LEASES: &[&str] = &[
     "put key/leased 1 --lease=LEASE",
     "lease timetolive LEASE --keys",
@@ -119,10 +119,10 @@ impl Etcd {
     }
 }
 
-/// Runs commands and records the output that is the same on all clusters.
+/// Runs commands and records their output, normalised so that it is the same on all clusters.
 struct Session<'a> {
     client: &'a Kubectl,
-    /// Words that stand for numbers of this cluster.
+    /// Placeholders in commands, and the revision or lease ID that each stands for in this cluster.
     placeholders: Vec<(&'static str, String)>,
     transcript: Vec<String>,
 }
@@ -163,7 +163,8 @@ impl Session<'_> {
         self.placeholders.push((name, response["header"]["revision"].to_string()));
     }
 
-    /// Records all keys with the order of their revisions, which are not consecutive in a cluster with other keys.
+    /// Records all keys with the rank of their revisions. The revisions themselves differ in a cluster that has other
+    /// keys.
     fn compare_revisions(&mut self) {
         let kvs = kvs(self.client);
         let revision = |kv: &Value, field: &str| kv[field].as_i64().unwrap_or_default();
@@ -195,7 +196,7 @@ fn kvs(client: &Kubectl) -> Vec<Value> {
     serde_json::from_value(response["kvs"].take()).expect("a list of keys")
 }
 
-/// Runs the same commands on any cluster without keys of clients. Returns the output of etcdctl.
+/// Runs a fixed series of commands on a cluster that has no client keys yet. Returns the output of etcdctl.
 fn transcript(client: &Kubectl) -> Vec<String> {
     let mut session = Session { client, placeholders: Vec::new(), transcript: Vec::new() };
     for (name, key, value) in
@@ -219,7 +220,7 @@ fn transcript(client: &Kubectl) -> Vec<String> {
     session.transcript
 }
 
-/// Starts a server with an etcd API. Returns its URL, too.
+/// Starts a server with an etcd API. Returns the server and the URL of that API.
 fn start_server(dir: &TempDir, name: &str, join: &[&str]) -> (LocalServer, String) {
     let address = format!("127.0.0.1:{}", free_port());
     let server = LocalServer::start(dir, name, &[join, &["--etcd-listen", &address]].concat());
@@ -278,7 +279,7 @@ fn roles_grant_access() {
     }
 }
 
-/// Runs a command for all members and returns one part of each answer.
+/// Runs a command for all members and returns one field of each response.
 fn all_endpoints(client: &Kubectl, args: &[&str], field: &str) -> anyhow::Result<Vec<Value>> {
     let responses = client.run(&[&["endpoint"][..], args, &["--cluster", "-w", "json"]].concat(), None)?;
     let responses: Vec<Value> = serde_json::from_str(&responses)?;

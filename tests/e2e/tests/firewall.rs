@@ -38,7 +38,7 @@ impl Drop for Firewall {
 #[test]
 fn net_check_reports_a_rejecting_firewall_with_a_working_remedy() {
     let [Ok(kybern), Ok(cluster), Ok(kubeconfig)] = ["KYBERN", "KYBERN_NAME", "KUBECONFIG"].map(std::env::var) else {
-        return eprintln!("skipped: this is no dev cluster");
+        return eprintln!("skipped: this is not a dev cluster");
     };
     if Command::new("iptables").arg("-V").output().is_err() {
         return eprintln!("skipped: there is no iptables");
@@ -52,7 +52,7 @@ fn net_check_reports_a_rejecting_firewall_with_a_working_remedy() {
 
     let firewall = Firewall { netns: node_netns(&cluster, "node-1") };
     RULES.iter().for_each(|rule| firewall.run(&format!("iptables -A {rule}")));
-    let report = eventually("the agent opens FORWARD for pods, and INPUT is left to its owner", || {
+    let report = eventually("the agent opens FORWARD for pods, and leaves INPUT unchanged", || {
         let (_, report) = check()?;
         ensure(!report.contains("the chain FORWARD") && report.contains("the chain INPUT"), || report.clone())?;
         Ok(report)

@@ -1,7 +1,7 @@
-//! Tests of Helm 3 and 4 with the chart `charts/greetings`: a `crds/` directory, hooks before the installation
-//! and after an upgrade, and webhooks that the release itself serves.
+//! Tests of Helm 3 and 4 with the chart `charts/greetings`: a `crds/` directory, pre-install and post-upgrade hooks,
+//! and webhooks that the release itself serves.
 //!
-//! Needs KYBERN_OPERATORS, the image of the chart, and HELM3 and HELM4, the programs.
+//! Needs the chart's image in KYBERN_OPERATORS, and the Helm programs in HELM3 and HELM4.
 
 use anyhow::{Result, bail};
 use kybern_e2e::{Greetings, Namespace, TempDir, ensure, eventually, operators_image, run};
@@ -27,8 +27,8 @@ impl Release<'_> {
     }
 }
 
-/// Copies the chart and gives it an API group of its own. Helm does not template the `crds/` directory, and two
-/// versions of Helm are tested at the same time.
+/// Copies the chart and gives it a unique API group, because two versions of Helm are tested at the same time and Helm
+/// does not template the `crds/` directory.
 fn copy_chart(directory: &TempDir, group: &str) -> String {
     let copy = directory.path("greetings");
     let copied = Command::new("cp").args(["-r", "charts/greetings", &copy]).status().expect("cp");
@@ -50,7 +50,7 @@ fn test_helm(variable: &str, prefix: &str) {
     let (release, directory, plural) = (Release { helm, ns: &ns }, TempDir::new(prefix), greetings.plural());
     let chart = copy_chart(&directory, greetings.group());
 
-    // The operator may not create its certificate, so it starts only if the hook has run.
+    // The operator is not allowed to create its certificate, so it starts only if the hook has run.
     release.run("install", &[&chart]).unwrap();
     let accepted = eventually("the webhooks have their certificate", || greetings.try_create(" hello "));
     assert_eq!(accepted["spec"]["text"], "hello", "the mutating webhook trims the text");
@@ -76,7 +76,7 @@ fn test_helm(variable: &str, prefix: &str) {
     eventually("the new word is allowed again", || greetings.try_create("eggs"));
     assert_eq!(ns.jsonpath(&["deployment", "operator"], "{.spec.replicas}").unwrap(), "1");
 
-    // The operator has to dismiss the Greeting before it goes itself.
+    // The operator must remove the Greeting's finalizer before it is uninstalled.
     ns.run(&["delete", &plural, "first", "--timeout=60s"]);
     release.run("uninstall", &[]).unwrap();
     eventually("nothing of the release is left", || {

@@ -28,7 +28,7 @@ fn history_shows_changed_fields_managers_and_users() {
     assert!(newest_first.is_sorted(), "{changes}");
     assert!(history(&["--revision", &first]).contains("color: red"));
 
-    // Each request is in the log of the server that has answered it.
+    // Each request is in the audit log of the server that handled it.
     let log = |server: &str| format!("/var/lib/kybern/dev/{cluster}/{server}/server/audit/audit.log");
     let logs = ["server-1", "server-2", "server-3"].map(log);
     eventually("a server has logged the user", || {

@@ -124,7 +124,7 @@ EOF"#
     let pods = eventually("the role takes effect", || run_script(&dir, &config, "kubectl get pods"));
     assert!(pods.contains("No resources found"), "{pods}");
     let error_of =
-        |script: &str| format!("{:#}", run_script(&dir, &config, script).expect_err("the role does not say so"));
+        |script: &str| format!("{:#}", run_script(&dir, &config, script).expect_err("the role does not allow it"));
     let text = error_of("kubectl get secrets");
     assert!(
         text.contains(r#"(Forbidden): secrets is forbidden: User "myuser" cannot list resource "secrets""#),
@@ -172,7 +172,7 @@ fn a_certificate_from_an_unknown_ca_is_unauthorized() {
     assert!(text.contains("Unauthorized") || text.contains("must be logged in"), "{text}");
 }
 
-/// Returns a pod that contains the tested client, which is a static program.
+/// Returns a pod that mounts the kubectl under test, which is statically linked.
 fn pod_with_client(account: &str) -> String {
     let program = std::fs::canonicalize(kubectl_program()).expect("kubectl is a file");
     let program = program.to_str().expect("a path in UTF-8");
@@ -222,8 +222,8 @@ fn requests_from_a_pod_need_a_token_and_are_limited_by_its_roles() {
     let text = error_of(with_token, &path("secrets"));
     let user = format!("system:serviceaccount:{}:web", ns.name());
     assert!(text.contains("(Forbidden)") && text.contains(&user), "{text}");
-    // There is no anonymous user, although older documents show "Forbidden" for system:anonymous. kubectl
-    // requires some credentials: the API ignores a username and a password.
+    // There is no anonymous user, although older documentation shows "Forbidden" for system:anonymous. kubectl requires
+    // some credentials, so it gets a username and a password, which the API ignores.
     let without_token = "--username nobody --password none";
     for request_path in [path("pods"), "/api".to_owned()] {
         let text = error_of(without_token, &request_path);
@@ -291,7 +291,7 @@ curl --cacert ${CACERT} -X GET ${APISERVER}/api
 #[test]
 fn curl_from_inside_a_pod_as_documented() {
     if !std::path::Path::new("/usr/bin/curl").exists() {
-        eprintln!("skipped: this machine has no curl to lend to the pod");
+        eprintln!("skipped: this machine has no curl to mount into the pod");
         return;
     }
     let ns = Namespace::new("curl");
@@ -305,7 +305,7 @@ fn curl_from_inside_a_pod_as_documented() {
     let curl = "curl() { l=$(echo /host/lib*/*-linux-gnu /host/usr/lib/*-linux-gnu | tr ' ' :); \
                 $(echo /host/usr/lib/*-linux-gnu/ld-linux-* | cut -d' ' -f1) --library-path $l /host/usr/bin/curl -sS \"$@\"; }";
     let output = ns.run(&["exec", "client", "--", "sh", "-c", &format!("{curl}\n{CURL_SCRIPT}")]);
-    let (with_token, without_token) = output.split_once("without:").expect("two answers");
+    let (with_token, without_token) = output.split_once("without:").expect("two responses");
     let parse =
         |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap_or_else(|e| panic!("{e}: {output}"));
     assert_eq!(parse(with_token)["kind"], "APIVersions", "{output}");

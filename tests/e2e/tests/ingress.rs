@@ -112,7 +112,7 @@ fn hosts_are_routed_to_their_services_on_every_node() {
         let status = fetch_status(&nodes[0], &two, "/")?;
         ensure(status.trim() == "404", || status.clone())
     });
-    assert!(fetch_page(&nodes[0], &one, "/", &[]).is_ok(), "the other is");
+    assert!(fetch_page(&nodes[0], &one, "/", &[]).is_ok(), "the other host is still served");
 }
 
 #[test]
@@ -127,14 +127,14 @@ fn certificates_come_from_secrets_and_change_live() {
     let fetch_with_ca =
         |node: &str, certificate: &str| fetch_page(node, &host, "/", &["--cacert", certificate, "--http2"]);
     for node in &nodes {
-        let page = eventually("the certificate is shown", || fetch_with_ca(node, &old));
+        let page = eventually("the certificate is served", || fetch_with_ca(node, &old));
         assert!(page.starts_with("web-"), "{page}");
         let redirect = fetch_status(node, &host, "/x?y=z").unwrap();
         assert_eq!(redirect, format!("308 https://{host}/x?y=z"));
     }
     let new = create_certificate(&ns, &dir, "new", &host);
     for node in &nodes {
-        eventually_within("the new certificate is shown", Duration::from_secs(10), || fetch_with_ca(node, &new));
+        eventually_within("the new certificate is served", Duration::from_secs(10), || fetch_with_ca(node, &new));
         assert!(fetch_with_ca(node, &old).is_err(), "the old one is no longer used");
     }
     // An invalid certificate causes an event, and the last valid one stays in use.
@@ -173,8 +173,8 @@ fn invalid_ingresses_get_events_and_do_not_affect_others() {
     assert!(format!("{error:#}").contains("must be a DNS name, not an IP address"), "{error:#}");
 }
 
-/// Returns the HTML of a page that chromium has loaded through a node. It only trusts these keys, contacts no
-/// other hosts and has no cache: a cached page would need no certificate.
+/// Returns the HTML of a page that Chromium has loaded through a node. Chromium trusts only these keys, contacts no
+/// other hosts, and starts with an empty cache, because a cached page would need no certificate.
 fn browse(dir: &TempDir, node: &str, url: &str, keys: &[&str]) -> Result<String> {
     let _ = std::fs::remove_dir_all(dir.path("profile"));
     let (profile, map) =
@@ -195,8 +195,8 @@ fn public_key_hash(certificate: &str) -> String {
     String::from_utf8_lossy(&out.stdout).trim().to_owned()
 }
 
-/// Deploys a page that loads scripts from its own host, another path and another host, and marks those that
-/// fail.
+/// Deploys a page that loads scripts from its own host, another path and another host, and records in the DOM any
+/// script that fails to load.
 fn deploy_pages(ns: &Namespace, name: &str, other: &str) {
     let script = |from: &str| format!("<script src={from} onerror=document.body.dataset.lost=this.src></script>");
     let page = ["/own.js", "/shop/own.js", &format!("https://{other}/own.js")].map(script).concat();
@@ -242,7 +242,7 @@ fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
         ensure(is_complete, || format!("{node} {host}: {html}"))
     };
     for node in &nodes {
-        eventually("the page is whole", || load_page(node, &one, &[&old]));
+        eventually("the page is complete", || load_page(node, &one, &[&old]));
     }
 
     for name in ["one", "two"] {
@@ -261,7 +261,7 @@ fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
     }
     assert!(failures.is_empty(), "{failures:?}");
     for node in &nodes {
-        eventually("the new certificate is shown", || load_page(node, &two, &[&new]));
+        eventually("the new certificate is served", || load_page(node, &two, &[&new]));
         assert!(load_page(node, &two, &[&old]).is_err(), "the old one is no longer used");
     }
 }

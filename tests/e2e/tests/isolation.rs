@@ -1,4 +1,4 @@
-//! Tests of the isolation of containers from each other, the node, its kernel and its memory.
+//! Tests that containers are isolated from each other and from the node's kernel and memory.
 
 use kybern_e2e::{Namespace, ensure, eventually, run, shell_pod};
 
@@ -40,7 +40,7 @@ fn a_pod_can_use_the_hosts_pid_and_ipc_namespaces() {
     {
         ns.apply(&pin_to_node(&node, &(shell_pod(name, "sleep 600") + extra_spec)));
     }
-    // All of them run at the same time: the kernel gives the number of a namespace that is gone to a new one.
+    // All pods must run at the same time, because the kernel reuses the inode number of a deleted namespace.
     ["one", "two", "apart"].iter().for_each(|pod| ns.wait_until_ready(pod));
     let [one, two, apart] = ["one", "two", "apart"].map(|pod| ns.run(&["exec", pod, "--", "sh", "-c", script]));
     let parse =
@@ -77,7 +77,7 @@ fn a_localhost_seccomp_profile_restricts_system_calls() {
 fn a_container_over_its_memory_limit_is_oom_killed() {
     let ns = Namespace::new("greedy");
     let limit = "    resources: { limits: { memory: 32Mi } }\n";
-    // containerd starts to watch a container's memory after its start. It does not detect an OOM kill in the
+    // containerd watches a container's memory only after the container has started, so it misses an OOM kill in the
     // first milliseconds.
     ns.apply(&(shell_pod("p", "sleep 2; exec dd if=/dev/zero of=/dev/null bs=200M count=1") + limit));
     eventually("it is killed", || {
@@ -157,7 +157,7 @@ fn pods_can_use_the_features_that_their_node_reports() {
     if has_feature("features.supplementalGroupsPolicy") {
         assert_eq!(logs_after_success(&ns, "groups"), "1000 4000");
     } else {
-        eventually("the pod is refused", || {
+        eventually("the pod is rejected", || {
             let reason = ns.jsonpath(&["pod", "groups"], "{.status.reason}")?;
             ensure(reason == "SupplementalGroupsPolicyNotSupported", || reason.clone())
         });

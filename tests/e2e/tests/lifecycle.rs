@@ -1,4 +1,4 @@
-//! Tests of deletion: pods with grace periods, namespaces with their contents, and the events meanwhile.
+//! Tests of the deletion of pods with grace periods and of namespaces with their contents, and of a pod's events.
 
 use kybern_e2e::{Namespace, ensure, eventually, run, shell_pod};
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ fn a_pod_that_exits_on_sigterm_is_deleted_before_its_grace_period_ends() {
     let ns = Namespace::new("graceful");
     let manifest = shell_pod("polite", "trap 'echo asked; exit 0' TERM; echo up; while :; do sleep 0.1; done");
     ns.apply(&manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 30"));
-    eventually("it listens", || ensure(ns.kubectl(&["logs", "polite"])?.contains("up"), String::new));
+    eventually("the trap is set", || ensure(ns.kubectl(&["logs", "polite"])?.contains("up"), String::new));
     let follow = ns.background(&["logs", "-f", "polite"]);
     eventually("the log is followed", || ensure(follow.output_so_far().contains("up"), || follow.output_so_far()));
     let start = Instant::now();
@@ -28,12 +28,14 @@ fn a_pod_that_ignores_sigterm_is_killed_after_its_grace_period() {
     let ns = Namespace::new("deaf");
     let manifest = shell_pod("deaf", "trap '' TERM; echo up; while :; do sleep 0.1; done");
     ns.apply(&manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 3"));
-    eventually("it ignores", || ensure(ns.kubectl(&["logs", "deaf"])?.contains("up"), String::new));
+    eventually("the trap is set", || ensure(ns.kubectl(&["logs", "deaf"])?.contains("up"), String::new));
     let start = Instant::now();
     ns.run(&["delete", "pod", "deaf", "--wait=false"]);
     let grace = ns.jsonpath(&["pod", "deaf"], "{.metadata.deletionGracePeriodSeconds}").unwrap();
     assert_eq!(grace, "3");
-    eventually("it goes", || ensure(ns.kubectl(&["get", "pods", "-o", "name"])?.is_empty(), || "still there".into()));
+    eventually("it is gone", || {
+        ensure(ns.kubectl(&["get", "pods", "-o", "name"])?.is_empty(), || "still there".into())
+    });
     let elapsed = start.elapsed();
     assert!((Duration::from_millis(2500)..Duration::from_secs(20)).contains(&elapsed), "{elapsed:?}");
 }
@@ -66,7 +68,7 @@ fn deleting_a_namespace_deletes_its_objects() {
 fn pod_events_are_recorded_and_can_be_selected() {
     let ns = Namespace::new("events");
     ns.apply(&shell_pod("p", "exit 0"));
-    eventually("it is over", || {
+    eventually("the pod succeeds", || {
         let phase = ns.jsonpath(&["pod", "p"], "{.status.phase}")?;
         ensure(phase == "Succeeded", || phase.clone())
     });

@@ -25,7 +25,7 @@ impl Drop for Pool {
     }
 }
 
-/// Returns an address of the nodes' network.
+/// Returns the address in the nodes' subnet that has this last octet.
 fn node_network_address(last_octet: u8) -> Ipv4Addr {
     let path = "-o=jsonpath={.items[0].status.addresses[?(@.type==\"InternalIP\")].address}";
     let addresses = run(&["get", "nodes", path], None).unwrap();
@@ -45,7 +45,7 @@ fn load_balancer_service(name: &str, annotations: &serde_json::Value) -> String 
 #[test]
 fn a_service_gets_a_pool_address_that_a_node_announces() {
     if std::env::var("KYBERN").is_err() {
-        eprintln!("skipped: the nodes of a foreign cluster are on another link (KYBERN is not set)");
+        eprintln!("skipped: the nodes of another cluster are on another link (KYBERN is not set)");
         return;
     }
     let ns = Namespace::new("lb-pool");
@@ -83,7 +83,7 @@ fn the_api_is_served_on_a_virtual_ip_that_its_certificates_cover() {
         return;
     }
     let server = format!("--server=https://{}:6443", node_network_address(10));
-    // Other tests kill the server that leads.
-    let output = eventually("the server that leads answers", || run(&[&server, "get", "--raw", "/readyz"], None));
+    // Retry, because other tests kill the leader.
+    let output = eventually("the leader responds", || run(&[&server, "get", "--raw", "/readyz"], None));
     assert_eq!(output, "ok");
 }

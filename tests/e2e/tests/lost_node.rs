@@ -1,5 +1,5 @@
-//! Tests a StatefulSet whose node loses its power and is declared out of service. The test has its own file, because no
-//! other test may use the node meanwhile.
+//! Tests a StatefulSet whose node loses power and is declared out of service. The test is in a separate file, because
+//! no other test may use the node at the same time.
 //!
 //! Needs KYBERN_CSI_DRIVER, an image from `crates/csi-example/image.sh`, and a dev cluster.
 
@@ -8,10 +8,11 @@ use std::time::Duration;
 
 const NODE: &str = "node-1";
 const TAINT: &str = "node.kubernetes.io/out-of-service";
-/// Enough for the cluster to notice that a node is off (40 seconds), and for a returned node to clean up.
+/// Long enough for the cluster to detect that a node is down (40 seconds), and for the node to clean up after it
+/// returns.
 const NODE_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// A database whose pod adds its node's name to a file at each start.
+/// A database whose pod appends its node's name to a file at each start.
 const DATABASE: &str = r#"
 apiVersion: apps/v1
 kind: StatefulSet
@@ -64,7 +65,7 @@ fn run_dev(verb: &str) -> anyhow::Result<String> {
     run_kybern(&["dev", verb, NODE, "--name", &std::env::var("KYBERN_NAME")?])
 }
 
-/// Returns the mounts of CSI volumes on the node. The machine sees those of all nodes.
+/// Returns the mounts of CSI volumes on the node. The host's mount table contains the mounts of all nodes.
 fn csi_mounts() -> Vec<String> {
     let cluster = std::env::var("KYBERN_NAME").expect("KYBERN_NAME");
     let table = std::fs::read_to_string("/proc/self/mountinfo").expect("the mounts");
@@ -86,7 +87,7 @@ fn a_stateful_set_moves_with_its_volume_when_its_node_is_lost() {
     let (Ok(image), Ok(_)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
         return eprintln!("skipped: needs a dev cluster with the image that KYBERN_CSI_DRIVER names");
     };
-    // The nodes of a dev cluster have the same files.
+    // The nodes of a dev cluster share the host's file system.
     let data = TempDir::new("lost-node");
     let ns = Namespace::new("lost-node");
     let _driver = CsiDriver::install(&ns, &image, &data.path("disks"));
@@ -110,7 +111,7 @@ fn a_stateful_set_moves_with_its_volume_when_its_node_is_lost() {
     assert_eq!(run(&["get", "volumeattachments", "-o", &attached_nodes], None).expect("the attachments"), "node-2");
     wait_for_starts(&ns, "node-1 node-2");
 
-    // The driver must unmount and delete the volume before it is removed.
+    // The volume must be unmounted and deleted before the driver is uninstalled.
     ns.run(&["delete", "statefulset", "db"]);
     ns.run(&["delete", "pvc", "data-db-0", "--timeout=60s"]);
     eventually("the volume is deleted", || {

@@ -1,15 +1,15 @@
-//! Tests that clusters survive the loss of servers: of one of two with a witness, of most by `kybern server recover`,
-//! and by their removal.
+//! Tests that clusters survive the loss of servers: one of two servers with a witness, a majority with `kybern server
+//! recover`, and servers that are removed on purpose.
 
 use kybern_e2e::{LocalServer, TempDir, changed_program, ensure, eventually, run_kybern};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Waits until `kybern server list` shows these parts, in this order.
+/// Waits until `kybern server list` shows these Raft roles, in this order.
 fn wait_for_roles(server: &LocalServer, roles: &[&str]) {
     eventually("the servers have joined", || {
         let list = run_kybern(&["server", "list", "--kubeconfig", server.kubeconfig()])?;
         let listed: Vec<&str> = list.lines().skip(1).filter_map(|line| line.split_whitespace().nth(3)).collect();
-        // Any server may lead.
+        // Any voter may be the leader.
         let is_match = |(listed, role): (&&str, &&str)| listed == role || (*listed == "leads" && *role == "votes");
         ensure(listed.len() == roles.len() && listed.iter().zip(roles).all(is_match), || list.clone())
     });
@@ -18,7 +18,7 @@ fn wait_for_roles(server: &LocalServer, roles: &[&str]) {
 fn create_config_map(server: &LocalServer, name: &str) {
     eventually("the cluster accepts writes", || {
         server.kubectl().run(&["create", "configmap", name], None).or_else(|error| {
-            // An earlier attempt succeeded, but its answer was lost.
+            // An earlier attempt may have succeeded although its response was lost.
             server.kubectl().run(&["get", "configmap", name], None).map_err(|_| error)
         })
     });
@@ -48,7 +48,7 @@ fn two_servers_and_a_witness_survive_the_loss_of_either_server() {
 
     let new = changed_program(&dir);
     let plan = ["upgrade", "--to", &new, "--dry-run", "--kubeconfig", first.kubeconfig()];
-    eventually("a server asks the witness for its program", || {
+    eventually("the upgrade plan includes the witness", || {
         let planned = run_kybern(&plan)?;
         let is_planned = |line: &str| line.starts_with("witness witness ") && line.ends_with(" upgrade");
         ensure(planned.lines().any(is_planned), || planned.clone())
@@ -107,8 +107,8 @@ fn the_data_of_one_server_becomes_a_new_cluster() {
     assert_config_maps(&third, &["settings", "later"]);
 }
 
-/// Lets a cluster of one server grow to three and five, and shrink to three. Waits for writes after each change.
-/// Returns the two servers that are left besides the first.
+/// Grows a cluster from one server to five, then shrinks it to three. Waits for writes after each change. Returns the
+/// two servers that remain besides the first.
 fn grow_and_shrink(dir: &TempDir, first: &LocalServer, written: &AtomicUsize) -> Vec<LocalServer> {
     let wait_for_load = |servers: usize| {
         wait_for_roles(first, &vec!["votes"; servers]);
@@ -124,7 +124,7 @@ fn grow_and_shrink(dir: &TempDir, first: &LocalServer, written: &AtomicUsize) ->
     }
     for name in ["fifth", "fourth"] {
         eventually("the server is removed", || {
-            // The answer may be lost, so the list decides.
+            // The response may be lost, so check the list instead.
             let removed = run_kybern(&["server", "remove", name, "--kubeconfig", first.kubeconfig()]);
             let list = run_kybern(&["server", "list", "--kubeconfig", first.kubeconfig()])?;
             ensure(!list.contains(name), || format!("{removed:?}"))

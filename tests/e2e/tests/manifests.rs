@@ -1,4 +1,4 @@
-//! Tests the servers' manifests directories: files on any server are applied, changed and pruned.
+//! Tests the servers' `manifests` directories: the objects in files on any server are applied, updated and pruned.
 
 use kybern_e2e::{Namespace, ensure, eventually, run};
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ fn wait_until_deleted(ns: &Namespace, name: &str) {
 #[test]
 fn files_on_any_server_are_applied_and_pruned() {
     let (Some(first), Some(third)) = (manifest("server-1", "e2e.yaml"), manifest("server-3", "e2e.yaml")) else {
-        eprintln!("skipped: it takes a dev cluster");
+        eprintln!("skipped: needs a dev cluster");
         return;
     };
     let ns = Namespace::new("manifests");
@@ -50,7 +50,7 @@ fn files_on_any_server_are_applied_and_pruned() {
     std::fs::write(&first, both_config_maps("one")).expect("a manifest");
     wait_for(&ns, "a", "one");
     wait_for(&ns, "b", "one");
-    // The newest copy counts.
+    // The newest copy of the file takes precedence.
     std::fs::write(&third, config_map(ns.name(), "a", "two")).expect("a manifest");
     wait_for(&ns, "a", "two");
     wait_until_deleted(&ns, "b");
@@ -64,7 +64,7 @@ fn files_on_any_server_are_applied_and_pruned() {
 #[test]
 fn an_invalid_manifest_is_reported_until_it_is_corrected() {
     let Some(file) = manifest("server-2", "e2e-invalid.yaml") else {
-        eprintln!("skipped: it takes a dev cluster");
+        eprintln!("skipped: needs a dev cluster");
         return;
     };
     let ns = Namespace::new("invalid");

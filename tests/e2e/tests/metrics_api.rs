@@ -1,5 +1,5 @@
-//! Tests an extension API server that replaces the built-in metrics API, with a server in a pod. Its own file, because
-//! all metrics of the cluster come from it meanwhile.
+//! Tests an extension API server in a pod that replaces the built-in metrics API. The test is in a separate file,
+//! because this server provides all metrics of the cluster while the test runs.
 //!
 //! Needs KYBERN_OPERATORS, an image from `tests/clients/image.sh`.
 
@@ -8,7 +8,7 @@ use serde_json::json;
 
 const API_SERVICE: &str = "v1beta1.metrics.k8s.io";
 
-/// Deletes the registration and the server's rights outside of its namespace when the test ends, even if it fails.
+/// Deletes the APIService and the server's RBAC objects outside its namespace when the test ends, even if it fails.
 struct Cleanup(String);
 
 impl Drop for Cleanup {
@@ -19,7 +19,7 @@ impl Drop for Cleanup {
     }
 }
 
-/// Gives the server's account its rights: to its certificate, its registration, and the API servers' CA.
+/// Creates the server's service account, with access to its certificate, its APIService, and the API servers' CA.
 fn create_account(ns: &Namespace) {
     let (name, account) = (ns.name(), format!("--serviceaccount={}:metrics", ns.name()));
     ns.run(&["create", "serviceaccount", "metrics"]);
@@ -33,7 +33,7 @@ fn create_account(ns: &Namespace) {
     run(&["create", "rolebinding", name, "--namespace=kube-system", reader, &account], None).unwrap();
 }
 
-/// Returns the server and its registration, to which it adds its certificate itself.
+/// Returns the server's pod, Service and APIService. The server adds its certificate to the APIService itself.
 fn manifest(ns: &Namespace, image: &str) -> String {
     let field = |path: &str| json!({"fieldRef": {"fieldPath": path}});
     let labels = json!({"app": "metrics"});

@@ -20,7 +20,7 @@ fn a_page_is_fetched_across_nodes_by_address_service_name_and_node_port() {
     names.dedup();
     assert_eq!(names.len(), 2, "replicas spread over both nodes: {nodes}");
 
-    // Does not use wget's -T, because it crashes Debian's busybox-static.
+    // Avoid wget's -T option, because it crashes Debian's busybox-static.
     let get = |url: &str| ns.kubectl(&["exec", "client", "--", "timeout", "3", "wget", "-q", "-O", "-", url]);
     for ip in ns.jsonpath(&["pods", "-l", "app=web"], "{.items[*].status.podIP}").unwrap().split(' ') {
         assert!(get(&format!("http://{ip}:8080/")).unwrap().contains("web-"), "pod {ip}");
@@ -49,7 +49,7 @@ fn a_page_is_fetched_across_nodes_by_address_service_name_and_node_port() {
         ns.run_expecting_error(&["get", "--raw", &format!("/api/v1/namespaces/{}/services/web:81/proxy/", ns.name())]);
     assert!(error.contains("no service port 81 found"), "{error}");
     if std::env::var("KYBERN").is_ok() {
-        let page = eventually("a dev cluster's gate offers it on loopback", || http_get_ok("127.0.0.1", port));
+        let page = eventually("a dev cluster forwards the node port from loopback", || http_get_ok("127.0.0.1", port));
         assert!(page.contains("web-"), "{page}");
     }
 }

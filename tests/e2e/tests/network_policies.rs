@@ -65,12 +65,12 @@ impl Target {
         let dns = format!("timeout 2 nslookup -type=a x.test {address} >{dns_output} 2>&1 & ");
         let begin =
             get("http", &format!("{address}:8080")) + &get("alt", &format!("{address}:9090")) + &get("svc", service);
-        // The pod's kernel answers over UDP that the port is closed.
+        // Nothing listens on the UDP port, so a query that gets through is refused by the pod's kernel.
         Probe { begin: begin + &dns, end: format!("grep -q refused {dns_output} && echo {label}dns; ") }
     }
 }
 
-/// Shell commands that print the ports that answer.
+/// Shell commands that print the reachable ports. `begin` starts the attempts, and `end` evaluates the UDP attempts.
 #[derive(Default)]
 struct Probe {
     begin: String,
@@ -81,13 +81,13 @@ impl Probe {
     fn merge(self, other: Self) -> Self {
         Self { begin: self.begin + &other.begin, end: self.end + &other.end }
     }
-    /// Returns a script that ignores ports without an answer after a while.
+    /// Returns a script that gives up on unresponsive ports after half a second.
     fn script(&self) -> String {
         format!("({} sleep 0.5; {} kill $(jobs -p)) 2>/dev/null; true", self.begin, self.end)
     }
 }
 
-/// Runs a probe in a pod. Returns the reachable ports in order.
+/// Runs a probe in a pod. Returns the reachable ports, sorted.
 fn run_probe(ns: &Namespace, pod: &str, probe: &Probe) -> Result<Vec<String>> {
     let output = ns.kubectl(&["exec", pod, "--", "sh", "-c", &probe.script()])?;
     let mut reached: Vec<String> = output.split_whitespace().map(str::to_owned).collect();
@@ -163,7 +163,7 @@ impl PolicyMatrix {
         self.ns.apply(&policy.to_string());
     }
 
-    /// Returns a rule with these peers (none: all) and ports (none: all).
+    /// Returns a rule with these peers and ports. An empty list means all.
     fn rule(&self, peers: Value, ports: Value) -> Value {
         let side = if self.is_ingress() { "from" } else { "to" };
         let mut rule = json!({});
@@ -200,7 +200,7 @@ impl PolicyMatrix {
             ("either of two", json!([{"podSelector": app("near")}, blue]), [ALL_PORTS, NO_PORTS, ALL_PORTS]),
             ("a block", json!([{"ipBlock": {"cidr": alien}}]), [NO_PORTS, NO_PORTS, ALL_PORTS]),
             (
-                "a block but",
+                "a block with an exception",
                 json!([{"ipBlock": {"cidr": "0.0.0.0/0", "except": [far]}}]),
                 [ALL_PORTS, NO_PORTS, ALL_PORTS],
             ),
@@ -231,7 +231,7 @@ impl PolicyMatrix {
         self.policy("p", json!([self.rule(near, json!([{"port": "alt"}]))]));
         self.expect("no pod has the label", [NO_PORTS; 3]);
         self.ns.run(&["label", "pod", "near", "role=friend"]);
-        self.expect("one has it", ["alt", NO_PORTS, NO_PORTS]);
+        self.expect("one pod has the label", ["alt", NO_PORTS, NO_PORTS]);
         self.policy("q", json!([self.rule(blue, json!([]))]));
         self.expect("two policies add up", ["alt", NO_PORTS, ALL_PORTS]);
         run(&["label", "namespace", self.other.name(), "team=red", "--overwrite"], None).expect("a label");
@@ -258,7 +258,7 @@ impl PolicyMatrix {
         assert_eq!(
             self.ns.jsonpath(&["pods"], path).unwrap(),
             "0 0 0",
-            "the node's probes pass, whatever policies say"
+            "the node's probes pass, regardless of policies"
         );
     }
 }
@@ -273,8 +273,8 @@ fn egress_policies() {
     PolicyMatrix::new("egress").run();
 }
 
-/// The rules exist before the pod starts, so even its first connection is rejected. Policies do not apply to
-/// pods in the node's network.
+/// The rules exist before the pod starts, so even its first connection is blocked. Policies do not apply to pods in the
+/// host network.
 #[test]
 fn policies_apply_from_a_new_pods_first_connection() {
     let ns = Namespace::new("netpol-first");

@@ -56,7 +56,7 @@ fn a_running_pod_is_debugged_with_an_ephemeral_container() {
         ensure(code == "0", || code.clone())
     });
     let logs = ns.run(&["logs", "p", "-c", "look"]);
-    assert!(logs.contains("in /bin/sh -c trap exit"), "it sees the processes of the other one: {logs}");
+    assert!(logs.contains("in /bin/sh -c trap exit"), "it sees the processes of the target: {logs}");
     let second_debug = [&debug[..2], &["-c", "again"], &debug[4..], &["/bin/sh", "-c", "exit 3"]].concat();
     ns.run(&second_debug);
     eventually("both are listed", || {
@@ -134,8 +134,10 @@ fn failing_probes_restart_a_container_or_keep_it_unready() {
 fn security_contexts_and_default_confinement_are_applied() {
     let ns = Namespace::new("security");
     let container_context = "securityContext: { runAsUser: 1234, runAsGroup: 5678, readOnlyRootFilesystem: true, \
-               allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }";
-    ns.apply(&pod("p", "securityContext: { supplementalGroups: [77], sysctls: [{ name: net.ipv4.ip_unprivileged_port_start, value: \"80\" }] }", container_context));
+                             allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }";
+    let pod_context = "securityContext: { supplementalGroups: [77], \
+                       sysctls: [{ name: net.ipv4.ip_unprivileged_port_start, value: \"80\" }] }";
+    ns.apply(&pod("p", pod_context, container_context));
     ns.apply(&pod("root", "", "securityContext: { runAsNonRoot: true }"));
     ns.apply(&pod("sysctl", "securityContext: { sysctls: [{ name: kernel.panic, value: \"1\" }] }", ""));
     ns.apply(&pod("users", "hostUsers: false", ""));
@@ -154,7 +156,7 @@ fn security_contexts_and_default_confinement_are_applied() {
         ensure(status == "Failed SysctlForbidden", || status.clone())
     });
     // The runtime may support it later, so the pod waits.
-    eventually("a pod with users of its own waits", || {
+    eventually("a pod with a user namespace waits", || {
         let events = ns.kubectl(&["get", "events", "--field-selector=involvedObject.name=users"])?;
         ensure(events.contains("FailedCreatePodSandBox"), || events)
     });
@@ -247,7 +249,7 @@ fn a_node_exports_the_kubelet_metrics() {
     ns.apply(&shell_pod("p", "sleep 600"));
     ns.wait_until_ready("p");
     let node = ns.jsonpath(&["pod", "p"], "{.spec.nodeName}").expect("a node");
-    eventually("all measurements", || {
+    eventually("all metrics are present", || {
         let text = run(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/metrics")], None)?;
         let missing = [
             "kubelet_certificate_manager_client_ttl_seconds ",

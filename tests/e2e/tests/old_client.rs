@@ -1,4 +1,4 @@
-//! Tests with kubectl 1.20 from Debian 12, which `KUBECTL_OLD` names.
+//! Tests with kubectl 1.20 from Debian 12, whose path is in `KUBECTL_OLD`.
 
 use kybern_e2e::{Kubectl, Namespace, shell_pod, table_cells, web_deployment};
 

@@ -4,14 +4,14 @@ use kybern_e2e::{Kybern, LocalServer, TempDir};
 use serde_json::Value;
 use std::process::Command;
 
-/// The namespace and the kinds that the script writes and reads.
+/// The kubectl arguments that list the objects that the script has created.
 const GET: [&str; 6] = ["--namespace", "old", "get", "configmaps,secrets,roles,rolebindings", "-o", "json"];
 
-/// Returns the users' objects of a list, without their revisions.
+/// Returns the user-created objects of a list, without their resourceVersions.
 fn objects(list: &str) -> Vec<Value> {
     let mut list: Value = serde_json::from_str(list).expect("JSON");
     let Value::Array(mut items) = list["items"].take() else { panic!("no list: {list}") };
-    // A controller writes this one again.
+    // A controller rewrites this ConfigMap.
     items.retain(|item| item["metadata"]["name"] != "kube-root-ca.crt");
     items.iter_mut().for_each(|item| drop(item["metadata"]["resourceVersion"].take()));
     items

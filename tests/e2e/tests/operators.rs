@@ -39,7 +39,7 @@ impl Framework {
     }
 }
 
-/// The definition with which replicas of a kopf operator know each other.
+/// The CustomResourceDefinition through which the replicas of a kopf operator find each other.
 const PEERINGS: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -90,7 +90,7 @@ fn rule(groups: &[&str], resources: &[&str], verbs: &[&str]) -> Value {
     json!({"apiGroups": groups, "resources": resources, "verbs": verbs})
 }
 
-/// Returns the operator's account and its rights, in its namespace and in the cluster.
+/// Returns the operator's service account and its permissions, in its namespace and in the cluster.
 fn rbac_objects(greetings: &Greetings, ns: &Namespace) -> String {
     let role = [
         rule(&[greetings.group()], &["greetings", "greetings/status"], &["get", "list", "watch", "patch"]),
@@ -158,7 +158,7 @@ fn workload(framework: Framework, greetings: &Greetings, image: &str) -> String 
     json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()
 }
 
-/// Creates the Secret for which the pods wait, as an administrator or cert-manager would do later on.
+/// Creates the Secret that the pods are waiting for, as an administrator or cert-manager would after the installation.
 fn create_certificate(ns: &Namespace) {
     eventually("the pods wait for their certificate", || {
         let events = ns.jsonpath(&["events", "--field-selector=reason=FailedMount"], "{.items[*].message}")?;
@@ -196,7 +196,7 @@ fn test_operator(framework: Framework) {
     let _report = Report(&ns);
     greetings.define();
 
-    // The webhooks are registered before anybody can answer them.
+    // The webhooks are registered before their server exists.
     ns.apply(&webhooks(&greetings, &ns));
     greetings.wait_until_refused("hello", "service \"operator\" not found");
     ns.apply(&rbac_objects(&greetings, &ns));
@@ -239,7 +239,7 @@ fn test_operator(framework: Framework) {
     let deleted = ns.jsonpath(&[&plural, "first"], "{.metadata.deletionTimestamp}").expect("it is still there");
     assert!(!deleted.is_empty(), "the Greeting is not being deleted");
     ns.run(&["scale", "deployment/operator", "--replicas=1"]);
-    eventually_within("the operator lets the Greeting go", Duration::from_secs(90), || {
+    eventually_within("the operator removes the finalizer", Duration::from_secs(90), || {
         let remaining = ns.kubectl(&["get", &plural, "-o", "yaml", "--ignore-not-found", "first"])?;
         ensure(remaining.is_empty(), || remaining.clone())
     });

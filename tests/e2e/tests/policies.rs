@@ -19,7 +19,7 @@ fn a_drain_respects_the_disruption_budget_and_cordons_the_node() {
     ns.apply(&web_deployment("web", 2));
     ns.run(&["create", "poddisruptionbudget", "web", "--selector=app=web", "--max-unavailable=0"]);
     ns.wait_for_rollout("web");
-    eventually("the budget counts", || {
+    eventually("the budget's status is computed", || {
         let healthy = ns.jsonpath(&["pdb", "web"], "{.status.currentHealthy} {.status.disruptionsAllowed}")?;
         ensure(healthy == "2 0", || healthy.clone())
     });

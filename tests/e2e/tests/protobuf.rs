@@ -137,7 +137,7 @@ fn run_base64(encoded: &str) -> Vec<u8> {
     let mut child =
         Command::new("base64").arg("-d").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("base64");
     child.stdin.take().expect("its input").write_all(encoded.as_bytes()).expect("written");
-    child.wait_with_output().expect("its end").stdout
+    child.wait_with_output().expect("base64 exits").stdout
 }
 
 /// Field numbers: ConfigMap.metadata 1, .data 2; ObjectMeta.name 1, .resourceVersion 6; map entries key 1,
@@ -185,7 +185,7 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
         );
     }
     watch.kill().expect("it runs");
-    watch.wait().expect("its end");
+    watch.wait().expect("curl exits");
 
     let missing = client.call("GET", "/one", None);
     let (kind, status) = decode_body(&missing);

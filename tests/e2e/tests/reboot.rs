@@ -1,4 +1,5 @@
-//! Tests a power failure of a node. It has its own file, because no other test may use the node meanwhile.
+//! Tests a power failure of a node. The test is in a separate file, because no other test may use the node at the same
+//! time.
 
 use kybern_e2e::{Namespace, ensure, eventually, shell_pod};
 use std::process::Command;
@@ -11,8 +12,8 @@ fn run_dev(verb: &str) {
     assert!(status.success(), "kybern dev {verb}");
 }
 
-/// Returns a database that writes its name once, counts its starts and has a memory volume; a pod that
-/// completes; and a pod with one container that completes.
+/// Returns a database that writes its name once, counts its starts and has a memory volume; a pod that completes; and a
+/// pod in which one of two containers completes.
 fn workloads() -> String {
     let start = "[ -f /data/name ] || hostname > /data/name; echo start >> /data/starts; \
                  echo start >> /cache/starts; cat /config/word > /cache/word; sleep 3600";
@@ -83,7 +84,7 @@ fn a_database_survives_a_power_cut_of_its_node_with_its_data() {
     eventually("the other pod ends", || ensure(phase()? == "Succeeded", || "not yet".into()));
     let restart_counts =
         || ns.jsonpath(&["pod", "half"], "{range .status.containerStatuses[*]}{.name} {.restartCount},{end}");
-    eventually("so does a part of the third", || {
+    eventually("one container of the third pod ends", || {
         let exit_code = ns
             .jsonpath(&["pod", "half"], "{.status.containerStatuses[?(@.name==\"part\")].state.terminated.exitCode}")?;
         ensure(exit_code == "0", || exit_code.clone())

@@ -18,7 +18,7 @@ fn program_path() -> Option<PathBuf> {
 /// Returns the only error line of a failed command.
 fn error_line(out: &Output) -> String {
     let stderr = String::from_utf8_lossy(&out.stderr).into_owned();
-    assert!(!out.status.success(), "it should have refused: {stderr}");
+    assert!(!out.status.success(), "it should have failed: {stderr}");
     let errors: Vec<&str> = stderr.lines().filter(|l| l.starts_with("error: ")).collect();
     assert_eq!(errors.len(), 1, "one line: {stderr}");
     errors[0].to_owned()
@@ -70,7 +70,7 @@ impl Server {
     fn expect_error(&self, args: &[&str]) -> String {
         error_line(&self.command().args(args).output().expect("kybern"))
     }
-    /// Starts it and waits until it is ready.
+    /// Starts the server and waits until it is ready.
     fn start_and_wait(&self) -> KillOnDrop {
         let child = self.command().stderr(Stdio::null()).stdout(Stdio::null()).spawn().expect("kybern");
         let running = KillOnDrop(child);
@@ -146,8 +146,8 @@ fn an_agent_reports_why_it_cannot_start() {
     let error = agent(&["env"], &address(), &valid_token, "b");
     assert!(error.contains("holds the data of another cluster") && error.contains("--data-dir"), "{error}");
 
-    // A machine without containerd. The agent runs in its own network and mount namespaces, so that it changes
-    // nothing if it starts after all.
+    // A machine without containerd. The agent runs in separate network and mount namespaces, so that it changes nothing
+    // if it starts unexpectedly.
     let pem = std::fs::read(format!("{}/server/tls/server-ca.crt", first_server())).expect("the CA");
     std::fs::create_dir_all(dir.path("c/agent")).expect("a directory");
     std::fs::write(dir.path("c/agent/server-ca.crt"), pem).expect("written");

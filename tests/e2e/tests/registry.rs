@@ -151,7 +151,7 @@ fn a_private_registry_needs_the_password_and_nodes_share_layers() {
     };
     wait_for_success("right", "the right password pulls");
     let wait_for_pull_error = |pod: &str| {
-        let state = eventually("the wrong one is refused", || {
+        let state = eventually("the wrong password is rejected", || {
             let waiting = ns.jsonpath(&["pod", pod], "{.status.containerStatuses[0].state.waiting}")?;
             ensure(waiting.contains("ImagePullBackOff"), || waiting.clone())?;
             Ok(waiting)

@@ -1,5 +1,5 @@
-//! Tests that a cluster whose servers lost their disks continues from a snapshot. It has its own file, because no other
-//! test may use the cluster meanwhile.
+//! Tests that a cluster whose servers have lost their disks continues from a snapshot. The test is in a separate file,
+//! because no other test may use the cluster at the same time.
 
 use anyhow::{Result, anyhow};
 use kybern_e2e::{Kybern, Namespace, TempDir, ensure, eventually, under_load, web_deployment};
@@ -34,7 +34,7 @@ impl DevCluster {
         }
     }
 
-    /// Fails unless this number of servers has a vote.
+    /// Fails unless exactly this many servers are voters.
     fn check_votes(&self, expected: usize) -> Result<()> {
         let list = self.kybern.run(&["server", "list", "--kubeconfig", &self.kybern.kubeconfig]);
         let list = list.map_err(|error| anyhow!(error))?;
@@ -43,7 +43,7 @@ impl DevCluster {
     }
 }
 
-/// Returns the pods' UIDs, containers and numbers of restarts.
+/// Returns the pods' UIDs, container IDs and restart counts.
 fn containers(ns: &Namespace, pods: &[&str]) -> Result<String> {
     let container = ".status.containerStatuses[0]";
     let columns = format!("{{.metadata.uid}} {{{container}.containerID}} {{{container}.restartCount}}");

@@ -12,7 +12,7 @@ fn run_dev(verb: &str, host: &str, cluster: &str) {
     assert!(status.success(), "kybern dev {verb} {host}");
 }
 
-/// Returns the servers' own addresses in any order.
+/// Returns the URL of each server, in any order.
 fn servers() -> Vec<String> {
     let path = "jsonpath={range .endpoints[*]}{.addresses[0]} {end}";
     let addresses = run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the API's own slice");
@@ -22,7 +22,7 @@ fn servers() -> Vec<String> {
 #[test]
 fn no_request_fails_while_the_servers_are_restarted() {
     let (Ok(python), Ok(cluster)) = (std::env::var("KYBERN_PYTHON"), std::env::var("KYBERN_NAME")) else {
-        eprintln!("skipped: it takes a dev cluster and the Python client");
+        eprintln!("skipped: needs a dev cluster and the Python client");
         return;
     };
     let server_urls = servers();
@@ -36,7 +36,7 @@ fn no_request_fails_while_the_servers_are_restarted() {
         .expect("the load");
     let mut stdout = BufReader::new(load.stdout.take().expect("its output"));
     let mut first = String::new();
-    stdout.read_line(&mut first).expect("it begins");
+    stdout.read_line(&mut first).expect("the first line");
     assert_eq!(first, "running\n");
     let mut times = Vec::new();
     // The load continues before, between and after the restarts.
@@ -47,7 +47,7 @@ fn no_request_fails_while_the_servers_are_restarted() {
         let start = Instant::now();
         run_dev("stop", &host, &cluster);
         run_dev("start", &host, &cluster);
-        // Waits for all servers, so that the next restart does not cost the quorum.
+        // Wait for all servers, so that the cluster keeps its quorum during the next restart.
         for server in &server_urls {
             let client = Kubectl::new().with_args(&["--server", server]);
             eventually_within("every server is ready", Duration::from_secs(30), || {
@@ -59,12 +59,12 @@ fn no_request_fails_while_the_servers_are_restarted() {
     }
     drop(load.stdin.take());
     let mut last = String::new();
-    stdout.read_to_string(&mut last).expect("its end");
-    assert!(load.wait().expect("its end").success());
+    stdout.read_to_string(&mut last).expect("the summary");
+    assert!(load.wait().expect("the load exits").success());
     let summary: Value = serde_json::from_str(last.trim()).expect("JSON");
     assert_eq!(summary["failures"], serde_json::json!([]));
     let requests = summary["requests"].as_u64().expect("a number");
-    assert!(requests > 100, "{requests} requests are no load");
+    assert!(requests > 100, "{requests} requests are too few");
     let remaining = eventually("the namespace is as before", || ns.kubectl(&["get", "configmaps", "-o", "name"]));
     assert!(!remaining.contains("load-"), "{remaining}");
     eprintln!("{requests} requests, none failed; restarts took (s) {times:.2?}");

@@ -1,13 +1,13 @@
 //! Tests the rotation of certificates and CAs in a running cluster: no request fails.
 //!
-//! It has its own file, because it replaces credentials that other tests use.
+//! The test is in a separate file, because it replaces credentials that other tests use.
 
 use kybern_e2e::{Kubectl, Namespace, TempDir, ensure, eventually, output, run, shell_pod};
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The tested cluster, if its keys are on this machine.
+/// The cluster under test, whose keys must be on this machine.
 struct Cluster {
     program: String,
     name: String,
@@ -112,7 +112,7 @@ fn all_certificates_and_cas_are_rotated_under_load() {
 
     under_load(&ns, "rotate", || assert!(cluster.certificate(&["rotate"]).contains("done")));
     assert_ne!(cluster.node_certificate(), node_certificate, "the node has a new certificate");
-    assert_eq!(cluster.ca("server-1", "server"), server_ca, "of the same CA");
+    assert_eq!(cluster.ca("server-1", "server"), server_ca, "the CA is unchanged");
     old.run(&["get", "ns"], None).expect("users' certificates are left alone");
 
     under_load(&ns, "rotate-ca", || assert!(cluster.certificate(&["rotate-ca", "--pause", "3s"]).contains("done")));
@@ -128,7 +128,7 @@ fn all_certificates_and_cas_are_rotated_under_load() {
     assert_ne!(current, server_ca);
     eventually("pods have the new CA", || {
         let bundle = pods_ca(&ns);
-        // After it follows the CA that signs the nodes' certificates.
+        // The bundle also contains the CA that signs the nodes' certificates.
         ensure(bundle.contains(current.trim()) && !bundle.contains(server_ca.trim()), || bundle)
     });
     let rejection = format!("{:#}", old.run(&["get", "ns"], None).expect_err("a kubeconfig of the old CAs"));
@@ -151,8 +151,8 @@ fn all_certificates_and_cas_are_rotated_under_load() {
         });
         eventually("pods can run there", || ns.kubectl(&["exec", "client", "--", "true"]));
         let value = ns.run(&["get", "secret", "kept", "-o", "jsonpath={.data.word}"]);
-        assert_eq!(value, "eHl6enk=", "a secret of before the new key");
+        assert_eq!(value, "eHl6enk=", "a Secret from before the key rotation is readable");
     }
     let rotation = cluster.certificate(&["rotate"]);
-    assert!(rotation.contains("done"), "and again: {rotation}");
+    assert!(rotation.contains("done"), "a second rotation works: {rotation}");
 }

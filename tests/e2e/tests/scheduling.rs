@@ -70,7 +70,7 @@ fn an_unschedulable_pod_has_the_reason_in_its_condition_and_an_event() {
         ensure(has_reason, || message.clone())
     });
     assert_eq!(condition(&ns, "huge", "PodScheduled", "reason"), "Unschedulable");
-    eventually("an event says the same", || {
+    eventually("an event has the same reason", || {
         let events = ns.kubectl(&["get", "events", "--field-selector", "reason=FailedScheduling"])?;
         ensure(events.contains("Insufficient cpu") && events.contains("Warning"), || events.clone())
     });
@@ -94,7 +94,7 @@ fn a_higher_priority_pod_preempts_unless_its_policy_is_never() {
     let ns = Namespace::new("preempt");
     let high = PriorityClass::new(&ns, "high", 1000, "PreemptLowerPriority");
     let polite = PriorityClass::new(&ns, "polite", 2000, "Never");
-    // Only one pod can use a host port, so the first pod's node has no place for the others.
+    // Only one pod can use a host port, so the other pods do not fit on the first pod's node.
     let with_port = |class: &str, node: &str| {
         format!(
             r#"

@@ -4,7 +4,7 @@ use kybern_e2e::{Kubectl, run, shell_pod};
 
 const ROUNDS: usize = 8;
 
-/// Returns a kubectl for each server by its own address.
+/// Returns one kubectl for each server, which connects directly to that server.
 fn servers() -> Vec<Kubectl> {
     let path = "jsonpath={range .endpoints[*]}{.addresses[0]} {end}";
     let addresses = run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the API's own slice");
@@ -37,18 +37,18 @@ fn writes_through_one_server_take_effect_on_all_others() {
             all.extend_from_slice(args);
             client.run(&all, None).expect("kubectl").trim_end().to_owned()
         };
-        // The namespace: without it, the response is a 404.
+        // If the other server did not see the namespace yet, it would respond with 404.
         one.run(&["create", "namespace", &name], None).expect("namespace");
         let _guard = NamespaceGuard(name.clone());
         kubectl(other, &["create", "configmap", "there"]);
-        // The ServiceAccount: without it, the pod is rejected and no token is issued.
+        // If the other server did not see the ServiceAccount yet, it would reject the pod and issue no token.
         kubectl(one, &["create", "serviceaccount", "robot"]);
         let pod = shell_pod("robots", "true")
             .replace("spec:\n", "spec:\n  serviceAccountName: robot\n  schedulerName: none\n");
         other.run(&["--namespace", &name, "create", "-f", "-"], Some(&pod)).expect("the account exists");
         let token = kubectl(other, &["create", "token", "robot"]);
-        // The RoleBinding: without it, the response is a 403. The token must be valid on the server that did
-        // not issue it.
+        // If the server did not see the RoleBinding yet, it would respond with 403. The token must also be valid on the
+        // server that did not issue it.
         let robot =
             one.clone().with_args(&["--kubeconfig", "/dev/null", "--insecure-skip-tls-verify", "--token", &token]);
         kubectl(other, &["create", "role", "reader", "--verb=get,list", "--resource=configmaps"]);

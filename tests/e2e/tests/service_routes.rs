@@ -1,4 +1,4 @@
-//! Tests of the endpoints that a Service selects for a pod, and of the addresses that they see.
+//! Tests which endpoints a Service selects for a client pod, and which source addresses the endpoints see.
 
 use kybern_e2e::{Namespace, call_eight_times, client_ip_daemon_set, client_ip_service, ensure, eventually};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ fn pods(ns: &Namespace) -> Vec<(String, String)> {
     let listing = ns.jsonpath(&["pods", "-l", "app=who"], path).unwrap();
     let pods: Vec<_> =
         listing.lines().filter_map(|l| l.split_once(' ')).map(|(n, a)| (n.to_owned(), a.to_owned())).collect();
-    assert!(pods.len() > 1, "this takes two nodes: {listing}");
+    assert!(pods.len() > 1, "this needs two nodes: {listing}");
     pods
 }
 
@@ -29,7 +29,7 @@ fn traffic_stays_on_the_node_if_the_service_requires_or_prefers_it() {
     service("near", "trafficDistribution", "PreferSameNode");
     let responding_pods = |pod: &str, service: &str| {
         let calls = call_eight_times(&ns, pod, service)?;
-        anyhow::Ok(calls.into_iter().map(|(responders, _)| responders).collect::<Vec<_>>())
+        anyhow::Ok(calls.into_iter().map(|(name, _)| name).collect::<Vec<_>>())
     };
     for (pod, _) in &pods {
         for service in ["strict", "near"] {
@@ -55,7 +55,7 @@ fn traffic_stays_on_the_node_if_the_service_requires_or_prefers_it() {
     });
 }
 
-/// Therefore a policy that allows the same app applies to them, whatever their nodes are.
+/// Because source addresses are preserved, a policy that allows traffic from the same app works across nodes.
 #[test]
 fn replicas_see_each_others_pod_addresses_through_their_service() {
     let ns = Namespace::new("svc-peers");

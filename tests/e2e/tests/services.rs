@@ -20,7 +20,7 @@ fn node_addresses(ns: &Namespace) -> Vec<(String, String)> {
     listing.lines().filter_map(parse_line).collect()
 }
 
-/// Returns the address of the node with the only pod, and that of another node.
+/// Returns the address of the node that runs the only pod, and the address of another node.
 fn near_and_far(ns: &Namespace) -> (String, String) {
     let node = ns.jsonpath(&["pods", "-l", "app=who"], "{.items[0].spec.nodeName}").unwrap();
     let (near, far): (Vec<_>, Vec<_>) = node_addresses(ns).into_iter().partition(|(name, _)| *name == node);
@@ -69,7 +69,7 @@ fn the_local_traffic_policy_keeps_the_source_and_uses_only_nodes_with_pods() {
         ensure(ips.split(' ').count() == node_addresses(&ns).len(), || ips)
     });
     let response = eventually("the other node forwards to the pod", || http_get(&far, 8123, CLIENT_IP_PATH));
-    sees_client(&response).expect_err("the node's address stands for the client's");
+    sees_client(&response).expect_err("the source is the node's address");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_load_balancer_enforces_source_ranges_and_owns_its_port() {
         ensure(response.is_err(), || format!("{response:?}"))
     });
     let port = node_port(&ns, "who", "{.spec.ports[0].nodePort}");
-    http_get(&near, port, CLIENT_IP_PATH).expect("the node port is not the balancer's");
+    http_get(&near, port, CLIENT_IP_PATH).expect("source ranges do not apply to node ports");
     set_source_range(&format!("{source}/32"));
     eventually("allowed clients are accepted", || http_get(&near, 8124, CLIENT_IP_PATH));
 
@@ -135,7 +135,7 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
         assert_eq!(get("who").unwrap(), first);
     }
     let client_ip = ns.jsonpath(&["pod", "client"], "{.status.podIP}").unwrap();
-    assert!(first.contains(&format!("from {client_ip} at")), "inside, the client's address stays: {first}");
+    assert!(first.contains(&format!("from {client_ip} at")), "the source address is preserved: {first}");
     let pod = |text: &str| text.split(" at ").nth(1).map(str::to_owned);
 
     ns.run(&["delete", "pod", "--wait=false", pod(&first).unwrap().trim()]);
@@ -158,9 +158,9 @@ fn a_host_port_is_served_only_on_the_pods_node() {
         Ok(near_and_far(&ns))
     });
     eventually("the pod sees the client", || sees_client(&http_get(&near, 18_125, CLIENT_IP_PATH)?));
-    http_get(&far, 18_125, CLIENT_IP_PATH).expect_err("another node's port is another's");
+    http_get(&far, 18_125, CLIENT_IP_PATH).expect_err("other nodes do not serve the port");
     ns.run(&["delete", "deployment", "who"]);
-    eventually("the port is closed after the pod", || {
+    eventually("the port is closed when the pod is gone", || {
         let response = http_get(&near, 18_125, CLIENT_IP_PATH);
         ensure(response.is_err(), || format!("{response:?}"))
     });

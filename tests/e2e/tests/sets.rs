@@ -71,7 +71,7 @@ fn a_stateful_set_starts_in_order_and_updates_down_to_its_partition() {
         wait_for_rollout(&ns, "statefulset/db").contains("partitioned roll out complete: 1 new pods have been updated")
     );
     ns.run(&["delete", "pod", "db-0"]);
-    eventually("the deleted pod is back, as old as it was", || {
+    eventually("the deleted pod is recreated with the old revision", || {
         let (colours, ready) =
             (pod_colours(&ns, "db")?, ns.jsonpath(&["statefulset", "db"], "{.status.readyReplicas}")?);
         ensure(colours == ",,blue," && ready == "3", || format!("{colours} {ready}"))
@@ -145,7 +145,7 @@ fn a_replication_controller_is_exposed_scaled_and_adopts_orphaned_pods() {
     let before = uids().unwrap();
     ns.run(&["delete", "rc", "web", "--cascade=orphan"]);
     ns.apply(&workload("ReplicationController", "web", "replicas: 2"));
-    eventually("the pods are taken over", || {
+    eventually("the pods are adopted", || {
         let owned = ns.jsonpath(&["rc", "web"], "{.status.readyReplicas}")?;
         ensure(owned == "2", || owned.clone())
     });

@@ -74,7 +74,7 @@ impl Node {
         std::fs::read_to_string(self.run.join("containerd.pid")).ok()?.trim().parse().ok()
     }
 
-    /// Returns the process ids of the node's shims.
+    /// Returns the process IDs of the node's shims.
     fn shims(&self) -> Vec<i32> {
         let socket = self.run.join("containerd.sock").display().to_string();
         let entries = std::fs::read_dir("/proc").expect("/proc").flatten();

@@ -18,7 +18,7 @@ fn on_two_nodes(name: &str, replicas: u32, rule: &str) -> Option<String> {
     Some(web_deployment(name, replicas).replace(containers, &format!("{affinity}{rule}{containers}")))
 }
 
-/// Returns the number of pods on each node. The empty name stands for none.
+/// Returns the number of pods on each node. Unscheduled pods are counted under the empty name.
 fn pods_by_node(ns: &Namespace) -> anyhow::Result<BTreeMap<String, usize>> {
     let nodes = ns.jsonpath(&["pods"], "{range .items[*]}{.spec.nodeName},{end}")?;
     let mut count = BTreeMap::new();
@@ -46,7 +46,7 @@ fn pods_with_anti_affinity_wait_for_a_separate_node() {
                 - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: lone } } }\n";
     let Some(manifest) = on_two_nodes("lone", 3, rule) else { return eprintln!("skipped: there is one node only") };
     ns.apply(&manifest);
-    eventually("two have one each, the third has none", || {
+    eventually("two pods have a node each, and the third has none", || {
         let count = pods_by_node(&ns)?;
         ensure(count.len() == 3 && count.contains_key(""), || format!("{count:?}"))
     });

@@ -1,8 +1,8 @@
-//! Tests `kybern status` and `kybern doctor` with problems of a namespace.
+//! Tests how `kybern status` and `kybern doctor` report pods with problems.
 
 use kybern_e2e::{Namespace, ensure, eventually, run_kybern, shell_pod};
 
-/// Returns the output of a command that must fail, with its standard output.
+/// Runs a `kybern` command that must fail, and returns its standard output.
 fn run_failing(args: &[&str]) -> String {
     let program = std::env::var("KYBERN").expect("KYBERN");
     let output = std::process::Command::new(program).args(args).output().expect("kybern");
@@ -13,7 +13,7 @@ fn run_failing(args: &[&str]) -> String {
 #[test]
 fn problems_are_explained_until_they_are_solved() {
     if std::env::var_os("KYBERN_NAME").is_none() {
-        eprintln!("skipped: it takes a dev cluster");
+        eprintln!("skipped: needs a dev cluster");
         return;
     }
     let ns = Namespace::new("status");
@@ -27,7 +27,7 @@ fn problems_are_explained_until_they_are_solved() {
         format!("pod {}/waiting waits for a node: ", ns.name()),
     ];
     for command in ["status", "doctor"] {
-        // While the container runs again, nothing is wrong with its pod.
+        // Retry, because the crashing pod is not reported while its container is running.
         eventually("every problem is explained", || {
             let report = run_failing(&[command]);
             ensure(expected.iter().all(|line| report.contains(line)), || report.clone())

@@ -54,7 +54,7 @@ fn a_claim_keeps_data_across_pods_and_is_deleted_with_its_volume() {
     assert_eq!(
         ns.jsonpath(&["pod", "reader"], "{.spec.nodeName}").unwrap(),
         volume_node,
-        "the pod goes where its data is"
+        "the pod runs on its volume's node"
     );
 
     let shrink = r#"{"spec": {"resources": {"requests": {"storage": "512Ki"}}}}"#;
@@ -129,7 +129,7 @@ fn a_generic_ephemeral_volume_gets_a_claim_that_the_pod_owns() {
     // An existing claim with that name is not used.
     ns.apply(&claim("q-data"));
     ns.apply(&(shell_pod("q", "sleep 600") + mount + &format!("  volumes: [{{ name: data, {template} }}]\n")));
-    eventually("the pod's status reports it", || {
+    eventually("an event reports it", || {
         let events =
             ns.kubectl(&["get", "events", "--field-selector", "involvedObject.name=q,reason=FailedBinding"])?;
         ensure(events.contains("was not created for pod"), || events.clone())
@@ -208,7 +208,7 @@ fn a_stateful_set_creates_retains_and_deletes_its_claims() {
     assert_eq!(claims().unwrap(), "data-db-0 data-db-1", "claims stay when the set shrinks");
     ns.run(&["scale", "statefulset/db", "--replicas=2"]);
     rolled_out();
-    assert_eq!(read("db-1", "starts").lines().count(), 3, "and serve it again");
+    assert_eq!(read("db-1", "starts").lines().count(), 3, "the claim is reused");
 
     ns.run(&["delete", "statefulset", "db"]);
     eventually("the claims are deleted with the set", || {
@@ -217,7 +217,7 @@ fn a_stateful_set_creates_retains_and_deletes_its_claims() {
     });
 }
 
-/// Takes the steps of a volume populator: it fills the volume of a claim of its own, then hands that volume over.
+/// Acts as a volume populator: fills the volume of a temporary claim, then rebinds that volume to the real claim.
 #[test]
 fn a_claim_with_a_custom_data_source_gets_the_volume_of_its_populator() {
     let ns = Namespace::new("populator");

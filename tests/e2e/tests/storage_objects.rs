@@ -1,5 +1,5 @@
-//! Tests the API of the objects that describe storage. Kubernetes' conformance suite has the same tests. Their names
-//! there are in the comments.
+//! Tests the API of the storage kinds. Each test mirrors a test of Kubernetes' conformance suite, whose name is quoted
+//! in its comment.
 
 use kybern_e2e::{Namespace, ensure, eventually};
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ fn object(ns: &Namespace, kind: &str, name: &str, fields: &Value) -> String {
     object.to_string()
 }
 
-/// Uses every verb of a resource. The objects must have no effect.
+/// Exercises every verb of a resource. `fields` must describe an object that has no effect on the cluster.
 fn check_verbs(kind: &str, plural: &str, fields: Value) {
     let ns = Namespace::new(plural);
     let names = ["a", "b", "c"].map(|name| format!("{name}.{}.example.com", ns.name()));
@@ -135,7 +135,7 @@ fn persistent_volume_claims_have_all_verbs() {
 
 /// "CSIInlineVolumes should support Pods with inline volumes"
 ///
-/// The pods stay without a node, because none has their driver.
+/// The pods stay unscheduled, because no node has their driver.
 #[test]
 fn pods_with_inline_csi_volumes_have_all_verbs() {
     let container = json!({"name": "main", "image": "kybern.local/web:1"});

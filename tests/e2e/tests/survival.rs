@@ -21,7 +21,7 @@ fn run_dev(verb: &str, host: &str) {
     assert!(status.success(), "kybern dev {verb} {host}");
 }
 
-/// Returns the server that leads. Its controllers hold this Lease.
+/// Returns the leader, which is the server whose controllers hold the `kube-controller-manager` Lease.
 fn leader() -> anyhow::Result<String> {
     let args =
         ["get", "lease", "-n", "kube-system", "kube-controller-manager", "-o", "jsonpath={.spec.holderIdentity}"];
@@ -31,7 +31,7 @@ fn leader() -> anyhow::Result<String> {
     Ok(host)
 }
 
-/// Creates objects until told to stop, and records those that were acknowledged.
+/// Creates objects until `stop` is set, and records the names of those that were acknowledged.
 fn create_objects(namespace: &str, writer: usize, stop: &AtomicBool, acked: &Mutex<Vec<String>>, count: &AtomicU64) {
     for i in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -46,8 +46,8 @@ fn create_objects(namespace: &str, writer: usize, stop: &AtomicBool, acked: &Mut
     }
 }
 
-/// Watches the objects across all interruptions, always from the last revision received. Returns revisions by
-/// name.
+/// Watches the objects, and resumes from the last received revision after each interruption. Returns the revision of
+/// each object by name.
 fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTreeMap<String, u64> {
     let (mut seen, mut last) = (BTreeMap::new(), start_revision);
     while !stop.load(Ordering::Relaxed) {
@@ -64,10 +64,10 @@ fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTr
             assert_eq!(event["type"], "ADDED", "only creations happen here: {event}");
             let meta = &event["object"]["metadata"];
             let revision: u64 = meta["resourceVersion"].as_str().unwrap().parse().unwrap();
-            assert!(revision > last, "revisions rise: {revision} after {last}");
+            assert!(revision > last, "revisions increase: {revision} after {last}");
             last = revision;
             let name = meta["name"].as_str().unwrap().to_owned();
-            assert!(seen.insert(name.clone(), revision).is_none(), "{name} came twice");
+            assert!(seen.insert(name.clone(), revision).is_none(), "{name} was received twice");
         }
         let _ = child.wait();
     }
@@ -115,7 +115,7 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
         });
         outages.push(killed.elapsed().as_secs_f64());
         eventually("the killed server is back", || run(&["get", "--raw", "/readyz"], None));
-        eventually_within("another leads, or the same again", Duration::from_secs(20), leader);
+        eventually_within("there is a leader again", Duration::from_secs(20), leader);
     }
     ns.kubectl(&["rollout", "status", "deployment/web", "--timeout=120s"]).unwrap();
 
@@ -129,7 +129,7 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     let lost: Vec<&String> = acked.iter().filter(|n| !stored.contains(&n.as_str())).collect();
     assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
 
-    std::thread::sleep(Duration::from_secs(6)); // longer than one request of the watch
+    std::thread::sleep(Duration::from_secs(6)); // longer than one watch request
     end_watch.store(true, Ordering::Relaxed);
     let seen = watcher.join().unwrap();
     let missed: Vec<&&str> = stored.iter().filter(|n| n.starts_with('w') && !seen.contains_key(**n)).collect();

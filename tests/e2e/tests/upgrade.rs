@@ -1,4 +1,4 @@
-//! Tests a rolling upgrade. It has its own file, because it restarts all servers and nodes.
+//! Tests a rolling upgrade. The test is in a separate file, because it restarts all servers and nodes.
 
 use kybern_e2e::{Namespace, TempDir, changed_program, ensure, eventually, run_kybern, shell_pod};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +27,7 @@ fn send_requests(ns: &Namespace, stop: &AtomicBool) -> (usize, Vec<String>) {
 #[test]
 fn all_hosts_get_the_new_program_and_containers_keep_running() {
     if std::env::var_os("KYBERN").is_none() || std::env::var_os("KYBERN_NAME").is_none() {
-        eprintln!("skipped: it takes a dev cluster");
+        eprintln!("skipped: needs a dev cluster");
         return;
     }
     let dir = TempDir::new("upgrade");

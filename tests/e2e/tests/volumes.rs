@@ -29,7 +29,8 @@ fn fs_group_changes_the_group_of_a_claims_files() {
     ns.run(&["delete", "pod", "root"]);
 
     let user = "  securityContext: { runAsUser: 1000, runAsGroup: 1000, fsGroup: 2000 }\n";
-    let script = "cat /data/sub/file; echo more > /data/sub/new; cd /data/sub; stat -c '%g %a' . file; stat -c %g new; sleep 600";
+    let script = "cat /data/sub/file; echo more > /data/sub/new; cd /data/sub; stat -c '%g %a' . file; \
+                  stat -c %g new; sleep 600";
     ns.apply(&(shell_pod("user", script) + data + user));
     wait_for_logs(&ns, "user", "main", "kept\n2000 2770\n2000 660\n2000");
 }
@@ -85,10 +86,11 @@ fn mounts_are_visible_to_containers_with_mount_propagation() {
             serde_json::Value::from(command)
         )
     };
-    let mount_script = "until [ -f /v/ready ]; do sleep 0.1; done; mkdir /v/m; mount -t tmpfs none /v/m; echo seen > /v/m/file; \
-                  trap 'umount /v/m; exit' TERM; while :; do sleep 0.1; done";
+    let mount_script = "until [ -f /v/ready ]; do sleep 0.1; done; mkdir /v/m; mount -t tmpfs none /v/m; \
+                        echo seen > /v/m/file; trap 'umount /v/m; exit' TERM; while :; do sleep 0.1; done";
     let read_script = "until [ -f /v/m/file ]; do sleep 0.1; done; cat /v/m/file; sleep 600";
-    // The last container lets the first one start: all containers see mounts that exist at their start.
+    // The first container mounts only after the last one has started, because every container sees the mounts that
+    // exist when it starts.
     let isolated_script =
         "touch /v/ready; until [ -d /v/m ]; do sleep 0.1; done; sleep 2; ls /v/m; echo nothing; sleep 600";
     ns.apply(&format!(

@@ -1,7 +1,7 @@
-//! Ethernet frames that announce the machine of an address: gratuitous ARP (RFC 5227) and unsolicited neighbour
+//! Ethernet frames that announce which machine has an address: gratuitous ARP (RFC 5227) and unsolicited neighbour
 //! advertisements (RFC 4861).
 //!
-//! The same frames are the nodes' heartbeats to each other. A network that lets an address move also lets these
+//! Nodes also use these frames as heartbeats. Any network that lets an address move between machines must let these
 //! frames pass, whatever else it filters.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,8 +14,8 @@ const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 /// Hardware type Ethernet, protocol type IPv4, and the lengths of their addresses.
 const ARP_HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
-/// The ARP operation of a gratuitous ARP frame. It also tells the other nodes whether the sender is connected to the
-/// cluster.
+/// The ARP operation of a gratuitous ARP frame. It also signals to the other nodes whether the sender is connected to
+/// the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ArpOperation {
     /// Sent while the node is connected to a server.
@@ -44,7 +44,7 @@ impl GratuitousArp {
             .concat()
     }
 
-    /// Reads a frame. Returns None if it is not a gratuitous ARP announcement.
+    /// Parses a frame. Returns None if it is not a gratuitous ARP announcement.
     pub(crate) fn parse(frame: &[u8]) -> Option<Self> {
         let rest = frame.get(12..)?.strip_prefix(&ETHERTYPE_ARP)?.strip_prefix(&ARP_HEADER)?;
         let operation = match rest.get(..2)? {
@@ -69,7 +69,7 @@ pub(crate) fn announcement_frame(address: IpAddr, mac: Mac) -> Vec<u8> {
 fn neighbour_advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
     let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).octets();
     let ip = address.octets();
-    // The override flag replaces known entries. The option is the target link-layer address.
+    // The override flag replaces existing neighbour cache entries. The option is the target link-layer address.
     let mut message = [&[136, 0, 0, 0, 0x20, 0, 0, 0][..], &ip, &[2, 1], &mac].concat();
     let length = u8::try_from(message.len()).unwrap_or_default();
     let sum = checksum(&[&ip[..], &all_nodes, &[0, 0, 0, length, 0, 0, 0, 58], &message].concat());
@@ -107,7 +107,7 @@ mod tests {
         let mut request =
             GratuitousArp { address: [192, 0, 2, 7].into(), mac: MAC, operation: ArpOperation::Request }.encode();
         request[41] = 8;
-        assert_eq!(GratuitousArp::parse(&request), None, "a request for another address is no announcement");
+        assert_eq!(GratuitousArp::parse(&request), None, "a request for another address is not an announcement");
         let probe = GratuitousArp { address: Ipv4Addr::UNSPECIFIED, mac: MAC, operation: ArpOperation::Request };
         assert_eq!(GratuitousArp::parse(&probe.encode()), None);
         assert_eq!(GratuitousArp::parse(&[]), None);

@@ -1,9 +1,10 @@
-//! Announces the load balancers' addresses from pools. One node at a time answers for each address (`ownership`).
+//! Announces the load balancer addresses that were allocated from pools. One node at a time answers ARP requests for
+//! each address; see the `ownership` module.
 //!
-//! The nodes decide among themselves. Each sends a heartbeat twice a second on the link that also carries the ARP
-//! requests for the addresses. After two seconds of silence, a node loses its addresses to the next one. No server is
-//! involved, so this also works if the cluster's only server fails together with the node. Two owners for a moment do
-//! no harm; having none must not happen.
+//! The nodes choose the owner among themselves. Each sends a heartbeat twice a second on the link that also carries the
+//! ARP requests for the addresses. After two seconds without a heartbeat, a node's addresses move to the next node. No
+//! server is involved, so this also works if the cluster's only server fails together with the node. An address may
+//! briefly have two owners, which is harmless, but it must never be left without an owner.
 
 mod frame;
 mod ownership;
@@ -30,12 +31,13 @@ use tokio::time::{Instant, MissedTickBehavior};
 /// A node is considered lost after this time without a heartbeat. A new node listens for this long before it takes an
 /// address.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node without a server for this long reports itself as disconnected. A single server's failure is over sooner.
+/// A node that reaches no server for this long reports itself as disconnected. Failover from one server to another
+/// takes less time.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The wait before a failed link is tried again.
+/// The delay before announcing is retried after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Takes part in announcing the addresses.
+/// Announces the load balancer addresses that this node owns.
 pub(crate) struct Announcer {
     address: Ipv4Addr,
     api: Arc<dyn ClusterConnection>,
@@ -50,7 +52,7 @@ pub(crate) struct Announcer {
 struct Neighbours(HashMap<Ipv4Addr, (Instant, Connectivity)>);
 
 impl Neighbours {
-    /// Records a heartbeat. Returns true if the node had not been heard for [`NODE_TIMEOUT`].
+    /// Records a heartbeat. Returns true if it is the first from that node within [`NODE_TIMEOUT`].
     fn observe(&mut self, heartbeat: GratuitousArp, now: Instant) -> bool {
         let connectivity = if heartbeat.operation == ArpOperation::Request {
             Connectivity::Connected
@@ -67,7 +69,7 @@ impl Neighbours {
 }
 
 impl Announcer {
-    /// Creates the announcer of the node with this address, on the link that has it.
+    /// Creates the announcer for the node at `address`. It uses the link that has this address.
     pub(crate) async fn new(
         address: Ipv4Addr,
         api: Arc<dyn ClusterConnection>,
@@ -87,7 +89,7 @@ impl Announcer {
         Self { address, api, slices, cluster, deltas }
     }
 
-    /// Announces while there are addresses. Otherwise it neither sends nor listens.
+    /// Runs the announcer. While there are no addresses to announce, it neither sends nor receives frames.
     pub(crate) async fn run(mut self) {
         loop {
             if let Err(e) = self.announce().await {
@@ -99,7 +101,7 @@ impl Announcer {
         }
     }
 
-    /// Waits for a change that concerns the addresses. Returns None when the informers have ended.
+    /// Waits for a change that affects the addresses. Returns None when the informers have stopped.
     async fn wait_for_change(&mut self) -> Option<()> {
         let [services, nodes, slices] = &mut self.deltas;
         let cluster = &mut self.cluster;
@@ -113,7 +115,7 @@ impl Announcer {
         Some(())
     }
 
-    /// Returns the addresses in the networks of the node's link.
+    /// Returns the load balancer addresses that lie in the subnets of the node's link.
     async fn local_addresses(&self, virtual_ips: &VirtualIps) -> io::Result<Vec<AnnouncedAddress>> {
         let networks = virtual_ips.networks().await?;
         let mut addresses = self.cluster.addresses(&self.slices.store());
@@ -143,8 +145,8 @@ impl Announcer {
                         let must_reannounce = match addresses.iter().any(|a| a.ip == announced_ip) {
                             // Two nodes have the address. The one that keeps it must announce it last.
                             true => virtual_ips.contains(announced_ip),
-                            // A node that has not been heard may not have heard this one either, and may have taken
-                            // its addresses.
+                            // A node whose heartbeats were missing may also have missed ours, and may have taken over
+                            // this node's addresses.
                             false => neighbours.observe(arp, Instant::now()),
                         };
                         if must_reannounce {
@@ -161,19 +163,32 @@ impl Announcer {
                     if self.api.is_connected() {
                         last_connected = now;
                     }
-                    let own_state = if now - last_connected < SERVER_TIMEOUT { Connectivity::Connected } else { Connectivity::Disconnected };
-                    let connectivity_of = |a| if a == self.address { Some(own_state) } else { neighbours.connectivity(a, now) };
-                    let owned = addresses.iter().filter(|a| a.owner(connectivity_of) == Some(self.address)).map(|a| a.ip);
+                    let own_state = if now - last_connected < SERVER_TIMEOUT {
+                        Connectivity::Connected
+                    } else {
+                        Connectivity::Disconnected
+                    };
+                    let connectivity_of =
+                        |a| if a == self.address { Some(own_state) } else { neighbours.connectivity(a, now) };
+                    let owned =
+                        addresses.iter().filter(|a| a.owner(connectivity_of) == Some(self.address)).map(|a| a.ip);
                     let has_listened = now - started_at >= NODE_TIMEOUT;
-                    let desired: BTreeSet<IpAddr> = owned.filter(|a| has_listened || already_assigned.contains(a)).collect();
+                    let desired: BTreeSet<IpAddr> =
+                        owned.filter(|a| has_listened || already_assigned.contains(a)).collect();
                     virtual_ips.set_addresses(&desired).await?;
                     if addresses.is_empty() {
                         return Ok(());
                     }
-                    // A node sends no heartbeats before it can take the addresses that the others would leave to it.
+                    // Send no heartbeats until this node is ready to take addresses, because the other nodes would then
+                    // leave addresses to it.
                     if has_listened || !already_assigned.is_empty() {
-                        let operation = if own_state == Connectivity::Connected { ArpOperation::Request } else { ArpOperation::Reply };
-                        virtual_ips.send(&GratuitousArp { address: self.address, mac: virtual_ips.link().mac, operation: operation }.encode())?;
+                        let operation = if own_state == Connectivity::Connected {
+                            ArpOperation::Request
+                        } else {
+                            ArpOperation::Reply
+                        };
+                        let heartbeat = GratuitousArp { address: self.address, mac: virtual_ips.link().mac, operation };
+                        virtual_ips.send(&heartbeat.encode())?;
                     }
                 }
             }

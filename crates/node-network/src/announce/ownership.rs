@@ -11,10 +11,10 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The label of nodes that load balancers must not use.
+/// The label that excludes a node from load balancers.
 const EXCLUDE_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// The relevant state of the cluster.
+/// The Services and nodes that determine which node owns each address.
 #[derive(Debug, Default)]
 pub(super) struct ClusterState {
     /// The Services with addresses that nodes must announce.
@@ -72,7 +72,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Applies a change of an EndpointSlice. It matters only for Services that are served by the nodes of their pods.
+    /// Applies a change of an EndpointSlice. It matters only for Services with `externalTrafficPolicy: Local`.
     pub(super) fn apply_slice(&mut self, object: &Object) -> Result<(), serde_json::Error> {
         let service =
             object.metadata.label(SERVICE_NAME_LABEL).map(|name| format!("{}/{name}", object.metadata.namespace));
@@ -108,8 +108,8 @@ impl ClusterState {
         nodes.into_iter().map(|(ip, names)| self.rank_nodes(ip, names)).collect()
     }
 
-    /// Sorts ready nodes first, then by a hash of address and node. This spreads the addresses over the nodes, and
-    /// only the addresses of a node that joins or leaves move.
+    /// Sorts ready nodes first, then by a hash of address and node. This spreads the addresses over the nodes, and when
+    /// a node joins or leaves, only that node's addresses move.
     fn rank_nodes(&self, ip: IpAddr, names: BTreeSet<&str>) -> AnnouncedAddress {
         let mut nodes: Vec<(bool, Vec<u8>, Node)> = Vec::new();
         for name in names {
@@ -123,8 +123,8 @@ impl ClusterState {
 }
 
 impl AnnouncedAddress {
-    /// Returns the node that must answer. A connected node takes precedence over a disconnected one, which may have
-    /// missed changes.
+    /// Returns the node that must answer for the address. A connected node takes precedence over a disconnected one,
+    /// which may have missed changes.
     pub(super) fn owner(&self, connectivity_of: impl Fn(Ipv4Addr) -> Option<Connectivity>) -> Option<Ipv4Addr> {
         let alive = self.nodes.iter().filter_map(|n| Some(((!n.ready, connectivity_of(n.address)?), n.address)));
         // `min_by_key` returns the first of equal elements.

@@ -27,14 +27,14 @@ impl AsRawFd for PacketSocket {
     }
 }
 
-/// Opens a socket on the link for frames of one protocol. Protocol 0 only sends.
+/// Opens a socket on the link for frames of one protocol. With protocol 0, the socket can only send.
 fn open_socket(link: &Link, protocol: i32) -> io::Result<Socket> {
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(protocol)))?;
     socket.set_nonblocking(true)?;
     let address =
         getifaddrs()?.filter(|i| i.interface_name == link.name).find_map(|i| i.address?.as_link_addr().copied());
     let address =
-        address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{} is no link", link.name)))?;
+        address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("link {} not found", link.name)))?;
     bind(socket.as_raw_fd(), &address)?;
     Ok(socket)
 }

@@ -1,4 +1,5 @@
-//! Nodes on one link, each in a network namespace, and a client that connects to a load balancer's address.
+//! Tests the announcer with several nodes on one link, each in a network namespace, and a client that connects to a
+//! load balancer's address.
 
 use super::*;
 use crate::net::netns;
@@ -93,7 +94,7 @@ fn start(
     (stop, std::thread::spawn(move || netns::run_in_async(&path, move || run_node(name, api, signal))))
 }
 
-/// Returns the node that answers at the address, as a client sees it. Waits until it is not `excluded`.
+/// Returns the node that answers at the address, as a client sees it. Waits until a node other than `excluded` answers.
 fn answering_node(network: &TestNetwork, excluded: &str) -> String {
     let connect = || {
         let address: SocketAddr = format!("{ADDRESS}:80").parse().map_err(io::Error::other)?;
@@ -120,8 +121,8 @@ fn holders(network: &TestNetwork) -> Vec<&'static str> {
     NODES.iter().filter(has_address).copied().collect()
 }
 
-/// Waits until one node alone has had the address for longer than the nodes need to notice each other. At first, each
-/// node takes itself for the only one.
+/// Waits until exactly one node has had the address for longer than the nodes need to detect each other. At first, each
+/// node assumes that it is alone.
 fn wait_for_single_owner(network: &TestNetwork) -> &'static str {
     let (deadline, mut last_change) = (Instant::now() + Duration::from_secs(30), (holders(network), Instant::now()));
     loop {

@@ -1,5 +1,5 @@
-//! Additional addresses that this machine answers for. The kernel answers ARP requests for them, and removes them
-//! soon after the last call of [`VirtualIps::set_addresses`].
+//! Virtual IPs: additional addresses of this machine. The kernel answers ARP requests for them, and removes them soon
+//! after the last call to [`VirtualIps::set_addresses`].
 
 use super::frame::announcement_frame;
 use super::packet_socket::PacketSender;
@@ -10,14 +10,14 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The interval for calls of [`VirtualIps::set_addresses`].
+/// How often [`VirtualIps::set_addresses`] must be called.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// The lifetime of an address in seconds. The kernel counts whole seconds, so it may end up to one second earlier.
 const VALID_LIFETIME: u32 = 3;
-/// The number of refreshes that announce a new address. Frames get lost, and switches and neighbours must learn the
-/// address.
+/// A new address is announced on this many consecutive refreshes, because frames can get lost before switches and
+/// neighbours have learned the address.
 const INITIAL_ANNOUNCEMENTS: u32 = 6;
-/// Later, an address is announced once in this many refreshes.
+/// After that, an address is announced once in this many refreshes.
 const ANNOUNCEMENT_PERIOD: u32 = 10;
 
 /// The additional addresses on the link that has the machine's own address.
@@ -26,12 +26,12 @@ pub struct VirtualIps {
     links: Links,
     link: Link,
     sender: PacketSender,
-    /// The number of refreshes by address.
+    /// How many times each address has been refreshed.
     refreshes: BTreeMap<IpAddr, u32>,
 }
 
 impl VirtualIps {
-    /// Opens the link that has the address `primary_address`, without additional addresses.
+    /// Opens the link that has the address `primary_address`. No virtual IPs are added yet.
     ///
     /// # Errors
     /// When there is no such link, or the process lacks the privileges.
@@ -95,7 +95,7 @@ impl VirtualIps {
         Ok(networks)
     }
 
-    /// Returns those of the addresses that the link has already from an earlier run.
+    /// Returns the `candidates` that are still assigned to the link from an earlier run.
     pub(super) async fn already_assigned(&self, candidates: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<IpAddr>> {
         let present = self.links.addresses(self.link.index).await?;
         Ok(present.iter().map(IpNet::addr).filter(|a| candidates.contains(a)).collect())

@@ -15,7 +15,8 @@ pub const BRIDGE: &str = "kybern0";
 /// The prefix of the host ends of pods' veth pairs.
 pub const HOST_LINK_PREFIX: &str = "ky";
 
-/// Returns the name of the host end of an owner's veth pair. It is derived from the owner's id, so that DEL finds it.
+/// Returns the name of the host end of an owner's veth pair. It is derived from the owner's ID, so that DEL can find
+/// the link.
 pub(super) fn host_link(owner: &str) -> String {
     format!("{HOST_LINK_PREFIX}{}", hex::encode(&Sha256::digest(owner.as_bytes())[..5]))
 }
@@ -27,7 +28,7 @@ pub const VERSIONS: &[&str] = &["0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct NetConf {
-    /// The version of the specification for the result.
+    /// The version of the CNI specification that the result must follow.
     pub cni_version: String,
     /// The name of the network.
     #[serde(default)]
@@ -35,7 +36,7 @@ pub struct NetConf {
     /// The plugin's type: `kybern`.
     #[serde(rename = "type")]
     pub plugin: String,
-    /// The node's podCIDR. Its first address is the bridge's.
+    /// The node's podCIDR. The bridge has its first address.
     #[serde(rename = "podCIDR", default = "unset_cidr")]
     pub pod_cidr: Ipv4Net,
     /// The node's IPv6 podCIDR in a dual-stack cluster. Both addresses of a pod have the same offset.
@@ -44,7 +45,7 @@ pub struct NetConf {
     /// The MTU of pod links in bytes. 0 means 1500.
     #[serde(default)]
     pub mtu: u32,
-    /// The directory of the allocated addresses.
+    /// The directory in which address allocations are stored.
     #[serde(default)]
     pub data_dir: PathBuf,
     /// The runtime's settings for this pod.
@@ -60,9 +61,9 @@ pub struct RuntimeConfig {
     pub bandwidth: Bandwidth,
 }
 
-/// Limits in bits per second. 0 means unlimited. The bursts that runtimes also send are ignored: they are half a
-/// gigabyte, which would leave most connections unlimited. CNI's conventions begin the names with lower case,
-/// containerd with upper case.
+/// Limits in bits per second. 0 means unlimited. The burst sizes that runtimes also send are ignored: they are half a
+/// gigabyte, which would leave most connections unlimited. The field names start with a lower-case letter in the CNI
+/// conventions, but containerd capitalises them.
 #[derive(Debug, Clone, Copy, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Bandwidth {
@@ -90,7 +91,7 @@ impl NetConf {
     pub fn pod_cidrs(&self) -> ClusterCidrs {
         ClusterCidrs { v4: self.pod_cidr, v6: self.pod_cidr6 }
     }
-    /// Returns a pod's addresses of both families with their prefix lengths, by its IPv4 address.
+    /// Given a pod's IPv4 address, returns its addresses of both families with their prefix lengths.
     pub fn addresses(&self, address: Ipv4Addr) -> impl Iterator<Item = IpNet> + use<> {
         let (v4, v6) = (IpAddr::V4(address), paired_ipv6(self.pod_cidrs(), address).map(IpAddr::V6));
         let ranges = self.pod_cidrs().ranges();
@@ -107,9 +108,9 @@ impl NetConf {
     }
 }
 
-/// The plugin that containerd calls for the loopback link of each sandbox. The main plugin has set the link up
-/// already, and starting this program a second time would cost more than all of the pod's network. The field
-/// `version` of an address is for CNI before 1.0.0; later versions ignore it.
+/// The plugin that containerd calls for the loopback link of each sandbox. It is a script that only prints a result:
+/// the main plugin has already set the link up, and starting this program a second time would take longer than the rest
+/// of the pod's network setup. An address's `version` field is for CNI before 1.0.0; later versions ignore it.
 const LOOPBACK_PLUGIN: &[u8] = br#"#!/bin/sh
 case $CNI_COMMAND in
 ADD) echo '{"interfaces":[{"name":"lo","sandbox":"'"$CNI_NETNS"'"}],"ips":[{"version":"4","interface":0,"address":"127.0.0.1/8"}]}' ;;
@@ -129,7 +130,7 @@ pub struct PluginDirs {
     pub conf_dir: PathBuf,
 }
 
-/// Links this program as the plugin and writes the network's configuration, atomically.
+/// Installs a symlink to this program as the plugin, and writes the network configuration atomically.
 ///
 /// # Errors
 /// When a directory or file cannot be written.
@@ -162,7 +163,7 @@ fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 /// Returns the installed configuration.
 ///
 /// # Errors
-/// When there is none, or it cannot be read.
+/// When no configuration is installed, or it cannot be read.
 pub fn read_installed(paths: &PluginDirs) -> io::Result<NetConf> {
     #[derive(Deserialize)]
     struct List {
@@ -185,7 +186,7 @@ mod tests {
             "cniVersion": "1.0.0", "type": "kybern", "podCIDR": "10.42.9.0/24", "dataDir": dir.path(),
         }))
         .unwrap();
-        // The second time replaces the installed plugin.
+        // The second call replaces the installed plugin.
         for _ in 0..2 {
             install(&paths, Path::new("/bin/true"), &conf).unwrap();
         }

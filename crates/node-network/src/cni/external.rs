@@ -12,8 +12,8 @@ const DEFAULT_DIRS: [&str; 2] = ["/etc/cni/net.d", "/opt/cni/bin"];
 /// Runtimes use the first configuration in alphabetical order.
 const CONFIG_FILE: &str = "00-kybern.conflist";
 
-/// Copies the pod network's plugins and configuration from the agent's directories to the default ones, where the
-/// runtime finds them. Does so whenever the network becomes ready.
+/// Whenever the pod network becomes ready, copies its plugins and configuration from the agent's directories to the
+/// default directories, where the runtime finds them.
 pub async fn publish_network(agent_dirs: PluginDirs, mut ready: watch::Receiver<bool>) {
     let [conf_dir, bin_dir] = DEFAULT_DIRS.map(Into::into);
     let runtime = PluginDirs { conf_dir, bin_dir };
@@ -29,7 +29,7 @@ pub async fn publish_network(agent_dirs: PluginDirs, mut ready: watch::Receiver<
     }
 }
 
-/// Removes the files that the agent has installed there. Plugins of other programs stay.
+/// Removes the files that the agent installed in the default directories. Plugins of other programs are kept.
 ///
 /// # Errors
 /// Fails if a file cannot be removed.
@@ -120,7 +120,7 @@ mod tests {
         fs::create_dir_all(&runtime.bin_dir).unwrap();
         fs::write(runtime.bin_dir.join("loopback"), "the distribution's").unwrap();
         fs::write(runtime.conf_dir.join("10-other.conflist"), "{}").unwrap();
-        // The second time is an upgrade that has moved the program.
+        // The second iteration simulates an upgrade that has moved the program.
         for program in ["/bin/true", "/bin/false"] {
             fs::remove_file(agent_dirs.bin_dir.join("kybern")).unwrap();
             symlink(program, agent_dirs.bin_dir.join("kybern")).unwrap();
@@ -132,7 +132,7 @@ mod tests {
         found.sort();
         let first = fs::read_to_string(&found[0]).unwrap();
         assert!(first.contains("kybern") && found.len() == 2, "runtimes use the first one: {found:?}");
-        // Again, also when nothing is left to remove.
+        // The second iteration has nothing left to remove, and must also succeed.
         for _ in 0..2 {
             remove_network_config(&agent_dirs, &runtime).unwrap();
             let remaining: Vec<_> =

@@ -1,6 +1,6 @@
-//! Host-local address management. Each address in use has a file that names its owner and pod; a lock protects them.
-//! The files survive restarts. Allocation continues after the last address, so a released address is not reused at
-//! once.
+//! Host-local address management. Each address in use has a file that names its owner and pod; a lock protects these
+//! files, and they survive restarts. Allocation continues after the last allocated address, so a released address is
+//! not reused immediately.
 
 use super::config::host_link;
 use ipnet::Ipv4Net;
@@ -37,8 +37,8 @@ impl AddressStore {
         Ok(Self { dir, network, _lock: lock })
     }
 
-    /// Returns the owner's address: the one that it has, or the next free one. `pod` is the pod's `namespace/name`,
-    /// for [`allocations`].
+    /// Returns the owner's existing address, or allocates the next free one. `pod` is the pod's `namespace/name`, which
+    /// [`allocations`] reports.
     ///
     /// # Errors
     /// Returns `QuotaExceeded` when all addresses are in use, or a write error.
@@ -104,7 +104,7 @@ pub fn store_dir(dir: &Path) -> PathBuf {
 /// The owner of an address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Allocation {
-    /// The container id and the interface's name. Empty if the address's file is empty.
+    /// The container ID and the interface name. Empty if the address file is empty.
     pub owner: String,
     /// The pod's `namespace/name`.
     pub pod: String,
@@ -139,7 +139,7 @@ pub fn allocations(directory: &Path) -> io::Result<BTreeMap<Ipv4Addr, Allocation
     Ok(found)
 }
 
-/// Writes a lost address file again. Returns false if the address has another owner by now.
+/// Recreates a lost address file. Returns false if the address has been allocated again in the meantime.
 ///
 /// # Errors
 /// When the file cannot be written.
@@ -155,13 +155,13 @@ fn write_allocation(directory: &Path, address: Ipv4Addr, owner: &str, pod: &str)
     let mut file = File::options().write(true).create_new(true).open(&path)?;
     let written = io::Write::write_all(&mut file, format!("{owner}\n{pod}").as_bytes());
     if written.is_err() {
-        // On a full disk, every attempt would use up another address.
+        // Otherwise, on a full disk, every attempt would use up another address.
         let _ = std::fs::remove_file(&path);
     }
     written
 }
 
-/// Returns the owner (two lines) and the pod in a file.
+/// Splits the content of an address file into the owner (the first two lines) and the pod.
 fn parse_allocation(text: &str) -> (&str, &str) {
     let first = text.find('\n').map_or(text.len(), |at| at + 1);
     let end = text[first..].find('\n').map_or(text.len(), |at| first + at);

@@ -23,7 +23,7 @@ mod error_code {
     pub(super) const CHECK_FAILED: u32 = 100;
 }
 
-/// The name of the interface in a namespace given to [`attach`].
+/// The name of the interface that [`attach`] creates in a namespace.
 const ATTACHED_INTERFACE: &str = "eth0";
 
 /// An error result of the plugin.
@@ -45,13 +45,13 @@ impl From<io::Error> for CniError {
     }
 }
 
-/// The parameters in the environment of commands for one container.
+/// The environment variables of the commands that act on one container.
 #[derive(Debug)]
 struct CmdArgs {
     container: String,
     netns: Option<PathBuf>,
     interface: String,
-    /// The pod's `namespace/name`, which Kubernetes' runtimes pass. Empty for others.
+    /// The pod's `namespace/name`, which Kubernetes runtimes pass in `CNI_ARGS`. Empty with other runtimes.
     pod: String,
 }
 
@@ -109,7 +109,7 @@ pub fn run(command: &str) -> u8 {
     let result = read.map_err(CniError::from).and_then(|_| dispatch(command, &text, var));
     let failed = result.is_err();
     let result = result.unwrap_or_else(|f| json!({ "cniVersion": version(&text), "code": f.code, "msg": f.message }));
-    // A runtime that has not received the result must not take the command for a success.
+    // If the result cannot be written, the runtime must see the command as failed.
     if !result.is_null() && writeln!(io::stdout(), "{result}").is_err() {
         return 1;
     }
@@ -210,7 +210,7 @@ fn attach_sandbox(conf: &NetConf, args: &CmdArgs) -> Result<(Ipv4Addr, [u8; 6]),
     }
 }
 
-/// Attaches a network namespace that no runtime knows, as if it were a pod's. An existing link is replaced.
+/// Attaches a network namespace that no runtime manages, as if it belonged to a pod. An existing link is replaced.
 ///
 /// # Errors
 /// When the link or the address cannot be set up.
@@ -220,7 +220,7 @@ pub fn attach(conf: &NetConf, container: &str, netns: &Path, pod: &str) -> io::R
     attach_sandbox(conf, &args).map(|(address, _)| address).map_err(|f| io::Error::other(f.message))
 }
 
-/// Removes the link and address of a container given to [`attach`].
+/// Removes the link and address that [`attach`] created for a container.
 ///
 /// # Errors
 /// When the link or the address cannot be removed.
@@ -228,7 +228,7 @@ pub fn detach(conf: &NetConf, container: &str) -> io::Result<()> {
     remove_attachment(conf, &owner(container, ATTACHED_INTERFACE))
 }
 
-/// Removes the link and address of an owner, which is [`ipam::Allocation::owner`].
+/// Removes the link and address of `owner`, which has the format of [`ipam::Allocation::owner`].
 ///
 /// # Errors
 /// When the link or the address cannot be removed.

@@ -1,5 +1,5 @@
-//! The overlay between nodes: one VXLAN device whose entries are derived from the Nodes, without learning or
-//! flooding. Nodes on one link may use plain routes instead (`host-gw`).
+//! The overlay between nodes: one VXLAN device whose entries are derived from the Nodes, without learning or flooding.
+//! Nodes that share a link may use plain routes instead (`host-gw`).
 
 use crate::net::link::{Link, Links, VxlanConfig, destination};
 use crate::net::route_monitor::{RouteEvent, RouteMonitor};
@@ -22,7 +22,7 @@ const VNI: u32 = 1;
 pub const PORT: u16 = 8472;
 /// The size of the outer headers (IPv4, UDP, VXLAN, Ethernet) in bytes.
 const OVERHEAD: u32 = 50;
-/// The wait before failed routes are retried.
+/// The delay before failed route changes are retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The backend that carries pod traffic between nodes.
@@ -95,16 +95,15 @@ impl PeerNode {
         self.pods.v4.network()
     }
 
-    /// Returns the IPv6 gateway to the node's pods, for both backends: a link-local address derived from the node's
-    /// IPv4 address. So a node needs no IPv6 address of its own.
+    /// Returns the IPv6 gateway to the node's pods, for both backends. It is a link-local address derived from the
+    /// node's IPv4 address, so nodes do not need a configured IPv6 address.
     fn link_address(&self) -> Ipv6Addr {
         let [a, b, c, d] = self.address.octets().map(u16::from);
         Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0x6b, a << 8 | b, c << 8 | d)
     }
 
     fn overlaps(&self, other: &Self) -> bool {
-        let mut pairs =
-            self.pods.ranges().flat_map(|this_node| other.pods.ranges().map(move |theirs| (this_node, theirs)));
+        let mut pairs = self.pods.ranges().flat_map(|a| other.pods.ranges().map(move |b| (a, b)));
         pairs.any(|(a, b)| a.contains(&b) || b.contains(&a))
     }
 }
@@ -117,7 +116,7 @@ pub struct Overlay {
     backend: Backend,
     this_node: PeerNode,
     device: Link,
-    /// The nodes with routes, which may be incomplete.
+    /// The nodes to which routes have been added, possibly only in part.
     peers: BTreeMap<String, PeerNode>,
     /// The pending changes: routes that could not be added or removed, and routes that may have been lost.
     pending: BTreeMap<String, Option<PeerNode>>,
@@ -125,8 +124,8 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Creates the device of the node `this_node`. An earlier agent's device is kept if it matches. Its routes lead to the
-    /// other nodes' pods until a server reports which nodes exist (see [`Overlay::remove_stale_routes`]).
+    /// Creates the overlay device of this node. A device from an earlier run of the agent is kept if it matches, and
+    /// its routes stay in use until a server reports which nodes exist (see [`Overlay::remove_stale_routes`]).
     ///
     /// # Errors
     /// When no link has the node's address, or on a netlink failure.
@@ -176,13 +175,13 @@ impl Overlay {
         Ok(())
     }
 
-    /// Returns the MTU of pod links in bytes, for a link with the MTU `underlay_mtu`.
+    /// Returns the MTU of pod links in bytes, given the MTU of the node's link.
     pub fn pod_mtu(underlay_mtu: u32, backend: Backend) -> u32 {
         if backend == Backend::Vxlan { underlay_mtu.saturating_sub(OVERHEAD) } else { underlay_mtu }
     }
 
-    /// Updates or removes a node. [`Overlay::repair`] retries failed changes. A node with an overlapping podCIDR is
-    /// refused while the other one exists.
+    /// Updates or removes a node. [`Overlay::repair`] retries failed changes. A node whose podCIDR overlaps that of
+    /// another node is rejected as long as the other node exists.
     ///
     /// # Errors
     /// Returns `InvalidInput` for an overlap (the node stays unreachable), or a netlink failure.
@@ -209,8 +208,8 @@ impl Overlay {
         Ok(())
     }
 
-    /// Removes the routes to nodes that were deleted while no agent ran. `nodes` are the cluster's nodes. With
-    /// `host-gw`, routes may belong to other programs, so they stay.
+    /// Removes the routes to nodes that were deleted while the agent was not running. `nodes` lists all nodes of the
+    /// cluster. With `host-gw`, routes may belong to other programs, so none are removed.
     ///
     /// # Errors
     /// On a netlink failure.
@@ -295,7 +294,7 @@ impl Overlay {
     /// Applies the pending changes as far as possible.
     ///
     /// # Errors
-    /// When the device is lost. Then the overlay must be started again.
+    /// When the device no longer exists. The overlay must then be started again.
     pub async fn repair(&mut self) -> io::Result<()> {
         if self.links.get(&self.device.name).await?.index != self.device.index {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the overlay's device was replaced by another link"));

@@ -1,4 +1,4 @@
-//! A cache of other servers' answers. An answer is kept for its TTL, and for at most 30 seconds.
+//! A cache of the upstream servers' answers. An answer is kept for its TTL, but for at most 30 seconds.
 
 use super::forward::{DnsReply, Question, Upstream};
 use hickory_proto::op::ResponseCode;
@@ -8,12 +8,13 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The TTL limit of CoreDNS in Kubernetes clusters. An outside change may go unnoticed for this long.
+/// The TTL limit of CoreDNS in Kubernetes clusters. A change to an external name may go unnoticed for this long.
 const MAX_TTL: Duration = Duration::from_secs(30);
-/// The number of answers in a generation. There are two.
+/// The maximum number of answers in each of the cache's two generations.
 const GENERATION_SIZE: usize = 4096;
 
-/// The servers and the question. A stub domain with new servers therefore never gets an answer of the old ones.
+/// The upstream servers and the question. If the servers of a stub domain change, answers from the old servers
+/// therefore no longer match.
 pub(super) type CacheKey = (Upstream, Question);
 
 #[derive(Debug)]
@@ -23,8 +24,8 @@ struct CacheEntry {
     expires_at: Instant,
 }
 
-/// Drops the older of two generations when the younger one is full or as old as an answer can get. So the size is
-/// bounded, and no scan for expired answers is needed.
+/// Two generations of entries. The old generation is dropped when the young one is full or has reached `MAX_TTL`. This
+/// bounds the size without a scan for expired answers.
 #[derive(Debug)]
 struct Generations {
     young: HashMap<CacheKey, CacheEntry>,
@@ -130,11 +131,7 @@ mod tests {
             ("not cacheable", reply_with_ttl(0), 0),
             ("no such name", negative_reply(ResponseCode::NXDomain, soa(60, 20)), 20),
             ("nothing of this type", negative_reply(ResponseCode::NoError, soa(15, 20)), 15),
-            (
-                "an alias of nothing",
-                DnsReply { answers: vec![alias], authorities: soa(60, 20), ..DnsReply::default() },
-                7,
-            ),
+            ("a dangling alias", DnsReply { answers: vec![alias], authorities: soa(60, 20), ..DnsReply::default() }, 7),
             ("no SOA record", negative_reply(ResponseCode::NXDomain, Vec::new()), 0),
             ("a failure", negative_reply(ResponseCode::ServFail, soa(60, 20)), 0),
             ("truncated", DnsReply { truncated: true, ..reply_with_ttl(60) }, 0),

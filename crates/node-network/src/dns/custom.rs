@@ -31,10 +31,10 @@ const IGNORED_PLUGINS: [&str; 12] = [
     "bufsize",
     "lameduck",
 ];
-/// Options of `hosts`. Names that are not listed always continue as with `fallthrough`.
+/// Options of the `hosts` plugin, which are ignored. Names that are not listed always fall through.
 const HOSTS_OPTIONS: [&str; 4] = ["fallthrough", "ttl", "reload", "no_reverse"];
 
-/// A line and the lines in its braces.
+/// A line of a Corefile, with the nested lines between its braces.
 #[derive(Debug, PartialEq, Eq)]
 struct Directive<'a> {
     args: Vec<&'a str>,
@@ -42,7 +42,7 @@ struct Directive<'a> {
 }
 
 impl CustomConfig {
-    /// Parses the ConfigMap's data. Returns the problems, too; faulty parts are ignored.
+    /// Parses the ConfigMap's data. Invalid parts are skipped, and a message for each is returned.
     pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut custom, mut problems) = (Self::default(), Vec::new());
         for (key, text) in data {
@@ -67,7 +67,7 @@ impl CustomConfig {
         self.names.get(&address)
     }
 
-    /// Returns the servers for a name: those of the longest zone that contains it.
+    /// Returns the servers of the longest zone that contains the name.
     pub fn upstream(&self, name: &str) -> Option<&Upstream> {
         let mut zone = name;
         loop {
@@ -113,7 +113,7 @@ impl CustomConfig {
         }
         let from = normalize_zone(from);
         for zone in zones {
-            // If both are zones, `from` is the one below.
+            // If `forward` names a zone, it is a subdomain of the block's zone.
             let domain = if from.is_empty() { zone } else { &from };
             self.stub_domains.insert(domain.clone(), Upstream::new(servers.clone()));
         }
@@ -186,7 +186,7 @@ fn parse_directives(text: &str) -> Result<Vec<Directive<'_>>, String> {
     }
 }
 
-/// Moves the innermost open line into its parent.
+/// Pops the innermost directive from the stack and adds it to its parent's block.
 fn close_block(stack: &mut Vec<Directive<'_>>) {
     if let Some(line) = stack.pop()
         && let Some(outer) = stack.last_mut()

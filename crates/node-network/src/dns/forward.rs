@@ -1,4 +1,4 @@
-//! Forwards questions for names outside the cluster to the upstream servers.
+//! Forwards queries for names outside the cluster to the upstream servers.
 
 use hickory_proto::op::{DEFAULT_MAX_PAYLOAD_LEN, Edns, Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::Record;
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 /// The time limit for a server's answer. After that, the next server is tried.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The relevant parts of a question. Clients with equal questions get the same answer.
+/// The parts of a query that determine the answer. Clients with equal questions get the same answer.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Question {
     /// The name, type and class.
@@ -24,7 +24,8 @@ pub(super) struct Question {
 }
 
 impl Question {
-    /// Returns the query message with an id of its own. Clients choose their ids, but the answer is cached for all.
+    /// Builds the query message, with a new ID. The client's ID is not used, because the answer is cached for all
+    /// clients.
     fn message(&self) -> Message {
         let mut message = Message::query();
         message.metadata.recursion_desired = true;
@@ -66,8 +67,8 @@ impl From<Message> for DnsReply {
     }
 }
 
-/// The servers for names outside the cluster, in the order in which they are tried. Without a server, such names are
-/// refused.
+/// The servers for names outside the cluster, in the order in which they are tried. If there are none, queries for such
+/// names get REFUSED.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Upstream {
     servers: Vec<SocketAddr>,
@@ -112,7 +113,7 @@ impl Upstream {
     }
 }
 
-/// Sends one query over UDP. Each query has its own socket and so its own source port.
+/// Sends one query over UDP. Each query uses a new socket, and therefore a new source port.
 async fn query_udp(server: SocketAddr, query: &Message) -> io::Result<Message> {
     let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;

@@ -26,10 +26,10 @@ use tokio_util::sync::CancellationToken;
 const TTL: u32 = 5;
 /// The time after which an idle TCP connection is closed.
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest chain of ExternalNames that is followed. This also ends loops.
+/// The longest chain of ExternalName Services that is followed. The limit also breaks loops.
 const MAX_ALIASES: usize = 8;
 
-/// DNS cannot be served.
+/// An error that prevents the DNS server from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
     /// The address is in use, or does not belong to this host.
@@ -80,7 +80,7 @@ impl DnsServer {
         }
     }
 
-    /// Returns the code and records for a name of the cluster. None if the name is outside.
+    /// Returns the response code and records for a cluster name or a static host. None if the name must be forwarded.
     fn lookup_cluster(&self, name: &Name, kind: RecordType) -> Option<(ResponseCode, Vec<Record>)> {
         let text = name.to_lowercase().to_ascii();
         let query_type = match kind {
@@ -131,8 +131,8 @@ impl DnsServer {
         Some(Record::from_rdata(domain, TTL, RData::SOA(soa)))
     }
 
-    /// Resolves a question. For an ExternalName, the answer includes the target's addresses, because C libraries do
-    /// not query again.
+    /// Resolves a question. For an ExternalName Service, the answer includes the target's addresses, because libc
+    /// resolvers do not follow a CNAME with a second query.
     async fn resolve(&self, mut question: Question) -> DnsReply {
         let mut aliases = Vec::new();
         while let Some((code, answers)) = self.lookup_cluster(&question.query.name, question.query.query_type) {

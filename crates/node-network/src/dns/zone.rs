@@ -317,7 +317,8 @@ pub(super) mod tests {
             { "addresses": ["10.42.1.5"], "conditions": { "ready": true } },
             { "addresses": ["10.42.1.6"], "conditions": { "ready": false } } ] });
         z.apply_slice(EventType::Added, &object("db-x", &[(SERVICE_NAME_LABEL, "db")], &slice)).unwrap();
-        let ipv6_slice = json!({ "addressType": "IPv6", "ports": [{ "name": "http", "port": 8080, "protocol": "TCP" }], "endpoints": [
+        let ipv6_slice = json!({ "addressType": "IPv6",
+            "ports": [{ "name": "http", "port": 8080, "protocol": "TCP" }], "endpoints": [
             { "addresses": ["fd42::5"], "hostname": "db-0", "conditions": { "ready": true } } ] });
         z.apply_slice(EventType::Added, &object("db-y", &[(SERVICE_NAME_LABEL, "db")], &ipv6_slice)).unwrap();
         z

@@ -6,7 +6,7 @@ use kybern_api::net::IpFamily;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Match modules whose options are all supported here, or do not concern TCP and UDP.
+/// Match modules whose options are all supported here, or do not apply to TCP and UDP.
 const MODULES: [&str; 9] = ["tcp", "udp", "icmp", "icmp6", "conntrack", "state", "multiport", "addrtype", "comment"];
 
 /// Parses the table `filter` of a family.
@@ -91,7 +91,8 @@ fn parse_rule(words: &[String]) -> Option<Rule> {
 
 fn parse_target(name: &str) -> Verdict {
     match name {
-        // A program decides, such as an intrusion detection system. It is assumed to accept ordinary traffic.
+        // A queue leaves the verdict to a program such as an intrusion detection system, which is assumed to accept
+        // ordinary traffic.
         "ACCEPT" | "NFQUEUE" | "QUEUE" => Verdict::Accept,
         "DROP" | "REJECT" => Verdict::Drop,
         "RETURN" => Verdict::Return,

@@ -75,7 +75,8 @@ fn parse_rules<'a>(statements: impl Iterator<Item = &'a Value>, sets: &Sets<'_>)
 fn parse_verdict(kind: &str, body: &Value) -> Option<Verdict> {
     let target = || body["target"].as_str().map(str::to_owned);
     match kind {
-        // A program decides, such as an intrusion detection system. It is assumed to accept ordinary traffic.
+        // A queue leaves the verdict to a program such as an intrusion detection system, which is assumed to accept
+        // ordinary traffic.
         "accept" | "queue" => Some(Verdict::Accept),
         "drop" | "reject" => Some(Verdict::Drop),
         "xt" if body["type"] == "target" => match body["name"].as_str() {
@@ -104,7 +105,7 @@ fn parse_verdict_map(body: &Value, sets: &Sets<'_>, earlier_matches: &[Option<Ma
     all.unwrap_or_else(|| vec![Rule { matches: [earlier_matches, &[None]].concat(), verdict: Verdict::Accept }])
 }
 
-/// Adds a condition after the one that it implies: only TCP packets have a TCP port.
+/// Adds a condition, preceded by the condition that it implies. For example, a match on a TCP port implies TCP.
 fn add_condition(left: &Value, right: &Value, negated: bool, sets: &Sets<'_>, out: &mut Matches) {
     let (field, implied) = parse_field(left);
     out.extend(implied.map(|(field, word)| {

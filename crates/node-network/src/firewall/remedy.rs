@@ -1,4 +1,4 @@
-//! Returns the firewall that blocks a packet, and the command that makes it accept such packets.
+//! Names the firewall that blocks a packet, and suggests the command that makes it accept such packets.
 
 use super::rules::{PacketPath, Table};
 use crate::net::nft_family::NftFamily;
@@ -62,7 +62,7 @@ fn ufw_command(path: PacketPath, allow: &AllowRule) -> String {
     }
 }
 
-/// The zone `trusted` accepts everything.
+/// Returns the `firewall-cmd` command. A range without a port is added to the zone `trusted`, which accepts everything.
 fn firewalld_command(family: IpFamily, path: PacketPath, allow: &AllowRule) -> String {
     if path == PacketPath::Output {
         // Outgoing traffic is only blocked by a policy that the administrator has created.

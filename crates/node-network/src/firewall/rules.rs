@@ -7,7 +7,7 @@ use kybern_api::net::IpFamily;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The source port of all packets: an ephemeral one that no rule matches.
+/// The source port of all simulated packets: an ephemeral port that no rule matches.
 const SOURCE_PORT: u16 = 40_000;
 /// The kernel rejects rules with deeper jumps.
 const MAX_DEPTH: usize = 16;
@@ -42,7 +42,7 @@ pub(crate) struct Rule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Accept,
-    /// Drops the packet, with or without an error message.
+    /// Drops or rejects the packet.
     Drop,
     Return,
     Jump(String),
@@ -103,7 +103,7 @@ pub(crate) struct Packet<'a> {
     /// `tcp` or `udp`.
     pub(crate) protocol: &'static str,
     pub(crate) port: u16,
-    /// True if the destination replaced a Service's address.
+    /// True if the packet was sent to a Service, and its destination was rewritten by DNAT.
     pub(crate) translated: bool,
 }
 
@@ -124,10 +124,10 @@ struct Outcomes<'a> {
     passed: bool,
 }
 
-/// The evaluation of unsupported conditions.
+/// How unsupported conditions are evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unknown {
-    /// They may match or not. Only a certain verdict counts.
+    /// They may or may not match. A packet counts as blocked only if it is dropped either way.
     Undecided,
     /// They do not match.
     False,
@@ -217,7 +217,7 @@ impl Table {
 
     fn evaluate_chain(&self, chain: &str, packet: &Packet<'_>, unknown: Unknown, depth: usize) -> Outcomes<'_> {
         let mut outcomes = Outcomes::default();
-        // A target that is no chain is an action, such as logging.
+        // A target that is not a chain is an action, such as logging.
         let found = self.chains.get_key_value(chain).filter(|_| depth <= MAX_DEPTH);
         for rule in found.into_iter().flat_map(|(_, chain)| &chain.rules) {
             let applies = rule.applies_to(packet, unknown);

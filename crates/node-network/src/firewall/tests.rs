@@ -1,5 +1,5 @@
-//! Rules of real firewalls: the output of `iptables -S` and `nft -j list table` without counters, logging and empty
-//! chains.
+//! Tests with the rules of real firewalls: the output of `iptables -S` and `nft -j list table`, without counters,
+//! logging and empty chains.
 
 use super::*;
 use crate::cni::Backend;
@@ -157,7 +157,7 @@ fn only_required_traffic_is_reported() {
     let count = |node: RequiredTraffic| node.report_blocked(&[nftables(NFTABLES)]).len();
     let single_node = RequiredTraffic { peers: Vec::new(), api_port: None, ..node() };
     assert_eq!(count(single_node.clone()), 2);
-    // The set `lan` of these rules has this node's address, and `vmap` accepts port 22.
+    // In these rules, the set `lan` contains 10.0.0.12, and a `vmap` accepts port 22.
     assert_eq!(count(RequiredTraffic { peers: vec![[10, 0, 0, 12].into()], ..single_node.clone() }), 2);
     assert_eq!(
         count(RequiredTraffic { peers: vec![[10, 0, 0, 3].into()], backend: Backend::HostGw, ..single_node }),
@@ -174,7 +174,7 @@ fn only_required_traffic_is_reported() {
 
 #[test]
 fn an_unsupported_condition_does_not_count_as_blocking() {
-    let packet = |table: &Table, unknown| {
+    let is_blocked = |table: &Table, unknown| {
         let path = PacketPath::Input;
         let (source, destination) = ([10, 42, 1, 2].into(), [10, 43, 0, 10].into());
         let (input, output, protocol) = (BRIDGE, "", "udp");
@@ -192,7 +192,7 @@ fn an_unsupported_condition_does_not_count_as_blocking() {
     ] {
         let table = iptables(rules);
         assert_eq!(
-            (packet(&table, Unknown::Undecided), packet(&table, Unknown::False)),
+            (is_blocked(&table, Unknown::Undecided), is_blocked(&table, Unknown::False)),
             (certainly_blocked, blocked_without_match),
             "{rules}"
         );
@@ -249,7 +249,7 @@ fn rules_of_iptables_legacy_are_supported() {
     assert_eq!(outcome.unwrap(), (vec![true, true, true], true, true));
 }
 
-/// A fake iptables. The rules that it lists, and those that it was given, are in files beside it.
+/// A fake iptables. It lists the rules in the file `iptables.policy`, and records inserted rules in `iptables.rules`.
 const IPTABLES: &str = r#"#!/bin/sh
 [ "$1" = -w ] || exit 2
 verb=$2

@@ -8,11 +8,11 @@ use kybern_api::net::{ClusterCidrs, address_at};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// An example port. Only firewalls that block pods altogether are reported.
+/// An arbitrary port. Only firewalls that block all pod traffic are reported.
 const POD_PORT: (&str, u16) = ("tcp", 8080);
 const DNS_PORT: u16 = 53;
 
-/// The properties of a node that its traffic depends on.
+/// The properties of a node that determine which traffic it needs.
 #[derive(Debug, Clone)]
 pub(crate) struct RequiredTraffic {
     /// The podCIDRs of the cluster.
@@ -40,7 +40,7 @@ struct RequiredPacket<'a> {
     allow: AllowRule,
 }
 
-/// Returns the port of the API at this address, if one of the servers (`host:port`) has it.
+/// Returns the API's port if one of the servers (`host:port`) has this address.
 pub(crate) fn api_port(servers: &[String], address: IpAddr) -> Option<u16> {
     let mut servers = servers.iter().filter_map(|server| server.parse::<SocketAddr>().ok());
     servers.find(|server| server.ip() == address).map(|server| server.port())
@@ -53,7 +53,7 @@ impl RequiredTraffic {
         self.report(&self.required_packets(), tables)
     }
 
-    /// Reports it only if the other machines cannot reach the API on this one.
+    /// Like `report_blocked`, but checks only that the other machines can reach the API on this one.
     pub(crate) fn report_blocked_api(&self, tables: &[Table]) -> Vec<String> {
         let packets: Vec<_> = self.peers.iter().filter_map(|peer| self.api_packet(*peer)).collect();
         self.report(&packets, tables)
@@ -88,7 +88,7 @@ impl RequiredTraffic {
         pod_packets.chain(self.peers.iter().flat_map(|peer| self.peer_packets(*peer))).collect()
     }
 
-    /// Returns the packets that the pods in the node's range `node_cidr` need. `cluster_cidr` is the cluster's range.
+    /// Returns the packets that the pods in `node_cidr` need. `cluster_cidr` is the range of all pods.
     fn pod_packets(&self, node_cidr: IpNet, cluster_cidr: IpNet) -> Vec<RequiredPacket<'_>> {
         let [gateway, pod, other] = [1, 2, 3].map(|offset| address_at(node_cidr, offset));
         let allow = AllowRule { range: cluster_cidr, port: None };
@@ -148,7 +148,7 @@ impl RequiredTraffic {
     }
 }
 
-/// Returns the need of a packet between this node and `peer`.
+/// Wraps a packet between this node and `peer` as a required packet.
 fn peer_packet<'a>(client: &'static str, target: &str, peer: IpAddr, packet: Packet<'a>) -> RequiredPacket<'a> {
     let port = (packet.protocol, packet.port);
     let target = format!("{target} ({} port {})", port.0.to_uppercase(), port.1);

@@ -140,8 +140,8 @@ impl Links {
         ignore_errors(self.handle.link().add(LinkBridge::new(name).up().build()).execute().await, &[EEXIST])?;
         self.set_up(name).await?;
         let link = self.get(name).await?;
-        // Without an explicit MAC address, a bridge takes the lowest one of its ports whenever a port is added.
-        // Neighbours that know the old address would then lose it.
+        // Without an explicit MAC address, a bridge takes the lowest address of its ports whenever a port is added.
+        // Neighbours that have cached the old address could then no longer reach it.
         self.change_link(name, |b| b.address(link.mac.to_vec())).await?;
         Ok(link)
     }
@@ -278,7 +278,7 @@ impl Links {
         }
     }
 
-    /// Adds an address to a link. An IPv6 address is usable at once.
+    /// Adds an address to a link. An IPv6 address is usable immediately.
     ///
     /// # Errors
     /// On a netlink failure.

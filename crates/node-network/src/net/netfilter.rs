@@ -15,13 +15,13 @@ pub(crate) const DONE: u16 = 3;
 pub(crate) const REQUEST: u16 = 1;
 pub(crate) const ACK: u16 = 4;
 pub(crate) const DUMP: u16 = 0x300;
-/// The flag of attributes that contain others.
+/// The flag that marks an attribute as containing nested attributes.
 pub(crate) const NESTED: u16 = 0x8000;
 
 /// [`NESTED`] and the flag for network byte order.
 const ATTRIBUTE_FLAGS: u16 = 0xc000;
 const NETLINK_HEADER_LEN: usize = 16;
-/// The length of netlink's header and netfilter's.
+/// The combined length of the netlink header and the netfilter header.
 const HEADERS_LEN: usize = NETLINK_HEADER_LEN + 4;
 
 /// A netlink socket in the network namespace in which it was opened.
@@ -32,8 +32,7 @@ pub(crate) struct Socket(OwnedFd);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NetlinkMessage<'a> {
     pub(crate) kind: u16,
-    /// The port id of the socket that caused the message. The kernel uses the process id for a process's first
-    /// socket.
+    /// The port ID of the socket that caused the message. For a process's first socket, this is the process ID.
     pub(crate) port: u32,
     /// The bytes after netlink's header.
     pub(crate) body: &'a [u8],
@@ -113,7 +112,7 @@ fn parse_message(bytes: &[u8]) -> Option<(NetlinkMessage<'_>, &[u8])> {
     Some((NetlinkMessage { kind, port, body }, bytes.get(length.next_multiple_of(4)..).unwrap_or_default()))
 }
 
-/// Returns the result in a message of type [`ERROR`]. Number 0 is an acknowledgement.
+/// Returns the result in a message of type [`ERROR`]. Error code 0 is an acknowledgement.
 pub(crate) fn parse_ack(body: &[u8]) -> io::Result<()> {
     match body.first_chunk().map(|b| i32::from_ne_bytes(*b)) {
         Some(0) => Ok(()),

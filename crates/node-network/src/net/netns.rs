@@ -14,7 +14,7 @@ pub fn path(name: &str) -> PathBuf {
     Path::new(NETNS_DIR).join(name)
 }
 
-/// Returns true if a named namespace exists and is mounted, so it is more than a leftover file.
+/// Returns true if a named namespace is mounted. A leftover file without a mount does not count.
 pub fn exists(name: &str) -> bool {
     std::fs::read_to_string("/proc/thread-self/mountinfo")
         .is_ok_and(|m| m.lines().any(|l| l.split(' ').nth(4) == path(name).to_str()))
@@ -70,7 +70,7 @@ pub fn delete(name: &str) -> io::Result<()> {
 /// When the mount or the file cannot be removed.
 pub fn remove(target: &Path) -> io::Result<()> {
     match umount2(target, MntFlags::MNT_DETACH) {
-        // The path is no mount point or does not exist.
+        // The path is not a mount point or does not exist.
         Err(Errno::EINVAL | Errno::ENOENT) | Ok(()) => {}
         Err(e) => return Err(e.into()),
     }
@@ -147,7 +147,7 @@ mod tests {
         };
         std::fs::create_dir_all(NETNS_DIR).unwrap();
         let result = run_on_thread(move || {
-            // A mount namespace represents a machine without network namespaces.
+            // A new mount namespace simulates a machine on which no network namespace has been created yet.
             unshare(CloneFlags::CLONE_NEWNS)?;
             mount(None::<&str>, "/", None::<&str>, MsFlags::MS_PRIVATE | MsFlags::MS_REC, None::<&str>)?;
             mount(Some("tmpfs"), NETNS_DIR, Some("tmpfs"), MsFlags::empty(), None::<&str>)?;

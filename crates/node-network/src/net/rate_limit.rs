@@ -15,8 +15,8 @@ const TCA_TBF_RATE64: u16 = 4;
 const TCA_TBF_BURST: u16 = 6;
 /// Packet lengths include the Ethernet header.
 const TC_LINKLAYER_ETHERNET: u8 = 1;
-/// The burst is the traffic of a twentieth of a second, and at least the largest packet that the kernel passes on
-/// unsegmented.
+/// The burst size is the traffic of a twentieth of a second, but at least the size of the largest packet that the
+/// kernel forwards unsegmented.
 const BURSTS_PER_SECOND: u64 = 20;
 const MIN_BURST: u64 = 72 << 10;
 
@@ -51,7 +51,7 @@ fn tbf_options(rate: u64) -> Vec<TcOption> {
     let u32_bytes = |n: u64| u32::try_from(n).unwrap_or(u32::MAX).to_ne_bytes();
     let burst = (rate / BURSTS_PER_SECOND).max(MIN_BURST);
     // The kernel's `tc_tbf_qopt`: the rate, no peak rate, the queue limit in bytes, and two numbers that are derived
-    // from the others. Each rate begins with the link layer.
+    // from the others. Each rate is a `tc_ratespec`, whose second byte is the link layer.
     let mut parameters = vec![0, TC_LINKLAYER_ETHERNET, 0, 0, 0, 0, 0, 0];
     parameters.extend(u32_bytes(rate));
     parameters.extend([0; 12]);

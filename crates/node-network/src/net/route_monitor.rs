@@ -9,7 +9,7 @@ use rtnetlink::sys::SocketAddr;
 use std::io;
 use std::time::Duration;
 
-/// The wait before a closed socket is opened again.
+/// The delay before a closed socket is reopened.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The notifications of the network namespace in which the monitor was opened.
@@ -19,7 +19,7 @@ pub(crate) struct RouteMonitor(UnboundedReceiver<(NetlinkMessage<RouteNetlinkMes
 /// A notification.
 #[derive(Debug)]
 pub(crate) enum RouteEvent {
-    /// The change.
+    /// A link, address or route has changed.
     Change(RouteNetlinkMessage),
     /// Notifications were lost, so anything may have changed.
     Overrun,

@@ -1,5 +1,5 @@
-//! Addresses with a lifetime. The kernel removes them unless they are renewed. So a machine stops answering for them
-//! after the program that manages them has died.
+//! Addresses with a lifetime. The kernel removes them unless they are renewed, so a machine stops answering for them if
+//! the program that manages them dies.
 
 use super::link::{Links, ignore_errors, to_io};
 use futures::TryStreamExt;
@@ -11,8 +11,8 @@ use std::net::IpAddr;
 const EADDRNOTAVAIL: i32 = 99;
 
 impl Links {
-    /// Adds an address to a link (by its index) for some seconds, or renews it. The machine's own connections do not
-    /// use it as their source.
+    /// Adds an address to the link with this index for a number of seconds, or renews it. Outgoing connections do not
+    /// use it as their source address.
     ///
     /// # Errors
     /// On a netlink failure.

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The number of networks created. Tests run in parallel, and two may use the same name.
 static NETWORKS: AtomicU32 = AtomicU32::new(0);
 
-/// Namespaces with unique names. They are deleted on drop.
+/// One uniquely named namespace for each simulated host. The namespaces are deleted on drop.
 pub(crate) struct TestNetwork {
     name: String,
     namespaces: &'static [&'static str],
@@ -27,7 +27,7 @@ impl TestNetwork {
         network
     }
 
-    /// Returns the name of a part's namespace.
+    /// Returns the name of a host's namespace.
     pub(crate) fn namespace(&self, host: &str) -> String {
         format!("{}-{host}", self.name)
     }
@@ -40,7 +40,7 @@ impl TestNetwork {
         netns::run_in(&netns::path(&self.namespace(host)), work)
     }
 
-    /// Runs `ip` in a part's namespace.
+    /// Runs `ip` in a host's namespace.
     pub(crate) fn run_ip(&self, host: &str, line: &str) {
         let line = line.to_owned();
         let result = self.run(host, move || {
@@ -60,7 +60,7 @@ impl TestNetwork {
         self.run(host, set).unwrap();
     }
 
-    /// Connects a part's `eth0` (with this address) to a link of another part.
+    /// Connects a host's `eth0`, which gets `address`, to a new `link` on the host `to`.
     pub(crate) fn connect(&self, host: &str, address: &str, to: &str, link: &str) {
         let peer = self.namespace(host);
         self.run_ip(to, &format!("link add {link} type veth peer name eth0 netns {peer}"));
@@ -69,7 +69,7 @@ impl TestNetwork {
         self.run_ip(host, "link set eth0 up");
     }
 
-    /// Returns true if a TCP connection can be established from this part.
+    /// Returns true if a TCP connection can be established from the host `from`.
     pub(crate) fn reaches(&self, from: &str, to: SocketAddr) -> bool {
         self.run(from, move || TcpStream::connect_timeout(&to, Duration::from_millis(300))).is_ok()
     }

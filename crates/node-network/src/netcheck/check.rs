@@ -1,5 +1,5 @@
-//! A connectivity check from a namespace, and the responder in it. The sockets are blocking and run on threads of
-//! their own, because only a thread can enter a namespace.
+//! Connectivity checks that run inside a network namespace, and the responder that answers them. The checks use
+//! blocking sockets on dedicated threads, because a namespace is entered per thread.
 
 use super::PORT;
 use crate::net::netns;
@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The time limit for an answer.
+/// The time limit for a response.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ATTEMPTS: usize = 3;
-/// The number of bytes sent over TCP, more than fit into one packet of any size.
+/// The number of bytes sent over TCP. It is too large for a single packet, whatever the MTU.
 const TCP_PAYLOAD_LEN: usize = 64 << 10;
 
 /// A connectivity check.
@@ -30,11 +30,11 @@ pub(super) struct NetworkCheck {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CheckKind {
-    /// The responder of another node: many bytes over TCP, a few over UDP.
+    /// Contacts the responder of another node, with a large payload over TCP and a small one over UDP.
     Pod,
-    /// A port that accepts connections.
+    /// Checks that a port accepts connections.
     Port,
-    /// A name's address from a DNS server.
+    /// Resolves a name with a DNS server.
     Dns,
 }
 
@@ -167,7 +167,7 @@ impl Responder {
         };
         let serve_udp = async move {
             let mut buffer = [0; 64];
-            // If the answer does not arrive, the other side reports it.
+            // A send error is ignored: the checking node reports the missing response.
             while let Ok((_, from)) = udp.recv_from(&mut buffer).await {
                 udp.send_to(&udp_reply, from).await.ok();
             }

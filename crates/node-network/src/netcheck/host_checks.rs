@@ -1,4 +1,4 @@
-//! Kernel settings and firewalls of a node that break the pod network.
+//! Finds kernel settings and firewall rules on a node that break the pod network.
 
 use crate::firewall::{self, RequiredTraffic};
 use crate::kernel;

@@ -1,5 +1,5 @@
 //! The node's side of `kybern net check`: a network namespace that is connected like a pod. It answers the checks of
-//! other nodes, and checks other nodes, Services, DNS and outside addresses.
+//! other nodes, and runs checks against other nodes, Services, DNS and external addresses.
 
 mod check;
 mod host_checks;
@@ -173,7 +173,7 @@ impl NetCheck {
         let check = Arc::downgrade(self);
         AbortOnDropHandle::new(tokio::spawn(async move {
             tokio::time::sleep(LIFETIME).await;
-            // A separate task removes the namespace, because that aborts this one.
+            // The removal runs in a separate task, because it aborts this task.
             if let Some(check) = check.upgrade() {
                 tokio::spawn(async move { check.handle_request("end", "").await });
             }
@@ -189,7 +189,7 @@ impl NetCheck {
         removal.await.map_err(io::Error::other)?
     }
 
-    /// Returns the problem of each check. Null means that it passed.
+    /// Runs the checks, and returns for each an error message, or null if it passed.
     async fn run_checks(&self, checks: Vec<NetworkCheck>) -> Vec<Value> {
         let path: PathBuf = netns::path(&self.netns());
         let results = stream::iter(checks).map(|check| check.run_in(path.clone()));

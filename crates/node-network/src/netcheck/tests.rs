@@ -1,4 +1,4 @@
-//! Namespaces of two nodes on one bridge, with the real CNI plugin.
+//! Tests the network check in real network namespaces, with the real CNI plugin.
 
 use super::*;
 use crate::cni::{NetConf, PluginDirs};
@@ -58,7 +58,8 @@ async fn scenario(dir: PathBuf, node: String) -> io::Result<(Vec<Value>, Vec<Val
     );
     let [address, ipv6] = [0, 1].map(|i| begin_response["addresses"][i].as_str().unwrap_or_default().to_owned());
     let checks = format!(
-        "check=pod,{node},{address}:{PORT}&check=pod,other,{address}:{PORT}&check=port,x,{address}:9&check=pod,{node},[{ipv6}]:{PORT}"
+        "check=pod,{node},{address}:{PORT}&check=pod,other,{address}:{PORT}&check=port,x,{address}:9\
+         &check=pod,{node},[{ipv6}]:{PORT}"
     );
     let results = request("call", &checks).await?;
     request("end", "").await?;

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 impl NetworkTasks<'_> {
-    /// Starts DNS, which answers once the first Services are known.
+    /// Starts the DNS tasks. Queries are served once the initial list of Services has been received.
     pub(super) fn start_dns(&self, ready: watch::Receiver<bool>) {
         let config = &self.context.0;
         let zone = Arc::new(RwLock::new(Zone::new(&config.domain)));
@@ -33,7 +33,7 @@ impl NetworkTasks<'_> {
             let (dns, synced, cancel) = (dns.clone(), synced.clone(), self.cancel.clone());
             self.spawn("DNS", move |_| serve_dns(dns.clone(), address, true, (synced.clone(), cancel.clone())));
         }
-        // The endpoints of the DNS Service, for other nodes and for other proxies than Kybern's.
+        // Also serve on the DNS Service's endpoint addresses, for other nodes and for proxies other than Kybern's.
         let cancel = self.cancel.clone();
         self.spawn("DNS endpoint", move |(_, _, mut own_node)| {
             let (dns, synced, mut ready, cancel) = (dns.clone(), synced.clone(), ready.clone(), cancel.clone());
@@ -52,8 +52,8 @@ impl NetworkTasks<'_> {
     }
 }
 
-/// Keeps the zone in line with Services and EndpointSlices. After a panic, the old zone stays in use until all
-/// objects are read again.
+/// Keeps the zone in sync with Services and EndpointSlices. After a panic, the old zone stays in use until all objects
+/// have been read again.
 async fn watch_zone(
     domain: String,
     informers: NetworkInformers,
@@ -81,7 +81,7 @@ async fn watch_zone(
     }
 }
 
-/// Serves DNS on an address once the names are `synced`. A `shared` address is assigned to every node's loopback link.
+/// Serves DNS on an address once the zone has synced. A `shared` address is assigned to every node's loopback link.
 async fn serve_dns(
     dns: DnsServer,
     address: IpAddr,

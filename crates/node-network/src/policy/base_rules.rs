@@ -1,12 +1,12 @@
 //! The base rules of the network policy tables. They deny all traffic until a pod has its verdicts.
 //!
 //! A packet is matched by its connection: by the client (`ct original ip saddr`) and by the server behind any Service
-//! (`ct reply ip saddr`, `ct reply proto-src`). So both directions of a connection have the same verdict, replies
-//! need no rule, and a change also applies to existing connections. For each direction, a map contains the verdict of
-//! each pod address. Traffic of an address without an entry is dropped.
+//! (`ct reply ip saddr`, `ct reply proto-src`). Both directions of a connection therefore have the same verdict,
+//! replies need no rule, and a change also applies to existing connections. For each direction, a map contains the
+//! verdict for each pod address. Traffic of an address without an entry is dropped.
 //!
 //! An accepted connection is marked with a number derived from the rules, and is not checked again until the rules
-//! change. So only its first packet passes the rules, however many there are.
+//! change. Only its first packet is evaluated against the rules, however many rules there are.
 
 use crate::cni::HOST_LINK_PREFIX;
 use crate::net::nft_family::NftFamily;
@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use kybern_api::net::{ClusterCidrs, IpFamily};
 use std::fmt::Write;
 
-/// The name of the tables. Their families are `ip`, `ip6` with dual stack, and `bridge`.
+/// The name of the tables. Their families are `ip`, `bridge` and, in a dual-stack cluster, `ip6`.
 pub(crate) const TABLE: &str = "kybern-policy";
 /// The version of the base rules. Tables of another version are replaced.
 const FORMAT_VERSION: u32 = 1;
@@ -107,7 +107,7 @@ fn family_table(version_chain: &str, pod_cidrs: IpNet) -> String {
     };
     for (direction, priority) in [(Direction::Egress, -10), (Direction::Ingress, -9)] {
         let (map, side) = (direction.map_name(), direction.pod_address(family));
-        // Packets without a connection have no peer that could be checked.
+        // Packets without a tracked connection have no peer that could be checked.
         let _ = write!(
             out,
             "  chain {map}-door {{ type filter hook forward priority {priority};\n\
@@ -145,8 +145,8 @@ mld-listener-report, mld-listener-done, mld2-listener-report } accept
 ";
 
 /// Returns the bridge rules. A pod may only send from its own addresses. Pods on one node reach each other only over
-/// IP, which the policy rules filter. If the kernel does not apply these to bridged packets, all such traffic is
-/// dropped. Other bridges of the node are not affected.
+/// IP, which the policy rules filter. If the kernel does not apply the policy rules to bridged packets, all such
+/// traffic is dropped. Other bridges of the node are not affected.
 fn bridge_table(dual_stack: bool, filtered: bool) -> String {
     let (ipv6_rules, ipv6_jump) = match dual_stack {
         true => (IPV6_BRIDGE_RULES, "    ether type ip6 goto six\n"),

@@ -29,9 +29,9 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The wait before a failed step is retried.
+/// The delay before a failed step is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The number of queued updates.
+/// The maximum number of queued updates.
 const QUEUE_LENGTH: usize = 16;
 const BRIDGE_NF_CALL_IPTABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 const BRIDGE_NF_CALL_IP6TABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
@@ -59,7 +59,7 @@ fn is_bridge_filtered(pod_cidrs: ClusterCidrs) -> bool {
     is_enabled(BRIDGE_NF_CALL_IPTABLES) && (pod_cidrs.v6.is_none() || is_enabled(BRIDGE_NF_CALL_IP6TABLES))
 }
 
-/// Keeps the rules in line with the servers' updates, for the pods that have addresses in `directory`.
+/// Keeps the rules in sync with the servers' updates, for the pods that have addresses in `directory`.
 pub async fn run(api: &dyn ClusterConnection, pod_cidrs: ClusterCidrs, directory: &Path) {
     let (sender, mut updates) = mpsc::channel(QUEUE_LENGTH);
     // Both parts run in one task, so that a panic in either restarts both.
@@ -109,7 +109,7 @@ struct Enforcer<'a> {
     allocations: BTreeMap<Ipv4Addr, Allocation>,
     /// True while the rules of an earlier agent apply, because no server has sent updates yet.
     has_old_rules: bool,
-    /// The rules in the kernel, by family. None if unknown.
+    /// The rules in the kernel, one `Ruleset` per family. None if unknown.
     committed: Option<Vec<Ruleset>>,
 }
 

@@ -37,7 +37,7 @@ impl PolicyState {
         update.gone_sets.iter().for_each(|id| drop(self.sets.remove(id)));
         self.pods.extend(update.pods.into_iter().map(|p| (p.name, p.policies)));
         self.policies.extend(update.policies.into_iter().map(|p| (p.name.clone(), p)));
-        // The id becomes part of a name in the ruleset, so it must be hexadecimal.
+        // The ID becomes part of a name in the ruleset, so it must be hexadecimal.
         for change in update.sets.into_iter().filter(|s| s.id.bytes().all(|b| b.is_ascii_hexdigit())) {
             let set = self.sets.entry(change.id).or_default();
             set.with_ports = change.with_ports;

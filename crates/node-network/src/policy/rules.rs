@@ -1,4 +1,4 @@
-//! Converts a rule of a policy to as few nftables rules as possible. Parts that cannot be expressed accept nothing.
+//! Converts a NetworkPolicy rule to as few nftables rules as possible. Parts that cannot be expressed accept nothing.
 
 use super::base_rules::{Direction, server_address};
 use super::policy_state::MemberSet;

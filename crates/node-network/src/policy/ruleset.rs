@@ -1,5 +1,5 @@
-//! Computes the policy rules on top of the [`base rules`](super::base_rules), and the difference between two states.
-//! Pure.
+//! Pure functions that compute the policy rules on top of the [`base rules`](super::base_rules), and the difference
+//! between two states.
 
 use super::base_rules::Direction::{self, Egress, Ingress};
 use super::base_rules::{TABLE, source_set};
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::IpAddr;
 
-/// The number of elements per line.
+/// The maximum number of set elements in one nft command.
 const CHUNK_SIZE: usize = 512;
 
 /// The content of the tables that depends on policies and pods.
@@ -27,8 +27,8 @@ pub(super) struct Ruleset {
     verdicts: BTreeMap<(Direction, IpAddr), String>,
     /// The source addresses that each link may use.
     allowed_sources: BTreeSet<(String, IpAddr)>,
-    /// The mark of connections that these rules have accepted. It is derived from the rules, so the same rules have
-    /// the same mark, also after a restart. 0 means none.
+    /// The mark of connections that these rules have accepted. It is derived from the rules, so the same rules have the
+    /// same mark even after a restart. 0 means no mark.
     connection_mark: u32,
 }
 
@@ -45,8 +45,8 @@ impl Ruleset {
         }
     }
 
-    /// Returns the rules of a family for pods with these addresses. Traffic of a pod that the servers have not sent
-    /// stays denied.
+    /// Returns the rules of a family for pods with these addresses. Traffic of a pod stays denied until the servers
+    /// have sent its policies.
     pub(super) fn from_state(
         family: IpFamily,
         state: &PolicyState,
@@ -82,7 +82,7 @@ impl Ruleset {
         state: &PolicyState,
     ) -> String {
         let applies = |name: &&String| {
-            // A policy that is listed but unknown applies, and denies all traffic.
+            // A policy that is listed but has not been received counts as applicable, and allows nothing.
             state.policies.get(*name).is_none_or(|p| if direction == Ingress { p.ingress } else { p.egress })
         };
         let applicable: Vec<&String> = policies.iter().filter(applies).collect();

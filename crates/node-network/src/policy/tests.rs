@@ -15,7 +15,7 @@ fn nft(line: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-/// Waits until the ruleset fulfils the condition.
+/// Waits until the ruleset satisfies the condition.
 async fn wait_for_rules(description: &str, condition: impl Fn(&str) -> bool) -> io::Result<()> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
     loop {

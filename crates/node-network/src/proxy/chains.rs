@@ -1,8 +1,9 @@
 //! The rules of a Service port that are not shared with others: chains, sets and map elements.
 //!
 //! Traffic to the cluster IP only needs the chain `svc-` if the port has session affinity. Traffic from outside
-//! enters `ext-`, or `lb-` first if the load balancer restricts the source ranges. `all-` selects among all endpoints
-//! if `ext-` does not. `ep-` leads to one endpoint, and its set `aff-` contains the clients with affinity to it.
+//! enters `ext-`, or `lb-` first if the load balancer restricts the source ranges. If `ext-` selects only local
+//! endpoints, `all-` selects among all of them. `ep-` leads to one endpoint, and the set `aff-` contains the clients
+//! with affinity to that endpoint.
 
 use super::endpoints::Endpoint;
 use super::model::{ExternalTraffic, Frontend, ServicePort};
@@ -19,9 +20,9 @@ pub(super) const MASQUERADE_MARK: u32 = 0x4000;
 /// The rules of a Service port in the kernel.
 #[derive(Debug, Default)]
 pub(super) struct PortRules {
-    /// Names and rules.
+    /// The name and the rules of each chain.
     pub(super) chains: Vec<(String, Vec<String>)>,
-    /// Names and timeouts in seconds.
+    /// The name of each affinity set, and its timeout in seconds.
     pub(super) sets: Vec<(String, u32)>,
     /// Elements of the table's maps.
     pub(super) elements: Vec<MapElement>,

@@ -1,6 +1,6 @@
-//! Removes stale connection tracking entries. A UDP client that keeps sending would stay with its old endpoint, even
-//! if that no longer exists or there was none at first. A client that connected to a Service before the rules existed
-//! would never reach it.
+//! Removes stale connection tracking entries. Otherwise a UDP client that keeps sending would stay with its old
+//! endpoint, even if that endpoint no longer exists or the Service had none at first. And a client that started to
+//! connect to a Service before the rules existed would never reach it.
 
 use super::model::{Frontend, ServicePort};
 use super::rules::PortChange;
@@ -63,15 +63,15 @@ struct Flow<'a> {
 struct StaleFlows {
     /// The ports whose endpoints have changed.
     ports: Vec<ChangedPort>,
-    /// The cluster's DNS addresses. The node has them, but they have no node ports.
+    /// The cluster's DNS addresses. They are assigned to the node, but node ports do not apply to them.
     dns: Vec<IpAddr>,
     /// The Service CIDRs, if there were no rules until now.
     new_service_cidrs: Option<ClusterCidrs>,
 }
 
-/// Removes the stale entries. `new_service_cidrs` are the Service CIDRs if there may have been no rules until now; `dns` are
-/// the cluster's DNS addresses. Errors are only logged: the new rules are already active, and old entries expire when
-/// their clients pause.
+/// Removes the stale entries. `new_service_cidrs` is set if the Service CIDRs may have had no rules until now; `dns`
+/// lists the cluster's DNS addresses. Errors are only logged: the new rules are already active, and old entries expire
+/// when their clients pause.
 pub(super) async fn clean_stale_entries(
     changes: &[PortChange],
     new_service_cidrs: Option<ClusterCidrs>,
@@ -121,8 +121,8 @@ fn changed_udp_port(change: &PortChange) -> Option<ChangedPort> {
 }
 
 impl ChangedPort {
-    /// `node_ips` are the node's addresses. A node port only matches on these, because other hosts use the same port
-    /// numbers.
+    /// Returns true if the flow goes to this port, but not to a current endpoint. A node port only matches on
+    /// `node_ips`, because other hosts use the same port numbers.
     fn is_stale(&self, flow: &Flow<'_>, node_ips: &BTreeSet<IpAddr>) -> bool {
         let at_node = node_ips.contains(&flow.to.0) && self.node_ports.contains(&flow.to.1);
         let matches_port = at_node || self.addresses.contains(&flow.to);
@@ -133,8 +133,8 @@ impl ChangedPort {
 impl StaleFlows {
     fn is_stale(&self, flow: &Flow<'_>, node_ips: &BTreeSet<IpAddr>) -> bool {
         let range = self.new_service_cidrs.and_then(|services| services.range(IpFamily::of(flow.to.0)));
-        // Only the node's own DNS server answers on an address in the Service CIDRs. All other Services are
-        // translated.
+        // Only the node's DNS server replies from an address in the Service CIDRs. All other Service addresses are
+        // translated by DNAT.
         let is_untranslated = !flow.seen_reply && flow.from == flow.to && range.is_some_and(|r| r.contains(&flow.to.0));
         is_untranslated || (flow.udp && self.ports.iter().any(|port| port.is_stale(flow, node_ips)))
     }
@@ -168,7 +168,7 @@ impl StaleFlows {
     }
 }
 
-/// Passes each message's attributes to `each` until the kernel has sent all.
+/// Passes each message's attributes to `each` until the response is complete.
 fn receive(socket: &Socket, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
     let mut buffer = vec![0; 64 * 1024];
     loop {

@@ -76,15 +76,16 @@ impl<'a> Candidates<'a> {
         self.all.iter().filter(|c| c.ready && c.endpoint.local).map(|c| c.endpoint.ip)
     }
 
-    /// Returns the function that evaluates the hints. They only apply if every ready endpoint has them, and at least
-    /// one is for this node or zone.
+    /// Returns the function that matches hints against this node. Hints only apply if every ready endpoint has them,
+    /// and at least one is for this node or zone.
     fn matching_hints(&self) -> Option<MatchesHints> {
-        let has: [(HasHints, MatchesHints); 2] =
+        let hint_types: [(HasHints, MatchesHints); 2] =
             [(|h| !h.for_nodes.is_empty(), for_node), (|h| !h.for_zones.is_empty(), for_zone)];
         let ready = || self.all.iter().filter(|c| c.ready);
-        has.into_iter()
-            .find(|(has, matches_hints)| {
-                ready().all(|c| has(c.hints)) && ready().any(|c| matches_hints(self.topology, c.hints))
+        hint_types
+            .into_iter()
+            .find(|(has_hints, matches_hints)| {
+                ready().all(|c| has_hints(c.hints)) && ready().any(|c| matches_hints(self.topology, c.hints))
             })
             .map(|(_, matches_hints)| matches_hints)
     }

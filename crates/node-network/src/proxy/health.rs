@@ -1,5 +1,4 @@
-//! Serves the health checks of load balancers, which ask whether this node has endpoints of a Service
-//! (healthCheckNodePort).
+//! Serves `healthCheckNodePort`, on which load balancers check whether this node has endpoints of a Service.
 
 use super::health_server::{self, Reply};
 use super::model::HealthCheck;
@@ -19,7 +18,7 @@ pub struct HealthChecks {
     served: BTreeMap<String, HealthServer>,
 }
 
-/// The port of a Service. It is closed on drop.
+/// The server on a Service's health check port. The port is closed on drop.
 #[derive(Debug)]
 struct HealthServer {
     port: u16,

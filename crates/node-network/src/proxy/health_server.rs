@@ -17,17 +17,18 @@ use tokio::task::JoinSet;
 
 /// The time limit for a request's header.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of simultaneous connections per server, since every host that reaches the node can connect.
+/// The maximum number of simultaneous connections per server. Any host that reaches the node can connect.
 const MAX_CONNECTIONS: usize = 64;
-/// The wait before a port that cannot be bound is retried.
+/// The delay before binding a port is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a failed accept, which usually means that there are no file descriptors.
+/// The pause after a failed accept, which usually means that the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A response.
 pub(super) type Reply = Response<Full<Bytes>>;
 
-/// Binds the address, and responds to the paths of requests. Dropping the future closes all connections.
+/// Binds the address, and serves requests with `respond`, which receives the path. Dropping the future closes all
+/// connections.
 pub(super) async fn serve<R>(address: SocketAddr, respond: R)
 where
     R: Fn(&str) -> Reply + Clone + Send + 'static,

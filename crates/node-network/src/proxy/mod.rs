@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The name of the tables.
 pub const TABLE: &str = "kybern";
 
-/// Keeps the kernel's rules in line with the model.
+/// Keeps the kernel's rules in sync with the model.
 #[derive(Debug)]
 pub struct Proxy {
     model: Model,
@@ -96,7 +96,7 @@ impl Proxy {
         Ok(std::mem::take(&mut self.dirty))
     }
 
-    /// Waits until another program has changed the table. Call [`Proxy::invalidate`] then.
+    /// Waits until another program has changed the table. The caller must then call [`Proxy::invalidate`].
     pub async fn wait_for_external_change(&mut self) {
         self.table.wait_for_external_change().await;
     }
@@ -109,8 +109,8 @@ impl Proxy {
         self.dirty = self.model.keys();
     }
 
-    /// Computes the changes. If two owners want the same port of an address, the present one keeps it. The other one
-    /// gets it when it is released.
+    /// Computes the changes. If two Services or pods request the same address and port, the current owner keeps it. The
+    /// other gets it when it is released.
     fn compute_changes(&self, port_owners: &mut PortOwners) -> Vec<PortChange> {
         let mut desired: BTreeMap<String, ServicePort> = BTreeMap::new();
         let mut touched = self.dirty.clone();

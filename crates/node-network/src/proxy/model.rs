@@ -94,9 +94,9 @@ const API_SERVICE: &str = "default/kubernetes";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The default timeout of the session affinity in seconds.
 const AFFINITY_SECONDS: u32 = 10_800;
-/// The port of DNS.
+/// The DNS port.
 const DNS_PORT: u16 = 53;
-/// The prefix of pods' keys, which no Service's key has.
+/// The prefix that distinguishes the keys of pods from those of Services.
 const POD_KEY_PREFIX: &str = "pod:";
 
 impl Model {
@@ -266,7 +266,7 @@ impl Model {
             internal_policy_local: internal_local,
             external_traffic: if external_local { ExternalTraffic::Local } else { ExternalTraffic::Cluster },
             affinity_seconds: (spec.session_affinity == "ClientIP").then_some(seconds),
-            // If all ranges belong to the other family, nobody is allowed here.
+            // If all ranges belong to the other family, no client of this family is allowed.
             source_ranges: (!ranges.is_empty())
                 .then(|| ranges.iter().filter_map(|r| r.trim().parse().ok()).filter(is_same_family).collect()),
         }
@@ -285,8 +285,7 @@ pub(crate) fn replace_entry<T: PartialEq>(map: &mut BTreeMap<String, T>, key: &s
     true
 }
 
-/// Returns a port's key. IPv6 ports have a suffix. `port` is the port's number, preceded by its address if it has
-/// one.
+/// Returns a port's key. IPv6 ports have a suffix. `port` is the port number, preceded by the host IP for a host port.
 fn port_key(key: &str, port: &str, protocol: &str, family: IpFamily) -> String {
     let suffix = if family == IpFamily::V6 { "6" } else { "" };
     format!("{key}:{port}/{protocol}{suffix}")
@@ -421,9 +420,9 @@ pub(super) mod tests {
         m.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
         assert_eq!(m.take_changed().len(), 1);
         m.apply_service(EventType::Modified, &web("d", "10.43.0.7", 0)).unwrap();
-        assert!(m.take_changed().is_empty(), "an equal service is no change");
+        assert!(m.take_changed().is_empty(), "an equal service is not a change");
         m.apply_slice(EventType::Deleted, &slice("d", &[])).unwrap();
-        assert!(m.take_changed().is_empty(), "an unknown slice is no change");
+        assert!(m.take_changed().is_empty(), "an unknown slice is not a change");
     }
 
     #[test]
@@ -456,7 +455,7 @@ pub(super) mod tests {
         m.apply_slice(EventType::Modified, &hinted(["a", "b"])).unwrap();
         m.take_changed();
         m.apply_node(EventType::Modified, &object("", "n1", &[(ZONE_LABEL, "a")], json!({}))).unwrap();
-        assert_eq!(m.take_changed().len(), 1, "another zone, other endpoints");
+        assert_eq!(m.take_changed().len(), 1, "a new zone changes the endpoints");
         assert_eq!(m.ports("d/web")["d/web:80/tcp"].cluster_endpoints[0].ip, IpAddr::from([10, 42, 0, 2]));
     }
 

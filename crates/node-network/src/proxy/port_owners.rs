@@ -42,7 +42,8 @@ pub(super) fn owner(key: &str) -> &str {
 }
 
 impl PortOwners {
-    /// Releases the frontends that a port had and no longer wants. Returns the ports that waited for them.
+    /// Releases the frontends that are in `old` but not in `new`. Returns the keys of the ports that were waiting for
+    /// them.
     pub(super) fn release(&mut self, old: &ServicePort, new: Option<&ServicePort>) -> BTreeSet<String> {
         let new: BTreeSet<MapKey> = new.into_iter().flat_map(map_keys).collect();
         let mut waiting = BTreeSet::new();
@@ -53,7 +54,7 @@ impl PortOwners {
         waiting
     }
 
-    /// Claims the port's frontends. Those of other owners are removed from the port.
+    /// Claims the port's frontends, and removes from the port any that already have another owner.
     pub(super) fn claim(&mut self, key: &str, port: &mut ServicePort) {
         let (family, protocol, mut seen) = (port.family, port.protocol, BTreeSet::new());
         port.frontends.retain(|f| {

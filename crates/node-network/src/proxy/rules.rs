@@ -1,9 +1,9 @@
 //! The ruleset as text: pure functions that convert Service ports to nftables transactions.
 //!
 //! There is one table, `kybern`, per family. A packet's destination is looked up in one verdict map, in constant time
-//! for any number of Services. Most Services only consist of map elements ([`super::shared_rules`]); the others have
-//! their own chains ([`super::chains`]). So a change affects few rules, and its cost does not depend on the number of
-//! Services.
+//! for any number of Services. Most Services consist only of map elements ([`super::shared_rules`]); the others have
+//! their own chains ([`super::chains`]). A change therefore affects few rules, and its cost does not depend on the
+//! number of Services.
 
 use super::chains::{MASQUERADE_MARK, MapElement, PortRules};
 use super::model::ServicePort;
@@ -35,7 +35,7 @@ pub struct PortChange {
     pub key: String,
     /// The port in the kernel.
     pub old: Option<ServicePort>,
-    /// The wanted port.
+    /// The desired port.
     pub new: Option<ServicePort>,
 }
 
@@ -100,8 +100,8 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
     ))
 }
 
-/// Returns true if packets to outside must be masqueraded. Only pods with public IPv6 addresses keep their source
-/// address.
+/// Returns true if packets that leave the cluster must be masqueraded. Only pods with public IPv6 addresses keep their
+/// source address.
 fn is_private(pods: IpNet) -> bool {
     match pods {
         IpNet::V4(_) => true,
@@ -109,7 +109,8 @@ fn is_private(pods: IpNet) -> bool {
     }
 }
 
-/// Returns the transaction for these changes. Empty if there are none. Updates `shared` to the state afterwards.
+/// Returns the transaction for these changes, which is empty if there are none. Updates `shared` to the state after the
+/// transaction.
 ///
 /// Old elements are deleted first, so that ports can change their owner in one transaction. Unused chains and sets
 /// are deleted last.

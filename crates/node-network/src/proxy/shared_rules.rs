@@ -1,5 +1,5 @@
-//! Rules that several Service ports share, with reference counts. An ordinary Service only consists of a few elements
-//! in existing maps. It has no chain or set of its own, so a change costs the same with ten thousand Services as with
+//! Rules that several Service ports share, with reference counts. An ordinary Service consists only of a few elements
+//! in existing maps. It needs no dedicated chain or set, so a change costs the same with ten thousand Services as with
 //! ten.
 //!
 //! `service-ips` leads to `of-N`, which selects one of N endpoints, and from there to `pick-I`, which looks up the
@@ -46,7 +46,7 @@ impl<K: Ord> RefCounts<K> {
 /// The shared rules in the kernel.
 #[derive(Debug, Default)]
 pub struct SharedRules {
-    /// The number of ports by family and number of endpoints. Each number above one has its chain `of-`.
+    /// The number of ports for each family and endpoint count. Each count N above one has a chain `of-N`.
     endpoint_counts: RefCounts<(IpFamily, usize)>,
     /// The endpoints on this node.
     local_endpoints: RefCounts<IpAddr>,
@@ -58,7 +58,7 @@ impl SharedRules {
         self.endpoint_counts.0.range((family, 0)..=(family, usize::MAX)).next_back().map_or(0, |((_, count), _)| *count)
     }
 
-    /// Writes the shared rules that these ports need and that do not exist yet.
+    /// Writes the shared rules that a port needs and that do not exist yet.
     pub(super) fn acquire(&mut self, out: &mut String, cidrs: &NetworkCidrs, family: IpFamily, port_rules: &PortRules) {
         let t = family.table_family();
         if let Some(count) = port_rules.endpoint_count {
@@ -76,7 +76,7 @@ impl SharedRules {
         }
     }
 
-    /// Deletes the shared rules that only these ports needed.
+    /// Deletes the shared rules that only this port needed.
     pub(super) fn release(&mut self, out: &mut String, family: IpFamily, port_rules: &PortRules) {
         let t = family.table_family();
         if let Some(count) = port_rules.endpoint_count {
@@ -102,7 +102,8 @@ fn write_endpoint_chain(out: &mut String, cidrs: &NetworkCidrs, family: IpFamily
     let (t, address_type) = (family.table_family(), family.address_type());
     let _ = writeln!(
         out,
-        "add map {t} kybern endpoints-{i} {{ type {address_type} . inet_proto . inet_service : {address_type} . inet_service; }}\n\
+        "add map {t} kybern endpoints-{i} \
+         {{ type {address_type} . inet_proto . inet_service : {address_type} . inet_service; }}\n\
          add chain {t} kybern pick-{i}"
     );
     if let Some(pods) = cidrs.pod_cidrs.range(family) {

@@ -157,7 +157,8 @@ fn three_hosts(name: &str) -> (TestNetwork, TcpListener) {
     (test_network, listener)
 }
 
-/// Writes the node's rules again. A Service with 10.43.0.7 and these external IPs leads to the pod.
+/// Rewrites the node's rules, with one Service that has the cluster IP 10.43.0.7, these external IPs, and the pod as
+/// its endpoint.
 fn write_rules(test_network: &TestNetwork, ips: &[&str], policy: &str) {
     let spec = json!({"type": "ClusterIP", "clusterIPs": ["10.43.0.7"], "externalIPs": ips,
         "externalTrafficPolicy": policy, "ports": [{"name": "http", "port": 80, "protocol": "TCP"}]});
@@ -185,8 +186,8 @@ fn packets_to_an_external_ip_reach_the_pod() {
     assert!(!test_network.reaches("c", external), "the external IP was removed");
 }
 
-/// The connection's first packet was sent while there were no rules. Without the cleanup, the kernel would treat all
-/// others alike.
+/// The connection's first packet was sent while there were no rules. Without the conntrack cleanup, its retransmissions
+/// would not be translated either.
 #[test]
 fn a_connection_that_started_without_rules_is_established() {
     let (test_network, _listener) = three_hosts("gap");

@@ -25,7 +25,7 @@ fn map(name: &str, value: &str) -> ConfigMap {
     serde_json::from_value(tree).expect("a config map")
 }
 
-/// Returns the HTTP code of a refused request.
+/// Returns the HTTP status code of a rejected request, or 0 for any other result.
 fn code<T>(result: kube::Result<T>) -> u16 {
     match result {
         Err(kube::Error::Api(status)) => status.code,
@@ -71,7 +71,7 @@ impl Test {
             };
             ensure!(event == (expected, "seen".to_owned()), "{event:?}");
         }
-        // The watcher of the runtime, with a streaming list and with a paged one, then the changes.
+        // The runtime's watcher must receive all objects, both with a paged list and with a streaming list.
         for config in [watcher::Config::default(), watcher::Config::default().streaming_lists()] {
             let mut objects = watcher(self.maps.clone(), config.labels("app=kube")).applied_objects().boxed();
             let mut names = Vec::new();
@@ -144,7 +144,7 @@ impl Test {
         let (mut out, mut err) = (String::new(), String::new());
         process.stdout().context("stdout")?.read_to_string(&mut out).await?;
         process.stderr().context("stderr")?.read_to_string(&mut err).await?;
-        let status = process.take_status().context("a status")?.await.context("its end")?;
+        let status = process.take_status().context("a status")?.await.context("the process ends")?;
         ensure!((out.trim(), err.trim()) == ("out", "err"), "{out} {err}");
         ensure!(status.reason.as_deref() == Some("NonZeroExitCode"), "{status:?}");
         ensure!(pods.logs(&self.pod, &LogParams::default()).await?.contains("started"));

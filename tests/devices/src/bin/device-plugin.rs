@@ -24,7 +24,7 @@ const DIR: &str = "/var/lib/kubelet/device-plugins";
 const NODE_SOCKET: &str = "kubelet.sock";
 /// The socket of this plugin.
 const SOCKET: &str = "example.sock";
-/// The wait before another attempt to register.
+/// The delay before registration is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 struct Plugin(watch::Receiver<Devices>);
@@ -82,7 +82,7 @@ fn device_file(id: &str) -> pb::DeviceSpec {
     pb::DeviceSpec { container_path: format!("/dev/{id}"), host_path: "/dev/null".into(), permissions: "rw".into() }
 }
 
-/// Registers with the node, which may not listen yet.
+/// Registers with the node, and retries until its socket accepts connections.
 async fn register() -> Result<()> {
     let node = Endpoint::from_shared(format!("unix://{DIR}/{NODE_SOCKET}"))?;
     let channel = loop {
@@ -102,8 +102,8 @@ async fn register() -> Result<()> {
     Ok(())
 }
 
-/// Serves the devices. Starts again whenever the node's socket is created again, because a new agent knows no plugins
-/// and has removed their sockets.
+/// Serves the devices. Registers again whenever the node's socket is recreated, because a restarted agent has no
+/// registrations and has removed the plugins' sockets.
 async fn serve(devices: watch::Receiver<Devices>) -> Result<()> {
     let dir = Path::new(DIR);
     loop {

@@ -1,4 +1,4 @@
-//! An example driver of dynamic resource allocation. Its devices are copies of the machine's `/dev/null`.
+//! An example driver for dynamic resource allocation (DRA). Its devices are copies of the machine's `/dev/null`.
 
 use anyhow::{Context, Result, ensure};
 use futures::stream::{self, BoxStream, StreamExt};
@@ -31,9 +31,9 @@ const DIR: &str = "/var/lib/kubelet/plugins/devices.example.com";
 const CDI_DIR: &str = "/var/run/cdi";
 /// The files of the pod's service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// The interval for reports. The node forgets them after 30 seconds.
+/// The interval between health reports. On the node, a report expires after 30 seconds.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// The wait before another attempt to publish the devices.
+/// The delay before publishing the devices is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
@@ -62,7 +62,7 @@ fn variable(name: &str) -> Result<String> {
 }
 
 impl Driver {
-    /// Publishes the devices whenever the driver has registered. The node removes them while the driver is away.
+    /// Publishes the devices after each registration, because the node removes them while the driver is not registered.
     async fn keep_published(&self) {
         loop {
             self.registered.notified().await;
@@ -73,7 +73,7 @@ impl Driver {
         }
     }
 
-    /// Publishes the devices, so that the scheduler knows them.
+    /// Publishes the devices in a ResourceSlice for the scheduler.
     async fn publish_devices(&self) -> Result<()> {
         let [nodes, slices] = [("", "nodes"), ("resource.k8s.io", "resourceslices")]
             .map(|(group, plural)| Resource::new(group, "v1", plural));
@@ -93,7 +93,7 @@ impl Driver {
         }
     }
 
-    /// Describes the devices of a claim for the container runtime.
+    /// Writes a CDI specification for the devices of a claim, which the container runtime reads.
     async fn prepare(&self, claim: &pb::Claim) -> Result<Vec<pb::Device>> {
         let claims = Resource::new("resource.k8s.io", "v1", "resourceclaims");
         let found = self.api.get(&claims, &claim.namespace, &claim.name).await?;
@@ -120,7 +120,7 @@ impl Driver {
     }
 }
 
-/// Returns the file that describes the devices of a claim.
+/// Returns the path of a claim's CDI specification.
 fn cdi_file(claim: &str) -> PathBuf {
     Path::new(CDI_DIR).join(format!("{DRIVER}-{claim}.json"))
 }

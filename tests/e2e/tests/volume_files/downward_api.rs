@@ -1,4 +1,4 @@
-//! Fields of a pod as files, in volumes of their own and in projected volumes.
+//! Tests pod fields as files, in `downwardAPI` volumes and in projected volumes.
 
 use super::{namespace, pod, run_to_end, start, wait_for_output};
 use Source::{DownwardApi, Projected};
@@ -12,7 +12,7 @@ enum Source {
 }
 
 impl Source {
-    /// Returns a volume with the file `value`. `item` has the field, and may have permissions of its own.
+    /// Returns a volume with the file `value`. `item` selects the field, and may set the file's mode.
     fn volume(self, item: &Value) -> Value {
         let mut item = item.clone();
         item["path"] = "value".into();
@@ -29,7 +29,7 @@ impl Source {
         assert_eq!(run_to_end(&namespace(), &pod), expected);
     }
 
-    /// Checks that the limit of a container without one is what its node can allocate.
+    /// Checks that for a container without a limit, the file contains the node's allocatable amount.
     fn check_allocatable(self, resource: &str) {
         let ns = namespace();
         let item = resource_field(&format!("limits.{resource}"), "1");

@@ -1,4 +1,4 @@
-//! Empty directories on disk and in memory.
+//! Tests `emptyDir` volumes on disk and in memory.
 
 use super::{namespace, pod, run_to_end};
 use serde_json::{Value, json};

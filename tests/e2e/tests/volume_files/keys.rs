@@ -1,4 +1,4 @@
-//! ConfigMaps and Secrets as files, in volumes of their own and in projected volumes.
+//! Tests ConfigMaps and Secrets as files, in `configMap` and `secret` volumes and in projected volumes.
 
 use super::{create, namespace, pod, run_to_end, start, wait_for_output};
 use Source::{ConfigMap, ProjectedConfigMap, ProjectedSecret, Secret};
@@ -31,7 +31,7 @@ impl Source {
         ns.run(&["patch", kind, name, "-p", &json!({"data": {"data-1": value}}).to_string()]);
     }
 
-    /// Returns a volume with an object. `options` are further fields: `items`, `defaultMode` and `optional`.
+    /// Returns a volume for the named object. `options` has additional fields: `items`, `defaultMode` and `optional`.
     fn volume(self, name: &str, options: &Value) -> Value {
         let mut source = options.clone();
         source[if self == Secret { "secretName" } else { "name" }] = name.into();
@@ -101,7 +101,7 @@ impl Source {
     }
 }
 
-/// Returns a projected volume with one source, which has no permissions of its own.
+/// Returns a projected volume with one source. A source cannot have a `defaultMode`, so that field moves to the volume.
 fn projected(kind: &str, mut source: Value) -> Value {
     let mode = source.as_object_mut().and_then(|fields| fields.remove("defaultMode"));
     let mut volume = json!({"projected": {"sources": [{kind: source}]}});

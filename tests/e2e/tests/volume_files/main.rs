@@ -1,5 +1,5 @@
-//! Tests the files that containers find in their volumes. Kubernetes' conformance suite has the same tests. Their names
-//! there are in the comments.
+//! Tests the files that containers find in their volumes. Each test mirrors a test of Kubernetes' conformance suite,
+//! whose name is quoted in its comment.
 
 mod downward_api;
 mod empty_dir;
@@ -32,7 +32,8 @@ fn pod(command: &str, volumes: &[Value]) -> Value {
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": "p", "labels": {"color": "green"}, "annotations": {"builder": "first"}},
         "spec": {
-            "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [container], "volumes": named_volumes,
+            "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [container],
+            "volumes": named_volumes,
         },
     })
 }
@@ -41,14 +42,14 @@ fn create(ns: &Namespace, object: &Value) {
     ns.kubectl_with(&["create", "-f", "-"], &object.to_string()).expect("a new object");
 }
 
-/// Runs a pod to its end, and returns the output of its first container.
+/// Runs a pod to completion, and returns the output of its first container.
 fn run_to_end(ns: &Namespace, pod: &Value) -> String {
     create(ns, pod);
     ns.run(&["wait", "pod/p", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s"]);
     ns.run(&["logs", "p", "--container=main"])
 }
 
-/// Starts a pod that waits, with these volumes.
+/// Starts a sleeping pod with these volumes.
 fn start(ns: &Namespace, volumes: &[Value]) {
     create(ns, &pod("sleep 3600", volumes));
     ns.wait_until_ready("p");

@@ -1,10 +1,10 @@
-//! Parts of volumes whose path contains environment variables. `tests/volumes.rs` has the usual case.
+//! Tests `subPathExpr`: subpaths that contain environment variables. `tests/volumes.rs` covers the usual case.
 
 use super::{create, namespace, pod, wait_for_output};
 use kybern_e2e::{Namespace, ensure, eventually};
 use serde_json::{Value, json};
 
-/// Creates a pod that mounts the part of a volume that the variable `PART` names. The container must not start.
+/// Creates a pod whose subpath is the environment variable `PART`, and checks that its container cannot start.
 fn create_with_invalid_sub_path(ns: &Namespace, env_var: &Value) {
     let mut pod = pod("sleep 3600", &[json!({"emptyDir": {}})]);
     pod["metadata"]["annotations"]["part"] = "/absolute".into();
@@ -12,7 +12,7 @@ fn create_with_invalid_sub_path(ns: &Namespace, env_var: &Value) {
     container["env"] = json!([env_var]);
     container["volumeMounts"][0]["subPathExpr"] = "$(PART)".into();
     create(ns, &pod);
-    eventually("the container is refused", || {
+    eventually("the container cannot be created", || {
         let reason = ns.jsonpath(&["pod", "p"], "{.status.containerStatuses[0].state.waiting.reason}")?;
         ensure(reason == "CreateContainerConfigError", || reason.clone())
     });

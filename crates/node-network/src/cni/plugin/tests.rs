@@ -64,7 +64,7 @@ fn setup_veth_here(conf: &NetConf, args: &CmdArgs) -> io::Result<Ipv4Addr> {
     Ok(address)
 }
 
-/// The configuration has the runtime's form of the pod's annotations.
+/// The limits are given in the format in which the runtime passes the pod's annotations.
 #[test]
 fn a_pods_bandwidth_is_limited_in_both_directions() {
     let test_network = TestNetwork::new("bandwidth", &["node", "pod"]);

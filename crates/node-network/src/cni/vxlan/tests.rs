@@ -49,8 +49,8 @@ fn connects(from: &str, to: SocketAddr) -> bool {
         .unwrap()
 }
 
-/// Retries for some seconds until all connect. A new link's IPv6 address works only after duplicate address
-/// detection.
+/// Retries for a few seconds until all connections succeed. A new link's IPv6 address works only after duplicate
+/// address detection.
 fn eventually(connected: impl Fn() -> Vec<bool>) -> Vec<bool> {
     (0..20).map(|_| connected()).find(|all| all.iter().all(|ok| *ok)).unwrap_or_default()
 }
@@ -106,7 +106,7 @@ fn pods_reach_each_other_through_plain_routes() {
     pods_reach_each_other("g", Backend::HostGw);
 }
 
-/// A server may take long to answer. Until then, the routes of the previous agent stay in use.
+/// A server may take a long time to respond. Until then, the routes of the previous agent stay in use.
 #[test]
 fn pods_reach_other_nodes_while_the_agent_restarts() {
     let names = two_nodes("s");
@@ -117,7 +117,7 @@ fn pods_reach_other_nodes_while_the_agent_restarts() {
             Overlay::start(peer(this_node), Backend::Vxlan).await?.set_peer("other", Some(peer(other))).await
         })
     });
-    // Returns the device's index after a restart with these nodes.
+    // Restarts the overlay in a cluster with these nodes, and returns the device's index.
     let restart = |this_node: PeerNode, nodes: Vec<PeerNode>| {
         netns::run_in_async(&netns::path(&names[0]), move || async move {
             let overlay = Overlay::start(this_node, Backend::Vxlan).await?;
@@ -175,8 +175,10 @@ fn check_route_repair(tag: &str, backend: Backend) {
         run_ip(&down)?;
         let refused = overlay.set_peer("other", Some(peer(2))).await.is_err();
         run_ip(&up)?;
-        let mut steps =
-            vec![("refused", refused), ("made late", repair_until_reachable(&mut overlay, &targets).await?)];
+        let mut steps = vec![
+            ("refused", refused),
+            ("added once the link is up", repair_until_reachable(&mut overlay, &targets).await?),
+        ];
         for (step, commands) in [
             ("a route is deleted", vec!["route del 10.42.2.0/24"]),
             ("an IPv6 route is deleted", vec!["-6 route del fd42:0:0:2::/64"]),

@@ -1,4 +1,4 @@
-//! Queries over the network, with a second server as the upstream.
+//! Tests the DNS server with queries over the network. A second server acts as the upstream.
 
 use super::super::zone::tests::{object, zone};
 use super::*;
@@ -17,7 +17,8 @@ struct TestServers {
 }
 
 impl TestServers {
-    /// Starts both servers. `cluster_services` are additional Services in the cluster, `upstream_services` are those of the upstream.
+    /// Starts both servers. `cluster_services` are added to the cluster's zone, and `upstream_services` to the
+    /// upstream's.
     async fn start(cluster_services: &[(&str, Value)], upstream_services: &[(&str, Value)]) -> Self {
         let cancel = CancellationToken::new();
         let ((upstream_udp, upstream_tcp), (udp, tcp)) = (sockets().await, sockets().await);

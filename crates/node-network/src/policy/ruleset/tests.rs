@@ -209,7 +209,7 @@ fn rules_apply_to_new_and_existing_connections() {
     assert!(b.recv_from(&mut byte).is_err(), "packets with a forged source address");
 }
 
-/// The same node with IPv6: neighbour discovery and forged packets behave alike.
+/// The same node with IPv6. Also checks that forged packets and neighbour advertisements are dropped.
 #[test]
 fn packets_over_ipv6_follow_the_same_rules() {
     let node = node();

@@ -21,8 +21,8 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Reads the certificate of a Service from its Secret. Creates both if there is none. Replicas that start at the
-    /// same time get the same one.
+    /// Reads a Service's certificate from its Secret, and creates the Secret if it is missing. Replicas that start at
+    /// the same time get the same certificate.
     pub async fn ensure(client: &Client, service: &str) -> Result<Self> {
         let secrets: Api<Secret> = Api::default_namespaced(client.clone());
         loop {
@@ -46,7 +46,7 @@ impl Certificate {
         Ok(Self { certificate: take("tls.crt")?, key: take("tls.key")? })
     }
 
-    /// Returns the configuration of a server. With `client_ca`, clients need a certificate of this CA.
+    /// Returns a TLS server configuration. With `client_ca`, clients need a certificate signed by this CA.
     pub fn server_config(&self, client_ca: Option<&str>) -> Result<ServerConfig> {
         let provider = Arc::new(ring::default_provider());
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;

@@ -1,4 +1,4 @@
-//! The controller of Greetings: it answers them, and has to dismiss them before they are deleted.
+//! The controller of Greetings. It answers each in its status, and uses a finalizer to record an event on deletion.
 
 use anyhow::Result;
 use futures::StreamExt;
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const FINALIZER: &str = "e2e.example.com/greetings";
 
-/// The custom resource. Its group is known at run time only, because several operators run at the same time.
+/// The custom resource. Its group is only known at run time, because several operators run at the same time.
 pub type Greeting = Object<GreetingSpec, GreetingStatus>;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ fn resource(group: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", "Greeting"))
 }
 
-/// Runs the controller. Does not end.
+/// Runs the controller forever.
 pub async fn run(client: &Client, group: &str, pod: &str) {
     let resource = resource(group);
     let greetings: Api<Greeting> = Api::default_namespaced_with(client.clone(), &resource);
@@ -102,7 +102,7 @@ impl Context {
     }
 }
 
-/// Writes each Greeting once, with a note of the revision.
+/// Writes each Greeting once, and sets an annotation with the revision.
 pub async fn rewrite(client: &Client, group: &str, revision: &str) -> Result<()> {
     let greetings: Api<Greeting> = Api::default_namespaced_with(client.clone(), &resource(group));
     for greeting in greetings.list(&ListParams::default()).await? {

@@ -1,4 +1,4 @@
-//! Leader election with a Lease, by the rules of client-go.
+//! Leader election with a Lease, following the rules of client-go.
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -8,16 +8,16 @@ use kube::api::{Api, ObjectMeta, PostParams};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Time after which a Lease that its holder does not renew is free.
+/// The time after which a Lease expires unless its holder renews it.
 const LEASE_DURATION: Duration = Duration::from_secs(5);
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
-/// A replica that wants to hold the Lease.
+/// One replica's state in the leader election.
 pub struct Election {
     leases: Api<Lease>,
     lease: String,
     replica: String,
-    /// The Lease as last read, and when it changed. Only this replica's own clock counts.
+    /// The Lease as last read, and when this replica saw it change. The timestamps in the Lease are not trusted.
     observed: Option<(LeaseSpec, Instant)>,
 }
 
@@ -34,7 +34,7 @@ impl Election {
         }
     }
 
-    /// Renews the Lease. Ends when another replica holds it, or when no renewal has succeeded in time.
+    /// Keeps renewing the Lease. Returns when another replica holds it, or when no renewal has succeeded in time.
     pub async fn keep(&mut self) {
         let mut last_renewal = Instant::now();
         while last_renewal.elapsed() < LEASE_DURATION {
@@ -75,7 +75,7 @@ impl Election {
             spec.acquire_time = current.acquire_time;
         }
         lease.spec = Some(spec);
-        // The revision that was read guards against another replica that does the same.
+        // The resourceVersion that was read makes this fail if another replica has written in the meantime.
         self.leases.replace(&self.lease, &PostParams::default(), &lease).await.map(|_| true)
     }
 

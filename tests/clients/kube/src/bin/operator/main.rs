@@ -5,7 +5,7 @@
 //! | `run` | serves the webhooks; the replica that holds the Lease also runs the controller |
 //! | `certificate` | creates the Secret with the certificate of the webhooks |
 //! | `rewrite` | writes each Greeting once, as after a change of the storage version |
-//! | `metrics` | serves the metrics API with figures of its own, as an extension API server |
+//! | `metrics` | serves the metrics API with fixed values, as an extension API server |
 //!
 //! The pod's environment variables are its configuration, see [`variable`].
 
@@ -32,7 +32,7 @@ const PORT: u16 = 9443;
 /// - `SERVICE`: name of the Service in front of this pod
 /// - `REGISTRATION`: name of both webhook configurations
 /// - `FORBIDDEN`: the word that no Greeting may contain
-/// - `REVISION`: what `rewrite` notes in the Greetings
+/// - `REVISION`: the value of the annotation that `rewrite` sets on the Greetings
 /// - `POD_ID`, `NAMESPACE`: name and namespace of this pod
 fn variable(name: &str) -> Result<String> {
     std::env::var(name).with_context(|| format!("the environment variable {name} is missing"))
@@ -66,7 +66,7 @@ async fn lead(client: &Client) -> Result<()> {
 #[tokio::main]
 async fn main() -> Result<()> {
     let mode = std::env::args().nth(1).context("the first argument selects what to do")?;
-    // The first process of a container ignores the signal unless it asks for it.
+    // PID 1 in a container ignores SIGTERM unless it installs a handler.
     let mut terminated = signal(SignalKind::terminate())?;
     let client = Client::try_default().await?;
     let work = async {

@@ -1,4 +1,5 @@
-//! An extension API server for `metrics.k8s.io`. It knows one pod, its own, whose figures no real measurement gives.
+//! An extension API server for `metrics.k8s.io`. It reports only its own pod, with fixed values that a test can
+//! distinguish from real measurements.
 
 use crate::certificate::Certificate;
 use crate::{PORT, authority, server, variable};
@@ -13,14 +14,14 @@ use serde_json::{Value, json};
 
 const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 
-/// Serves the API to the API servers alone, which show their certificate as the front proxy. Does not end.
+/// Serves the API forever. Only the API servers can connect, because the front-proxy client certificate is required.
 pub async fn run(client: &Client) -> Result<()> {
     let certificate = Certificate::ensure(client, &variable("SERVICE")?).await?;
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let authentication = maps.get("extension-apiserver-authentication").await?.data.unwrap_or_default();
     let client_ca = authentication.get("requestheader-client-ca-file").context("the API servers have no CA")?;
     tokio::try_join!(
-        server::serve(PORT, certificate.server_config(Some(client_ca))?, answer),
+        server::serve(PORT, certificate.server_config(Some(client_ca))?, handle_request),
         authority::publish::<APIService>(client, "v1beta1.metrics.k8s.io", &certificate),
     )?;
     Ok(())

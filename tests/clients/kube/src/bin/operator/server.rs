@@ -15,10 +15,10 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 
-/// Answers a request, given its path and body.
+/// Handles a request, given its path and body.
 pub type Handler = fn(&str, &[u8]) -> (StatusCode, Value);
 
-/// Serves requests. Does not end.
+/// Serves requests forever.
 pub async fn serve(port: u16, tls: ServerConfig, handler: Handler) -> Result<()> {
     let (listener, acceptor) = (TcpListener::bind(("0.0.0.0", port)).await?, TlsAcceptor::from(Arc::new(tls)));
     loop {
@@ -42,7 +42,7 @@ pub async fn serve(port: u16, tls: ServerConfig, handler: Handler) -> Result<()>
 async fn respond(request: Request<Incoming>, handler: Handler) -> Result<Response<Full<Bytes>>, hyper::Error> {
     let (parts, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
-    let (code, content) = answer(parts.uri.path(), &body);
+    let (code, content) = handler(parts.uri.path(), &body);
     println!("{} {} {code}", parts.method, parts.uri.path());
     let mut response = Response::new(Full::new(Bytes::from(content.to_string())));
     *response.status_mut() = code;

@@ -1,4 +1,4 @@
-//! The webhooks: `/mutate` trims the text of Greetings, `/validate` refuses a word.
+//! The webhooks: `/mutate` trims the text of Greetings, and `/validate` rejects those that contain a forbidden word.
 
 use crate::controller::Greeting;
 use crate::variable;
@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
 use serde_json::{Value, json};
 
-/// Answers an AdmissionReview.
+/// Responds to an AdmissionReview.
 pub fn review(path: &str, body: &[u8]) -> (StatusCode, Value) {
     let request = serde_json::from_slice::<AdmissionReview<Greeting>>(body)
         .map_err(anyhow::Error::from)
