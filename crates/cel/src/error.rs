@@ -28,7 +28,7 @@ impl EvalError {
         Self::Other(text.into())
     }
     /// Returns true for errors that abort the whole evaluation. `&&`, `||`, `all` and `exists` may ignore other errors.
-    pub(crate) fn is_final(&self) -> bool {
+    pub(crate) fn is_fatal(&self) -> bool {
         matches!(self, Self::CostLimit | Self::Interrupted)
     }
 }

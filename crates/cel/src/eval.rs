@@ -211,7 +211,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
                 Ok(Value::Bool(value)) if value == deciding_value => return Ok(Value::Bool(deciding_value)),
                 Ok(Value::Bool(_)) => {}
                 Ok(_) => error = error.or(Some(EvalError::NoSuchOverload)),
-                Err(e) if e.is_final() => return Err(e),
+                Err(e) if e.is_fatal() => return Err(e),
                 Err(e) => error = error.or(Some(e)),
             }
         }
@@ -239,14 +239,14 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             // All arguments are evaluated even after an error, because they all count towards the cost.
             match self.run(argument) {
                 Ok(value) => *slot = value,
-                Err(e) if e.is_final() => return Err(e),
+                Err(e) if e.is_fatal() => return Err(e),
                 Err(e) => error = error.or(Some(e)),
             }
         }
         let values = &*values;
         let overload = match overloads {
             [only] => only,
-            several => match several.iter().find(|candidate| fits(candidate, values)) {
+            several => match several.iter().find(|candidate| accepts_arguments(candidate, values)) {
                 Some(overload) => overload,
                 // An argument that failed matches no overload, and its error is more specific.
                 None => return Err(error.unwrap_or(EvalError::NoSuchOverload)),
@@ -383,7 +383,7 @@ fn key_text(key: &Key<'_>) -> String {
 }
 
 /// Returns true if an overload accepts these values. Used if the types are not known before the evaluation.
-pub(crate) fn fits(overload: &Overload, values: &[Value<'_>]) -> bool {
+pub(crate) fn accepts_arguments(overload: &Overload, values: &[Value<'_>]) -> bool {
     let accepts = |parameter: &Type, value: &Value<'_>| match (parameter, value) {
         (Type::Dyn | Type::Variable(_), _) => true,
         (Type::List(item), Value::List(list)) => {
@@ -489,7 +489,7 @@ impl<'a> ComprehensionState<'a> {
             Ok(Value::Bool(value)) if value == deciding_value => return Ok(Some(deciding_value)),
             Ok(Value::Bool(_)) => {}
             Ok(_) => self.error = self.error.take().or(Some(EvalError::NoSuchOverload)),
-            Err(e) if e.is_final() => return Err(e),
+            Err(e) if e.is_fatal() => return Err(e),
             Err(e) => self.error = self.error.take().or(Some(e)),
         }
         Ok(None)

@@ -5,7 +5,7 @@ use crate::ast::{
 };
 use crate::check::{Checked, Resolved};
 use crate::error::EvalError;
-use crate::eval::fits;
+use crate::eval::accepts_arguments;
 use crate::functions::convert::FOLDED;
 use crate::functions::regex::{PATTERN_FUNCTIONS, literal as pattern};
 use crate::functions::{Overload, overloads};
@@ -234,7 +234,7 @@ fn fold_constants(
         [Node::Constant(value)] if FOLDED.contains(&function) => std::slice::from_ref(value),
         _ => return Ok(Node::Call { overloads, arguments }),
     };
-    let overload = overloads.iter().find(|overload| overloads.len() == 1 || fits(overload, value));
+    let overload = overloads.iter().find(|overload| overloads.len() == 1 || accepts_arguments(overload, value));
     let result = overload.map_or(Err(EvalError::NoSuchOverload), |overload| (overload.run)(value));
     result.map(Node::Constant).map_err(|_| BadLiteral {
         id: exprs.first().map_or(0, |argument| argument.id),

@@ -1,6 +1,6 @@
 //! The CSI Controller service, which manages volumes and snapshots.
 
-use crate::driver::{Answer, Driver, failed, is_block, require};
+use crate::driver::{Driver, RpcResult, io_error, is_block, require};
 use crate::store::{Snapshot, Source, Volume};
 use kybern_wire::csi as pb;
 use nix::sys::statvfs::statvfs;
@@ -38,35 +38,35 @@ pub struct ControllerService(pub Arc<Driver>);
 
 #[tonic::async_trait]
 impl Controller for ControllerService {
-    async fn create_volume(&self, request: Request<pb::CreateVolumeRequest>) -> Answer<pb::CreateVolumeResponse> {
+    async fn create_volume(&self, request: Request<pb::CreateVolumeRequest>) -> RpcResult<pb::CreateVolumeResponse> {
         let request = request.into_inner();
-        self.0.answer("CreateVolume", move |driver| create_volume(driver, request)).await
+        self.0.handle("CreateVolume", move |driver| create_volume(driver, request)).await
     }
 
-    async fn delete_volume(&self, request: Request<pb::DeleteVolumeRequest>) -> Answer<pb::DeleteVolumeResponse> {
+    async fn delete_volume(&self, request: Request<pb::DeleteVolumeRequest>) -> RpcResult<pb::DeleteVolumeResponse> {
         let id = request.into_inner().volume_id;
         let delete = move |driver: &Driver| {
             require("volume_id", &id)?;
             driver.store.delete_volume(&id).map(|()| pb::DeleteVolumeResponse {})
         };
-        self.0.answer("DeleteVolume", delete).await
+        self.0.handle("DeleteVolume", delete).await
     }
 
     async fn controller_publish_volume(
         &self,
         request: Request<pb::ControllerPublishVolumeRequest>,
-    ) -> Answer<pb::ControllerPublishVolumeResponse> {
+    ) -> RpcResult<pb::ControllerPublishVolumeResponse> {
         let request = request.into_inner();
-        self.0.answer("ControllerPublishVolume", move |driver| attach(driver, &request)).await
+        self.0.handle("ControllerPublishVolume", move |driver| attach(driver, &request)).await
     }
 
     async fn controller_unpublish_volume(
         &self,
         request: Request<pb::ControllerUnpublishVolumeRequest>,
-    ) -> Answer<pb::ControllerUnpublishVolumeResponse> {
+    ) -> RpcResult<pb::ControllerUnpublishVolumeResponse> {
         let request = request.into_inner();
         let detach = move |driver: &Driver| {
-            let detached = driver.store.change_volume(&request.volume_id, |volume| {
+            let detached = driver.store.update_volume(&request.volume_id, |volume| {
                 volume.nodes.retain(|node, _| !request.node_id.is_empty() && *node != request.node_id);
                 Ok(())
             });
@@ -74,18 +74,18 @@ impl Controller for ControllerService {
             detached.map(drop).or_else(|e| if e.code() == tonic::Code::NotFound { Ok(()) } else { Err(e) })?;
             Ok(pb::ControllerUnpublishVolumeResponse {})
         };
-        self.0.answer("ControllerUnpublishVolume", detach).await
+        self.0.handle("ControllerUnpublishVolume", detach).await
     }
 
     async fn validate_volume_capabilities(
         &self,
         request: Request<pb::ValidateVolumeCapabilitiesRequest>,
-    ) -> Answer<pb::ValidateVolumeCapabilitiesResponse> {
+    ) -> RpcResult<pb::ValidateVolumeCapabilitiesResponse> {
         let request = request.into_inner();
-        self.0.answer("ValidateVolumeCapabilities", move |driver| validate(driver, request)).await
+        self.0.handle("ValidateVolumeCapabilities", move |driver| validate(driver, request)).await
     }
 
-    async fn list_volumes(&self, request: Request<pb::ListVolumesRequest>) -> Answer<pb::ListVolumesResponse> {
+    async fn list_volumes(&self, request: Request<pb::ListVolumesRequest>) -> RpcResult<pb::ListVolumesResponse> {
         let request = request.into_inner();
         let list = move |driver: &Driver| {
             let (volumes, next_token) = page(driver.store.volumes()?, &request.starting_token, request.max_entries);
@@ -96,31 +96,34 @@ impl Controller for ControllerService {
             };
             Ok(pb::ListVolumesResponse { entries: volumes.into_iter().map(entry).collect(), next_token })
         };
-        self.0.answer("ListVolumes", list).await
+        self.0.handle("ListVolumes", list).await
     }
 
-    async fn get_capacity(&self, _: Request<pb::GetCapacityRequest>) -> Answer<pb::GetCapacityResponse> {
+    async fn get_capacity(&self, _: Request<pb::GetCapacityRequest>) -> RpcResult<pb::GetCapacityResponse> {
         let measure = |driver: &Driver| {
             let dir = driver.store.dir();
-            let disk = statvfs(dir).map_err(|e| failed("measure", dir)(e.into()))?;
+            let disk = statvfs(dir).map_err(|e| io_error("measure", dir)(e.into()))?;
             let free = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
             let available_capacity = i64::try_from(free).unwrap_or(i64::MAX);
             Ok(pb::GetCapacityResponse { available_capacity, ..Default::default() })
         };
-        self.0.answer("GetCapacity", measure).await
+        self.0.handle("GetCapacity", measure).await
     }
 
     async fn controller_get_capabilities(
         &self,
         _: Request<pb::ControllerGetCapabilitiesRequest>,
-    ) -> Answer<pb::ControllerGetCapabilitiesResponse> {
+    ) -> RpcResult<pb::ControllerGetCapabilitiesResponse> {
         let rpc = |capability: Capability| Some(Type::Rpc(Rpc { r#type: capability.into() }));
         let capabilities = CAPABILITIES.map(|c| pb::ControllerServiceCapability { r#type: rpc(c) });
         let response = pb::ControllerGetCapabilitiesResponse { capabilities: capabilities.into() };
-        self.0.answer("ControllerGetCapabilities", |_| Ok(response)).await
+        self.0.handle("ControllerGetCapabilities", |_| Ok(response)).await
     }
 
-    async fn create_snapshot(&self, request: Request<pb::CreateSnapshotRequest>) -> Answer<pb::CreateSnapshotResponse> {
+    async fn create_snapshot(
+        &self,
+        request: Request<pb::CreateSnapshotRequest>,
+    ) -> RpcResult<pb::CreateSnapshotResponse> {
         let request = request.into_inner();
         let create = move |driver: &Driver| {
             require("name", &request.name)?;
@@ -128,43 +131,46 @@ impl Controller for ControllerService {
             let (id, snapshot) = driver.store.create_snapshot(&request.name, &request.source_volume_id)?;
             Ok(pb::CreateSnapshotResponse { snapshot: Some(describe_snapshot(driver, id, snapshot)?) })
         };
-        self.0.answer("CreateSnapshot", create).await
+        self.0.handle("CreateSnapshot", create).await
     }
 
-    async fn delete_snapshot(&self, request: Request<pb::DeleteSnapshotRequest>) -> Answer<pb::DeleteSnapshotResponse> {
+    async fn delete_snapshot(
+        &self,
+        request: Request<pb::DeleteSnapshotRequest>,
+    ) -> RpcResult<pb::DeleteSnapshotResponse> {
         let id = request.into_inner().snapshot_id;
         let delete = move |driver: &Driver| {
             require("snapshot_id", &id)?;
             driver.store.delete_snapshot(&id).map(|()| pb::DeleteSnapshotResponse {})
         };
-        self.0.answer("DeleteSnapshot", delete).await
+        self.0.handle("DeleteSnapshot", delete).await
     }
 
-    async fn list_snapshots(&self, request: Request<pb::ListSnapshotsRequest>) -> Answer<pb::ListSnapshotsResponse> {
+    async fn list_snapshots(&self, request: Request<pb::ListSnapshotsRequest>) -> RpcResult<pb::ListSnapshotsResponse> {
         let request = request.into_inner();
-        self.0.answer("ListSnapshots", move |driver| list_snapshots(driver, &request)).await
+        self.0.handle("ListSnapshots", move |driver| list_snapshots(driver, &request)).await
     }
 
     async fn controller_expand_volume(
         &self,
         request: Request<pb::ControllerExpandVolumeRequest>,
-    ) -> Answer<pb::ControllerExpandVolumeResponse> {
+    ) -> RpcResult<pb::ControllerExpandVolumeResponse> {
         let request = request.into_inner();
         let expand = move |driver: &Driver| {
             let capacity = size(request.capacity_range.as_ref())?;
-            let volume = driver.store.change_volume(&request.volume_id, |volume| {
+            let volume = driver.store.update_volume(&request.volume_id, |volume| {
                 volume.capacity = volume.capacity.max(capacity);
                 Ok(())
             })?;
             Ok(pb::ControllerExpandVolumeResponse { capacity_bytes: volume.capacity, node_expansion_required: true })
         };
-        self.0.answer("ControllerExpandVolume", expand).await
+        self.0.handle("ControllerExpandVolume", expand).await
     }
 
     async fn controller_get_volume(
         &self,
         request: Request<pb::ControllerGetVolumeRequest>,
-    ) -> Answer<pb::ControllerGetVolumeResponse> {
+    ) -> RpcResult<pb::ControllerGetVolumeResponse> {
         let id = request.into_inner().volume_id;
         let find = move |driver: &Driver| {
             let volume = driver.store.volume(&id)?;
@@ -172,23 +178,23 @@ impl Controller for ControllerService {
             let status = controller_get_volume_response::VolumeStatus { published_node_ids, volume_condition: None };
             Ok(pb::ControllerGetVolumeResponse { volume: Some(describe(driver, &id, &volume)), status: Some(status) })
         };
-        self.0.answer("ControllerGetVolume", find).await
+        self.0.handle("ControllerGetVolume", find).await
     }
 
     async fn controller_modify_volume(
         &self,
         request: Request<pb::ControllerModifyVolumeRequest>,
-    ) -> Answer<pb::ControllerModifyVolumeResponse> {
+    ) -> RpcResult<pb::ControllerModifyVolumeResponse> {
         let request = request.into_inner();
         let modify = move |driver: &Driver| {
             let parameters = request.mutable_parameters;
-            driver.store.change_volume(&request.volume_id, |volume| {
+            driver.store.update_volume(&request.volume_id, |volume| {
                 volume.parameters.extend(parameters);
                 Ok(())
             })?;
             Ok(pb::ControllerModifyVolumeResponse {})
         };
-        self.0.answer("ControllerModifyVolume", modify).await
+        self.0.handle("ControllerModifyVolume", modify).await
     }
 }
 
@@ -237,7 +243,7 @@ fn attach(
     let mode = capability.and_then(|c| c.access_mode.as_ref()).map(|m| m.mode()).unwrap_or_default();
     let is_shared =
         matches!(mode, Mode::MultiNodeReaderOnly | Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter);
-    driver.store.change_volume(&request.volume_id, |volume| {
+    driver.store.update_volume(&request.volume_id, |volume| {
         if let Some(other) = volume.nodes.keys().find(|node| !is_shared && **node != request.node_id) {
             return Err(Status::failed_precondition(format!("the volume is attached to the node {other}")));
         }

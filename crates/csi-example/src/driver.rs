@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tonic::{Response, Status};
 
 /// The result of a gRPC call.
-pub type Answer<T> = Result<Response<T>, Status>;
+pub type RpcResult<T> = Result<Response<T>, Status>;
 
 /// The driver.
 #[derive(Debug)]
@@ -46,11 +46,11 @@ impl Driver {
     }
 
     /// Runs the handler of a gRPC call, and injects the fault that a test may have requested. The handler may block.
-    pub async fn answer<T: Send + 'static>(
+    pub async fn handle<T: Send + 'static>(
         self: &Arc<Self>,
         method: &'static str,
         handler: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
-    ) -> Answer<T> {
+    ) -> RpcResult<T> {
         let fault = self.faults.take(method);
         match fault {
             Some(Fault::Hang) => std::future::pending().await,
@@ -100,7 +100,7 @@ pub fn require(field: &str, value: &str) -> Result<(), Status> {
 }
 
 /// Returns a function that converts an I/O error to a gRPC status which names the action and the path.
-pub fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Status {
+pub fn io_error(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Status {
     let context = format!("cannot {action} {}", path.display());
     move |e| Status::internal(format!("{context}: {e}"))
 }

@@ -1,6 +1,6 @@
 //! The CSI Identity service, which describes the driver.
 
-use crate::driver::{Answer, Driver};
+use crate::driver::{Driver, RpcResult};
 use kybern_wire::csi as pb;
 use pb::identity_server::Identity;
 use pb::plugin_capability::service::Type as Service;
@@ -14,18 +14,18 @@ pub struct IdentityService(pub Arc<Driver>);
 
 #[tonic::async_trait]
 impl Identity for IdentityService {
-    async fn get_plugin_info(&self, _: Request<pb::GetPluginInfoRequest>) -> Answer<pb::GetPluginInfoResponse> {
+    async fn get_plugin_info(&self, _: Request<pb::GetPluginInfoRequest>) -> RpcResult<pb::GetPluginInfoResponse> {
         let handler = |driver: &Driver| {
             let vendor_version = env!("CARGO_PKG_VERSION").to_owned();
             Ok(pb::GetPluginInfoResponse { name: driver.name.clone(), vendor_version, ..Default::default() })
         };
-        self.0.answer("GetPluginInfo", handler).await
+        self.0.handle("GetPluginInfo", handler).await
     }
 
     async fn get_plugin_capabilities(
         &self,
         _: Request<pb::GetPluginCapabilitiesRequest>,
-    ) -> Answer<pb::GetPluginCapabilitiesResponse> {
+    ) -> RpcResult<pb::GetPluginCapabilitiesResponse> {
         let service = |kind: Service| Type::Service(plugin_capability::Service { r#type: kind.into() });
         let handler = move |driver: &Driver| {
             let expansion = Type::VolumeExpansion(VolumeExpansion { r#type: Expansion::Online.into() });
@@ -36,10 +36,10 @@ impl Identity for IdentityService {
             let capabilities = types.into_iter().map(|kind| pb::PluginCapability { r#type: Some(kind) }).collect();
             Ok(pb::GetPluginCapabilitiesResponse { capabilities })
         };
-        self.0.answer("GetPluginCapabilities", handler).await
+        self.0.handle("GetPluginCapabilities", handler).await
     }
 
-    async fn probe(&self, _: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {
-        self.0.answer("Probe", |_| Ok(pb::ProbeResponse { ready: Some(true) })).await
+    async fn probe(&self, _: Request<pb::ProbeRequest>) -> RpcResult<pb::ProbeResponse> {
+        self.0.handle("Probe", |_| Ok(pb::ProbeResponse { ready: Some(true) })).await
     }
 }

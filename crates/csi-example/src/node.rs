@@ -1,6 +1,6 @@
 //! The CSI Node service, which mounts volumes on the driver's node.
 
-use crate::driver::{Answer, Driver, failed, is_block, require};
+use crate::driver::{Driver, RpcResult, io_error, is_block, require};
 use crate::store::{Volume, id_of};
 use crate::{loops, mounts};
 use kybern_wire::csi as pb;
@@ -31,65 +31,65 @@ impl Node for NodeService {
     async fn node_stage_volume(
         &self,
         request: Request<pb::NodeStageVolumeRequest>,
-    ) -> Answer<pb::NodeStageVolumeResponse> {
+    ) -> RpcResult<pb::NodeStageVolumeResponse> {
         let request = request.into_inner();
-        self.0.answer("NodeStageVolume", move |driver| stage(driver, &request)).await
+        self.0.handle("NodeStageVolume", move |driver| stage(driver, &request)).await
     }
 
     async fn node_unstage_volume(
         &self,
         request: Request<pb::NodeUnstageVolumeRequest>,
-    ) -> Answer<pb::NodeUnstageVolumeResponse> {
+    ) -> RpcResult<pb::NodeUnstageVolumeResponse> {
         let request = request.into_inner();
         let unstage = move |driver: &Driver| {
             let staging = Path::new(&request.staging_target_path);
             require("staging_target_path", &request.staging_target_path)?;
-            mounts::unmount(staging).map_err(failed("unmount", staging))?;
+            mounts::unmount(staging).map_err(io_error("unmount", staging))?;
             if let Ok(content) = driver.store.content(&request.volume_id) {
                 loops::detach(&content)?;
             }
             Ok(pb::NodeUnstageVolumeResponse {})
         };
-        self.0.answer("NodeUnstageVolume", unstage).await
+        self.0.handle("NodeUnstageVolume", unstage).await
     }
 
     async fn node_publish_volume(
         &self,
         request: Request<pb::NodePublishVolumeRequest>,
-    ) -> Answer<pb::NodePublishVolumeResponse> {
+    ) -> RpcResult<pb::NodePublishVolumeResponse> {
         let request = request.into_inner();
-        self.0.answer("NodePublishVolume", move |driver| publish(driver, &request)).await
+        self.0.handle("NodePublishVolume", move |driver| publish(driver, &request)).await
     }
 
     async fn node_unpublish_volume(
         &self,
         request: Request<pb::NodeUnpublishVolumeRequest>,
-    ) -> Answer<pb::NodeUnpublishVolumeResponse> {
+    ) -> RpcResult<pb::NodeUnpublishVolumeResponse> {
         let request = request.into_inner();
         let unpublish = move |driver: &Driver| {
             let target = Path::new(&request.target_path);
             require("target_path", &request.target_path)?;
-            mounts::remove(target).map_err(failed("unmount", target))?;
+            mounts::remove(target).map_err(io_error("unmount", target))?;
             // An inline volume is deleted with its pod. Its `volume_id` is its name in the store; for other volumes, no
             // volume has that name and this does nothing.
             driver.store.delete_volume(&id_of(&request.volume_id))?;
             Ok(pb::NodeUnpublishVolumeResponse {})
         };
-        self.0.answer("NodeUnpublishVolume", unpublish).await
+        self.0.handle("NodeUnpublishVolume", unpublish).await
     }
 
     async fn node_get_volume_stats(
         &self,
         request: Request<pb::NodeGetVolumeStatsRequest>,
-    ) -> Answer<pb::NodeGetVolumeStatsResponse> {
+    ) -> RpcResult<pb::NodeGetVolumeStatsResponse> {
         let request = request.into_inner();
-        self.0.answer("NodeGetVolumeStats", move |driver| stats(driver, &request)).await
+        self.0.handle("NodeGetVolumeStats", move |driver| stats(driver, &request)).await
     }
 
     async fn node_expand_volume(
         &self,
         request: Request<pb::NodeExpandVolumeRequest>,
-    ) -> Answer<pb::NodeExpandVolumeResponse> {
+    ) -> RpcResult<pb::NodeExpandVolumeResponse> {
         let id = request.into_inner().volume_id;
         let expand = move |driver: &Driver| {
             let volume = driver.store.volume(&id)?;
@@ -98,25 +98,25 @@ impl Node for NodeService {
             }
             Ok(pb::NodeExpandVolumeResponse { capacity_bytes: volume.capacity })
         };
-        self.0.answer("NodeExpandVolume", expand).await
+        self.0.handle("NodeExpandVolume", expand).await
     }
 
     async fn node_get_capabilities(
         &self,
         _: Request<pb::NodeGetCapabilitiesRequest>,
-    ) -> Answer<pb::NodeGetCapabilitiesResponse> {
+    ) -> RpcResult<pb::NodeGetCapabilitiesResponse> {
         let rpc = |capability: Capability| Some(Type::Rpc(Rpc { r#type: capability.into() }));
         let capabilities = CAPABILITIES.map(|c| pb::NodeServiceCapability { r#type: rpc(c) });
         let response = pb::NodeGetCapabilitiesResponse { capabilities: capabilities.into() };
-        self.0.answer("NodeGetCapabilities", |_| Ok(response)).await
+        self.0.handle("NodeGetCapabilities", |_| Ok(response)).await
     }
 
-    async fn node_get_info(&self, _: Request<pb::NodeGetInfoRequest>) -> Answer<pb::NodeGetInfoResponse> {
+    async fn node_get_info(&self, _: Request<pb::NodeGetInfoRequest>) -> RpcResult<pb::NodeGetInfoResponse> {
         let describe = |driver: &Driver| {
             let (node_id, accessible_topology) = (driver.node.clone(), driver.topology());
             Ok(pb::NodeGetInfoResponse { node_id, accessible_topology, max_volumes_per_node: 0 })
         };
-        self.0.answer("NodeGetInfo", describe).await
+        self.0.handle("NodeGetInfo", describe).await
     }
 }
 
@@ -128,7 +128,7 @@ fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::No
         loops::attach(&content)?;
     } else {
         let staging = Path::new(&request.staging_target_path);
-        mounts::bind(&content, staging, false).map_err(failed("mount", staging))?;
+        mounts::bind(&content, staging, false).map_err(io_error("mount", staging))?;
     }
     Ok(pb::NodeStageVolumeResponse {})
 }
@@ -156,7 +156,7 @@ fn publish(driver: &Driver, request: &pb::NodePublishVolumeRequest) -> Result<pb
         require("staging_target_path", &request.staging_target_path)?;
         content(driver, &request.volume_id, capability)?;
         let staging = PathBuf::from(&request.staging_target_path);
-        if !mounts::is_mounted(&staging).map_err(failed("find the mount on", &staging))? {
+        if !mounts::is_mounted(&staging).map_err(io_error("find the mount on", &staging))? {
             return Err(Status::failed_precondition("the volume is not staged"));
         }
         staging
@@ -166,18 +166,18 @@ fn publish(driver: &Driver, request: &pb::NodePublishVolumeRequest) -> Result<pb
     } else {
         File::options().create(true).append(true).open(target).map(drop)
     };
-    created.and_then(|()| mounts::bind(&source, target, request.readonly)).map_err(failed("mount", target))?;
+    created.and_then(|()| mounts::bind(&source, target, request.readonly)).map_err(io_error("mount", target))?;
     Ok(pb::NodePublishVolumeResponse {})
 }
 
 /// Returns the usage and condition of a mounted volume.
 fn stats(driver: &Driver, request: &pb::NodeGetVolumeStatsRequest) -> Result<pb::NodeGetVolumeStatsResponse, Status> {
     let path = Path::new(&request.volume_path);
-    if !mounts::is_mounted(path).map_err(failed("find the mount on", path))? {
+    if !mounts::is_mounted(path).map_err(io_error("find the mount on", path))? {
         return Err(Status::not_found(format!("nothing is mounted on {}", path.display())));
     }
     let usage = if path.is_dir() {
-        let disk = statvfs(path).map_err(|e| failed("measure", path)(e.into()))?;
+        let disk = statvfs(path).map_err(|e| io_error("measure", path)(e.into()))?;
         let to_i64 = |n: u128| i64::try_from(n).unwrap_or(i64::MAX);
         let bytes = |blocks: u64| to_i64(u128::from(blocks) * u128::from(disk.fragment_size()));
         vec![

@@ -4,7 +4,7 @@
 //! for a raw block device. The ID is a hash of the name, so a repeated create request finds the existing item.
 
 use crate::copy::copy;
-use crate::driver::failed;
+use crate::driver::io_error;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -105,21 +105,21 @@ impl Store {
         let file = self.item_dir(kind, id)?.join(PROPERTIES);
         let text = std::fs::read(&file).map_err(|e| match e.kind() {
             ErrorKind::NotFound => Status::not_found(format!("{id:?} was not found in {kind}")),
-            _ => failed("read", &file)(e),
+            _ => io_error("read", &file)(e),
         })?;
-        serde_json::from_slice(&text).map_err(|e| failed("read", &file)(e.into()))
+        serde_json::from_slice(&text).map_err(|e| io_error("read", &file)(e.into()))
     }
 
     fn write<T: Serialize>(dir: &Path, properties: &T) -> Result<(), Status> {
         let (file, new) = (dir.join(PROPERTIES), dir.join("properties.new"));
-        let text = serde_json::to_vec(properties).map_err(|e| failed("write", &file)(e.into()))?;
-        std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &file)).map_err(failed("write", &file))
+        let text = serde_json::to_vec(properties).map_err(|e| io_error("write", &file)(e.into()))?;
+        std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &file)).map_err(io_error("write", &file))
     }
 
     /// Returns all volumes or all snapshots, ordered by ID.
     fn list<T: DeserializeOwned>(&self, kind: &str) -> Result<BTreeMap<String, T>, Status> {
         let dir = self.dir.join(kind);
-        let entries = std::fs::read_dir(&dir).map_err(failed("list", &dir))?;
+        let entries = std::fs::read_dir(&dir).map_err(io_error("list", &dir))?;
         let ids = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
         // Unreadable entries are incomplete or have just been deleted.
         Ok(ids.filter_map(|id| Some((id.clone(), self.read(kind, &id).ok()?))).collect())
@@ -135,9 +135,9 @@ impl Store {
     ) -> Result<(), Status> {
         let (dir, new) = (self.item_dir(kind, id)?, self.dir.join(kind).join(format!("{id}.new")));
         remove(&new)?;
-        create_dir_all(&new).and_then(|()| fill(&new.join(CONTENT))).map_err(failed("create", &new))?;
+        create_dir_all(&new).and_then(|()| fill(&new.join(CONTENT))).map_err(io_error("create", &new))?;
         Self::write(&new, properties)?;
-        std::fs::rename(&new, &dir).map_err(failed("create", &dir))
+        std::fs::rename(&new, &dir).map_err(io_error("create", &dir))
     }
 
     /// Returns a volume.
@@ -214,7 +214,7 @@ impl Store {
     ///
     /// # Errors
     /// When there is no such volume, or `change` fails.
-    pub fn change_volume(
+    pub fn update_volume(
         &self,
         id: &str,
         change: impl FnOnce(&mut Volume) -> Result<(), Status>,
@@ -226,7 +226,7 @@ impl Store {
         let dir = self.item_dir("volumes", id)?;
         if volume.block && volume.capacity != old.capacity {
             let content = dir.join(CONTENT);
-            resize(&content, volume.capacity).map_err(failed("resize", &content))?;
+            resize(&content, volume.capacity).map_err(io_error("resize", &content))?;
         }
         Self::write(&dir, &volume)?;
         Ok(volume)
@@ -284,7 +284,7 @@ impl Store {
     /// When its directory cannot be read.
     pub fn snapshot_time(&self, id: &str) -> Result<SystemTime, Status> {
         let file = self.item_dir("snapshots", id)?.join(PROPERTIES);
-        file.metadata().and_then(|m| m.modified()).map_err(failed("read", &file))
+        file.metadata().and_then(|m| m.modified()).map_err(io_error("read", &file))
     }
 
     /// Deletes a snapshot, if it exists.
@@ -306,7 +306,7 @@ fn resize(file: &Path, bytes: i64) -> io::Result<()> {
 /// Removes a directory with its content, if it exists.
 fn remove(dir: &Path) -> Result<(), Status> {
     match std::fs::remove_dir_all(dir) {
-        Err(e) if e.kind() != ErrorKind::NotFound => Err(failed("remove", dir)(e)),
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(io_error("remove", dir)(e)),
         _ => Ok(()),
     }
 }

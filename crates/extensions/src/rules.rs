@@ -26,7 +26,7 @@ pub struct Rules {
     ty: Option<Type>,
     pub(crate) decl_type: Arc<DeclType>,
     /// The rules that are declared on this node.
-    pub own: Box<[CompiledRule]>,
+    pub node_rules: Box<[CompiledRule]>,
     properties: Box<[(SmolStr, Rules)]>,
     values: Option<Box<Rules>>,
     items: Option<Box<Rules>>,
@@ -113,7 +113,7 @@ impl Rules {
         Some(Self {
             ty: schema.ty,
             decl_type: Arc::clone(decl_type),
-            own: schema.rules.iter().map(|rule| CompiledRule::new(rule, decl_type)).collect(),
+            node_rules: schema.rules.iter().map(|rule| CompiledRule::new(rule, decl_type)).collect(),
             properties: schema.properties.iter().filter_map(property).collect(),
             values: if let AdditionalProperties::Schema(values) = &schema.additional_properties {
                 compile_element(values)
@@ -231,7 +231,7 @@ impl RulesEvaluation<'_> {
         path: &Path<'_>,
     ) -> Result<(), CostExhausted> {
         let read = |json| Value::read(json, Some(&*rules.decl_type));
-        for compiled in &rules.own {
+        for compiled in &rules.node_rules {
             let Ok(program) = &compiled.program else { continue };
             let uses_old = program.uses("oldSelf");
             if uses_old && old.is_none() && !compiled.rule.optional_old_self {

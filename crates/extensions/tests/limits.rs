@@ -4,7 +4,7 @@
 use kybern_api::kind::{Context, Strategy};
 use kybern_cel::authorizer::{AccessAttributes, Authorizer, Decision};
 use kybern_extensions::definition::DEFINITION_STRATEGY;
-use kybern_extensions::expression::Facts;
+use kybern_extensions::expression::ExpressionInputs;
 use kybern_extensions::policy::{PolicyDecision, ValidatingPolicy};
 use kybern_extensions::webhook::CONFIGURATION_STRATEGIES;
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ impl Authorizer for DenyAll {
 fn evaluate(spec: &Value) -> Result<PolicyDecision, String> {
     let policy = ValidatingPolicy::parse(&json!({"metadata": {"name": "p"}, "spec": spec}));
     let (object, null, attributes) = (json!({"spec": {"replicas": 1}}), Value::Null, AccessAttributes::default());
-    policy.evaluate(Facts::new([&object, &null, &null, &null, &null], &DenyAll, &attributes))
+    policy.evaluate(ExpressionInputs::new([&object, &null, &null, &null, &null], &DenyAll, &attributes))
 }
 
 fn validation_errors((group, plural, strategy): (&str, &str, &dyn Strategy), object: &Value) -> Vec<String> {

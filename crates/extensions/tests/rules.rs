@@ -42,7 +42,7 @@ impl TestedRule {
     }
 
     fn compiled(&self) -> &CompiledRule {
-        &self.rules.own[0]
+        &self.rules.node_rules[0]
     }
 
     /// Returns the definition's validation errors, and an error if the estimated cost differs from `estimated`.

@@ -77,7 +77,7 @@ impl Metrics {
     }
 
     /// Removes the metrics of routes that no longer exist.
-    pub(crate) fn forget<'a>(&self, old: impl Iterator<Item = &'a Route>, new: &HashSet<&Route>) {
+    pub(crate) fn remove_stale_routes<'a>(&self, old: impl Iterator<Item = &'a Route>, new: &HashSet<&Route>) {
         for route in old.filter(|route| !new.contains(*route)) {
             self.durations.remove(route);
             for code in 100..600 {
@@ -118,7 +118,7 @@ mod tests {
             text.contains("_bucket{le=\"0.005\",ingress=\"n/a\",host=\"h\",path=\"/new\",service=\"s\"} 1"),
             "{text}"
         );
-        metrics.forget([&old, &new].into_iter(), &HashSet::from([&new]));
+        metrics.remove_stale_routes([&old, &new].into_iter(), &HashSet::from([&new]));
         let text = metrics.text().unwrap();
         assert!(!text.contains("/old") && text.contains("/new") && text.contains("ingress=\"\""), "{text}");
     }

@@ -90,7 +90,7 @@ impl Proxy {
     /// Replaces the routes.
     pub fn set_routes(&self, table: Table) {
         let old = self.table.swap(Arc::new(table));
-        self.metrics.forget(old.routes(), &self.table.load().routes().collect());
+        self.metrics.remove_stale_routes(old.routes(), &self.table.load().routes().collect());
     }
 
     /// Handles a request.

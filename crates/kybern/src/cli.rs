@@ -17,7 +17,7 @@ pub use history::{HistoryArgs, OutputFormat};
 pub use machine::{CheckArgs, ConfigCommand, RoleCommandArgs, UninstallArgs};
 pub use migration::{ExportArgs, ImportArgs};
 pub use server::{RecoverArgs, ServerArgs, ServerCommand, ServerSubcommand};
-pub use snapshot::{SnapshotCommand, SnapshotDiffArgs, SnapshotPlaceArgs, SnapshotSaveArgs, SnapshotSecretArgs};
+pub use snapshot::{SnapshotCommand, SnapshotDiffArgs, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
 use std::ffi::OsString;
 use std::net::SocketAddrV4;
 use std::path::PathBuf;

@@ -38,7 +38,7 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     // A container runtime calls the CNI plugin without arguments, only with environment variables.
-    if let Some(code) = commands::cni::run_if_asked() {
+    if let Some(code) = commands::cni::run_if_requested() {
         return code;
     }
     let cli = cli::Cli::parse();

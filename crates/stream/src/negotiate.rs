@@ -128,7 +128,7 @@ pub fn spdy_request(version: &'static str) -> HeaderMap {
 ///
 /// # Errors
 /// [`Error::Negotiation`] if the server did not switch to the requested protocol.
-pub fn check_spdy_answer(status: StatusCode, headers: &HeaderMap, version: &str) -> Result<(), Error> {
+pub fn check_spdy_response(status: StatusCode, headers: &HeaderMap, version: &str) -> Result<(), Error> {
     if status != StatusCode::SWITCHING_PROTOCOLS {
         return Err(Error::Negotiation(format!("upgrade refused with status {status}")));
     }
@@ -267,8 +267,8 @@ mod tests {
     #[test]
     fn generated_spdy_request_is_accepted() {
         let response = remote_command(&spdy_request(REMOTE_COMMAND_V4)).expect("accepted").headers;
-        assert!(check_spdy_answer(StatusCode::SWITCHING_PROTOCOLS, &response, REMOTE_COMMAND_V4).is_ok());
-        assert!(check_spdy_answer(StatusCode::OK, &response, REMOTE_COMMAND_V4).is_err());
-        assert!(check_spdy_answer(StatusCode::SWITCHING_PROTOCOLS, &response, PORT_FORWARD).is_err());
+        assert!(check_spdy_response(StatusCode::SWITCHING_PROTOCOLS, &response, REMOTE_COMMAND_V4).is_ok());
+        assert!(check_spdy_response(StatusCode::OK, &response, REMOTE_COMMAND_V4).is_err());
+        assert!(check_spdy_response(StatusCode::SWITCHING_PROTOCOLS, &response, PORT_FORWARD).is_err());
     }
 }

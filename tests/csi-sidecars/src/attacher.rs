@@ -1,6 +1,6 @@
 //! Attaches volumes to nodes and detaches them, as external-attacher does.
 
-use crate::cluster::{Cluster, Kind, follow, is_deleting};
+use crate::cluster::{Cluster, Kind, is_deleting, reconcile_all};
 use crate::driver::{Capability, Driver, volume_capability};
 use anyhow::{Context, Result, anyhow};
 use kybern_api::environment::{Clock, SystemClock};
@@ -13,8 +13,8 @@ pub async fn run(cluster: &Cluster, driver: &Driver) {
     let sync_attachment = async |item: &Value| sync_attachment(cluster, driver, &finalizer, item).await;
     let release_volume = async |item: &Value| release_volume(cluster, &finalizer, item).await;
     tokio::join!(
-        follow(cluster, Kind::Attachment, "attach or detach", sync_attachment),
-        follow(cluster, Kind::Volume, "release", release_volume),
+        reconcile_all(cluster, Kind::Attachment, "attach or detach", sync_attachment),
+        reconcile_all(cluster, Kind::Volume, "release", release_volume),
     );
 }
 
@@ -34,10 +34,10 @@ async fn sync_attachment(cluster: &Cluster, driver: &Driver, finalizer: &str, at
             driver.controller().controller_unpublish_volume(request).await.context("cannot detach the volume")?;
         }
         println!("detached {handle}");
-        return cluster.release(Kind::Attachment, attachment, finalizer).await;
+        return cluster.remove_finalizer(Kind::Attachment, attachment, finalizer).await;
     }
-    if cluster.protect(Kind::Attachment, attachment, finalizer).await?
-        || cluster.protect(Kind::Volume, &volume, finalizer).await?
+    if cluster.add_finalizer(Kind::Attachment, attachment, finalizer).await?
+        || cluster.add_finalizer(Kind::Volume, &volume, finalizer).await?
         || tree::flag(attachment, "status.attached")
     {
         // A change of the finalizers triggers another pass.
@@ -89,5 +89,5 @@ async fn release_volume(cluster: &Cluster, finalizer: &str, volume: &Value) -> R
     if !is_deleting(volume) || is_attached(cluster, volume) {
         return Ok(());
     }
-    cluster.release(Kind::Volume, volume, finalizer).await
+    cluster.remove_finalizer(Kind::Volume, volume, finalizer).await
 }

@@ -138,7 +138,7 @@ impl Cluster {
     }
 
     /// Adds a finalizer. Returns false if the object has it already.
-    pub async fn protect(&self, kind: Kind, object: &Value, finalizer: &str) -> Result<bool> {
+    pub async fn add_finalizer(&self, kind: Kind, object: &Value, finalizer: &str) -> Result<bool> {
         let mut finalizers = tree::list(object, "metadata.finalizers").to_vec();
         if finalizers.iter().any(|present| present == finalizer) {
             return Ok(false);
@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     /// Removes a finalizer, if the object has it.
-    pub async fn release(&self, kind: Kind, object: &Value, finalizer: &str) -> Result<()> {
+    pub async fn remove_finalizer(&self, kind: Kind, object: &Value, finalizer: &str) -> Result<()> {
         let finalizers = tree::list(object, "metadata.finalizers");
         let rest: Vec<&Value> = finalizers.iter().filter(|present| *present != finalizer).collect();
         if rest.len() == finalizers.len() {
@@ -179,7 +179,7 @@ pub fn is_deleting(object: &Value) -> bool {
 
 /// Calls `sync` for each object of a kind after every change in the cluster, and retries after a failure. Objects are
 /// processed concurrently. Runs forever.
-pub async fn follow(cluster: &Cluster, kind: Kind, verb: &str, sync: impl AsyncFn(&Value) -> Result<()>) {
+pub async fn reconcile_all(cluster: &Cluster, kind: Kind, verb: &str, sync: impl AsyncFn(&Value) -> Result<()>) {
     /// The value in `synced` while a call for the object is running.
     const RUNNING: u64 = u64::MAX;
     let (mut changes, sync) = (cluster.changes.subscribe(), &sync);

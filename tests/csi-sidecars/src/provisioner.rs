@@ -1,7 +1,7 @@
 //! Creates the volumes of claims and deletes released ones, as external-provisioner does.
 
 use crate::attacher::is_attached;
-use crate::cluster::{Cluster, Kind, SNAPSHOT_GROUP, annotation, follow, is_deleting};
+use crate::cluster::{Cluster, Kind, SNAPSHOT_GROUP, annotation, is_deleting, reconcile_all};
 use crate::driver::{Driver, volume_capability};
 use anyhow::{Context, Result};
 use kybern_api::meta::quantity::Quantity;
@@ -22,8 +22,8 @@ const FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 pub async fn run(cluster: &Cluster, driver: &Driver) {
     let provision = async |claim: &Value| provision(cluster, driver, claim).await;
     let delete = async |volume: &Value| delete(cluster, driver, volume).await;
-    let deletions = follow(cluster, Kind::Volume, "delete", delete);
-    tokio::join!(follow(cluster, Kind::Claim, "provision", provision), deletions);
+    let deletions = reconcile_all(cluster, Kind::Volume, "delete", delete);
+    tokio::join!(reconcile_all(cluster, Kind::Claim, "provision", provision), deletions);
 }
 
 async fn provision(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<()> {
@@ -169,7 +169,7 @@ async fn delete(cluster: &Cluster, driver: &Driver, volume: &Value) -> Result<()
     driver.controller().delete_volume(request).await.with_context(|| format!("cannot delete {handle}"))?;
     if is_deleting(volume) {
         println!("deleted the volume {handle}");
-        return cluster.release(Kind::Volume, volume, FINALIZER).await;
+        return cluster.remove_finalizer(Kind::Volume, volume, FINALIZER).await;
     }
     cluster.delete(Kind::Volume, volume).await
 }

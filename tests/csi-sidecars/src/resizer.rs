@@ -1,6 +1,6 @@
 //! Expands the volumes of claims, as external-resizer does. The node then grows the file system.
 
-use crate::cluster::{Cluster, Kind, follow};
+use crate::cluster::{Cluster, Kind, reconcile_all};
 use crate::driver::{Capability, Driver, volume_capability};
 use crate::provisioner::requested_size;
 use anyhow::{Context, Result};
@@ -14,7 +14,7 @@ const NODE_RESIZE_PENDING: &str = "NodeResizePending";
 
 pub async fn run(cluster: &Cluster, driver: &Driver) {
     if driver.has(Capability::ExpandVolume) {
-        follow(cluster, Kind::Claim, "expand", async |claim: &Value| expand(cluster, driver, claim).await).await;
+        reconcile_all(cluster, Kind::Claim, "expand", async |claim: &Value| expand(cluster, driver, claim).await).await;
     }
 }
 

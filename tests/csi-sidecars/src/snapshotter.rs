@@ -2,7 +2,7 @@
 //!
 //! A VolumeSnapshot is namespaced, and is bound to a VolumeSnapshotContent just as a claim is bound to a volume.
 
-use crate::cluster::{Cluster, Kind, SNAPSHOT_GROUP, annotation, follow, is_deleting};
+use crate::cluster::{Cluster, Kind, SNAPSHOT_GROUP, annotation, is_deleting, reconcile_all};
 use crate::driver::Driver;
 use anyhow::{Context, Result};
 use kybern_api::meta::quantity::Quantity;
@@ -18,8 +18,8 @@ pub async fn run(cluster: &Cluster, driver: &Driver) {
     let sync_snapshot = async |item: &Value| sync_snapshot(cluster, driver, item).await;
     let sync_content = async |item: &Value| sync_content(cluster, driver, item).await;
     tokio::join!(
-        follow(cluster, Kind::Snapshot, "bind", sync_snapshot),
-        follow(cluster, Kind::SnapshotContent, "create or delete", sync_content),
+        reconcile_all(cluster, Kind::Snapshot, "bind", sync_snapshot),
+        reconcile_all(cluster, Kind::SnapshotContent, "create or delete", sync_content),
     );
 }
 
@@ -31,11 +31,11 @@ async fn sync_snapshot(cluster: &Cluster, driver: &Driver, snapshot: &Value) -> 
             Some(content) if tree::text(&content, "spec.deletionPolicy") == "Delete" => {
                 cluster.delete(Kind::SnapshotContent, &content).await
             }
-            _ => cluster.release(Kind::Snapshot, snapshot, SNAPSHOT_FINALIZER).await,
+            _ => cluster.remove_finalizer(Kind::Snapshot, snapshot, SNAPSHOT_FINALIZER).await,
         };
     }
     let Some(content) = content else { return create_content(cluster, driver, snapshot, &name).await };
-    if cluster.protect(Kind::Snapshot, snapshot, SNAPSHOT_FINALIZER).await? {
+    if cluster.add_finalizer(Kind::Snapshot, snapshot, SNAPSHOT_FINALIZER).await? {
         return Ok(());
     }
     let is_ready = tree::flag(&content, "status.readyToUse");
@@ -88,7 +88,7 @@ async fn sync_content(cluster: &Cluster, driver: &Driver, content: &Value) -> Re
             driver.controller().delete_snapshot(request).await.context("cannot delete the snapshot")?;
             println!("deleted the snapshot {handle}");
         }
-        return cluster.release(Kind::SnapshotContent, content, CONTENT_FINALIZER).await;
+        return cluster.remove_finalizer(Kind::SnapshotContent, content, CONTENT_FINALIZER).await;
     }
     if tree::flag(content, "status.readyToUse") {
         return Ok(());

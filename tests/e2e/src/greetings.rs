@@ -85,7 +85,7 @@ impl Greetings {
     ///
     /// # Panics
     /// After a minute, with the last response.
-    pub fn wait_until_refused(&self, text: &str, reason: &str) {
+    pub fn wait_until_rejected(&self, text: &str, reason: &str) {
         eventually(&format!("a Greeting {text:?} is rejected with: {reason}"), || {
             let response = match self.try_create(text) {
                 Ok(accepted) => format!("accepted: {accepted}"),

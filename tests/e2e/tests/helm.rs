@@ -54,14 +54,14 @@ fn test_helm(variable: &str, prefix: &str) {
     release.run("install", &[&chart]).unwrap();
     let accepted = eventually("the webhooks have their certificate", || greetings.try_create(" hello "));
     assert_eq!(accepted["spec"]["text"], "hello", "the mutating webhook trims the text");
-    greetings.wait_until_refused("spam", "the text must not contain \"spam\"");
+    greetings.wait_until_rejected("spam", "the text must not contain \"spam\"");
     greetings.create("first", "hello");
     greetings.wait_for_answer("first", "hello");
     let jobs = ns.run(&["get", "jobs", "-o", "name"]);
     assert_eq!(jobs, "", "a successful hook is deleted");
 
     release.run("upgrade", &[&chart, "--set", "forbidden=eggs,replicas=2"]).unwrap();
-    greetings.wait_until_refused("eggs", "the text must not contain \"eggs\"");
+    greetings.wait_until_rejected("eggs", "the text must not contain \"eggs\"");
     eventually("the old word is allowed", || greetings.try_create("spam"));
     let revision = r"{.metadata.annotations.e2e\.example\.com/revision}";
     assert_eq!(
@@ -72,7 +72,7 @@ fn test_helm(variable: &str, prefix: &str) {
     assert_eq!(ns.jsonpath(&["deployment", "operator"], "{.status.readyReplicas}").unwrap(), "2");
 
     release.run("rollback", &["1"]).unwrap();
-    greetings.wait_until_refused("spam", "the text must not contain \"spam\"");
+    greetings.wait_until_rejected("spam", "the text must not contain \"spam\"");
     eventually("the new word is allowed again", || greetings.try_create("eggs"));
     assert_eq!(ns.jsonpath(&["deployment", "operator"], "{.spec.replicas}").unwrap(), "1");
 

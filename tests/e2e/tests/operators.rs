@@ -198,17 +198,17 @@ fn test_operator(framework: Framework) {
 
     // The webhooks are registered before their server exists.
     ns.apply(&webhooks(&greetings, &ns));
-    greetings.wait_until_refused("hello", "service \"operator\" not found");
+    greetings.wait_until_rejected("hello", "service \"operator\" not found");
     ns.apply(&rbac_objects(&greetings, &ns));
     ns.apply(&workload(framework, &greetings, &image));
     if framework == Framework::Kopf {
-        greetings.wait_until_refused("hello", "no endpoints available for service \"operator\"");
+        greetings.wait_until_rejected("hello", "no endpoints available for service \"operator\"");
         create_certificate(&ns);
     }
     ns.run(&["rollout", "status", "deployment/operator", "--timeout=90s"]);
     let accepted = eventually("the webhooks have their certificate", || greetings.try_create("  hello "));
     assert_eq!(accepted["spec"]["text"], "hello", "the mutating webhook trims the text");
-    greetings.wait_until_refused("no spam", "denied the request: the text must not contain \"spam\"");
+    greetings.wait_until_rejected("no spam", "denied the request: the text must not contain \"spam\"");
 
     // Watch, status and finalizer.
     let plural = greetings.plural();

@@ -31,7 +31,7 @@ pub(crate) struct Connection {
 
 impl ApiClient {
     /// Returns a client for a server on the loopback address.
-    pub(super) fn of_local_server(tls: rustls::ClientConfig, port: u16) -> Self {
+    pub(super) fn for_local_server(tls: rustls::ClientConfig, port: u16) -> Self {
         Self { tls: Arc::new(tls), servers: vec!["127.0.0.1".into()], port }
     }
 

@@ -30,7 +30,7 @@ impl Kubernetes {
     pub(super) async fn start(kube_apiserver: &Path, etcd: &Path) -> Result<Self> {
         let _ = std::fs::remove_dir_all(DIRECTORY);
         std::fs::create_dir_all(DIRECTORY)?;
-        let api = ApiClient::of_local_server(write_credentials()?, API_PORT);
+        let api = ApiClient::for_local_server(write_credentials()?, API_PORT);
         let mut kubernetes = Self { children: Vec::new(), api };
         kubernetes.spawn(etcd, &etcd_flags())?;
         kubernetes.spawn(kube_apiserver, &apiserver_flags())?;

@@ -34,7 +34,7 @@ impl Tree {
     }
 
     /// Returns the same files, moved into `directory`.
-    pub(super) fn below(self, directory: &str) -> Self {
+    pub(super) fn with_prefix(self, directory: &str) -> Self {
         let add_prefix = |path: String| format!("{directory}/{path}");
         Self {
             files: self.files.into_iter().map(|(path, file)| (add_prefix(path), file)).collect(),

@@ -46,7 +46,7 @@ impl Sources {
 
 /// Returns the files of the Debian package.
 pub(super) fn debian_files(program: &Program, sources: &Sources) -> Result<Tree> {
-    let mut tree = shared_files(program, "vendor-completions")?.below("usr/share");
+    let mut tree = shared_files(program, "vendor-completions")?.with_prefix("usr/share");
     tree.add_program("usr/bin/kybern", program.binary.clone());
     for unit in UNITS {
         tree.add(format!("usr/lib/systemd/system/{unit}"), sources.get(&format!("deploy/systemd/{unit}")));
@@ -76,7 +76,7 @@ fn add_settings(tree: &mut Tree, sources: &Sources) {
 
 /// Returns the files of the archive. `install.sh` copies the content of `share` to `/usr/local/share`.
 pub(super) fn archive_files(program: &Program, sources: &Sources) -> Result<Tree> {
-    let mut tree = shared_files(program, "site-functions")?.below("share");
+    let mut tree = shared_files(program, "site-functions")?.with_prefix("share");
     tree.add_program("kybern", program.binary.clone());
     tree.add_program("install.sh", sources.get(INSTALL_SCRIPT));
     for unit in UNITS {

@@ -125,7 +125,7 @@ fn debian_package(program: &Program, sources: &contents::Sources, time: u64) -> 
 fn archive_package(program: &Program, sources: &contents::Sources, time: u64) -> Result<(String, Vec<u8>)> {
     let top = format!("kybern-{}", program.version);
     let name = format!("{top}-linux-{}.tar.gz", program.architecture);
-    Ok((name, contents::archive_files(program, sources)?.below(&top).to_tar_gz(time)?))
+    Ok((name, contents::archive_files(program, sources)?.with_prefix(&top).to_tar_gz(time)?))
 }
 
 /// Returns the name and content of the image's archive.

@@ -7,7 +7,7 @@ use crate::admission::pipeline::AdmissionPipeline;
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::error::Status;
 use kybern_cel::authorizer::{self, Authorizer};
-use kybern_extensions::expression::Facts;
+use kybern_extensions::expression::ExpressionInputs;
 use kybern_rbac::Decision;
 use serde_json::Value;
 
@@ -22,7 +22,7 @@ impl AdmissionPipeline<'_> {
         let (name, documents) = (review.name(), review.documents(&Value::Null, &Value::Null));
         let request_resource = self.request_resource(name);
         let decide = |calls: &ExternalCalls<'_>| {
-            hook.conditions.hold(&Facts::new(
+            hook.conditions.all_match(&ExpressionInputs::new(
                 documents,
                 &RequestAuthorizer { admission: self, calls },
                 &request_resource,

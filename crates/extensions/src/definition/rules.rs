@@ -120,7 +120,7 @@ impl CostEstimate<'_> {
         };
         // Without a limit, the size of a request bounds the number of occurrences.
         let count = parent.max_cardinality.unwrap_or(MAX_REQUEST_BYTES / (rules.decl_type.min_serialized_size + 1));
-        for (index, compiled) in rules.own.iter().enumerate() {
+        for (index, compiled) in rules.node_rules.iter().enumerate() {
             self.check_rule(compiled, count, parent, &validations_path.index(index));
         }
     }

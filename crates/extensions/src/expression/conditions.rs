@@ -1,6 +1,6 @@
 //! Match conditions: expressions that must all be true for a webhook or a policy to apply to a request.
 
-use super::{BOOL, Expression, Facts, check_expression, environment};
+use super::{BOOL, Expression, ExpressionInputs, check_expression, environment};
 use crate::path::Path;
 use kybern_api::error::Cause;
 use kybern_api::meta::names;
@@ -39,7 +39,7 @@ impl Conditions {
     ///
     /// # Errors
     /// If a condition cannot be evaluated and no other condition is false.
-    pub fn hold<'a>(&'a self, inputs: &Facts<'a>) -> Result<bool, String> {
+    pub fn all_match<'a>(&'a self, inputs: &ExpressionInputs<'a>) -> Result<bool, String> {
         inputs.set_budget(COST_BUDGET);
         let mut error = None;
         for condition in &self.0 {
@@ -97,7 +97,11 @@ mod tests {
                 (json!({"metadata": {"name": "a"}}), json!({"operation": "CREATE"}), JsonValue::Null);
             let attributes = AccessAttributes { resource: "pods".into(), ..AccessAttributes::default() };
             let conditions = Conditions::parse(&conditions, false);
-            conditions.hold(&Facts::new([&object, &null, &request, &null, &null], &AllowGetPods, &attributes))
+            conditions.all_match(&ExpressionInputs::new(
+                [&object, &null, &request, &null, &null],
+                &AllowGetPods,
+                &attributes,
+            ))
         };
         assert_eq!(evaluate(&[]), Ok(true));
         assert_eq!(evaluate(&["object.metadata.name == 'a'", "oldObject == null"]), Ok(true));

@@ -11,7 +11,7 @@ use serde_json::Value as JsonValue;
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 
-/// The variables that are JSON documents, in the order in which [`Facts::new`] takes them.
+/// The variables that are JSON documents, in the order in which [`ExpressionInputs::new`] takes them.
 const DOCUMENTS: [&str; 5] = ["object", "oldObject", "request", "params", "namespaceObject"];
 /// Indexes of the authorizer's variables.
 const AUTHORIZER_INDEX: usize = DOCUMENTS.len();
@@ -65,7 +65,7 @@ fn variable_type(output: &Type) -> Type {
 pub type Evaluated<'a> = Result<Value<'a>, String>;
 
 /// The values that expressions can use.
-pub struct Facts<'a> {
+pub struct ExpressionInputs<'a> {
     documents: [&'a JsonValue; 5],
     authorizer: &'a dyn Authorizer,
     request_resource: &'a AccessAttributes,
@@ -76,7 +76,7 @@ pub struct Facts<'a> {
     budget: Cell<Option<u64>>,
 }
 
-impl<'a> Facts<'a> {
+impl<'a> ExpressionInputs<'a> {
     /// Creates the inputs. `documents` are the new object, the old object, the AdmissionRequest, the parameter object
     /// and the namespace; missing documents are null. `request_resource` contains the attributes of
     /// `authorizer.requestResource`.
@@ -137,7 +137,7 @@ fn missing() -> EvalError {
     EvalError::new("no such attribute")
 }
 
-impl<'a> Variables<'a> for Facts<'a> {
+impl<'a> Variables<'a> for ExpressionInputs<'a> {
     fn value(&self, index: usize) -> Result<Value<'a>, EvalError> {
         match index {
             AUTHORIZER_INDEX => {

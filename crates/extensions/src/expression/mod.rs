@@ -6,7 +6,7 @@ mod types;
 
 pub use conditions::Conditions;
 pub(crate) use conditions::check_conditions;
-pub use facts::{Evaluated, Facts};
+pub use facts::{Evaluated, ExpressionInputs};
 pub(crate) use facts::{compile_variables, environment};
 pub use kybern_cel::expression::Expression;
 pub(crate) use kybern_cel::expression::{ANYTHING, BOOL, ResultTypes, STRING, STRING_OR_NULL};

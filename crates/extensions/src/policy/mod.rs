@@ -12,7 +12,7 @@ pub use strategy::POLICY_STRATEGIES;
 pub use type_check::{ExpressionWarning, type_check};
 pub use validating::{PolicyDecision, ValidatingPolicy, Violation};
 
-use crate::expression::{Conditions, Expression, Facts, compile_variables, environment};
+use crate::expression::{Conditions, Expression, ExpressionInputs, compile_variables, environment};
 use crate::webhook::MatchResources;
 use kybern_api::tree::{list, text};
 use kybern_cel::{Environment, Type};
@@ -63,7 +63,7 @@ impl Policy {
     ///
     /// # Errors
     /// If a condition cannot be evaluated and no other condition is false.
-    pub fn meets_conditions<'a>(&'a self, inputs: Facts<'a>) -> Result<bool, String> {
-        self.match_conditions.hold(&inputs.with_variables(&self.variables))
+    pub fn meets_conditions<'a>(&'a self, inputs: ExpressionInputs<'a>) -> Result<bool, String> {
+        self.match_conditions.all_match(&inputs.with_variables(&self.variables))
     }
 }

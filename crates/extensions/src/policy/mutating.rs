@@ -1,7 +1,7 @@
 //! MutatingAdmissionPolicies: CEL expressions that change the objects of requests.
 
 use super::{POLICY_COST_BUDGET, Policy};
-use crate::expression::{CONFIGURATION, Expression, Facts, JSON_PATCH};
+use crate::expression::{CONFIGURATION, Expression, ExpressionInputs, JSON_PATCH};
 use kybern_api::tree::{list, text};
 use kybern_cel::value::Value;
 use serde_json::Value as JsonValue;
@@ -58,7 +58,7 @@ impl MutatingPolicy {
     ///
     /// # Errors
     /// If the expression cannot be evaluated, exceeds the cost limit, or does not return a patch.
-    pub fn evaluate<'a>(&'a self, mutation: &'a Mutation, inputs: Facts<'a>) -> Result<Patch, String> {
+    pub fn evaluate<'a>(&'a self, mutation: &'a Mutation, inputs: ExpressionInputs<'a>) -> Result<Patch, String> {
         let inputs = inputs.with_variables(&self.policy.variables);
         inputs.set_budget(POLICY_COST_BUDGET);
         let value = inputs.evaluate(&mutation.expression)??;
@@ -111,7 +111,10 @@ mod tests {
             "mutations": [{"patchType": patch_type, field: {"expression": expression}}]}}));
         let (object, null) = (json!({"spec": {"replicas": 2, "selector": {"a": "b"}}}), JsonValue::Null);
         let attributes = AccessAttributes::default();
-        policy.evaluate(&policy.mutations[0], Facts::new([&object, &null, &null, &null, &null], &DenyAll, &attributes))
+        policy.evaluate(
+            &policy.mutations[0],
+            ExpressionInputs::new([&object, &null, &null, &null, &null], &DenyAll, &attributes),
+        )
     }
 
     #[test]

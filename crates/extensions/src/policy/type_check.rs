@@ -27,10 +27,10 @@ pub fn type_check(policy: &Value, kinds: &[&KindDef]) -> Vec<ExpressionWarning> 
     let mut types = ObjectTypes::default();
     let params = spec.get("paramKind").filter(|kind| kind.is_object()).map(|kind| {
         let found = find(kinds, text(kind, "apiVersion"), text(kind, "kind"));
-        found.map_or(Type::Dyn, |(def, served)| types.of(def, served))
+        found.map_or(Type::Dyn, |(def, served)| types.object_type(def, served))
     });
     let envs = named_kinds(spec, kinds).into_iter().map(|(def, served)| {
-        let env = environment(&types.of(def, served), params.as_ref());
+        let env = environment(&types.object_type(def, served), params.as_ref());
         let name = format!("{}/{}, Kind={}", def.group, served.version, def.kind);
         (name, compile_variables(list(spec, "variables"), env).1)
     });
@@ -161,7 +161,7 @@ mod tests {
     fn each_built_in_kind_has_a_type() {
         for def in kybern_api::kinds::table() {
             for served in &def.served {
-                let ty = ObjectTypes::default().of(def, served);
+                let ty = ObjectTypes::default().object_type(def, served);
                 assert!(matches!(ty, Type::Object(_)), "{} {}: {ty}", def.kind, served.version);
             }
         }

@@ -1,7 +1,7 @@
 //! ValidatingAdmissionPolicies: CEL expressions that validate requests.
 
 use super::{POLICY_COST_BUDGET, Policy};
-use crate::expression::{BOOL, Evaluated, Expression, Facts, STRING, STRING_OR_NULL};
+use crate::expression::{BOOL, Evaluated, Expression, ExpressionInputs, STRING, STRING_OR_NULL};
 use crate::rules::usable_message;
 use kybern_api::tree::{list, text};
 use kybern_cel::value::Value;
@@ -94,10 +94,10 @@ impl ValidatingPolicy {
     ///
     /// # Errors
     /// If a match condition cannot be evaluated and none is false, or if the expressions exceed the cost limit.
-    pub fn evaluate<'a>(&'a self, inputs: Facts<'a>) -> Result<PolicyDecision, String> {
+    pub fn evaluate<'a>(&'a self, inputs: ExpressionInputs<'a>) -> Result<PolicyDecision, String> {
         let inputs = inputs.with_variables(&self.policy.variables);
         let mut decision = PolicyDecision::default();
-        if !self.policy.match_conditions.hold(&inputs)? {
+        if !self.policy.match_conditions.all_match(&inputs)? {
             return Ok(decision);
         }
         inputs.set_budget(POLICY_COST_BUDGET);
@@ -130,7 +130,7 @@ impl ValidatingPolicy {
 
 impl Validation {
     /// Returns the message of a failed validation.
-    fn message<'a>(&'a self, inputs: &Facts<'a>) -> Result<String, String> {
+    fn message<'a>(&'a self, inputs: &ExpressionInputs<'a>) -> Result<String, String> {
         let computed: Option<Evaluated<'a>> =
             self.message_expression.as_ref().map(|expression| inputs.evaluate(expression)).transpose()?;
         if let Some(Ok(Value::String(text))) = &computed
@@ -163,7 +163,7 @@ mod tests {
         let (object, null) = (json!({"spec": {"replicas": replicas}}), JsonValue::Null);
         let namespace = json!({"metadata": {"name": "n"}});
         let attributes = AccessAttributes::default();
-        let inputs = Facts::new([&object, &null, &null, &null, &namespace], &DenyAll, &attributes);
+        let inputs = ExpressionInputs::new([&object, &null, &null, &null, &namespace], &DenyAll, &attributes);
         let decision = policy.evaluate(inputs).expect("conditions");
         decision.violations.into_iter().map(|violation| violation.message).collect()
     }

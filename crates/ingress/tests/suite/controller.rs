@@ -1,7 +1,7 @@
 //! Tests that the proxy follows the cluster: it listens while there is an Ingress to serve, and applies
 //! changes.
 
-use crate::support::{ask, certificate, connect_tls, get, ingress, provider, unused_address};
+use crate::support::{certificate, connect_tls, get, ingress, provider, send, unused_address};
 use kybern_client::informer::Informer;
 use kybern_client::memory::MemoryApi;
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Transport};
@@ -78,7 +78,7 @@ impl Cluster {
     /// Waits for a response with this status.
     async fn wait_for_status(&self, status: u16) {
         eventually(&format!("a response with status {status}"), async || {
-            self.is_listening().await && ask(self.http, get("/")).await.status.as_u16() == status
+            self.is_listening().await && send(self.http, get("/")).await.status.as_u16() == status
         })
         .await;
     }

@@ -1,7 +1,8 @@
 //! Tests of the proxy with real sockets.
 
 use crate::support::{
-    Echo, TestProxy, ask, certificate, certified, connect_tls, get, got, http2, ingress, post, raw, unused_address,
+    Echo, TestProxy, certificate, certified_key, connect_tls, get, http2, ingress, post, raw_backend, read_response,
+    send, unused_address,
 };
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -27,8 +28,8 @@ async fn request_is_forwarded_with_proxy_headers() {
         .header("connection", "x-mine")
         .header("x-mine", "1")
         .header("x-forwarded-for", "192.0.2.1");
-    let response = ask(proxy.http, request.body(Full::<Bytes>::from("hello")).unwrap()).await;
-    let echoed = response.said();
+    let response = send(proxy.http, request.body(Full::<Bytes>::from("hello")).unwrap()).await;
+    let echoed = response.echoed();
     assert_eq!(
         (&echoed["method"], &echoed["uri"], &echoed["body"]),
         (&json!("POST"), &json!("/a/b?c=d"), &json!("hello"))
@@ -48,7 +49,7 @@ async fn rejected_requests_receive_an_error_response() {
     let proxy =
         TestProxy::start(ingress(Value::Null, &[("/", "web"), ("/none", "gone")]), &[("web", &[echo.address], Http1)])
             .await;
-    let status = async |request: Request<Full<Bytes>>| ask(proxy.http, request).await.status.as_u16();
+    let status = async |request: Request<Full<Bytes>>| send(proxy.http, request).await.status.as_u16();
     let other = Request::get("/").header("host", "b.example.com").body(Full::default()).unwrap();
     assert_eq!(status(other).await, 404);
     assert_eq!(status(get("/none")).await, 503);
@@ -69,11 +70,11 @@ async fn encoded_paths_cannot_bypass_their_route() {
     let services = [("open", &[open.address][..], Http1), ("guard", &[guard.address][..], Http1)];
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "open"), ("/admin", "guard")]), &services).await;
     for path in ["/admin/x", "/%61dmin/x", "//admin/x", "/%2Fadmin/x", "/admin%2Fx"] {
-        let echoed = ask(proxy.http, get(path)).await.said();
+        let echoed = send(proxy.http, get(path)).await.echoed();
         assert_eq!((&echoed["name"], &echoed["uri"]), (&json!("guard"), &json!(path)), "the path is unchanged");
     }
     for path in ["/a%2F..%2Fadmin", "/a\\..\\admin", "/a/..;/admin"] {
-        assert_eq!(ask(proxy.http, get(path)).await.status, 400, "{path}");
+        assert_eq!(send(proxy.http, get(path)).await.status, 400, "{path}");
     }
     assert_eq!(open.count(), 0);
 }
@@ -88,10 +89,10 @@ async fn tls_backend_protocols_connect_over_tls() {
         let annotations = json!({ "nginx.ingress.kubernetes.io/backend-protocol": protocol });
         let proxy = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
         for _ in 0..2 {
-            let response = ask(proxy.http, get("/a?b=c")).await;
+            let response = send(proxy.http, get("/a?b=c")).await;
             assert_eq!(response.status, expected_status, "{protocol}");
             if expected_status == 200 {
-                let uri = response.said()["uri"].as_str().unwrap().to_owned();
+                let uri = response.echoed()["uri"].as_str().unwrap().to_owned();
                 assert!(uri.ends_with("/a?b=c"), "{uri}");
             }
         }
@@ -106,7 +107,7 @@ async fn requests_are_counted_by_their_route() {
         TestProxy::start(ingress(annotations, &[("/a", "web"), ("/b", "gone")]), &[("web", &[echo.address], Http1)])
             .await;
     for request in [get("/a"), get("/a/x?y=z"), post("/a", "too long"), get("/b"), get("/elsewhere")] {
-        ask(proxy.http, request).await;
+        send(proxy.http, request).await;
     }
     let text = proxy.metrics.text().unwrap();
     let route = |path: &str, service: &str| {
@@ -129,12 +130,12 @@ async fn unreachable_endpoint_is_skipped() {
     let endpoints = [unused_address().await, echo.address, unused_address().await];
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &endpoints, Http1)]).await;
     for _ in 0..6 {
-        assert_eq!(ask(proxy.http, get("/")).await.status, 200);
-        assert_eq!(ask(proxy.http, post("/", "body")).await.said()["body"], "body", "an unsent POST is retried");
+        assert_eq!(send(proxy.http, get("/")).await.status, 200);
+        assert_eq!(send(proxy.http, post("/", "body")).await.echoed()["body"], "body", "an unsent POST is retried");
     }
     let unreachable =
         TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[unused_address().await], Http1)]).await;
-    assert_eq!(ask(unreachable.http, get("/")).await.status, 502);
+    assert_eq!(send(unreachable.http, get("/")).await.status, 502);
 }
 
 /// Reads a request's headers and closes the connection.
@@ -144,15 +145,15 @@ async fn hang_up(mut stream: TcpStream) {
 
 #[tokio::test]
 async fn only_idempotent_requests_are_retried_after_sending() {
-    let (echo, broken) = (Echo::start("web").await, raw(hang_up).await);
+    let (echo, broken) = (Echo::start("web").await, raw_backend(hang_up).await);
     let proxy =
         TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[broken, echo.address], Http1)]).await;
     let mut failures = 0;
     for _ in 0..4 {
-        assert_eq!(ask(proxy.http, get("/")).await.status, 200);
-        failures += usize::from(ask(proxy.http, post("/", "")).await.status == 502);
+        assert_eq!(send(proxy.http, get("/")).await.status, 200);
+        failures += usize::from(send(proxy.http, post("/", "")).await.status == 502);
         // The extra request shifts the round robin, so that reads do not always use the same endpoint.
-        ask(proxy.http, get("/")).await;
+        send(proxy.http, get("/")).await;
     }
     assert!(failures > 0, "a POST that may have arrived is not retried");
 }
@@ -162,12 +163,12 @@ async fn bodies_are_limited() {
     let echo = Echo::start("web").await;
     let annotations = json!({ "nginx.ingress.kubernetes.io/proxy-body-size": "10" });
     let proxy = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
-    assert_eq!(ask(proxy.http, post("/", "0123456789")).await.status, 200);
-    assert_eq!(ask(proxy.http, post("/", "0123456789a")).await.status, 413);
+    assert_eq!(send(proxy.http, post("/", "0123456789")).await.status, 200);
+    assert_eq!(send(proxy.http, post("/", "0123456789a")).await.status, 413);
     assert_eq!(echo.count(), 1, "a request with an excessive Content-Length is not forwarded");
     let chunks = || chunked_body(["01234", "56789", "a"]);
     let request = Request::post("/").header("host", "a.example.com").body(StreamBody::new(chunks())).unwrap();
-    assert_eq!(ask(proxy.http, request).await.status, 413);
+    assert_eq!(send(proxy.http, request).await.status, 413);
 }
 
 /// Returns a body in pieces, without a length.
@@ -184,8 +185,9 @@ async fn unresponsive_backend_times_out() {
         drop(stream);
     }
     let annotations = json!({ "kybern.io/proxy-timeout": "1s" });
-    let proxy = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[raw(silence).await], Http1)]).await;
-    assert_eq!(ask(proxy.http, get("/")).await.status, 504);
+    let proxy =
+        TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[raw_backend(silence).await], Http1)]).await;
+    assert_eq!(send(proxy.http, get("/")).await.status, 504);
 }
 
 #[tokio::test]
@@ -194,8 +196,8 @@ async fn paths_are_rewritten() {
     let annotations = json!({ "nginx.ingress.kubernetes.io/rewrite-target": "/$2" });
     let proxy =
         TestProxy::start(ingress(annotations, &[("/app(/|$)(.*)", "web")]), &[("web", &[echo.address], Http1)]).await;
-    assert_eq!(ask(proxy.http, get("/app/x/y?q=1")).await.said()["uri"], "/x/y?q=1");
-    assert_eq!(ask(proxy.http, get("/app")).await.said()["uri"], "/");
+    assert_eq!(send(proxy.http, get("/app/x/y?q=1")).await.echoed()["uri"], "/x/y?q=1");
+    assert_eq!(send(proxy.http, get("/app")).await.echoed()["uri"], "/");
 }
 
 #[tokio::test]
@@ -204,19 +206,20 @@ async fn sticky_session_keeps_its_endpoint() {
     let services = [("web", &[one.address, two.address][..], Http1)];
     let proxy =
         TestProxy::start(ingress(json!({ "kybern.io/sticky-sessions": "true" }), &[("/", "web")]), &services).await;
-    let first = ask(proxy.http, get("/")).await;
+    let first = send(proxy.http, get("/")).await;
     let cookie = first.headers["set-cookie"].to_str().unwrap();
     assert!(cookie.contains("; Path=/; HttpOnly; SameSite=Lax") && !cookie.contains("127.0.0.1"), "{cookie}");
     let cookie = cookie.split(';').next().unwrap().to_owned();
     for _ in 0..4 {
         let request = Request::get("/").header("host", "a.example.com").header("cookie", format!("x=y; {cookie}"));
-        let again = ask(proxy.http, request.body(Full::<Bytes>::default()).unwrap()).await;
-        assert_eq!(again.said()["name"], first.said()["name"]);
+        let again = send(proxy.http, request.body(Full::<Bytes>::default()).unwrap()).await;
+        assert_eq!(again.echoed()["name"], first.echoed()["name"]);
         assert!(again.headers.get("set-cookie").is_none());
     }
     let plain = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &services).await;
-    let names: Vec<Value> =
-        [ask(plain.http, get("/")).await, ask(plain.http, get("/")).await].map(|g| g.said()["name"].clone()).to_vec();
+    let names: Vec<Value> = [send(plain.http, get("/")).await, send(plain.http, get("/")).await]
+        .map(|g| g.echoed()["name"].clone())
+        .to_vec();
     assert_ne!(names[0], names[1], "without sticky sessions, the endpoints alternate");
 }
 
@@ -237,7 +240,7 @@ async fn echo_socket(mut stream: TcpStream) {
 
 #[tokio::test]
 async fn connections_can_be_upgraded() {
-    let backend = raw(echo_socket).await;
+    let backend = raw_backend(echo_socket).await;
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[backend], Http1)]).await;
     let mut stream = TcpStream::connect(proxy.http).await.unwrap();
     let head = "GET /chat HTTP/1.1\r\nHost: a.example.com\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
@@ -262,8 +265,9 @@ async fn certificates_are_selected_by_sni_and_replaced_without_restart() {
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
     let ((old, old_der), (new, new_der), (wild, wild_der)) =
         (certificate("a.example.com"), certificate("a.example.com"), certificate("*.example.org"));
-    let certificates_with =
-        |a: &Value| HashMap::from([("a.example.com".into(), certified(a)), ("*.example.org".into(), certified(&wild))]);
+    let certificates_with = |a: &Value| {
+        HashMap::from([("a.example.com".into(), certified_key(a)), ("*.example.org".into(), certified_key(&wild))])
+    };
     proxy.certificates.set(certificates_with(&old));
     let stream = connect_tls(proxy.https, "a.example.com", &old_der, b"h2").await.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
@@ -273,7 +277,7 @@ async fn certificates_are_selected_by_sni_and_replaced_without_restart() {
         Request::get("https://a.example.com/x").body(body).unwrap()
     };
     assert_eq!(
-        got(client.send_request(request()).await.unwrap()).await.said()["headers"]["x-forwarded-proto"],
+        read_response(client.send_request(request()).await.unwrap()).await.echoed()["headers"]["x-forwarded-proto"],
         "https"
     );
     assert!(connect_tls(proxy.https, "b.example.org", &wild_der, b"http/1.1").await.is_ok());
@@ -282,7 +286,11 @@ async fn certificates_are_selected_by_sni_and_replaced_without_restart() {
     proxy.certificates.set(certificates_with(&new));
     assert!(connect_tls(proxy.https, "a.example.com", &new_der, b"h2").await.is_ok());
     assert!(connect_tls(proxy.https, "a.example.com", &old_der, b"h2").await.is_err());
-    assert_eq!(got(client.send_request(request()).await.unwrap()).await.status, 200, "open connections stay open");
+    assert_eq!(
+        read_response(client.send_request(request()).await.unwrap()).await.status,
+        200,
+        "open connections stay open"
+    );
 }
 
 #[tokio::test]
@@ -290,17 +298,17 @@ async fn http_is_redirected_if_the_host_has_a_certificate() {
     let echo = Echo::start("web").await;
     let services = [("web", &[echo.address][..], Http1)];
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &services).await;
-    assert_eq!(ask(proxy.http, get("/")).await.status, 200);
+    assert_eq!(send(proxy.http, get("/")).await.status, 200);
     let (secret, _) = certificate("a.example.com");
-    let certificates = || HashMap::from([("a.example.com".into(), certified(&secret))]);
+    let certificates = || HashMap::from([("a.example.com".into(), certified_key(&secret))]);
     proxy.certificates.set(certificates());
-    let response = ask(proxy.http, get("/x?y=z")).await;
+    let response = send(proxy.http, get("/x?y=z")).await;
     assert_eq!(response.status, 308);
     assert_eq!(response.headers["location"], format!("https://a.example.com:{}/x?y=z", proxy.https.port()));
     let no_redirect = ingress(json!({ "nginx.ingress.kubernetes.io/ssl-redirect": "false" }), &[("/", "web")]);
     let proxy = TestProxy::start(no_redirect, &services).await;
     proxy.certificates.set(certificates());
-    assert_eq!(ask(proxy.http, get("/")).await.status, 200);
+    assert_eq!(send(proxy.http, get("/")).await.status, 200);
 }
 
 /// Serves a gRPC-like backend: HTTP/2 without TLS, and a response with trailers.
@@ -319,10 +327,10 @@ async fn grpc(stream: TcpStream) {
 
 #[tokio::test]
 async fn grpc_is_forwarded_with_trailers() {
-    let backend = raw(grpc).await;
+    let backend = raw_backend(grpc).await;
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "rpc")]), &[("rpc", &[backend], H2c)]).await;
     let (secret, der) = certificate("a.example.com");
-    proxy.certificates.set(HashMap::from([("a.example.com".into(), certified(&secret))]));
+    proxy.certificates.set(HashMap::from([("a.example.com".into(), certified_key(&secret))]));
     let mut client = http2(connect_tls(proxy.https, "a.example.com", &der, b"h2").await.unwrap()).await;
     let body = Full::<Bytes>::from("message").boxed();
     let request =
@@ -341,8 +349,9 @@ async fn requests_in_progress_complete_on_shutdown() {
         tokio::time::sleep(Duration::from_millis(300)).await;
         _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\ndone").await;
     }
-    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[raw(slow).await], Http1)]).await;
-    let request = tokio::spawn(ask(proxy.http, get("/")));
+    let proxy =
+        TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[raw_backend(slow).await], Http1)]).await;
+    let request = tokio::spawn(send(proxy.http, get("/")));
     tokio::time::sleep(Duration::from_millis(100)).await;
     proxy.cancel.cancel();
     let response = request.await.unwrap();

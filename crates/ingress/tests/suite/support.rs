@@ -111,7 +111,7 @@ impl Echo {
     }
     /// Starts the backend with TLS and a self-signed certificate. It offers only the ALPN protocol `alpn`.
     pub async fn over_tls(name: &'static str, alpn: &[u8]) -> Self {
-        let resolver = rustls::sign::SingleCertAndKey::from(certified(&certificate("somebody").0));
+        let resolver = rustls::sign::SingleCertAndKey::from(certified_key(&certificate("somebody").0));
         let builder = rustls::ServerConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions().expect("TLS").with_no_client_auth();
         let mut config = builder.with_cert_resolver(Arc::new(resolver));
@@ -162,7 +162,7 @@ pub async fn unused_address() -> SocketAddr {
 }
 
 /// Starts a backend that runs a function for each connection.
-pub async fn raw<F: Future<Output = ()> + Send + 'static>(serve: fn(TcpStream) -> F) -> SocketAddr {
+pub async fn raw_backend<F: Future<Output = ()> + Send + 'static>(serve: fn(TcpStream) -> F) -> SocketAddr {
     let listener = TcpListener::bind(LOOPBACK).await.expect("bind");
     let address = listener.local_addr().expect("address");
     tokio::spawn(async move {
@@ -182,13 +182,13 @@ pub struct TestResponse {
 
 impl TestResponse {
     /// Decodes the response of an [`Echo`].
-    pub fn said(&self) -> Value {
+    pub fn echoed(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|_| panic!("{}: {}", self.status, self.text))
     }
 }
 
 /// Sends one request on a new connection.
-pub async fn ask<B>(address: SocketAddr, request: Request<B>) -> TestResponse
+pub async fn send<B>(address: SocketAddr, request: Request<B>) -> TestResponse
 where
     B: http_body::Body + Send + 'static,
     B::Data: Send,
@@ -197,10 +197,10 @@ where
     let stream = TcpStream::connect(address).await.expect("connect");
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.expect("handshake");
     tokio::spawn(connection);
-    got(sender.send_request(request).await.expect("a response")).await
+    read_response(sender.send_request(request).await.expect("a response")).await
 }
 
-pub async fn got(response: Response<Incoming>) -> TestResponse {
+pub async fn read_response(response: Response<Incoming>) -> TestResponse {
     let (head, body) = response.into_parts();
     let text = String::from_utf8(body.collect().await.expect("a body").to_bytes().to_vec()).expect("text");
     TestResponse { status: head.status, headers: head.headers, text }
@@ -228,7 +228,7 @@ pub fn certificate(host: &str) -> (Value, CertificateDer<'static>) {
 }
 
 /// Returns the certificate of a Secret as the proxy presents it.
-pub fn certified(secret: &Value) -> Arc<rustls::sign::CertifiedKey> {
+pub fn certified_key(secret: &Value) -> Arc<rustls::sign::CertifiedKey> {
     let object = kybern_client::codec::parse_object(secret.to_string().as_bytes()).expect("object");
     Arc::new(tls::certificate(&object, &provider()).expect("a certificate"))
 }

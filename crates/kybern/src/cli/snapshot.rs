@@ -13,7 +13,7 @@ pub enum SnapshotCommand {
     Save(SnapshotSaveArgs),
     /// List the snapshots in a directory or bucket, newest first
     #[command(visible_alias = "ls")]
-    List(SnapshotPlaceArgs),
+    List(SnapshotLocationArgs),
     /// Download a snapshot from a bucket
     Download {
         /// Name of the snapshot, as `kybern snapshot list` shows it
@@ -51,7 +51,7 @@ pub enum SnapshotCommand {
         keep: usize,
         /// The directory or bucket.
         #[command(flatten)]
-        location: SnapshotPlaceArgs,
+        location: SnapshotLocationArgs,
     },
     /// Print one object of a snapshot as YAML
     Extract {
@@ -137,7 +137,7 @@ pub struct SnapshotDirArgs {
 
 /// Selects a directory or a bucket of snapshots.
 #[derive(Debug, Args)]
-pub struct SnapshotPlaceArgs {
+pub struct SnapshotLocationArgs {
     /// The directory.
     #[command(flatten)]
     pub dir: SnapshotDirArgs,

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 /// Runs the CNI plugin if the environment requests it.
-pub fn run_if_asked() -> Option<ExitCode> {
+pub fn run_if_requested() -> Option<ExitCode> {
     let command = std::env::var("CNI_COMMAND").ok()?;
     Some(ExitCode::from(kybern_node_network::cni::run(&command)))
 }

@@ -39,7 +39,7 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
     let data_dir = (!args.dry_run).then_some(args.data_dir.as_path());
     let imported = import(&mut snapshot, &options, data_dir, SystemClock::default().now())?;
     print!("{}", imported.report.to_string().replace(|c: char| c.is_control() && c != '\n', ""));
-    let objects = imported.report.taken();
+    let objects = imported.report.migrated();
     if args.dry_run {
         println!("\n{objects} objects would be imported; nothing was changed");
     } else {
@@ -75,7 +75,7 @@ pub fn run_export(args: &ExportArgs) -> Result<()> {
         }
     };
     print!("{}", report.to_string().replace(|c: char| c.is_control() && c != '\n', ""));
-    println!("\nexported {} objects to {}", report.taken(), args.file.display());
+    println!("\nexported {} objects to {}", report.migrated(), args.file.display());
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use super::identity::{find_resource, with_client};
 use super::recover::is_running;
 use super::snapshot_diff;
-use crate::cli::{SnapshotCommand, SnapshotPlaceArgs, SnapshotSaveArgs, SnapshotSecretArgs};
+use crate::cli::{SnapshotCommand, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
 use crate::kubeconfig::KubeconfigPaths;
 use crate::roles::snapshots::PATH;
 use crate::snapshot::directory::{self, Entry, UnfinishedSnapshot};
@@ -36,8 +36,8 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
             let path = save(args)?;
             bucket.map_or(Ok(()), |bucket| block_on(bucket.upload(&path)))?;
         }
-        SnapshotCommand::List(SnapshotPlaceArgs { dir, s3_config: None }) => print_list(directory::list(&dir.dir)?),
-        SnapshotCommand::List(SnapshotPlaceArgs { s3_config: Some(config), .. }) => {
+        SnapshotCommand::List(SnapshotLocationArgs { dir, s3_config: None }) => print_list(directory::list(&dir.dir)?),
+        SnapshotCommand::List(SnapshotLocationArgs { s3_config: Some(config), .. }) => {
             print_list(block_on(open_bucket(&config)?.list())?);
         }
         SnapshotCommand::Download { name, s3_config, dir } => download(&name, &s3_config, &dir.dir)?,

@@ -6,10 +6,10 @@ use crate::cli::UpgradeArgs;
 use crate::health::is_ready;
 use crate::process;
 use crate::roles::members::{self, ServerEntry, ServersRequest};
-use crate::upgrade::plan::{Host, HostPart, is_same_version, is_settled, next_host};
+use crate::upgrade::plan::{Host, HostPart, is_same_version, next_host, no_rollback_pending};
 use crate::upgrade::{
-    FileHash, HostAction, HostRequest, HostStatus, INSTALL_TIME, NewVersion, PART_SIZE, PATH, TRIAL_TIME, WITNESS_PATH,
-    encode, level,
+    FileHash, HostAction, HostRequest, HostStatus, INSTALL_TIMEOUT, NewVersion, PART_SIZE, PATH, TRIAL_TIMEOUT,
+    WITNESS_PATH, encode, level,
 };
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-/// How long a host may take to become healthy after installing the new version. Shorter than `TRIAL_TIME`, after which
+/// How long a host may take to become healthy after installing the new version. Shorter than `TRIAL_TIMEOUT`, after which
 /// the host rolls back.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval at which a restarting host is polled.
@@ -204,7 +204,7 @@ impl Upgrade {
             let upgraded = nodes.iter_mut().filter(|node| next.part == HostPart::Node && node.name == next.name);
             upgraded.for_each(|node| node.is_done = true);
         }
-        if is_settled(&nodes) {
+        if no_rollback_pending(&nodes) {
             self.raise_level().await?;
         }
         let remaining = nodes.iter().filter(|node| !node.is_done);
@@ -363,13 +363,13 @@ async fn wait_until_healthy<F: Future<Output = HostProgress>>(find_progress: imp
         match find_progress().await {
             HostProgress::Running => return Ok(()),
             HostProgress::Failed(reason) => bail!("{reason}; it has its old version"),
-            HostProgress::Installing if started.elapsed() > INSTALL_TIME => {
-                let minutes = INSTALL_TIME.as_secs() / 60;
+            HostProgress::Installing if started.elapsed() > INSTALL_TIMEOUT => {
+                let minutes = INSTALL_TIMEOUT.as_secs() / 60;
                 bail!("still installing after {minutes} minutes; see its log, restart it, and run the command again");
             }
             HostProgress::Installing => deadline = Instant::now() + HEALTH_TIMEOUT,
             HostProgress::Waiting(reason) if Instant::now() > deadline => {
-                let minutes = TRIAL_TIME.as_secs() / 60;
+                let minutes = TRIAL_TIMEOUT.as_secs() / 60;
                 bail!("the new version does not work: {reason}; it rolls back within {minutes} minutes");
             }
             HostProgress::Waiting(_) => {}

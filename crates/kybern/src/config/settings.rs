@@ -116,7 +116,7 @@ impl RoleSettings {
     ///
     /// # Errors
     /// Fails like [`Self::read`].
-    pub fn of_this_process() -> Result<Self> {
+    pub fn for_this_process() -> Result<Self> {
         Self::read(&std::env::args_os().collect::<Vec<_>>())
     }
 

@@ -34,7 +34,7 @@ fn validity(secret: &Value) -> Option<(Timestamp, Timestamp)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::only;
+    use super::super::single_problem_text;
     use super::*;
     use serde_json::json;
 
@@ -55,7 +55,7 @@ mod tests {
             (&short.chain, created + day * 9 / 10, "has a certificate that expires at"),
         ] {
             let objects = [("secrets", vec![secret(certificate.clone()), broken.clone()])].into();
-            let found = only(&find_problems(&ClusterState { now, objects, ..ClusterState::default() }));
+            let found = single_problem_text(&find_problems(&ClusterState { now, objects, ..ClusterState::default() }));
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found}, not {expected}");
         }
     }

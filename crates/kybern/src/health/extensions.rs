@@ -52,7 +52,7 @@ fn unready_service(webhook: &Value, state: &ClusterState) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::only;
+    use super::super::single_problem_text;
     use super::*;
     use serde_json::json;
 
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn only_required_webhooks_without_pods_block_requests() {
-        let explain = |policy, ready| only(&find_problems(&webhook_state(policy, ready)));
+        let explain = |policy, ready| single_problem_text(&find_problems(&webhook_state(policy, ready)));
         let expected = "ValidatingWebhookConfiguration gate blocks requests, because the Service policy/gate has no";
         assert!(explain("Fail", false).starts_with(expected), "{}", explain("Fail", false));
         assert_eq!(explain("Fail", true) + &explain("Ignore", false), "");
@@ -81,7 +81,7 @@ mod tests {
             let conditions = json!([{"type": "Available", "status": status, "message": "no endpoints."}]);
             let service = json!({"metadata": {"name": "v1.x"}, "status": {"conditions": conditions}});
             let objects = [("apiservices", vec![service])].into();
-            only(&find_problems(&ClusterState { objects, ..ClusterState::default() }))
+            single_problem_text(&find_problems(&ClusterState { objects, ..ClusterState::default() }))
         };
         assert_eq!(explain("True"), "");
         assert!(explain("False").starts_with("APIService v1.x is not available: no endpoints; start the pods"));

@@ -24,7 +24,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{ServerState, only};
+    use super::super::{ServerState, single_problem_text};
     use super::*;
     use crate::manifests::record::{ApplyResult, FileCopy, ManifestRecord};
     use crate::roles::members::ServerEntry;
@@ -43,7 +43,11 @@ mod tests {
                 ServerState { entry, ..ServerState::default() }
             };
             let servers = vec![server("a"), server("b")];
-            only(&find_problems(&ClusterState { servers, manifests: vec![record], ..ClusterState::default() }))
+            single_problem_text(&find_problems(&ClusterState {
+                servers,
+                manifests: vec![record],
+                ..ClusterState::default()
+            }))
         };
         assert_eq!(explain(vec![copy("a", "1", 1), copy("b", "1", 2)], ""), "");
         let invalid = explain(vec![copy("a", "1", 1)], "no kind");

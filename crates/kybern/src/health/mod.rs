@@ -95,7 +95,7 @@ fn shorten(message: &str) -> String {
 
 /// Returns the only problem as text, or an empty string if there is none.
 #[cfg(test)]
-fn only(problems: &[Problem]) -> String {
+fn single_problem_text(problems: &[Problem]) -> String {
     let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
     assert!(lines.len() < 2, "{lines:?}");
     lines.concat()

@@ -71,7 +71,7 @@ fn clock_ahead(node: &str, state: &ClusterState) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{ServerState, only};
+    use super::super::{ServerState, single_problem_text};
     use super::*;
     use crate::roles::members::ServerEntry;
     use serde_json::json;
@@ -101,7 +101,7 @@ mod tests {
             (&[("Ready", "True"), ("DiskPressure", "True")], now, "node n is out of disk space"),
             (&[("Ready", "True")], "2026-01-01T00:01:01Z", "has a clock that is 60 s ahead"),
         ] {
-            let found = only(&find_problems(&state(conditions, renew_time)));
+            let found = single_problem_text(&find_problems(&state(conditions, renew_time)));
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found}, not {expected}");
         }
     }

@@ -227,7 +227,7 @@ fn kubectl_name(pod: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::only;
+    use super::super::single_problem_text;
     use super::*;
     use serde_json::json;
 
@@ -254,7 +254,7 @@ mod tests {
     fn explain(pods: Vec<Value>) -> String {
         let mut state = state();
         state.objects.insert("pods", pods);
-        only(&find_problems(&state))
+        single_problem_text(&find_problems(&state))
     }
 
     #[test]

@@ -82,7 +82,7 @@ fn check_server(server: &ServerState, all: &[ServerState]) -> Vec<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::only;
+    use super::super::single_problem_text;
     use super::*;
     use crate::roles::members::ServerEntry;
 
@@ -93,7 +93,7 @@ mod tests {
     }
 
     fn explain(servers: Vec<ServerState>) -> String {
-        only(&find_problems(&ClusterState { servers, has_quorum: true, ..ClusterState::default() }))
+        single_problem_text(&find_problems(&ClusterState { servers, has_quorum: true, ..ClusterState::default() }))
     }
 
     #[test]

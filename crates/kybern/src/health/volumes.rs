@@ -54,7 +54,7 @@ pub(super) fn explain_claim(claim: &Value, state: &ClusterState) -> Option<(Stri
 
 #[cfg(test)]
 mod tests {
-    use super::super::only;
+    use super::super::single_problem_text;
     use super::*;
     use serde_json::json;
 
@@ -79,7 +79,11 @@ mod tests {
             let classes = vec![class("late", "WaitForFirstConsumer"), class("now", "Immediate")];
             let objects = [("persistentvolumeclaims", vec![claim]), ("storageclasses", classes), ("events", events)];
             let now = "2026-01-01T01:00:00Z".parse().unwrap();
-            let found = only(&find_problems(&ClusterState { now, objects: objects.into(), ..ClusterState::default() }));
+            let found = single_problem_text(&find_problems(&ClusterState {
+                now,
+                objects: objects.into(),
+                ..ClusterState::default()
+            }));
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found}, not {expected}");
         }
     }

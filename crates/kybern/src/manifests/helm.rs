@@ -61,7 +61,7 @@ pub struct ChartRelease {
 
 impl ChartRelease {
     /// Returns the release of a chart in the manifests directory: a directory or an archive.
-    pub fn of_file(path: &Path, values_file: Option<PathBuf>) -> Self {
+    pub fn from_file(path: &Path, values_file: Option<PathBuf>) -> Self {
         Self {
             name: release_name(path),
             namespace: "default".into(),
@@ -75,7 +75,7 @@ impl ChartRelease {
     ///
     /// # Errors
     /// Fails if a field is invalid or unsupported.
-    pub fn of_object(object: &ManifestObject, static_dir: &Path) -> Result<Self> {
+    pub fn from_object(object: &ManifestObject, static_dir: &Path) -> Result<Self> {
         let spec = HelmChartSpec::deserialize(&object.content["spec"]).context("spec")?;
         if let Some(field) = spec.others.keys().find(|field| !IGNORED_FIELDS.contains(&field.as_str())) {
             bail!("spec.{field} is not supported");
@@ -304,7 +304,7 @@ mod tests {
             let text = format!("{header}\nspec: {spec}");
             let object = parse(text.as_bytes()).unwrap().remove(0);
             assert!(is_helm_chart(&object.id));
-            ChartRelease::of_object(&object, Path::new("/static"))
+            ChartRelease::from_object(&object, Path::new("/static"))
         };
         let spec = "{chart: stable/web, repo: 'https://r', targetNamespace: shop, set: {a: 1, b: 'x,y'}}";
         let release = read(spec).unwrap();

@@ -37,7 +37,7 @@ use kybern_reconcile::events::EventRecorder;
 use kybern_reconcile::plan::EventRecord;
 use nix::sys::inotify::AddWatchFlags;
 use objects::{ManifestObject, ObjectId};
-use record::{ApplyResult, Duty, FileCopy, ManifestRecord, NAMESPACE, TYPE, copy_patch, result_patch};
+use record::{ApplyResult, FileCopy, ManifestAction, ManifestRecord, NAMESPACE, TYPE, copy_patch, result_patch};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -290,15 +290,15 @@ impl ManifestController {
             if progress.releases.contains_key(&name) {
                 continue;
             }
-            let (file, delay) = match record.duty(&self.server, &servers, is_leader) {
-                Duty::None => {
+            let (file, delay) = match record.action_for(&self.server, &servers, is_leader) {
+                ManifestAction::None => {
                     progress.waiting.remove(&name);
                     progress.failures.remove(&name);
                     continue;
                 }
-                Duty::Prune if content.is_skipped(&name) => continue,
-                Duty::Prune => (None, if is_pending { MAX_PRUNE_DELAY } else { PRUNE_DELAY }),
-                Duty::Apply(delay) => {
+                ManifestAction::Prune if content.is_skipped(&name) => continue,
+                ManifestAction::Prune => (None, if is_pending { MAX_PRUNE_DELAY } else { PRUNE_DELAY }),
+                ManifestAction::Apply(delay) => {
                     // The copy may have changed since it was published.
                     let Some(file) = content.files.get(&name) else { continue };
                     (Some(file.clone()), delay)
@@ -415,14 +415,15 @@ impl ManifestController {
     /// Returns the objects and Helm releases of a file.
     fn read(&self, file: &ManifestFile) -> Result<(Vec<ManifestObject>, Vec<ChartRelease>)> {
         if file.is_chart {
-            return Ok((Vec::new(), vec![ChartRelease::of_file(&file.path, file.values.clone())]));
+            return Ok((Vec::new(), vec![ChartRelease::from_file(&file.path, file.values.clone())]));
         }
         let parsed = objects::parse(&file.read()?)?;
         // A cluster that was imported from k3s has the HelmChart resource, but no controller for it.
         let (charts, objects): (Vec<_>, Vec<_>) = parsed.into_iter().partition(|object| is_helm_chart(&object.id));
         let static_dir = self.data_dir.join("server/static");
-        let release =
-            |chart: &ManifestObject| ChartRelease::of_object(chart, &static_dir).with_context(|| chart.id.to_string());
+        let release = |chart: &ManifestObject| {
+            ChartRelease::from_object(chart, &static_dir).with_context(|| chart.id.to_string())
+        };
         Ok((objects, charts.iter().map(release).collect::<Result<_>>()?))
     }
 

@@ -68,7 +68,7 @@ pub struct ManifestRecord {
 
 /// The action that one server has to take for a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Duty {
+pub enum ManifestAction {
     /// There is nothing to do, or another server is responsible.
     None,
     /// Apply this server's copy after the delay, unless another server applies it first.
@@ -128,17 +128,18 @@ impl ManifestRecord {
     }
 
     /// Returns the action that a server has to take. Only the leader prunes.
-    pub fn duty(&self, server: &str, servers: &BTreeSet<String>, is_leader: bool) -> Duty {
+    pub fn action_for(&self, server: &str, servers: &BTreeSet<String>, is_leader: bool) -> ManifestAction {
         let Some(current) = self.current_copy(servers) else {
             // The objects stay if a server with the file was removed from the cluster.
-            return if is_leader && self.copies.is_empty() { Duty::Prune } else { Duty::None };
+            return if is_leader && self.copies.is_empty() { ManifestAction::Prune } else { ManifestAction::None };
         };
         if self.has_applied(current) {
-            return Duty::None;
+            return ManifestAction::None;
         }
         let holders = self.copies.values().filter(|copy| copy.hash == current.hash && servers.contains(&copy.server));
         let rank = holders.map(|copy| copy.server.as_str()).position(|holder| holder == server);
-        rank.and_then(|rank| u32::try_from(rank).ok()).map_or(Duty::None, |rank| Duty::Apply(TAKEOVER_DELAY * rank))
+        rank.and_then(|rank| u32::try_from(rank).ok())
+            .map_or(ManifestAction::None, |rank| ManifestAction::Apply(TAKEOVER_DELAY * rank))
     }
 }
 
@@ -185,12 +186,12 @@ mod tests {
     fn the_newest_copy_is_applied_by_a_server_that_has_it() {
         let servers: BTreeSet<String> = ["a", "b", "c"].map(str::to_owned).into();
         let actions = |record: &ManifestRecord| {
-            let now = Duty::Apply(Duration::ZERO);
-            ["a", "b", "c"].map(|server| match record.duty(server, &servers, server == "c") {
+            let now = ManifestAction::Apply(Duration::ZERO);
+            ["a", "b", "c"].map(|server| match record.action_for(server, &servers, server == "c") {
                 action if action == now => "now",
-                Duty::Apply(_) => "later",
-                Duty::Prune => "prune",
-                Duty::None => "-",
+                ManifestAction::Apply(_) => "later",
+                ManifestAction::Prune => "prune",
+                ManifestAction::None => "-",
             })
         };
         let same = [("a", "1", 5), ("b", "1", 7), ("c", "1", 6)];

@@ -2,7 +2,7 @@
 
 use super::files::{UnfinishedFile, create_unnamed, directory_of};
 use super::report::{Report, resource_name};
-use super::selection::{Direction, Selection, left_resource};
+use super::selection::{Direction, Selection, resource_skip_reason};
 use crate::snapshot::format::SnapshotReader;
 use crate::snapshot::objects::decode;
 use anyhow::{Context, Result};
@@ -103,11 +103,11 @@ impl Exporter {
                 (&*format.def, version.to_owned())
             }
             (None, None) => {
-                self.report.leave(&resource, name, "its CustomResourceDefinition is missing");
+                self.report.record_skipped(&resource, name, "its CustomResourceDefinition is missing");
                 return Ok(None);
             }
         };
-        let object = match left_resource(group, plural) {
+        let object = match resource_skip_reason(group, plural) {
             Some(reason) => Err(reason),
             None if def.encrypted && !self.include_secrets => Err("only --include-secrets exports them, in plain text"),
             None => {
@@ -118,12 +118,12 @@ impl Exporter {
         let object = match object {
             Ok(object) => object,
             Err(reason) => {
-                self.report.leave(&resource, name, reason);
+                self.report.record_skipped(&resource, name, reason);
                 return Ok(None);
             }
         };
         let value = codec::etcd_value(&api_version, &def.kind, &codec::encode(def, &object).bytes)?;
-        self.report.take(&resource);
+        self.report.record_migrated(&resource);
         Ok(Some(EtcdKeyValue {
             key: (etcd_keys::prefix(group, plural) + name).into(),
             value: value.into(),

@@ -6,7 +6,7 @@
 use super::definition;
 use super::encryption::Decryptor;
 use super::report::{Report, resource_name};
-use super::selection::{Direction, Selection, key_of, left_resource};
+use super::selection::{Direction, Selection, key_of, resource_skip_reason};
 use crate::snapshot::restore::{create_server_data, new_cluster_id, revision_raise};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -185,9 +185,9 @@ impl<'a> Importer<'a> {
             match self.convert(&kv, etcd_key).with_context(|| import_error(&kv))? {
                 Ok(entries) => {
                     entries.into_iter().try_for_each(&mut *add)?;
-                    self.report.take(&resource);
+                    self.report.record_migrated(&resource);
                 }
-                Err(reason) => self.report.leave(&resource, etcd_key.object, reason),
+                Err(reason) => self.report.record_skipped(&resource, etcd_key.object, reason),
             }
         }
         Ok(())
@@ -197,14 +197,14 @@ impl<'a> Importer<'a> {
         let path = key.strip_prefix(etcd_keys::ROOT).and_then(|path| path.split_once('/'));
         if let Some((resource, name)) = path.filter(|_| !INTERNAL_PREFIXES.iter().any(|prefix| key.starts_with(prefix)))
         {
-            self.report.leave(resource, name, "Kybern does not have this resource");
+            self.report.record_skipped(resource, name, "Kybern does not have this resource");
         }
     }
 
     /// Returns the store entries for an object, or the reason why it is skipped.
     fn convert(&self, kv: &EtcdKeyValue, etcd_key: EtcdKey<'_>) -> Result<Result<Vec<KeyValue>, &'static str>> {
         let EtcdKey { group, plural, object: name } = etcd_key;
-        if let Some(reason) = left_resource(group, plural) {
+        if let Some(reason) = resource_skip_reason(group, plural) {
             return Ok(Err(reason));
         }
         let custom = self.custom_resources.get(&resource_name(group, plural));

@@ -10,7 +10,7 @@ const MAX_NAMES: usize = 3;
 #[derive(Debug, Default)]
 pub struct Report {
     /// Number of migrated objects by resource.
-    taken: BTreeMap<String, usize>,
+    migrated: BTreeMap<String, usize>,
     /// Skipped objects by resource and reason.
     skipped: BTreeMap<(String, String), SkippedObjects>,
 }
@@ -25,12 +25,12 @@ struct SkippedObjects {
 
 impl Report {
     /// Counts an object that was migrated.
-    pub(super) fn take(&mut self, resource: &str) {
-        *self.taken.entry(resource.to_owned()).or_default() += 1;
+    pub(super) fn record_migrated(&mut self, resource: &str) {
+        *self.migrated.entry(resource.to_owned()).or_default() += 1;
     }
 
     /// Records an object that was skipped.
-    pub(super) fn leave(&mut self, resource: &str, name: &str, reason: &str) {
+    pub(super) fn record_skipped(&mut self, resource: &str, name: &str, reason: &str) {
         let group = self.skipped.entry((resource.to_owned(), reason.to_owned())).or_default();
         group.count += 1;
         if group.names.len() < MAX_NAMES {
@@ -39,8 +39,8 @@ impl Report {
     }
 
     /// Returns the number of objects that were migrated.
-    pub fn taken(&self) -> usize {
-        self.taken.values().sum()
+    pub fn migrated(&self) -> usize {
+        self.migrated.values().sum()
     }
 }
 
@@ -53,7 +53,7 @@ pub(super) fn resource_name(group: &str, plural: &str) -> String {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:<60} {:>8}", "RESOURCE", "OBJECTS")?;
-        for (resource, count) in &self.taken {
+        for (resource, count) in &self.migrated {
             writeln!(f, "{resource:<60} {count:>8}")?;
         }
         if !self.skipped.is_empty() {
@@ -75,18 +75,18 @@ mod tests {
     fn report_lists_small_groups_by_name_and_counts_large_ones() {
         let mut report = Report::default();
         for n in 0..12 {
-            report.take("configmaps");
-            report.leave("pods", &format!("default/p{n}"), "their controllers create them again");
+            report.record_migrated("configmaps");
+            report.record_skipped("pods", &format!("default/p{n}"), "their controllers create them again");
         }
-        report.take(&resource_name("apps", "deployments"));
-        report.leave("secrets", "default/a", "it is old");
-        report.leave("secrets", "default/b", "it is old");
+        report.record_migrated(&resource_name("apps", "deployments"));
+        report.record_skipped("secrets", "default/a", "it is old");
+        report.record_skipped("secrets", "default/b", "it is old");
         let text = report.to_string();
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines[..3], [vec!["RESOURCE", "OBJECTS"], vec!["configmaps", "12"], vec!["deployments.apps", "1"]]);
         assert!(text.ends_with(
             "\nLeft out:\npods (12): their controllers create them again\nsecrets (default/a, default/b): it is old\n"
         ));
-        assert_eq!(report.taken(), 13);
+        assert_eq!(report.migrated(), 13);
     }
 }

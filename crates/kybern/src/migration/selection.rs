@@ -160,7 +160,7 @@ impl Selection {
 }
 
 /// Returns the reason if all objects of a resource are skipped.
-pub(super) fn left_resource(group: &str, plural: &str) -> Option<&'static str> {
+pub(super) fn resource_skip_reason(group: &str, plural: &str) -> Option<&'static str> {
     SKIPPED_RESOURCES.iter().find(|(g, p, _)| (*g, *p) == (group, plural)).map(|(.., reason)| *reason)
 }
 
@@ -208,7 +208,7 @@ mod tests {
             let metadata = json!({"namespace": "default", "name": name});
             selection.add_service(&json!({"metadata": metadata, "spec": {"selector": selector}}));
         }
-        if let Some(reason) = left_resource(resource.0, resource.1) {
+        if let Some(reason) = resource_skip_reason(resource.0, resource.1) {
             return Err(reason);
         }
         let mut object = object.clone();

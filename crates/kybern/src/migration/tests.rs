@@ -121,7 +121,7 @@ async fn exported_objects_are_the_same_after_an_import() {
     let exported = export(&open, &file, true).unwrap();
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let (data_dir, imported) = import_file(&file, &ImportOptions::default());
-    assert_eq!(imported.report.taken(), exported.taken(), "{}\n{}", exported, imported.report);
+    assert_eq!(imported.report.migrated(), exported.migrated(), "{}\n{}", exported, imported.report);
 
     let keys = keys::load(data_dir.path()).unwrap().unwrap();
     let store = start_store(&data_dir.path().join("server/store"), &keys).await;
@@ -222,7 +222,7 @@ async fn kubernetes_cluster_is_imported() {
     for line in ["nodes (n): ", "podsecuritypolicy (p): ", "gadgets.example.org (default/g): "] {
         assert!(report.contains(line), "{line} in {report}");
     }
-    assert_eq!(imported.report.taken(), 4, "{report}");
+    assert_eq!(imported.report.migrated(), 4, "{report}");
 
     let keys = keys::load(data_dir.path()).unwrap().unwrap();
     assert!(keys.service_account.0.len() == 2 && keys.service_account.0[1] == old.service_account.0[0]);
@@ -284,6 +284,6 @@ fn a_dry_run_only_reports() {
     etcd_snapshot(&file, &[("/registry/minions/n", node), ("/registry/configmaps/default/a", settings)]);
     let mut snapshot = Snapshot::open(File::open(&file).unwrap()).unwrap();
     let imported = import(&mut snapshot, &ImportOptions::default(), None, now()).unwrap();
-    assert_eq!(imported.report.taken(), 1);
+    assert_eq!(imported.report.migrated(), 1);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }

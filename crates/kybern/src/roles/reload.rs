@@ -18,7 +18,7 @@ impl Reloader {
     /// Fails if the signal handler cannot be installed, or if the settings are invalid.
     pub(super) fn start() -> Result<Self> {
         let requests = signal(SignalKind::hangup())?;
-        let settings = RoleSettings::of_this_process()?;
+        let settings = RoleSettings::for_this_process()?;
         // Do this before saving the settings record, which is the first file that a role creates in its data directory.
         if let Err(error) = record_own_entries(&settings.role, settings.data_dir()) {
             tracing::warn!("cannot record which files belong to Kybern: {error:#}");
@@ -39,7 +39,7 @@ impl Reloader {
     /// Passes the configuration from `read` to `apply`, which applies the reloadable settings, and logs the changed
     /// settings that need a restart. After an error, all settings stay as they are.
     pub(super) fn reload<T>(&mut self, read: impl FnOnce() -> Result<T>, apply: impl FnOnce(T) -> Result<()>) {
-        let applied = read().and_then(apply).and_then(|()| RoleSettings::of_this_process());
+        let applied = read().and_then(apply).and_then(|()| RoleSettings::for_this_process());
         let configured = match applied {
             Ok(configured) => configured,
             Err(error) => return tracing::error!("cannot reload the configuration: {error:#}"),

@@ -2,7 +2,7 @@
 
 use super::certificates::CertificateManager;
 use crate::config::SnapshotConfig;
-use crate::snapshot::directory::{self, Entry, SCHEDULED, UnfinishedSnapshot};
+use crate::snapshot::directory::{self, Entry, SCHEDULED_PREFIX, UnfinishedSnapshot};
 use crate::snapshot::format::{self, Header, Pieces};
 use crate::snapshot::recovery_key;
 use crate::snapshot::retention::SnapshotOwner;
@@ -201,7 +201,7 @@ impl SnapshotScheduler {
                 }
                 file.write(&piece?)?;
             }
-            let prefix = format!("{SCHEDULED}{}-", owner.server);
+            let prefix = format!("{SCHEDULED_PREFIX}{}-", owner.server);
             let (path, header) = file.finish(|header| directory::new_name(&prefix, header))?;
             tracing::info!(path = %path.display(), revision = header.revision, "saved a snapshot of the cluster");
             directory::prune(&dir, Some(&owner), keep, header.created).map(drop)

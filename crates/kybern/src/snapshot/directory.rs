@@ -19,7 +19,7 @@ pub const NAME: &str = "snapshots";
 /// The default path of that directory.
 pub const DEFAULT_PATH: &str = "/var/lib/kybern/snapshots";
 /// File name prefix of scheduled snapshots.
-pub const SCHEDULED: &str = "scheduled-";
+pub const SCHEDULED_PREFIX: &str = "scheduled-";
 /// The extension of snapshots.
 pub(super) const EXTENSION: &str = "snapshot";
 /// The extension of files that are being written.
@@ -268,7 +268,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert!(list(&dir.path().join("missing")).unwrap().is_empty());
         let at = |hour: i64| Timestamp::from_second(1_900_000_000 + hour * 3_600).unwrap();
-        for (prefix, hour) in [(SCHEDULED, 3), (SCHEDULED, 1), (SCHEDULED, 2), ("manual-", 0)] {
+        for (prefix, hour) in [(SCHEDULED_PREFIX, 3), (SCHEDULED_PREFIX, 1), (SCHEDULED_PREFIX, 2), ("manual-", 0)] {
             let mut file = UnfinishedSnapshot::create(dir.path(), u64::MAX).unwrap();
             file.write(&sample.file_with(|header| header.created = at(hour))).unwrap();
             file.finish(|header| new_name(prefix, header)).unwrap();

@@ -40,7 +40,7 @@ impl LocalServer {
     /// # Errors
     /// Fails if the cluster has none.
     pub fn recovery_key(&self) -> Result<SnapshotSecret> {
-        let found = recovery_key::of_server(&self.data, &self.keys)?;
+        let found = recovery_key::from_member_data(&self.data, &self.keys)?;
         found.context("the cluster has no recovery key yet; use --passphrase-file or --key-file")
     }
 

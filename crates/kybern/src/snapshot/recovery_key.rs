@@ -60,7 +60,7 @@ pub async fn existing(api: &dyn Transport) -> Result<Option<SnapshotSecret>> {
 ///
 /// # Errors
 /// Fails if the Secret cannot be decrypted or is malformed.
-pub fn of_server(data: &MemberData, keys: &ClusterKeys) -> Result<Option<SnapshotSecret>> {
+pub fn from_member_data(data: &MemberData, keys: &ClusterKeys) -> Result<Option<SnapshotSecret>> {
     let Some(row) = data.get(&Keys::new("", "secrets", true).object(NAMESPACE, NAME)) else { return Ok(None) };
     let key = read_field(&decode(&row, kinds::find("", "secrets"), keys)?)?;
     Ok(Some(SnapshotSecret::Key(key.into_bytes())))

@@ -4,7 +4,7 @@
 //! share a directory or a bucket, and may even have servers of the same name, so the header of a snapshot determines
 //! its owner.
 
-use super::directory::{Entry, SCHEDULED};
+use super::directory::{Entry, SCHEDULED_PREFIX};
 use super::format::Header;
 use anyhow::{Result, bail};
 use jiff::Timestamp;
@@ -23,7 +23,7 @@ pub struct SnapshotOwner {
 impl SnapshotOwner {
     /// Returns the header of a scheduled snapshot of this server.
     fn header_of<'a>(&self, entry: &'a Entry) -> Option<&'a Header> {
-        let header = entry.header.as_ref().ok().filter(|_| entry.name.starts_with(SCHEDULED));
+        let header = entry.header.as_ref().ok().filter(|_| entry.name.starts_with(SCHEDULED_PREFIX));
         header.filter(|header| header.cluster == self.cluster && header.server == self.server)
     }
 

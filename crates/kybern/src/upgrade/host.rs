@@ -23,14 +23,14 @@ use tokio_util::sync::CancellationToken;
 /// program.
 pub const PROGRAM_VARIABLE: &str = "KYBERN_PROGRAM";
 /// Time within which `kybern upgrade` must confirm a new version.
-pub const TRIAL_TIME: Duration = Duration::from_secs(600);
+pub const TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time after which the process kills itself if it has not shut down.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for the package manager, and for a check of the new program.
 const PACKAGE_TIMEOUT: Duration = Duration::from_secs(900);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for an installation: three runs of the package manager, and two checks.
-pub const INSTALL_TIME: Duration = Duration::from_secs(3 * PACKAGE_TIMEOUT.as_secs() + 2 * CHECK_TIMEOUT.as_secs());
+pub const INSTALL_TIMEOUT: Duration = Duration::from_secs(3 * PACKAGE_TIMEOUT.as_secs() + 2 * CHECK_TIMEOUT.as_secs());
 /// The running program.
 const SELF_EXE: &str = "/proc/self/exe";
 
@@ -77,10 +77,10 @@ impl HostProgram {
     /// Rolls back to the old program unless this one is confirmed in time.
     async fn roll_back_unless_confirmed(self) {
         let Inner { files, confirmed, stop, .. } = &*self.0;
-        if tokio::time::timeout(TRIAL_TIME, confirmed.cancelled()).await.is_ok() {
+        if tokio::time::timeout(TRIAL_TIMEOUT, confirmed.cancelled()).await.is_ok() {
             return;
         }
-        let minutes = TRIAL_TIME.as_secs() / 60;
+        let minutes = TRIAL_TIMEOUT.as_secs() / 60;
         let reason = format!("`kybern upgrade` has not confirmed the new version within {minutes} minutes");
         if let Err(error) = files.roll_back(&reason) {
             return tracing::error!("cannot return to the old version: {error:#}");

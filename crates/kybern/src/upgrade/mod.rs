@@ -10,7 +10,7 @@ mod host;
 pub mod level;
 pub mod plan;
 
-pub use host::{HostProgram, INSTALL_TIME, PROGRAM_VARIABLE, TRIAL_TIME};
+pub use host::{HostProgram, INSTALL_TIMEOUT, PROGRAM_VARIABLE, TRIAL_TIMEOUT};
 
 use anyhow::{Context, Result, bail};
 use bytes::{BufMut, Bytes, BytesMut};

@@ -65,7 +65,7 @@ pub fn next_host<'a>(hosts: &'a [Host], version: &str) -> Result<Option<&'a Host
 
 /// Returns true if no host can still roll back automatically. Until then, older versions must be able to read the
 /// cluster's data: a node and a server on the same machine share the program.
-pub fn is_settled(hosts: &[Host]) -> bool {
+pub fn no_rollback_pending(hosts: &[Host]) -> bool {
     hosts.iter().all(|host| host.is_done || !host.is_on_trial)
 }
 
@@ -127,9 +127,9 @@ mod tests {
         let mut hosts = ["a", "b"].map(|name| host(name, HostPart::Follower, "0.1.0"));
         hosts[1].is_on_trial = true;
         assert_eq!(next_host(&hosts, "0.2.0").unwrap(), Some(&hosts[1]));
-        assert!(!is_settled(&hosts));
+        assert!(!no_rollback_pending(&hosts));
         hosts[1].is_done = true;
-        assert!(is_settled(&hosts), "its new version was confirmed since");
+        assert!(no_rollback_pending(&hosts), "its new version was confirmed since");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Serves requests with the handlers of the node proxy, after authentication and authorization.
 
 use super::access::AccessChecker;
-use crate::stream::{AnswerBytes, StreamServices};
+use crate::stream::{ResponseBytes, StreamServices};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
@@ -180,7 +180,7 @@ pub(super) fn text_reply(code: StatusCode, text: impl Into<Bytes>) -> Reply {
 }
 
 /// Converts a handler's response to an HTTP response.
-fn stream_reply(opened: Opened, bytes: AnswerBytes) -> Reply {
+fn stream_reply(opened: Opened, bytes: ResponseBytes) -> Reply {
     if let Some(location) = opened.location.and_then(|location| HeaderValue::try_from(location).ok()) {
         let mut reply = text_reply(StatusCode::MOVED_PERMANENTLY, "");
         reply.headers_mut().insert(LOCATION, location);

@@ -265,7 +265,7 @@ impl PodWorkers {
         let (context, pod) = (self.context.clone(), handle.pod.subscribe());
         let (involved_object, notify, termination) =
             (handle.involved_object.clone(), handle.notify.clone(), handle.termination.clone());
-        let (is_static, cleanup_stopped) = (handle.is_static, self.orphans.give_up(uid));
+        let (is_static, cleanup_stopped) = (handle.is_static, self.orphans.cancel_removal(uid));
         let task = self.workers.spawn(async move {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;

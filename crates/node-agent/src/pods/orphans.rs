@@ -73,7 +73,7 @@ impl OrphanCleanup {
     }
 
     /// Cancels the removal of a pod that has reappeared, as a static pod can. The future waits for any running attempt.
-    pub(super) fn give_up(&self, uid: &str) -> impl Future<Output = ()> + use<> {
+    pub(super) fn cancel_removal(&self, uid: &str) -> impl Future<Output = ()> + use<> {
         let lock = self.removals.lock().remove(uid).map(|r| r.lock);
         async move {
             if let Some(lock) = lock {
@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(orphans.pending(), ["u"]);
         orphans.make_due();
         assert_eq!(is_first(&orphans), Some(false), "a driver has registered");
-        orphans.give_up("u").await;
+        orphans.cancel_removal("u").await;
         assert!(orphans.pending().is_empty());
         assert_eq!(is_first(&orphans), Some(true));
     }

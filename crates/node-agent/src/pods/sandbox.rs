@@ -53,7 +53,7 @@ pub(super) async fn create_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u
 async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<bool> {
     let context = worker.context.clone();
     let handler = runtime_handler(&context, pod).await?;
-    if user_namespaces::is_wanted(pod) && !context.features.handler(&handler).user_namespaces {
+    if user_namespaces::is_requested(pod) && !context.features.handler(&handler).user_namespaces {
         let subject = if handler.is_empty() { "runtime".into() } else { format!("RuntimeClass handler {handler:?}") };
         return Err(Error::Pod(format!(
             "can't set `spec.hostUsers: false`, {subject} does not support user namespaces"

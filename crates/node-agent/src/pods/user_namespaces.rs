@@ -38,7 +38,7 @@ impl UserNamespaces {
     /// # Errors
     /// When all IDs are in use, or the files that record them cannot be read or written.
     pub(super) fn for_pod(&self, paths: &Paths, pod: &Pod) -> Result<Option<pb::UserNamespace>> {
-        if !is_wanted(pod) {
+        if !is_requested(pod) {
             return Ok(None);
         }
         let dir = paths.pod(pod.metadata.uid.as_deref().unwrap_or_default());
@@ -57,7 +57,7 @@ impl UserNamespaces {
 }
 
 /// Returns true if the pod has its own user namespace.
-pub(super) fn is_wanted(pod: &Pod) -> bool {
+pub(super) fn is_requested(pod: &Pod) -> bool {
     pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false))
 }
 

@@ -3,7 +3,7 @@
 //! keeps the other units whole. This module does no I/O.
 
 use super::cpu_set::CpuSet;
-use super::machine::{CpuPlace, Machine};
+use super::machine::{CpuLocation, Machine};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A level of the CPU topology.
@@ -15,7 +15,7 @@ enum Level {
 }
 
 impl Level {
-    fn id(self, location: &CpuPlace) -> u32 {
+    fn id(self, location: &CpuLocation) -> u32 {
         match self {
             Self::Node => location.node,
             Self::Socket => location.socket,

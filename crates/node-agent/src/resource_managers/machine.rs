@@ -9,7 +9,7 @@ const NODE_MAX: u32 = 63;
 
 /// The location of a CPU in the machine's topology.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CpuPlace {
+pub struct CpuLocation {
     /// The NUMA node.
     pub node: u32,
     /// The socket.
@@ -34,7 +34,7 @@ pub struct NumaNode {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Machine {
     /// The online CPUs.
-    pub cpus: BTreeMap<u32, CpuPlace>,
+    pub cpus: BTreeMap<u32, CpuLocation>,
     /// The NUMA nodes. At least one.
     pub nodes: BTreeMap<u32, NumaNode>,
 }
@@ -57,7 +57,7 @@ impl Machine {
         let location = |cpu: u32| {
             let dir = system.join(format!("cpu/cpu{cpu}/topology"));
             let siblings: CpuSet = text(&dir.join("thread_siblings_list")).parse().unwrap_or_default();
-            CpuPlace {
+            CpuLocation {
                 node: node_of.get(&cpu).copied().unwrap_or(0),
                 // The kernel reports -1 if the socket is unknown.
                 socket: text(&dir.join("physical_package_id")).trim().parse().unwrap_or(0),
@@ -118,7 +118,7 @@ pub(crate) mod tests {
         let location = |cpu: u32| {
             let core = cpu % cores;
             let node = core / cores_per_node;
-            CpuPlace { node, socket: node / nodes_per_socket, core }
+            CpuLocation { node, socket: node / nodes_per_socket, core }
         };
         let distances = |node: u32| (0..nodes).map(|other| if other == node { 10 } else { 20 }).collect();
         let node = |id: u32| NumaNode { memory: 8 << 30, distances: distances(id), ..NumaNode::default() };

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::cgroup::CgroupDriver;
     use crate::pods::lookup::netns_path;
-    use crate::runtime::stub::{StubAnswer, serve};
+    use crate::runtime::stub::{StubResponse, serve};
     use kybern_wire::cri as pb;
     use prost::Message;
     use serde_json::json;
@@ -86,14 +86,14 @@ mod tests {
     use tonic::Code;
 
     /// Returns the responses that CRI-O 1.33 would send. No container actually runs.
-    fn respond_like_cri_o(call: &str) -> StubAnswer {
+    fn respond_like_cri_o(call: &str) -> StubResponse {
         let condition = |name: &str, status, reason: &str| pb::RuntimeCondition {
             r#type: name.into(),
             status,
             reason: reason.into(),
             ..Default::default()
         };
-        StubAnswer::Message(match call {
+        StubResponse::Message(match call {
             "/runtime.v1.RuntimeService/Version" => pb::VersionResponse {
                 version: "0.1.0".into(),
                 runtime_name: "cri-o".into(),
@@ -124,7 +124,7 @@ mod tests {
                 pb::PullImageResponse { image_ref: "docker.io/library/app@sha256:1".into() }.encode_to_vec()
             }
             // CRI-O has none of containerd's native services.
-            _ => return StubAnswer::Error(Code::Unimplemented),
+            _ => return StubResponse::Error(Code::Unimplemented),
         })
     }
 

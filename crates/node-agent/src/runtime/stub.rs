@@ -18,7 +18,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 /// The response to a call.
-pub(crate) enum StubAnswer {
+pub(crate) enum StubResponse {
     /// An encoded message. An empty vector encodes a message with default values in all fields.
     Message(Vec<u8>),
     /// An error.
@@ -29,7 +29,7 @@ pub(crate) enum StubAnswer {
 
 /// Serves a Unix socket in a new directory and returns a channel to it. `handler` is called with the path of each call,
 /// for example `/runtime.v1.ImageService/PullImage`.
-pub(crate) fn serve(handler: impl Fn(&str) -> StubAnswer + Send + Sync + 'static) -> (Channel, TempDir) {
+pub(crate) fn serve(handler: impl Fn(&str) -> StubResponse + Send + Sync + 'static) -> (Channel, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("stub.sock");
     let listener = UnixListener::bind(&socket).unwrap();
@@ -51,11 +51,11 @@ pub(crate) fn serve(handler: impl Fn(&str) -> StubAnswer + Send + Sync + 'static
     (channel(&socket).unwrap(), dir)
 }
 
-async fn respond(stub_response: StubAnswer) -> Response<BoxBody<Bytes, Infallible>> {
+async fn respond(stub_response: StubResponse) -> Response<BoxBody<Bytes, Infallible>> {
     let (message, code) = match stub_response {
-        StubAnswer::Message(message) => (Some(message), Code::Ok),
-        StubAnswer::Error(code) => (None, code),
-        StubAnswer::Silence => std::future::pending().await,
+        StubResponse::Message(message) => (Some(message), Code::Ok),
+        StubResponse::Error(code) => (None, code),
+        StubResponse::Silence => std::future::pending().await,
     };
     let data = message.map(|message| {
         let length = u32::try_from(message.len()).unwrap().to_be_bytes();

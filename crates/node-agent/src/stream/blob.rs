@@ -11,18 +11,18 @@ const DATA: u32 = 0;
 pub(super) async fn send_blob(services: &StreamServices, blob: Blob, pending: PendingChannel) {
     let Blob { digest, offset } = blob;
     let missing = || Status::new(Reason::NotFound, format!("the node has no content {digest}"));
-    let Some(content) = &services.content_store else { return pending.refuse(&missing()) };
+    let Some(content) = &services.content_store else { return pending.reject(&missing()) };
     let length = match content.size(&digest).await {
         Ok(Some(length)) => length,
-        Ok(None) => return pending.refuse(&missing()),
-        Err(e) => return pending.refuse(&Status::internal(e.to_string())),
+        Ok(None) => return pending.reject(&missing()),
+        Err(e) => return pending.reject(&Status::internal(e.to_string())),
     };
     if offset > length {
-        return pending.refuse(&Status::bad_request(format!("{digest} ends before {offset}")));
+        return pending.reject(&Status::bad_request(format!("{digest} ends before {offset}")));
     }
     let mut parts = match content.read(&digest, offset).await {
         Ok(parts) => parts,
-        Err(e) => return pending.refuse(&Status::internal(e.to_string())),
+        Err(e) => return pending.reject(&Status::internal(e.to_string())),
     };
     let channel = pending.accept_with(Opened { code: 200, length, ..Opened::default() });
     loop {

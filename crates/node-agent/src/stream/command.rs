@@ -8,7 +8,7 @@ use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use jiff::SignedDuration;
 use kybern_api::error::Status;
-use kybern_stream::negotiate::{Framing, REMOTE_COMMAND_V4, check_spdy_answer, spdy_request};
+use kybern_stream::negotiate::{Framing, REMOTE_COMMAND_V4, check_spdy_response, spdy_request};
 use kybern_stream::relay;
 use kybern_stream::session::{Session, StreamOptions};
 use kybern_wire::cri;
@@ -93,7 +93,7 @@ pub(super) async fn relay_session(url: Result<String, Status>, options: StreamOp
             let (session, _) = relay::remote_command(session, channel, |status| status).await;
             session.close().await;
         }
-        Err(status) => pending.refuse(&status),
+        Err(status) => pending.reject(&status),
     }
 }
 
@@ -115,7 +115,7 @@ async fn connect(url: &str, options: StreamOptions) -> Result<Session, Status> {
         let host = authority.parse().map_err(|e| failed(&e))?;
         request.headers_mut().insert(header::HOST, host);
         let response = sender.send_request(request).await.map_err(|e| failed(&e))?;
-        check_spdy_answer(response.status(), response.headers(), REMOTE_COMMAND_V4).map_err(|e| failed(&e))?;
+        check_spdy_response(response.status(), response.headers(), REMOTE_COMMAND_V4).map_err(|e| failed(&e))?;
         let io = hyper::upgrade::on(response).await.map_err(|e| failed(&e))?;
         Session::open(TokioIo::new(io), Framing::Spdy, options).await.map_err(|e| failed(&e))
     };

@@ -62,7 +62,7 @@ fn connect_loopback(port: u16) -> io::Result<std::net::TcpStream> {
 async fn serve(connected: Result<TcpStream, Status>, pending: PendingChannel) {
     match connected {
         Ok(tcp) => relay(tcp, pending.accept(200, "")).await,
-        Err(status) => pending.refuse(&status),
+        Err(status) => pending.reject(&status),
     }
 }
 

@@ -16,14 +16,14 @@ use tokio_util::task::AbortOnDropHandle;
 const CHANNEL: u64 = 1;
 
 /// The body of a response. Dropping it ends the request.
-pub(crate) type AnswerBytes = BoxStream<'static, Result<Bytes, ChannelError>>;
+pub(crate) type ResponseBytes = BoxStream<'static, Result<Bytes, ChannelError>>;
 
 impl StreamServices {
     /// Serves a request, and returns the response's metadata and body.
     ///
     /// # Errors
     /// Returns the Status with which the handler rejected the request.
-    pub(crate) async fn request(self: Arc<Self>, target: What) -> Result<(Opened, AnswerBytes), Status> {
+    pub(crate) async fn request(self: Arc<Self>, target: What) -> Result<(Opened, ResponseBytes), Status> {
         let (mut client, node) = connect_channels().ok_or_else(|| Status::internal("cannot create a channel"))?;
         let (out, mut responses) = mpsc::unbounded_channel();
         let pending = PendingChannel { id: CHANNEL, channel: node, out };
@@ -59,7 +59,7 @@ fn connect_channels() -> Option<(Channel, Channel)> {
     Some((client.register(CHANNEL)?, node.register(CHANNEL)?))
 }
 
-fn response_bytes(channel: Channel, task: AbortOnDropHandle<()>) -> AnswerBytes {
+fn response_bytes(channel: Channel, task: AbortOnDropHandle<()>) -> ResponseBytes {
     let bytes = stream::unfold((channel, task), |(mut channel, task)| async move {
         let next = match channel.receiver.recv().await {
             Ok(data) => Ok(data?.bytes),

@@ -68,11 +68,11 @@ impl LogQuery {
             return Err(Status::bad_request("untilTime: must be after sinceTime"));
         }
         if names.iter().any(|name| name.contains('/')) {
-            let refuse = |reason: &str| Err(Status::bad_request(format!("query: {reason}")));
+            let reject = |reason: &str| Err(Status::bad_request(format!("query: {reason}")));
             return match names.pop() {
                 Some(file) if names.is_empty() && options == LogOptions::default() => Ok(Some(Self::File(file))),
-                Some(_) if names.is_empty() => refuse("a file takes no other parameters"),
-                _ => refuse("must be a single file or a list of services"),
+                Some(_) if names.is_empty() => reject("a file takes no other parameters"),
+                _ => reject("must be a single file or a list of services"),
             };
         }
         match names.iter().find(|name| !is_service(name)) {

@@ -11,7 +11,7 @@ mod system_logs;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use local::AnswerBytes;
+pub(crate) use local::ResponseBytes;
 
 use crate::api_connection::{ApiConnection, ConnectFn};
 use crate::images::content_store::ContentStore;
@@ -148,7 +148,7 @@ impl PendingChannel {
         self.channel
     }
     /// Rejects the channel with this Status.
-    fn refuse(self, status: &Status) {
+    fn reject(self, status: &Status) {
         self.channel.sender.close(&String::from_utf8_lossy(&status.to_json()));
     }
 }
@@ -164,7 +164,7 @@ impl StreamServices {
             Some(What::Dial(dial)) => connection::dial(dial, pending).await,
             Some(What::Blob(request)) => blob::send_blob(self, request, pending).await,
             Some(What::Http(http)) => serve_http(self, &http, pending).await,
-            None => pending.refuse(&Status::bad_request("the request does not specify what to open")),
+            None => pending.reject(&Status::bad_request("the request does not specify what to open")),
         }
     }
 }
@@ -185,20 +185,20 @@ async fn serve_http(services: &StreamServices, request: &Http, pending: PendingC
                 let agent_metrics = supervise::metrics() + &services.stats.kubelet_metrics().await;
                 (OPENMETRICS_TYPE, (agent_metrics + &services.volumes.metrics().await + &ingress).into())
             }
-            Err(e) => return pending.refuse(&Status::internal(e.to_string())),
+            Err(e) => return pending.reject(&Status::internal(e.to_string())),
         },
         "/metrics/resource" => (exposition::CONTENT_TYPE, services.stats.resource_metrics().await.into()),
         "/metrics/cadvisor" => (exposition::CONTENT_TYPE, services.stats.cadvisor_metrics().await.into()),
         "/pods" | "/pods/" => match encode_pod_list(&services.containers.pods()) {
             Ok(list) => ("application/json", list.into()),
-            Err(e) => return pending.refuse(&Status::internal(e.to_string())),
+            Err(e) => return pending.reject(&Status::internal(e.to_string())),
         },
         "/stats/summary" => match services.stats.summary().await {
             Ok(mut summary) => {
                 services.volumes.add_to_summary(&mut summary).await;
                 ("application/json", summary.to_string().into())
             }
-            Err(e) => return pending.refuse(&Status::internal(e.to_string())),
+            Err(e) => return pending.reject(&Status::internal(e.to_string())),
         },
         _ if path == "/logs" || path.starts_with("/logs/") => {
             return system_logs::send_log(system_logs::LOG_DIR, path, query, pending).await;
@@ -206,14 +206,14 @@ async fn serve_http(services: &StreamServices, request: &Http, pending: PendingC
         _ if path.starts_with(netcheck::PATH) => {
             match services.net_check.handle_request(&path[netcheck::PATH.len()..], query).await {
                 Ok(response) => ("application/json", response.to_string().into()),
-                Err(status) => return pending.refuse(&status),
+                Err(status) => return pending.reject(&status),
             }
         }
         HOST_PATH => match handle_host_request(services, request).await {
             Ok(response) => ("application/json", response),
-            Err(status) => return pending.refuse(&status),
+            Err(status) => return pending.reject(&status),
         },
-        _ => return pending.refuse(&Status::new(Reason::NotFound, format!("the node does not serve {path}"))),
+        _ => return pending.reject(&Status::new(Reason::NotFound, format!("the node does not serve {path}"))),
     };
     let channel = pending.accept(200, kind);
     // If the server is lost, there is nothing more to do.

@@ -44,7 +44,7 @@ pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: Pendi
             let sent = send_service_logs(Path::new(root), &services, &options, &channel).await;
             return channel.sender.close(&sent.err().map(|e| e.to_string()).unwrap_or_default());
         }
-        Err(status) => return pending.refuse(&status),
+        Err(status) => return pending.reject(&status),
     };
     let (root, entry_name, base) = (PathBuf::from(root), name.clone(), link_base(path));
     let location = redirect_location(&base, query);
@@ -52,9 +52,9 @@ pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: Pendi
     let found = match found.map_err(io::Error::from).flatten() {
         Ok(found) => found,
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            return pending.refuse(&Status::new(Reason::NotFound, format!("the node has no log {name}")));
+            return pending.reject(&Status::new(Reason::NotFound, format!("the node has no log {name}")));
         }
-        Err(e) => return pending.refuse(&Status::internal(format!("cannot read the log {name}: {e}"))),
+        Err(e) => return pending.reject(&Status::internal(format!("cannot read the log {name}: {e}"))),
     };
     // If the server is lost, the transfer just ends.
     match found {

@@ -30,13 +30,13 @@ static PENDING_REMOTE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 /// A volume's mount point in the kubelet's directory.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct VolumePlace {
+pub(super) struct KubeletMountPoint {
     path: PathBuf,
     /// True if the files are on a server, which may be unresponsive.
     is_remote: bool,
 }
 
-impl VolumePlace {
+impl KubeletMountPoint {
     /// Returns the mount point for a pod's volume. `name` is the name of its PersistentVolume, or else its name in the
     /// pod. None if volumes of this type are not exposed.
     pub(super) fn new(paths: &Paths, uid: &str, kind: &dyn VolumeType, name: &str) -> Option<Self> {
@@ -46,7 +46,7 @@ impl VolumePlace {
 
     /// Bind-mounts the volume at this mount point. The pod does not depend on that, so this waits only briefly for a
     /// remote server.
-    pub(super) async fn show(self, volume: &Path) {
+    pub(super) async fn expose(self, volume: &Path) {
         if !self.is_remote {
             return self.expose_or_log(volume);
         }
@@ -157,11 +157,11 @@ mod tests {
             (None, Some(LOCAL)),
         ] {
             let kind = TYPES.iter().find(|kind| kind.pod_fields().first().copied() == field).unwrap();
-            let mount_point = |plugin: &str| VolumePlace {
+            let mount_point = |plugin: &str| KubeletMountPoint {
                 path: Path::new("/k/pods/u/volumes").join(plugin).join("v"),
                 is_remote: field == Some("nfs"),
             };
-            assert_eq!(VolumePlace::new(&paths, "u", *kind, "v"), plugin.map(mount_point), "{field:?}");
+            assert_eq!(KubeletMountPoint::new(&paths, "u", *kind, "v"), plugin.map(mount_point), "{field:?}");
         }
     }
 
@@ -175,7 +175,7 @@ mod tests {
             std::fs::write(volume.join("file"), volume.to_str().unwrap()).unwrap();
         }
         let path = paths.kubelet_volumes("u").join(LOCAL).join("pvc-1");
-        let mount_point = VolumePlace { path: path.clone(), is_remote: false };
+        let mount_point = KubeletMountPoint { path: path.clone(), is_remote: false };
         // The agent sets up volumes repeatedly, and a volume may be mounted again.
         for volume in [&first, &first, &second] {
             mount_point.try_expose(volume).unwrap();
@@ -195,13 +195,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [volume, path] = ["volume", "place"].map(|name| dir.path().join(name));
         std::fs::create_dir(&volume).unwrap();
-        let show = || VolumePlace { path: path.clone(), is_remote: true }.show(&volume);
+        let expose = || KubeletMountPoint { path: path.clone(), is_remote: true }.expose(&volume);
         PENDING_REMOTE.lock().insert(path.clone());
-        show().await;
+        expose().await;
         assert!(!path.exists(), "an earlier thread is still waiting for the server");
         PENDING_REMOTE.lock().remove(&path);
         for _ in 0..2 {
-            show().await;
+            expose().await;
             assert_eq!(mounts_below(&[dir.path()]).unwrap(), [path.as_path()]);
         }
         assert!(!PENDING_REMOTE.lock().contains(&path));
@@ -217,7 +217,7 @@ mod tests {
         std::fs::create_dir_all(paths.pod("running")).unwrap();
         let mount_points = ["running", "removed"].map(|uid| paths.kubelet_volumes(uid).join(EMPTY_DIR).join("v"));
         for path in mount_points.clone() {
-            VolumePlace { path, is_remote: false }.try_expose(&volume).unwrap();
+            KubeletMountPoint { path, is_remote: false }.try_expose(&volume).unwrap();
         }
         remove_stale(&paths);
         assert!(mount_points.iter().all(|mount_point| mount_point.is_dir()), "the directory may be another kubelet's");

@@ -34,7 +34,7 @@ use csi::PodCsi;
 use files::{entries, remove, remove_empty, run_blocking};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use kubelet_dir::VolumePlace;
+use kubelet_dir::KubeletMountPoint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use token::TokenManager;
@@ -96,8 +96,8 @@ async fn set_up_one(context: &mut VolumeContext<'_>, paths: &Paths, volume: &Vol
     let target = PodVolume { paths, uid, volume, dir: &dir };
     for kind in TYPES {
         let Some(path) = kind.set_up(context, &target).await? else { continue };
-        if let Some(mount_point) = VolumePlace::new(paths, uid, *kind, &volume.name) {
-            mount_point.show(&path).await;
+        if let Some(mount_point) = KubeletMountPoint::new(paths, uid, *kind, &volume.name) {
+            mount_point.expose(&path).await;
         }
         return Ok(path);
     }

@@ -1,7 +1,7 @@
 //! persistentVolumeClaim volumes, and generic ephemeral volumes, whose claim is created for the pod.
 
 use super::context::VolumeContext;
-use super::kubelet_dir::VolumePlace;
+use super::kubelet_dir::KubeletMountPoint;
 use super::types::TYPES;
 use super::volume_type::{BoundVolume, PodVolume, VolumeType};
 use crate::error::{Error, Result};
@@ -56,8 +56,8 @@ async fn set_up_claim(context: &mut VolumeContext<'_>, target: &PodVolume<'_>, c
     let bound = BoundVolume { claim, volume: &volume, spec: &spec, group };
     for kind in TYPES {
         let Some(path) = kind.set_up_persistent(context, target, &bound).await? else { continue };
-        if let Some(mount_point) = VolumePlace::new(target.paths, target.uid, *kind, name) {
-            mount_point.show(&path).await;
+        if let Some(mount_point) = KubeletMountPoint::new(target.paths, target.uid, *kind, name) {
+            mount_point.expose(&path).await;
         }
         return Ok(path);
     }

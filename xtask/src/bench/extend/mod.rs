@@ -31,7 +31,7 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     create_namespace(api, NAMESPACE).await?;
     let duration = duration / RUNS as u32;
     registration::run(cluster, api, duration).await?;
-    let (definition, gadgets, maps) = Objects::alike(NAMESPACE)?;
+    let (definition, gadgets, maps) = Objects::comparable_pair(NAMESPACE)?;
     definitions::apply(api, "gadgets", vec![definition.clone()]).await?;
     requests::run(cluster, api, (&gadgets, &maps), duration).await?;
     println!("\nadmission: one client, requests that store nothing (dry run)");

@@ -36,7 +36,7 @@ pub(super) struct Objects {
 
 impl Objects {
     /// Returns the definition of the custom resource, and the objects of both kinds in a namespace.
-    pub(super) fn alike(namespace: &str) -> Result<(Value, Self, Self)> {
+    pub(super) fn comparable_pair(namespace: &str) -> Result<(Value, Self, Self)> {
         let [definition, mut gadget] = documents(include_str!("gadget.yaml"))?;
         let mut data = Map::new();
         flatten("", &gadget["spec"], &mut data);
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn both_kinds_have_objects_of_the_same_size() {
-        let (definition, gadgets, maps) = Objects::alike("a").expect("the objects");
+        let (definition, gadgets, maps) = Objects::comparable_pair("a").expect("the objects");
         assert_eq!(gadgets.size(), maps.size());
         let rules =
             definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec/x-kubernetes-validations");

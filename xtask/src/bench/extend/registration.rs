@@ -192,7 +192,7 @@ async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions
 
 /// Measures requests for ConfigMaps, first with the definitions, then without them.
 async fn measure_other_kinds(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
-    let (_, _, maps) = Objects::alike(NAMESPACE)?;
+    let (_, _, maps) = Objects::comparable_pair(NAMESPACE)?;
     let with_definitions = measure_maps(cluster, api, &maps, duration).await?;
     for run in 0..RUNS {
         definitions::delete(api, &set_label(run), BATCH).await?;

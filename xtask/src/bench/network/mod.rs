@@ -51,7 +51,7 @@ fn spawn(mut command: Command) -> Result<ChildGuard> {
 }
 
 /// Returns the process ID of the agent on the node under test.
-fn agent(cluster: &Cluster) -> Result<u32> {
+fn agent_pid(cluster: &Cluster) -> Result<u32> {
     let processes = cluster.processes()?;
     processes.into_iter().find(|(host, _)| host == testbed::NODE).map(|(_, pid)| pid).context("the node's agent")
 }
@@ -62,7 +62,7 @@ fn number(value: &Value, key: &str) -> f64 {
 
 /// Returns the result of `work`, and the CPU seconds that the agent used meanwhile.
 fn with_cpu_time<T>(cluster: &Cluster, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
-    let pid = agent(cluster)?;
+    let pid = agent_pid(cluster)?;
     let before = process::cpu_seconds(pid);
     let result = work()?;
     Ok((result, process::cpu_seconds(pid) - before))

@@ -5,7 +5,7 @@ use super::super::client::{ApiClient, Connection};
 use super::super::cluster::Cluster;
 use super::super::{print_row, process};
 use super::testbed::{NODE, Testbed};
-use super::{ChildGuard, agent, number, spawn, with_cpu_time};
+use super::{ChildGuard, agent_pid, number, spawn, with_cpu_time};
 use anyhow::{Context, Result, bail};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
@@ -96,7 +96,7 @@ pub(super) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient, testbed
     let mut connection = runtime.block_on(api.connect(0))?;
     let page = runtime.block_on(create(&mut connection, "page", &[&testbed.same_node.address]))?;
     let baseline = client.first_packet(&page)?;
-    let (pid, before) = (agent(cluster)?, process::rss_mb(agent(cluster)?));
+    let (pid, before) = (agent_pid(cluster)?, process::rss_mb(agent_pid(cluster)?));
     runtime.block_on(create_services(api, testbed))?;
     // The server has closed the idle connection by now.
     let mut connection = runtime.block_on(api.connect(0))?;

@@ -59,7 +59,7 @@ impl Driver {
     }
 
     /// Stops delaying the responses to a call.
-    pub(super) fn answer(&self, call: &str) -> Result<()> {
+    pub(super) fn stop_delaying(&self, call: &str) -> Result<()> {
         let file = self.fault_file(call);
         std::fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))
     }

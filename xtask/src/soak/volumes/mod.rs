@@ -26,12 +26,12 @@ struct Step {
     name: &'static str,
     /// The CSI call whose response is delayed. Empty if the volume is simply in use.
     call: &'static str,
-    begin: Begin,
+    trigger: Trigger,
 }
 
 /// The change that moves a volume to its step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Begin {
+enum Trigger {
     /// The claim and its first pod are created.
     FirstPod,
     /// The pod runs.
@@ -45,17 +45,17 @@ enum Begin {
 /// All steps in lifecycle order. Volumes are moved to them in reverse order, because a delayed response would block the
 /// volumes that still have to pass that step.
 static STEPS: [Step; 11] = [
-    Step { name: "provision", call: "CreateVolume", begin: Begin::FirstPod },
-    Step { name: "attach", call: "ControllerPublishVolume", begin: Begin::FirstPod },
-    Step { name: "stage", call: "NodeStageVolume", begin: Begin::FirstPod },
-    Step { name: "publish", call: "NodePublishVolume", begin: Begin::FirstPod },
-    Step { name: "running", call: "", begin: Begin::Nothing },
-    Step { name: "expand", call: "ControllerExpandVolume", begin: Begin::LargerClaim },
-    Step { name: "expand on node", call: "NodeExpandVolume", begin: Begin::LargerClaim },
-    Step { name: "unpublish", call: "NodeUnpublishVolume", begin: Begin::DeletedPod },
-    Step { name: "unstage", call: "NodeUnstageVolume", begin: Begin::DeletedPod },
-    Step { name: "detach", call: "ControllerUnpublishVolume", begin: Begin::DeletedPod },
-    Step { name: "delete", call: "DeleteVolume", begin: Begin::DeletedClaim },
+    Step { name: "provision", call: "CreateVolume", trigger: Trigger::FirstPod },
+    Step { name: "attach", call: "ControllerPublishVolume", trigger: Trigger::FirstPod },
+    Step { name: "stage", call: "NodeStageVolume", trigger: Trigger::FirstPod },
+    Step { name: "publish", call: "NodePublishVolume", trigger: Trigger::FirstPod },
+    Step { name: "running", call: "", trigger: Trigger::Nothing },
+    Step { name: "expand", call: "ControllerExpandVolume", trigger: Trigger::LargerClaim },
+    Step { name: "expand on node", call: "NodeExpandVolume", trigger: Trigger::LargerClaim },
+    Step { name: "unpublish", call: "NodeUnpublishVolume", trigger: Trigger::DeletedPod },
+    Step { name: "unstage", call: "NodeUnstageVolume", trigger: Trigger::DeletedPod },
+    Step { name: "detach", call: "ControllerUnpublishVolume", trigger: Trigger::DeletedPod },
+    Step { name: "delete", call: "DeleteVolume", trigger: Trigger::DeletedClaim },
 ];
 
 /// The process or machine that is killed.
@@ -120,20 +120,20 @@ fn run_round(
     let killed_at = Instant::now();
     victim.kill(cluster)?;
     for step in STEPS.iter().filter(|step| !step.call.is_empty()) {
-        driver.answer(step.call)?;
+        driver.stop_delaying(step.call)?;
     }
     wait_for_goals(cluster, &mut volumes, killed_at, Volume::goal_after_step);
     let recovery = STEPS.iter().map(|step| recovery_time(&volumes, step)).collect();
 
     delete(cluster, "pods")?;
-    let is_moving = |volume: &&Volume| volume.problem.is_none() && volume.step.begin != Begin::DeletedClaim;
+    let is_moving = |volume: &&Volume| volume.problem.is_none() && volume.step.trigger != Trigger::DeletedClaim;
     let readers = volumes.iter().filter(is_moving).map(|volume| volume.pod(&volume.reader(), NODES[1]));
     let readers: String = readers.collect();
     if !readers.is_empty() {
         cluster.apply(&readers)?;
     }
-    wait_for_goals(cluster, &mut volumes, Instant::now(), |volume| match volume.step.begin {
-        Begin::DeletedClaim => Goal::Deleted,
+    wait_for_goals(cluster, &mut volumes, Instant::now(), |volume| match volume.step.trigger {
+        Trigger::DeletedClaim => Goal::Deleted,
         _ => Goal::InUse(volume.reader()),
     });
     delete(cluster, "pods,persistentvolumeclaims")?;
@@ -153,7 +153,7 @@ fn run_round(
 
 /// Brings each volume to its step, where the driver's response is delayed.
 fn start_all_steps(cluster: &Cluster, driver: &Driver, volumes: &mut [Volume]) -> Result<()> {
-    let needs_pod = |volume: &Volume| volume.step.begin != Begin::FirstPod;
+    let needs_pod = |volume: &Volume| volume.step.trigger != Trigger::FirstPod;
     let manifests = volumes.iter().filter(|volume| needs_pod(volume)).map(Volume::manifest);
     cluster.apply(&manifests.collect::<String>())?;
     let running_volumes = volumes.iter_mut().filter(|volume| needs_pod(volume));
@@ -164,7 +164,7 @@ fn start_all_steps(cluster: &Cluster, driver: &Driver, volumes: &mut [Volume]) -
     for step in STEPS.iter().rev().filter(|step| !step.call.is_empty()) {
         let step_volumes: Vec<&Volume> = volumes.iter().filter(|volume| volume.step.name == step.name).collect();
         driver.delay(step.call)?;
-        step.begin.apply(cluster, &step_volumes)?;
+        step.trigger.apply(cluster, &step_volumes)?;
         cluster.retry(step.name, || {
             let delayed = driver.count_delayed(step.call);
             ensure!(
@@ -179,7 +179,7 @@ fn start_all_steps(cluster: &Cluster, driver: &Driver, volumes: &mut [Volume]) -
     Ok(())
 }
 
-impl Begin {
+impl Trigger {
     /// Changes the objects of these volumes.
     fn apply(self, cluster: &Cluster, volumes: &[&Volume]) -> Result<()> {
         let delete = |kinds: &[&str]| {

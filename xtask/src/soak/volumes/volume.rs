@@ -1,6 +1,6 @@
 //! The test's volumes, and the states that they must reach.
 
-use super::{Begin, NODES, Step};
+use super::{NODES, Step, Trigger};
 use crate::soak::cluster::Cluster;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -61,10 +61,10 @@ impl Volume {
 
     /// Returns the state that the volume must reach when its step is repeated or completed.
     pub(super) fn goal_after_step(&self) -> Goal {
-        match self.step.begin {
-            Begin::FirstPod | Begin::Nothing | Begin::LargerClaim => Goal::InUse(self.name.clone()),
-            Begin::DeletedPod => Goal::Detached,
-            Begin::DeletedClaim => Goal::Deleted,
+        match self.step.trigger {
+            Trigger::FirstPod | Trigger::Nothing | Trigger::LargerClaim => Goal::InUse(self.name.clone()),
+            Trigger::DeletedPod => Goal::Detached,
+            Trigger::DeletedClaim => Goal::Deleted,
         }
     }
 

@@ -17,7 +17,7 @@ use kybern_api::codec::{FieldValidation, check_config};
 use kybern_api::error::{Cause, Reason, Status};
 use kybern_api::schema::{self, SchemaNode};
 use kybern_api::tree::text;
-use kybern_extensions::expression::Facts;
+use kybern_extensions::expression::ExpressionInputs;
 use kybern_extensions::policy::{MutatingPolicy, Mutation, Patch, Policy};
 use serde_json::Value;
 
@@ -177,7 +177,7 @@ impl AdmissionPipeline<'_> {
         let request_resource = self.request_resource(review.name());
         let documents = review.documents(&invocation.parameter, namespace);
         let decide = |calls: &ExternalCalls<'_>| {
-            policy.meets_conditions(Facts::new(
+            policy.meets_conditions(ExpressionInputs::new(
                 documents,
                 &RequestAuthorizer { admission: self, calls },
                 &request_resource,
@@ -234,7 +234,7 @@ impl AdmissionPipeline<'_> {
         let decide = |calls: &ExternalCalls<'_>| {
             policy.evaluate(
                 mutation,
-                Facts::new(documents, &RequestAuthorizer { admission: self, calls }, &request_resource),
+                ExpressionInputs::new(documents, &RequestAuthorizer { admission: self, calls }, &request_resource),
             )
         };
         self.server.access.resolve_decision(decide).await

@@ -8,7 +8,7 @@ use crate::admission::pipeline::AdmissionPipeline;
 use crate::admission::review::{ReviewRequest, Reviews};
 use kybern_admission::Request;
 use kybern_api::error::{Cause, Reason, Status};
-use kybern_extensions::expression::Facts;
+use kybern_extensions::expression::ExpressionInputs;
 use kybern_extensions::policy::{Binding, Policy, PolicyDecision, ValidatingPolicy};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -87,7 +87,11 @@ impl AdmissionPipeline<'_> {
         let request_resource = self.request_resource(review.name());
         let documents = review.documents(parameter, namespace);
         let decide = |calls: &ExternalCalls<'_>| {
-            policy.evaluate(Facts::new(documents, &RequestAuthorizer { admission: self, calls }, &request_resource))
+            policy.evaluate(ExpressionInputs::new(
+                documents,
+                &RequestAuthorizer { admission: self, calls },
+                &request_resource,
+            ))
         };
         self.server.access.resolve_decision(decide).await
     }

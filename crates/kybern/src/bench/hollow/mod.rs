@@ -28,7 +28,7 @@ use tokio_util::task::AbortOnDropHandle;
 use work::PodTask;
 
 /// Maximum number of concurrent requests.
-const CONCURRENT: usize = 64;
+const MAX_CONCURRENT_REQUESTS: usize = 64;
 /// Maximum number of queued tasks. When the queue is full, the watch waits.
 const QUEUE_CAPACITY: usize = 1_024;
 /// Delay before a failed watch is reopened.
@@ -54,7 +54,7 @@ pub fn run(args: &HollowArgs) -> Result<()> {
         let registered = stop.run_until_cancelled(hollow.register()).await;
         let Some(uids) = registered.transpose().context("cannot register the nodes")? else { return Ok(()) };
         println!("{} nodes are registered after {:.2} s", args.nodes, start.elapsed().as_secs_f64());
-        hollow.keep_leases(uids, &stop);
+        hollow.spawn_lease_renewals(uids, &stop);
         let (queue, work) = mpsc::channel(QUEUE_CAPACITY);
         // Abort the remaining tasks when this function returns: without a server, they would retry forever.
         let _worker = AbortOnDropHandle::new(tokio::spawn(work::run(work, writer, clock)));

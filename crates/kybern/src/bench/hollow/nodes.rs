@@ -1,6 +1,6 @@
 //! The nodes: registered once, then kept alive by their Leases.
 
-use super::CONCURRENT;
+use super::MAX_CONCURRENT_REQUESTS;
 use super::layout::Layout;
 use futures::{StreamExt, TryStreamExt};
 use kybern_api::environment::{Clock, SystemClock};
@@ -34,7 +34,11 @@ impl Nodes {
     /// Creates every node with its status, or adopts existing ones. Returns their UIDs, indexed by node number.
     pub(super) async fn register(&self) -> Result<Vec<String>, Status> {
         let register_node = |node| self.register_one(node);
-        futures::stream::iter(self.layout.numbers()).map(register_node).buffered(CONCURRENT).try_collect().await
+        futures::stream::iter(self.layout.numbers())
+            .map(register_node)
+            .buffered(MAX_CONCURRENT_REQUESTS)
+            .try_collect()
+            .await
     }
 
     async fn register_one(&self, node: u32) -> Result<String, Status> {
@@ -76,7 +80,7 @@ impl Nodes {
     }
 
     /// Renews every node's Lease until the process is stopped, each at a different time.
-    pub(super) fn keep_leases(&self, uids: Vec<String>, stop: &CancellationToken) {
+    pub(super) fn spawn_lease_renewals(&self, uids: Vec<String>, stop: &CancellationToken) {
         let step = LEASE_PERIOD / u32::try_from(uids.len()).unwrap_or(u32::MAX).max(1);
         for (number, uid) in self.layout.numbers().zip(uids) {
             let (writer, clock, stop) = (self.writer.clone(), self.clock.clone(), stop.clone());

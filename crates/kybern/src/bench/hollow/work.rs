@@ -1,6 +1,6 @@
 //! The nodes' write requests for their pods.
 
-use super::CONCURRENT;
+use super::MAX_CONCURRENT_REQUESTS;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kybern_api::environment::{Clock, SystemClock};
@@ -52,7 +52,7 @@ pub(super) enum PodTask {
 pub(super) async fn run(queue: mpsc::Receiver<PodTask>, writer: Writer, clock: Arc<SystemClock>) {
     let pods = resource::<Pod>();
     ReceiverStream::new(queue)
-        .for_each_concurrent(CONCURRENT, |task| retry_until_done(task, &writer, &pods, &clock))
+        .for_each_concurrent(MAX_CONCURRENT_REQUESTS, |task| retry_until_done(task, &writer, &pods, &clock))
         .await;
 }
 

@@ -1,6 +1,6 @@
 //! Sends as much data as possible over one TCP connection between two namespaces.
 
-use super::LENGTH;
+use super::MEASUREMENT_DURATION;
 use anyhow::{Result, anyhow};
 use kybern_node_network::net::netns;
 use nix::sys::resource::{UsageWho, getrusage};
@@ -28,7 +28,7 @@ pub(super) fn run(from: &Path, to: &Path, address: IpAddr) -> Result<()> {
     });
     let mut sender = netns::run_in(from, move || TcpStream::connect(to))?;
     let (start, cpu_at_start, chunk) = (Instant::now(), cpu_seconds()?, vec![0; CHUNK_SIZE]);
-    while start.elapsed() < LENGTH {
+    while start.elapsed() < MEASUREMENT_DURATION {
         sender.write_all(&chunk)?;
     }
     drop(sender);

@@ -11,7 +11,7 @@ use anyhow::Result;
 use std::time::Duration;
 
 /// Duration of a measurement.
-const LENGTH: Duration = Duration::from_secs(2);
+const MEASUREMENT_DURATION: Duration = Duration::from_secs(2);
 
 /// Runs a `kybern bench traffic` command.
 ///

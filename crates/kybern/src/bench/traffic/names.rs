@@ -1,6 +1,6 @@
 //! Sends queries to a DNS server, with a fixed number in flight or at a fixed rate.
 
-use super::{LENGTH, quantile};
+use super::{MEASUREMENT_DURATION, quantile};
 use anyhow::Result;
 use kybern_node_network::net::netns;
 use serde_json::json;
@@ -30,7 +30,7 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
         socket.send(&[&id.to_be_bytes()[..], &question].concat()).map(drop)
     };
     let (mut next_id, mut in_flight, mut buffer) = (0u16, 0u16, [0; 1500]);
-    while start.elapsed() < LENGTH {
+    while start.elapsed() < MEASUREMENT_DURATION {
         let queries_due = rate.map_or(u64::MAX, |r| (start.elapsed().as_secs_f64() * f64::from(r)) as u64);
         let queries_sent = times.len() as u64 + u64::from(in_flight);
         if in_flight < MAX_IN_FLIGHT && queries_sent < queries_due {

@@ -1,7 +1,7 @@
 //! An HTTP server with one page, and clients that request it over persistent connections. Both do as little as
 //! possible, so that the measurement shows the network and the proxies between them.
 
-use super::{LENGTH, quantile};
+use super::{MEASUREMENT_DURATION, quantile};
 use anyhow::Result;
 use futures::future::try_join_all;
 use kybern_node_network::net::netns;
@@ -61,7 +61,7 @@ async fn run_client(server: SocketAddr, request: &[u8], start: Instant) -> io::R
     let mut stream = TcpStream::connect(server).await?;
     stream.set_nodelay(true)?;
     let (mut times, mut page) = (Vec::new(), Vec::new());
-    while start.elapsed() < LENGTH {
+    while start.elapsed() < MEASUREMENT_DURATION {
         let sent_at = Instant::now();
         stream.write_all(request).await?;
         while !page.ends_with(PAGE_BODY) {

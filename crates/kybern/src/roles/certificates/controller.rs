@@ -108,14 +108,14 @@ impl RotationController {
             // The keys were written by this leader or the previous one, and this server has not installed them yet.
             return Ok(RETRY_DELAY);
         }
-        let board = informers.state();
+        let state = informers.state();
         let servers = self.servers();
         let node_generations = nodes.as_ref().map(NodeWatch::generations);
         let input =
-            PlanInput { now, keys: &keys, board: &board, servers: &servers, nodes: node_generations.as_deref() };
+            PlanInput { now, keys: &keys, state: &state, servers: &servers, nodes: node_generations.as_deref() };
         let step = next_step(&input);
         let until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default().min(MAX_WAIT);
-        let status = |text: String| (text != board.status).then(|| rotation_state::status_data(&text));
+        let status = |text: String| (text != state.status).then(|| rotation_state::status_data(&text));
         // Re-encrypt well before the old key is removed: a starting server may load data that is several minutes old.
         if matches!(step, RotationStep::Pause(_) | RotationStep::DropOld)
             && keys.sealing.phase() == RotationPhase::Switched
@@ -135,7 +135,7 @@ impl RotationController {
             RotationStep::Pause(due) => (status(format!("the next step starts at {due}")), until(*due)),
             RotationStep::RequestRenewal => (Some(rotation_state::request_data(&renewal_request(&keys))), RETRY_DELAY),
             RotationStep::Publish => (Some(rotation_state::published_data(&keys, now)), RETRY_DELAY),
-            RotationStep::Finish => (Some(rotation_state::done_data(&board.request)), RETRY_DELAY),
+            RotationStep::Finish => (Some(rotation_state::done_data(&state.request)), RETRY_DELAY),
             RotationStep::Start(_) | RotationStep::Switch | RotationStep::DropOld => {
                 let Some(new_keys) = next_keys(&step, &keys, now)? else { return Ok(RETRY_DELAY) };
                 tracing::info!(?step, generation = new_keys.rotation.generation, "created a new set of keys");

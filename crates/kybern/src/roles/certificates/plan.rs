@@ -13,7 +13,7 @@ const MAX_NAMES: usize = 5;
 pub(super) struct PlanInput<'a> {
     pub(super) now: Timestamp,
     pub(super) keys: &'a ClusterKeys,
-    pub(super) board: &'a RotationState,
+    pub(super) state: &'a RotationState,
     /// Names of the cluster's servers.
     pub(super) servers: &'a [String],
     /// Names of the nodes, and the generation that each has installed. None if the nodes are not watched.
@@ -48,15 +48,15 @@ pub(super) enum RotationStep {
 /// Returns the next step.
 pub(super) fn next_step(input: &PlanInput<'_>) -> RotationStep {
     let rotation = &input.keys.rotation;
-    let lagging = input.servers.iter().filter(|s| input.board.servers.get(*s).is_none_or(|g| *g < rotation.generation));
+    let lagging = input.servers.iter().filter(|s| input.state.servers.get(*s).is_none_or(|g| *g < rotation.generation));
     if let Some(names) = join_names(lagging) {
         return RotationStep::Wait(format!("waiting for the servers: {names}"));
     }
-    if input.board.generation != Some(rotation.generation) {
+    if input.state.generation != Some(rotation.generation) {
         return RotationStep::Publish;
     }
-    let (phase, requested) = (input.keys.phase(), &input.board.request);
-    if phase == RotationPhase::Idle && (requested.is_empty() || *requested == input.board.done) {
+    let (phase, requested) = (input.keys.phase(), &input.state.request);
+    if phase == RotationPhase::Idle && (requested.is_empty() || *requested == input.state.done) {
         let due = input.keys.renew_at();
         return if due <= input.now { RotationStep::RequestRenewal } else { RotationStep::Idle(due) };
     }
@@ -74,7 +74,7 @@ pub(super) fn next_step(input: &PlanInput<'_>) -> RotationStep {
     }
     // The pause is part of the request, so that it survives a leader change.
     let pause = request.map(|r| r.pause).unwrap_or_default();
-    let due = input.board.since.map_or(input.now, |since| since.saturating_add(pause).unwrap_or(input.now));
+    let due = input.state.since.map_or(input.now, |since| since.saturating_add(pause).unwrap_or(input.now));
     match phase {
         RotationPhase::Announced | RotationPhase::Switched if input.now < due => RotationStep::Pause(due),
         RotationPhase::Announced => RotationStep::Switch,
@@ -124,26 +124,26 @@ mod tests {
     /// A simulated cluster of two servers and two nodes.
     struct FakeCluster {
         keys: ClusterKeys,
-        board: RotationState,
+        state: RotationState,
         nodes: Vec<(String, u64)>,
         now: Timestamp,
     }
 
     impl FakeCluster {
         fn new() -> Self {
-            let board = RotationState {
+            let state = RotationState {
                 servers: BTreeMap::from([("s1".into(), 0), ("s2".into(), 0)]),
                 ..RotationState::default()
             };
             let keys = ClusterKeys::create(at(0)).unwrap();
-            Self { keys, board, nodes: vec![("n1".into(), 0), ("n2".into(), 0)], now: at(0) }
+            Self { keys, state, nodes: vec![("n1".into(), 0), ("n2".into(), 0)], now: at(0) }
         }
         fn step(&self) -> RotationStep {
             let servers = ["s1".to_owned(), "s2".to_owned()];
             let input = PlanInput {
                 now: self.now,
                 keys: &self.keys,
-                board: &self.board,
+                state: &self.state,
                 servers: &servers,
                 nodes: Some(&self.nodes),
             };
@@ -154,10 +154,10 @@ mod tests {
             assert_eq!(step, *expected);
             match &step {
                 RotationStep::Publish => {
-                    self.board.generation = Some(self.keys.rotation.generation);
-                    self.board.since = Some(self.now);
+                    self.state.generation = Some(self.keys.rotation.generation);
+                    self.state.since = Some(self.now);
                 }
-                RotationStep::Finish => self.board.done = self.board.request.clone(),
+                RotationStep::Finish => self.state.done = self.state.request.clone(),
                 other => self.keys = next_keys(other, &self.keys, self.now).unwrap().expect("a new set"),
             }
         }
@@ -166,7 +166,7 @@ mod tests {
                 assert!(
                     matches!(self.step(), RotationStep::Wait(text) if text.contains("servers") && text.contains(server))
                 );
-                self.board.servers.insert(server.into(), self.keys.rotation.generation);
+                self.state.servers.insert(server.into(), self.keys.rotation.generation);
             }
             self.expect_step(&RotationStep::Publish);
         }
@@ -189,7 +189,7 @@ mod tests {
         let mut cluster = FakeCluster::new();
         cluster.expect_step(&RotationStep::Publish);
         assert_eq!(cluster.step(), RotationStep::Idle(cluster.keys.renew_at()));
-        cluster.board.request = "authorities/a/60".into();
+        cluster.state.request = "authorities/a/60".into();
         let original_ca = cluster.keys.server_ca.fingerprint();
         cluster.expect_step(&RotationStep::Start("authorities/a/60".parse().unwrap()));
         assert_eq!(
@@ -215,7 +215,7 @@ mod tests {
     fn leaves_are_renewed_in_one_step() {
         let mut cluster = FakeCluster::new();
         cluster.expect_step(&RotationStep::Publish);
-        cluster.board.request = "leaves/a".into();
+        cluster.state.request = "leaves/a".into();
         cluster.expect_step(&RotationStep::Start("leaves/a".parse().unwrap()));
         assert_eq!((cluster.keys.rotation.generation, cluster.keys.rotation.leaves), (1, 1));
         cluster.install_everywhere();
@@ -227,7 +227,7 @@ mod tests {
     fn secrets_key_is_rotated_without_waiting_for_nodes() {
         let mut cluster = FakeCluster::new();
         cluster.expect_step(&RotationStep::Publish);
-        cluster.board.request = "sealing/a/60".into();
+        cluster.state.request = "sealing/a/60".into();
         cluster.expect_step(&RotationStep::Start("sealing/a/60".parse().unwrap()));
         cluster.install_on_servers();
         cluster.now = at(60);
@@ -244,11 +244,11 @@ mod tests {
     #[test]
     fn a_stopped_server_blocks_the_rotation_and_a_removed_one_does_not() {
         let mut cluster = FakeCluster::new();
-        cluster.board.servers.remove("s2");
+        cluster.state.servers.remove("s2");
         assert!(matches!(cluster.step(), RotationStep::Wait(text) if text.ends_with("s2")));
         let servers = ["s1".to_owned()];
         let input =
-            PlanInput { now: cluster.now, keys: &cluster.keys, board: &cluster.board, servers: &servers, nodes: None };
+            PlanInput { now: cluster.now, keys: &cluster.keys, state: &cluster.state, servers: &servers, nodes: None };
         assert_eq!(next_step(&input), RotationStep::Publish);
     }
 
@@ -266,22 +266,22 @@ mod tests {
     fn invalid_requests_are_finished_and_nodes_are_watched_only_when_needed() {
         let mut cluster = FakeCluster::new();
         cluster.expect_step(&RotationStep::Publish);
-        cluster.board.request = "everything".into();
+        cluster.state.request = "everything".into();
         assert_eq!(cluster.step(), RotationStep::Finish);
-        cluster.board.request = "leaves/b".into();
+        cluster.state.request = "leaves/b".into();
         let step_without_node_watch = |cluster: &FakeCluster| {
             let servers = ["s1".to_owned(), "s2".to_owned()];
             next_step(&PlanInput {
                 now: cluster.now,
                 keys: &cluster.keys,
-                board: &cluster.board,
+                state: &cluster.state,
                 servers: &servers,
                 nodes: None,
             })
         };
         assert!(matches!(step_without_node_watch(&cluster), RotationStep::Start(_)));
         cluster.expect_step(&RotationStep::Start("leaves/b".parse().unwrap()));
-        cluster.board.servers.values_mut().for_each(|g| *g = 1);
+        cluster.state.servers.values_mut().for_each(|g| *g = 1);
         cluster.expect_step(&RotationStep::Publish);
         assert_eq!(step_without_node_watch(&cluster), RotationStep::WatchNodes);
     }
@@ -290,10 +290,10 @@ mod tests {
     fn a_request_during_a_rotation_is_executed_after_it() {
         let mut cluster = FakeCluster::new();
         cluster.expect_step(&RotationStep::Publish);
-        cluster.board.request = "authorities/a/0".into();
+        cluster.state.request = "authorities/a/0".into();
         cluster.expect_step(&RotationStep::Start("authorities/a/0".parse().unwrap()));
         cluster.install_everywhere();
-        cluster.board.request = "leaves/b".into();
+        cluster.state.request = "leaves/b".into();
         cluster.expect_step(&RotationStep::Switch);
         cluster.install_everywhere();
         cluster.expect_step(&RotationStep::DropOld);

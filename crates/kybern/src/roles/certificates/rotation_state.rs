@@ -214,9 +214,9 @@ mod tests {
     #[test]
     fn invalid_values_of_the_config_map_are_ignored() {
         let data = json!({"generation": "3", "leaves": "2", "server.s1": "3", "server.s2": "x", "request": "leaves/a"});
-        let board = RotationState::from_object(&object(&json!({ "data": data })));
-        assert_eq!((board.generation, board.leaves, board.request.as_str()), (Some(3), 2, "leaves/a"));
-        assert_eq!(board.servers, BTreeMap::from([("s1".to_owned(), 3)]));
+        let state = RotationState::from_object(&object(&json!({ "data": data })));
+        assert_eq!((state.generation, state.leaves, state.request.as_str()), (Some(3), 2, "leaves/a"));
+        assert_eq!(state.servers, BTreeMap::from([("s1".to_owned(), 3)]));
         assert_eq!(RotationState::from_object(&object(&json!([]))), RotationState::default());
     }
 

@@ -208,13 +208,14 @@ impl Bucket {
         loop {
             let query = format!("{continuation}list-type=2&prefix={}", encode(&prefix, ""));
             let document = read_document(self.request(S3Request::new(Method::GET, "", &query)).await?).await?;
-            for object in elements(&document, "Contents") {
-                let name = elements(object, "Key").first().map(|key| unescape(key)).unwrap_or_default();
-                let size = elements(object, "Size").first().and_then(|size| size.parse().ok()).unwrap_or_default();
+            for object in xml_elements(&document, "Contents") {
+                let name = xml_elements(object, "Key").first().map(|key| unescape(key)).unwrap_or_default();
+                let size = xml_elements(object, "Size").first().and_then(|size| size.parse().ok()).unwrap_or_default();
                 let name = name.strip_prefix(&prefix).filter(|name| is_name(name)).map(str::to_owned);
                 found.extend(name.map(|name| (name, size)));
             }
-            let Some(token) = elements(&document, "NextContinuationToken").first().map(|token| unescape(token)) else {
+            let Some(token) = xml_elements(&document, "NextContinuationToken").first().map(|token| unescape(token))
+            else {
                 return Ok(found);
             };
             continuation = format!("continuation-token={}&", encode(&token, ""));
@@ -302,7 +303,7 @@ impl Bucket {
 
 /// Returns an error with the code and the message of the service.
 fn service_error(status: StatusCode, document: &str) -> anyhow::Error {
-    let text = |name| elements(document, name).first().map(|text| unescape(text).replace(char::is_control, ""));
+    let text = |name| xml_elements(document, name).first().map(|text| unescape(text).replace(char::is_control, ""));
     let reason: Vec<String> = [text("Code"), text("Message")].into_iter().flatten().collect();
     anyhow!("the service responded with {status}: {}", reason.join(": "))
 }
@@ -322,7 +323,7 @@ pub fn is_name(name: &str) -> bool {
 
 /// Returns the contents of all XML elements with this name. In S3's responses, these elements have no attributes and
 /// are not nested in elements of the same name.
-fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
+fn xml_elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
     let (start, end) = (format!("<{name}>"), format!("</{name}>"));
     xml.split(start.as_str()).skip(1).filter_map(|rest| Some(rest.split_once(end.as_str())?.0)).collect()
 }

@@ -4,7 +4,7 @@ use crate::images::pull::{ImagePuller, ImageReadiness, PullPolicy, PullRequest};
 use crate::images::pull_records::{PullRecords, VerificationPolicy};
 use crate::images::registries::Registries;
 use crate::runtime::cri::CriClient;
-use crate::runtime::stub::{StubAnswer, serve};
+use crate::runtime::stub::{StubResponse, serve};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use tokio::sync::Notify;
 
-fn message(message: &impl Message) -> StubAnswer {
-    StubAnswer::Message(message.encode_to_vec())
+fn message(message: &impl Message) -> StubResponse {
+    StubResponse::Message(message.encode_to_vec())
 }
 
 /// Simulates a containerd that has no downloads and whose registry never responds.
-fn silent_registry(call: &str) -> StubAnswer {
+fn silent_registry(call: &str) -> StubResponse {
     match call {
-        "/runtime.v1.ImageService/PullImage" => StubAnswer::Silence,
+        "/runtime.v1.ImageService/PullImage" => StubResponse::Silence,
         "/runtime.v1.ImageService/ImageFsInfo" => {
             let mountpoint = "/var/lib/containerd/io.containerd.snapshotter.v1.overlayfs".into();
             let fs_id = Some(pb::FilesystemIdentifier { mountpoint });
@@ -32,7 +32,7 @@ fn silent_registry(call: &str) -> StubAnswer {
             let lease = Some(leases::Lease { id: "l".into(), ..Default::default() });
             message(&leases::CreateResponse { lease })
         }
-        _ => StubAnswer::Message(Vec::new()),
+        _ => StubResponse::Message(Vec::new()),
     }
 }
 

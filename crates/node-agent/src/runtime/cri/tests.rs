@@ -1,5 +1,5 @@
 use super::*;
-use crate::runtime::stub::{StubAnswer, serve};
+use crate::runtime::stub::{StubResponse, serve};
 use prost::Message;
 use tonic::Code;
 
@@ -21,9 +21,9 @@ async fn cgroup_driver_is_read_from_the_runtime() {
     ] {
         let (channel, _dir) = serve(move |call| {
             assert_eq!(call, "/runtime.v1.RuntimeService/RuntimeConfig");
-            let Some(driver) = reported else { return StubAnswer::Error(Code::Unimplemented) };
+            let Some(driver) = reported else { return StubResponse::Error(Code::Unimplemented) };
             let linux = Some(pb::LinuxRuntimeConfiguration { cgroup_driver: driver.into() });
-            StubAnswer::Message(pb::RuntimeConfigResponse { linux }.encode_to_vec())
+            StubResponse::Message(pb::RuntimeConfigResponse { linux }.encode_to_vec())
         });
         assert_eq!(CriClient::new(channel).cgroup_driver().await.unwrap(), driver, "{reported:?}");
     }
@@ -32,7 +32,7 @@ async fn cgroup_driver_is_read_from_the_runtime() {
 /// Creating a sandbox includes the pod's network, so it may take longer than other calls.
 #[tokio::test(start_paused = true)]
 async fn calls_without_a_response_time_out() {
-    let (channel, _dir) = serve(|_| StubAnswer::Silence);
+    let (channel, _dir) = serve(|_| StubResponse::Silence);
     let runtime = CriClient::new(channel);
     let created = runtime.run_sandbox(pb::PodSandboxConfig::default(), "").await.unwrap_err();
     let started = runtime.start_container("c").await.unwrap_err();
@@ -44,7 +44,7 @@ async fn calls_without_a_response_time_out() {
 /// Nodes that share a machine have longer directory paths than a kubelet.
 #[tokio::test]
 async fn long_socket_paths_are_supported() {
-    let (_, dir) = serve(|_| StubAnswer::Message(Vec::new()));
+    let (_, dir) = serve(|_| StubResponse::Message(Vec::new()));
     let long = dir.path().join("d".repeat(120));
     std::os::unix::fs::symlink(dir.path(), &long).unwrap();
     CriClient::new(channel(&long.join("stub.sock")).unwrap()).version().await.unwrap();

@@ -27,7 +27,7 @@ pub(super) async fn serve(services: &StreamServices, logs: Logs, pending: Pendin
     let opened = open_log(services, &logs).await;
     let (mut log, writer) = match opened {
         Ok(opened) => opened,
-        Err(status) => return pending.refuse(&status),
+        Err(status) => return pending.reject(&status),
     };
     let Channel { sender, mut receiver } = pending.accept(200, "text/plain");
     let sending = send_log(services, &logs, &mut log, writer, &sender);

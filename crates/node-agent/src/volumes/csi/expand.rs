@@ -3,7 +3,7 @@
 //!
 //! Every node that has a ReadWriteMany volume mounted expands it, but only the first one reports the new capacity.
 
-use super::driver::{Driver, may_continue};
+use super::driver::{Driver, is_uncertain};
 use super::request::{Step, VolumeRequest, storage_bytes};
 use super::{CsiVolumes, MAX_BACKOFF, MIN_BACKOFF};
 use crate::error::{Error, Result};
@@ -180,7 +180,7 @@ impl CsiVolumes {
 
     /// Reports the driver's final error in the claim's status.
     async fn report_failure(&self, expansion: &Expansion, error: &Error) {
-        if expansion.is_reported || may_continue(error) {
+        if expansion.is_reported || is_uncertain(error) {
             return;
         }
         let Some(status) = failure_status(&expansion.claim, error, self.clock.now()) else { return };

@@ -1,6 +1,6 @@
 //! Mounts volumes: attach, stage, publish.
 
-use super::driver::{Driver, may_continue};
+use super::driver::{Driver, is_uncertain};
 use super::expand::Expansion;
 use super::parameters::Parameters;
 use super::record::{VolumeId, WriteMode};
@@ -277,7 +277,7 @@ impl CsiVolumes {
 
     /// Records whether the driver may still mount the volume even though the call failed.
     fn note_failed_call(&self, request: &VolumeRequest, error: &Error) {
-        self.change_mount(request, |mount| mount.may_mount_late |= may_continue(error));
+        self.change_mount(request, |mount| mount.may_mount_late |= is_uncertain(error));
     }
 
     pub(super) fn set_staging(&self, id: &VolumeId, staging: Staging) {

@@ -176,7 +176,7 @@ impl TestNode {
     }
 
     /// Makes one attempt to set up a pod's volume.
-    async fn ask(&self, pod: &Pod, now: Timestamp) -> Result<PathBuf> {
+    async fn set_up_once(&self, pod: &Pod, now: Timestamp) -> Result<PathBuf> {
         let (fields, tokens) = (FieldContext::default(), TokenManager::new(self.writer.clone()));
         let uid = pod.metadata.uid.clone().unwrap();
         let involved_object = InvolvedObject { namespace: "ns".into(), uid, ..InvolvedObject::default() };
@@ -187,10 +187,10 @@ impl TestNode {
     }
 
     /// Retries setting up a pod's volume until `is_final` accepts the result.
-    async fn ask_until(&self, pod: &Pod, is_final: impl Fn(&Result<PathBuf>) -> bool) -> Result<PathBuf> {
+    async fn set_up_until(&self, pod: &Pod, is_final: impl Fn(&Result<PathBuf>) -> bool) -> Result<PathBuf> {
         let attempts = async {
             loop {
-                let result = self.ask(pod, now()).await;
+                let result = self.set_up_once(pod, now()).await;
                 if is_final(&result) {
                     return result;
                 }
@@ -202,13 +202,13 @@ impl TestNode {
 
     /// Mounts a pod's volume, retrying after errors.
     async fn mount(&self, pod: &Pod) -> PathBuf {
-        self.ask_until(pod, Result::is_ok).await.unwrap()
+        self.set_up_until(pod, Result::is_ok).await.unwrap()
     }
 
     /// Returns the first error about a pod's volume.
     async fn mount_error(&self, pod: &Pod) -> String {
         let is_error = |result: &Result<PathBuf>| result.as_ref().is_err_and(|e| !e.is_pending());
-        self.ask_until(pod, is_error).await.unwrap_err().to_string()
+        self.set_up_until(pod, is_error).await.unwrap_err().to_string()
     }
 
     /// Waits until the node's status satisfies a condition.
@@ -309,7 +309,7 @@ async fn a_restarted_agent_restores_its_mounts() {
     let restored = restore(node.csi.records.load(), &node.paths.clone().with_kubelet_dir(&link));
     assert!(restored.into_values().next().unwrap().mounts["u1"].is_ready());
     node.restart();
-    assert_eq!(node.ask(&pod, now()).await.unwrap(), path, "the driver has not registered yet");
+    assert_eq!(node.set_up_once(&pod, now()).await.unwrap(), path, "the driver has not registered yet");
     let error = node.csi.unmount_pod("u1").await.unwrap_err().to_string();
     let not_registered = format!("driver name {DRIVER} not found in the list of registered CSI drivers");
     assert_eq!(error, format!("UnmountVolume.TearDown failed for volume \"v\" : {not_registered}"));
@@ -435,7 +435,7 @@ async fn a_hanging_call_delays_only_its_volume() {
     node.register().await;
     node.create_claim(HANGING, "1Gi").await;
     node.create_claim("v", "1Gi").await;
-    assert!(node.ask(&with_claim("u1", HANGING), now()).await.unwrap_err().is_pending());
+    assert!(node.set_up_once(&with_claim("u1", HANGING), now()).await.unwrap_err().is_pending());
     assert_eq!(node.driver.wait_for_calls(1).await, ["stage hanging"]);
     node.mount(&with_claim("u2", "v")).await;
     node.csi.unmount_pod("u2").await.unwrap();
@@ -469,7 +469,7 @@ async fn an_inline_volume_waits_for_its_driver_and_passes_pod_info_and_tokens() 
     let expected = json!({ "vault": { "token": "secret", "expirationTimestamp": "2026-01-01T01:00:00Z" } });
     assert_eq!(serde_json::from_str::<Value>(tokens).unwrap(), expected);
     let later = now() + SignedDuration::from_secs(61);
-    node.ask(&pod, later).await.unwrap();
+    node.set_up_once(&pod, later).await.unwrap();
     let calls = node.driver.wait_for_calls(2).await;
     assert!(calls[1].starts_with("publish csi-") && calls[0] == calls[1], "{calls:?}");
     node.csi.unmount_pod("u1").await.unwrap();
@@ -485,7 +485,7 @@ async fn only_one_republish_runs_at_a_time() {
     let lock = node.csi.volumes.lock().values().next().unwrap().lock.clone();
     let busy = lock.lock().await;
     for minutes in [2, 4, 6] {
-        node.ask(&pod, now() + SignedDuration::from_mins(minutes)).await.unwrap();
+        node.set_up_once(&pod, now() + SignedDuration::from_mins(minutes)).await.unwrap();
     }
     drop(busy);
     node.driver.wait_for_calls(2).await;
@@ -512,7 +512,7 @@ async fn file_systems_grow_with_their_volumes() {
     node.patch("persistentvolumes", "", "v", json!({ "spec": { "capacity": { "storage": "3Gi" } } })).await;
     let waiting = json!({ "status": { "allocatedResourceStatuses": { "storage": "NodeResizePending" } } });
     node.patch("persistentvolumeclaims", "ns", "v", waiting).await;
-    node.ask_until(&pod, |_| capacity() == "3Gi").await.unwrap();
+    node.set_up_until(&pod, |_| capacity() == "3Gi").await.unwrap();
     assert_eq!(node.driver.wait_for_calls(4).await[3], "expand v");
 }
 

@@ -14,7 +14,7 @@ async fn a_shared_volume_is_expanded_even_if_another_node_has_reported_the_new_s
     node.patch("persistentvolumes", "", "v", json!({ "spec": larger })).await;
     node.patch("persistentvolumeclaims", "ns", "v", json!({ "status": larger })).await;
     tokio::select! {
-        result = node.ask_until(&pod, Result::is_err) => panic!("{result:?}"),
+        result = node.set_up_until(&pod, Result::is_err) => panic!("{result:?}"),
         calls = node.driver.wait_for_calls(3) => assert_eq!(calls, ["stage v", "publish v", "expand v"]),
     }
 }

@@ -28,14 +28,14 @@ impl Election {
     }
 
     /// Waits until this replica holds the Lease.
-    pub async fn win(&mut self) {
+    pub async fn acquire(&mut self) {
         while !self.try_acquire_or_renew().await.unwrap_or_else(|error| self.log_failure(&error)) {
             sleep(RETRY_PERIOD).await;
         }
     }
 
     /// Keeps renewing the Lease. Returns when another replica holds it, or when no renewal has succeeded in time.
-    pub async fn keep(&mut self) {
+    pub async fn renew(&mut self) {
         let mut last_renewal = Instant::now();
         while last_renewal.elapsed() < LEASE_DURATION {
             sleep(RETRY_PERIOD).await;

@@ -55,10 +55,10 @@ async fn run(client: &Client) -> Result<()> {
 async fn lead(client: &Client) -> Result<()> {
     let (pod, group) = (variable("POD_ID")?, variable("GROUP")?);
     let mut election = leader::Election::new(client, "greetings", &pod);
-    election.win().await;
+    election.acquire().await;
     println!("{pod} is the leader");
     tokio::select! {
-        () = election.keep() => Err(anyhow!("{pod} has lost the Lease")),
+        () = election.renew() => Err(anyhow!("{pod} has lost the Lease")),
         () = controller::run(client, &group, &pod) => Err(anyhow!("the controller has ended")),
     }
 }
