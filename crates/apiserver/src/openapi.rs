@@ -4,6 +4,7 @@
 //! document, which contains all kinds, is assembled from parts, so that a change to a custom resource only rebuilds the
 //! part for that resource.
 
+mod common;
 mod definitions;
 pub mod descriptions;
 mod gzip;
@@ -11,13 +12,13 @@ mod operations;
 mod parameters;
 mod path;
 mod protobuf;
-mod shared;
 mod v2;
 mod values;
 
 use crate::aggregation::spec::RemoteSpec;
 use crate::discovery::group_versions;
 use bytes::Bytes;
+use common::{SpecVersion, bearer_token, built_in_versions, group_version_path, groups, info};
 use flate2::read::GzDecoder;
 use gzip::Stream;
 use kybern_api::kind::KindDef;
@@ -26,7 +27,6 @@ use parking_lot::Mutex;
 use path::Operation;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
-use shared::{SpecVersion, bearer_token, built_in_versions, group_version_path, groups, info};
 use smol_str::SmolStr;
 use std::collections::{HashMap, HashSet};
 use std::io::Read;

@@ -7,7 +7,7 @@ use kybern_client::store::{Item, Store};
 use kybern_client::{codec, typed};
 use kybern_controller_manager::{definitions, extract_fns};
 use kybern_reconcile::def::{ControllerDef, Key};
-use kybern_reconcile::steady::SteadyClock;
+use kybern_reconcile::steady_clock::SteadyClock;
 use kybern_reconcile::view::{PlanContext, Source, View};
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 controller: tokens-controller
-world:
+objects:
   - {kind: ServiceAccount, metadata: {name: robot, namespace: shop, uid: r}}
   - {kind: ConfigMap, metadata: {name: kube-root-ca.crt, namespace: shop}, data: {ca.crt: CA}}
   - {kind: Secret, type: kubernetes.io/service-account-token, metadata: {name: key, namespace: shop, uid: s, resourceVersion: "3", annotations: {kubernetes.io/service-account.name: robot}}}

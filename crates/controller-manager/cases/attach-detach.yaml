@@ -1,5 +1,5 @@
 controller: attachdetach-controller
-world:
+objects:
   - {kind: Node, metadata: {name: n1, uid: n1, resourceVersion: "7"}, status: {conditions: [{type: Ready, status: "True"}]}}
   - {apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: d.io, uid: d}, spec: {attachRequired: true}}
   - kind: PersistentVolume
@@ -44,28 +44,28 @@ cases:
   - name: a driver has two minutes to answer
     key: n1
     at: 30
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a, creationTimestamp: "2030-01-01T00:00:00Z"}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a, creationTimestamp: "2030-01-01T00:00:00Z"}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false}}]
     want: [{requeue: 90}]
   - name: then its silence is reported
     key: n1
     at: 120
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a, creationTimestamp: "2030-01-01T00:00:00Z"}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a, creationTimestamp: "2030-01-01T00:00:00Z"}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false}}]
     want:
       - {event: "Warning FailedAttachVolume: AttachVolume.Attach failed for volume \"v\" : timed out waiting for external-attacher of d.io CSI driver to attach volume h"}
       - {requeue: 120}
   - name: a driver's error is reported
     key: n1
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false, attachError: {time: "2030-01-01T00:00:00Z", message: no such disk}}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false, attachError: {time: "2030-01-01T00:00:00Z", message: no such disk}}}]
     want: [{event: "Warning FailedAttachVolume: AttachVolume.Attach failed for volume \"v\" : no such disk"}]
   - name: and reported once
     key: n1
     before: [0]
     at: 1
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false, attachError: {time: "2030-01-01T00:00:00Z", message: no such disk}}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false, attachError: {time: "2030-01-01T00:00:00Z", message: no such disk}}}]
     want: []
   - name: when the volume is attached the node may mount it
     key: n1
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want:
       - patch: nodes n1 /status
         with: {metadata: {resourceVersion: "7"}, status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}]}}
@@ -73,7 +73,7 @@ cases:
   - name: and nothing more happens
     key: n1
     with: {Node n1: {status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: []
   - name: a volume that a healthy node still uses stays attached
     key: n1
@@ -81,13 +81,13 @@ cases:
     at: 9999
     without: [Pod p]
     with: {Node n1: {status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: []
   - name: an unmounted volume is detached, if the node has not changed in the meantime
     key: n1
     without: [Pod p]
     with: {Node n1: {status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}]}}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want:
       - patch: nodes n1 /status
         with: {metadata: {resourceVersion: "7"}, status: {volumesAttached: null}}
@@ -95,14 +95,14 @@ cases:
   - name: a pod that has ended needs no volume
     key: n1
     with: {Pod p: {status: {phase: Succeeded}}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false}}]
     want: [{patch: nodes n1 /status}, {batch: [{delete: volumeattachments.storage.k8s.io csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7}]}]
   - name: a deleted pod needs its volume while a container is running
     key: n1
     with:
       Pod p: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}, status: {phase: Running, containerStatuses: [{name: c, state: {running: {}}}]}}
       Node n1: {status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}]}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: []
   - name: a node that does not respond has six minutes to return
     key: n1
@@ -110,7 +110,7 @@ cases:
     at: 359
     without: [Pod p]
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}], volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{requeue: 1}]
   - name: then its volumes are detached by force
     key: n1
@@ -118,7 +118,7 @@ cases:
     at: 360
     without: [Pod p]
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}], volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{patch: nodes n1 /status}, {batch: [{delete: volumeattachments.storage.k8s.io csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7}]}]
   - name: if that fails they are detached by force soon
     key: n1
@@ -126,54 +126,54 @@ cases:
     at: 361
     without: [Pod p]
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}], volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{patch: nodes n1 /status}, {batch: [{delete: volumeattachments.storage.k8s.io csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7}]}]
   - name: the volumes of a node that is out of service are detached at once
     key: n1
     without: [Pod p]
     with: {Node n1: {spec: {taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]}, status: {conditions: [{type: Ready, status: Unknown}], volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{patch: nodes n1 /status}, {batch: [{delete: volumeattachments.storage.k8s.io csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7}]}]
   - name: an attachment of a node without a Node object stays for six minutes
     key: n1
     without: [Pod p, Node n1]
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{requeue: 360}]
   - name: then it is deleted, after a look at the server
     key: n1
     before: [0]
     at: 400
     without: [Pod p, Node n1]
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{require-absent: nodes n1}, {batch: [{delete: volumeattachments.storage.k8s.io csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7}]}]
   - name: an attachment without its volume is found in the Node's status
     key: n1
     without: [Pod p, PersistentVolume v]
     with: {Node n1: {status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: []
   - name: attachments that others have named are theirs
     key: n1
     without: [Pod p]
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: by-hand, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: by-hand, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: []
   - name: an exclusive volume is not attached to a second node
     key: n1
-    world:
+    objects:
       - {kind: Pod, metadata: {name: q, namespace: shop, uid: q}, spec: {nodeName: n2, volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Running}}
       - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}
     want: [{event: "Warning FailedAttachVolume: Multi-Attach error for volume \"v\" Volume is already used by pod(s) q"}]
   - name: nor while its pod there is gone, but the node still has it
     key: n1
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{event: "Warning FailedAttachVolume: Multi-Attach error for volume \"v\" Volume is already exclusively attached to one node and can't be attached to another"}]
   - name: while it is being detached there the pod waits silently
     key: n1
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [x]}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [x]}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: []
   - name: if an exclusive volume is attached to two nodes nevertheless, the first may mount it
     key: n1
-    world:
+    objects:
       - {kind: Node, metadata: {name: n2, uid: n2}}
       - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}
       - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: b}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}
@@ -183,7 +183,7 @@ cases:
       - {event: "Normal SuccessfulAttachVolume: AttachVolume.Attach succeeded for volume \"v\" "}
   - name: and the second may not
     key: n1
-    world:
+    objects:
       - {kind: Node, metadata: {name: n2, uid: n2}, status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}]}}
       - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}
       - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: b}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}
@@ -191,7 +191,7 @@ cases:
   - name: unless the volume is shared
     key: n1
     with: {PersistentVolume v: {spec: {accessModes: [ReadWriteMany]}}}
-    world:
+    objects:
       - {kind: Node, metadata: {name: n2, uid: n2}, status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}]}}
       - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}
       - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: b}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}
@@ -202,9 +202,9 @@ cases:
   - name: a shared volume is attached to every node that needs it
     key: n1
     with: {PersistentVolume v: {spec: {accessModes: [ReadWriteOnce, ReadWriteMany]}}}
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{batch: [{create: volumeattachments.storage.k8s.io}]}]
   - name: a volume that is needed again is attached again when it is detached
     key: n1
-    world: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [x]}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
+    objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [x]}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: []

@@ -17,7 +17,7 @@ definitions:
       names: {plural: notes, singular: note, kind: Note, listKind: NoteList}
       versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]
     status: {acceptedNames: {plural: notes, singular: note, kind: Note, listKind: NoteList}, conditions: [{type: NamesAccepted, status: "True"}, {type: Established, status: "True"}]}
-world:
+objects:
   - apiVersion: autoscaling/v2
     kind: HorizontalPodAutoscaler
     metadata: {name: web, namespace: shop, uid: h, resourceVersion: "9"}

@@ -1,5 +1,5 @@
 controller: horizontal-pod-autoscaler
-world:
+objects:
   - apiVersion: autoscaling/v2
     kind: HorizontalPodAutoscaler
     metadata: {name: web, namespace: shop, uid: h, resourceVersion: "9"}
@@ -221,7 +221,7 @@ cases:
   - name: two autoscalers of the same pods do nothing
     key: shop/web
     metrics: {resource: {cpu: {a: 1000, b: 1000}}}
-    world:
+    objects:
       - {apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, metadata: {name: second, namespace: shop, uid: h2}, spec: {maxReplicas: 9, scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}}}
     want:
       - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {conditions: [{}, {reason: AmbiguousSelector, message: "pods by selector app=web are controlled by multiple HPAs: [shop/second shop/web]"}]}}}

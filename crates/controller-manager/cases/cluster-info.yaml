@@ -1,5 +1,5 @@
 controller: bootstrap-signer
-world:
+objects:
   - {kind: ConfigMap, metadata: {name: cluster-info, namespace: kube-public, resourceVersion: "3"}, data: {kubeconfig: K, jws-kubeconfig-gone: x}}
   - {kind: Secret, type: bootstrap.kubernetes.io/token, metadata: {name: bootstrap-token-a, namespace: kube-system, uid: a}, data: {token-id: YQ==, token-secret: cw==, usage-bootstrap-signing: dHJ1ZQ==}}
   - {kind: Secret, type: bootstrap.kubernetes.io/token, metadata: {name: bootstrap-token-old, namespace: kube-system, uid: old}, data: {token-id: b2xk, token-secret: cw==, usage-bootstrap-signing: dHJ1ZQ==, expiration: MjAyOS0wMS0wMVQwMDowMDowMFo=}}

@@ -1,5 +1,5 @@
 controller: cronjob-controller
-world:
+objects:
   - apiVersion: batch/v1
     kind: CronJob
     metadata: {name: tick, namespace: shop, uid: c, resourceVersion: "10", creationTimestamp: "2030-01-01T00:00:00Z"}
@@ -47,7 +47,7 @@ cases:
   - name: the job that was made is active, and not made again
     key: shop/tick
     at: 301
-    world: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11", annotations: {batch.kubernetes.io/cronjob-scheduled-timestamp: "2030-01-01T00:05:00Z"}, ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}}]
+    objects: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11", annotations: {batch.kubernetes.io/cronjob-scheduled-timestamp: "2030-01-01T00:05:00Z"}, ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}}]
     want:
       - patch: cronjobs.batch shop tick /status
         with: {status: {active: [{name: tick-31557605, uid: j, kind: Job, apiVersion: batch/v1, namespace: shop}], lastScheduleTime: "2030-01-01T00:05:00Z"}}
@@ -55,7 +55,7 @@ cases:
   - name: a job by hand is noticed, and changes nothing
     key: shop/tick
     at: 10
-    world: [{apiVersion: batch/v1, kind: Job, metadata: {name: hand, namespace: shop, uid: j, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}}]
+    objects: [{apiVersion: batch/v1, kind: Job, metadata: {name: hand, namespace: shop, uid: j, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}}]
     want:
       - {event: "Warning UnexpectedJob: Saw a job that the controller did not create or forgot: hand"}
       - {requeue: 290.1}
@@ -63,7 +63,7 @@ cases:
     key: shop/tick
     at: 310
     with: {CronJob tick: {status: {active: [{name: tick-31557605, uid: j}], lastScheduleTime: "2030-01-01T00:05:00Z"}}}
-    world: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}, status: {completionTime: "2030-01-01T00:05:09Z", conditions: [{type: Complete, status: "True"}]}}]
+    objects: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}, status: {completionTime: "2030-01-01T00:05:09Z", conditions: [{type: Complete, status: "True"}]}}]
     want:
       - patch: cronjobs.batch shop tick /status
         with: {status: {active: null, lastSuccessfulTime: "2030-01-01T00:05:09Z"}}
@@ -73,7 +73,7 @@ cases:
     key: shop/tick
     at: 600
     with: {CronJob tick: {spec: {concurrencyPolicy: Forbid}, status: {active: [{name: tick-31557605, uid: j}], lastScheduleTime: "2030-01-01T00:05:00Z"}}}
-    world: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}}]
+    objects: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}}]
     want:
       - {event: "Normal JobAlreadyActive: Not starting job because prior execution is running and concurrency policy is Forbid"}
       - {requeue: 300.1}
@@ -81,7 +81,7 @@ cases:
     key: shop/tick
     at: 600
     with: {CronJob tick: {spec: {concurrencyPolicy: Replace}, status: {active: [{name: tick-31557605, uid: j}], lastScheduleTime: "2030-01-01T00:05:00Z"}}}
-    world: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}}]
+    objects: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}}]
     want:
       - {delete: jobs.batch shop tick-31557605, uid: j}
       - {create: jobs.batch shop, object: {metadata: {name: tick-31557610}}}
@@ -154,13 +154,13 @@ cases:
   - name: another's job of the same name stands in the way for good
     key: shop/tick
     at: 300
-    world: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11"}}]
+    objects: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11"}}]
     want: [{requeue: 300.1}]
   - name: old jobs go, the oldest first, by how they ended
     key: shop/tick
     at: 10
     with: {CronJob tick: {spec: {successfulJobsHistoryLimit: 1, failedJobsHistoryLimit: 0}, status: {lastSuccessfulTime: "2030-01-01T00:00:00Z"}}}
-    world:
+    objects:
       - {apiVersion: batch/v1, kind: Job, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}, status: {startTime: "2029-12-01T00:00:00Z", conditions: [{type: Complete, status: "True"}]}}
       - {apiVersion: batch/v1, kind: Job, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}, status: {startTime: "2029-11-01T00:00:00Z", conditions: [{type: Complete, status: "True"}]}}
       - {apiVersion: batch/v1, kind: Job, metadata: {name: d, namespace: shop, uid: d, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}, status: {startTime: "2029-12-02T00:00:00Z", conditions: [{type: Complete, status: "True"}]}}

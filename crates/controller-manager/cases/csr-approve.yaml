@@ -1,5 +1,5 @@
 controller: csr-approving-controller
-world:
+objects:
   - apiVersion: certificates.k8s.io/v1
     kind: CertificateSigningRequest
     metadata: {name: first, uid: first, resourceVersion: "3", creationTimestamp: "2030-01-01T00:00:00Z"}
@@ -46,12 +46,12 @@ cases:
   - {name: not for another node's address, key: serving, with: {Node n1: {status: {addresses: [{type: InternalIP, address: 10.0.0.2}]}}}, want: []}
   - name: not for an address that another node has too
     key: serving
-    world: [{kind: Node, metadata: {name: n2, uid: n2}, status: {addresses: [{type: InternalIP, address: 10.0.0.1}]}}]
+    objects: [{kind: Node, metadata: {name: n2, uid: n2}, status: {addresses: [{type: InternalIP, address: 10.0.0.1}]}}]
     want: [{event: "Warning AddressInUse: Node n2 has the address 10.0.0.1 too: delete this Node if its machine is gone"}]
   - name: unless the other node has not been seen since this one joined
     key: serving
     with: {Node n1: {metadata: {creationTimestamp: "2030-01-01T01:00:00Z"}}}
-    world:
+    objects:
       - kind: Node
         metadata: {name: n2, uid: n2}
         status: {addresses: [{type: InternalIP, address: 10.0.0.1}], conditions: [{type: Ready, status: Unknown, lastTransitionTime: "2030-01-01T01:00:30Z"}]}
@@ -59,7 +59,7 @@ cases:
   - name: a node cannot take the address of one that fails later
     key: serving
     with: {Node n1: {metadata: {creationTimestamp: "2030-01-01T01:00:00Z"}}}
-    world:
+    objects:
       - kind: Node
         metadata: {name: n2, uid: n2}
         status: {addresses: [{type: InternalIP, address: 10.0.0.1}], conditions: [{type: Ready, status: Unknown, lastTransitionTime: "2030-01-01T01:01:00Z"}]}

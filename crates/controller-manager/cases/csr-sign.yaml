@@ -1,5 +1,5 @@
 controller: certificate-controller
-world:
+objects:
   - apiVersion: certificates.k8s.io/v1
     kind: CertificateSigningRequest
     metadata: {name: node, uid: node, resourceVersion: "3", creationTimestamp: "2030-01-01T00:00:00Z"}

@@ -1,5 +1,5 @@
 controller: daemon-set-controller
-world:
+objects:
   - apiVersion: apps/v1
     kind: DaemonSet
     metadata: {name: log, namespace: shop, uid: d, generation: 1, resourceVersion: "10"}
@@ -96,12 +96,12 @@ cases:
   - name: a pod that is not bound yet counts for the node it is for
     key: shop/log
     without: [Pod log-2]
-    world:
+    objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-x, namespace: shop, uid: x, creationTimestamp: "2029-12-30T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: [n2]}]}]}}}}, status: {phase: Pending, conditions: []}}
     want: [{patch: daemonsets.apps shop log /status, with: {status: {numberReady: 2, numberAvailable: 2, numberUnavailable: 1}}}]
   - name: one that waits for a node that is gone goes
     key: shop/log
-    world:
+    objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-x, namespace: shop, uid: x, creationTimestamp: "2029-12-30T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: [n9]}]}]}}}}, status: {phase: Pending, conditions: []}}
     want: [{batch: [{delete: pods shop log-x}]}]
   - name: nodes that no longer match lose their pods
@@ -177,7 +177,7 @@ cases:
       - batch: [{create: pods shop}]
   - name: of two pods on a node the older stays
     key: shop/log
-    world:
+    objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-z, namespace: shop, uid: z, creationTimestamp: "2029-12-31T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-12-31T00:00:00Z"}]}}
     want: [{batch: [{delete: pods shop log-z}]}]
   - name: an update takes as many old pods down as may be missing
@@ -225,7 +225,7 @@ cases:
       Pod log-1: {metadata: {labels: {controller-revision-hash: old}}}
       Pod log-2: {metadata: {labels: {controller-revision-hash: old}}}
       Pod log-3: {metadata: {labels: {controller-revision-hash: old}}}
-    world:
+    objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-z, namespace: shop, uid: z, creationTimestamp: "2029-12-31T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: []}}
     want: []
   - name: then it goes
@@ -235,7 +235,7 @@ cases:
       Pod log-1: {metadata: {labels: {controller-revision-hash: old}}}
       Pod log-2: {metadata: {labels: {controller-revision-hash: old}}}
       Pod log-3: {metadata: {labels: {controller-revision-hash: old}}}
-    world:
+    objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-z, namespace: shop, uid: z, creationTimestamp: "2029-12-31T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-12-31T00:00:00Z"}]}}
     want: [{batch: [{delete: pods shop log-1}]}]
   - name: a node whose old pod is down gets its new one beyond the surge

@@ -1,5 +1,5 @@
 controller: deployment-controller
-world:
+objects:
   - apiVersion: apps/v1
     kind: Deployment
     metadata: {name: web, namespace: shop, uid: d, generation: 1, resourceVersion: "10", annotations: {deployment.kubernetes.io/revision: "2"}}
@@ -137,12 +137,12 @@ cases:
     with:
       Deployment web: {spec: {strategy: {type: Recreate, rollingUpdate: null}}, status: {replicas: null, updatedReplicas: null, readyReplicas: null, availableReplicas: null, conditions: [{type: Available, status: "False", reason: MinimumReplicasUnavailable}, {type: Progressing, status: "True", reason: NewReplicaSetCreated}]}}
       ReplicaSet web-new: {spec: {replicas: 0}, status: {replicas: 0, readyReplicas: 0, availableReplicas: 0}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, deletionTimestamp: "2030-01-01T00:00:00Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web-old, uid: old, controller: true}]}, spec: {nodeName: node-a}, status: {phase: Running}}
     want: []
   - name: history beyond the limit goes once the rollout is complete
     key: shop/web
-    world:
+    objects:
       - apiVersion: apps/v1
         kind: ReplicaSet
         metadata: {name: web-older, namespace: shop, uid: older, generation: 1, creationTimestamp: "2029-11-01T00:00:00Z", labels: {app: web}, annotations: {deployment.kubernetes.io/revision: "0"}, ownerReferences: [{apiVersion: apps/v1, kind: Deployment, name: web, uid: d, controller: true}]}
@@ -151,7 +151,7 @@ cases:
     want: [{delete: replicasets.apps shop web-older, uid: older}]
   - name: a set of the same name that is not ours is counted as a collision
     key: other/api
-    world:
+    objects:
       - {apiVersion: apps/v1, kind: Deployment, metadata: {name: api, namespace: other, uid: o, resourceVersion: "3"}, spec: {replicas: 1, selector: {matchLabels: {app: api}}, template: {metadata: {labels: {app: api}}, spec: {containers: [{name: c, image: a}]}}}}
       - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: api-7966b64447, namespace: other, uid: x, labels: {app: else}}, spec: {selector: {matchLabels: {app: else}}}}
     want: [{patch: deployments.apps other api /status, with: {status: {collisionCount: 1}}}]

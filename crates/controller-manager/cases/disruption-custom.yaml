@@ -17,7 +17,7 @@ definitions:
       names: {plural: notes, singular: note, kind: Note, listKind: NoteList}
       versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]
     status: {acceptedNames: {plural: notes, singular: note, kind: Note, listKind: NoteList}, conditions: [{type: NamesAccepted, status: "True"}, {type: Established, status: "True"}]}
-world:
+objects:
   - {apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: web, namespace: shop, uid: b, generation: 1, resourceVersion: "10"}, spec: {maxUnavailable: 1, selector: {matchLabels: {app: web}}}}
   - {apiVersion: example.com/v1, kind: Rollout, metadata: {name: web, namespace: shop, uid: r}, spec: {size: 4}}
   - {apiVersion: example.com/v1, kind: Note, metadata: {name: web, namespace: shop, uid: note-uid}}
@@ -36,7 +36,7 @@ cases:
     with:
       Pod a: {metadata: {ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web-1, uid: s, controller: true}]}}
       Pod b: {metadata: {ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web-1, uid: s, controller: true}]}}
-    world:
+    objects:
       - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: web-1, namespace: shop, uid: s, ownerReferences: [{apiVersion: example.com/v1, kind: Rollout, name: web, uid: r, controller: true}]}, spec: {replicas: 2}}
     want: [{patch: poddisruptionbudgets.policy shop web /status, with: {status: {desiredHealthy: 1, expectedPods: 2, disruptionsAllowed: 1}}}]
   - name: a kind without the scale subresource stops all evictions

@@ -1,5 +1,5 @@
 controller: disruption-controller
-world:
+objects:
   - {apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: web, namespace: shop, uid: b, generation: 1, resourceVersion: "10"}, spec: {minAvailable: 1, selector: {matchLabels: {app: web}}}}
   - {apiVersion: apps/v1, kind: Deployment, metadata: {name: web, namespace: shop, uid: d}, spec: {replicas: 4}}
   - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: web-1, namespace: shop, uid: r, ownerReferences: [{apiVersion: apps/v1, kind: Deployment, name: web, uid: d, controller: true}]}, spec: {replicas: 3}}
@@ -35,7 +35,7 @@ cases:
   - name: two sets of one deployment count once
     key: shop/web
     with: {PodDisruptionBudget web: {spec: {minAvailable: "50%"}}}
-    world:
+    objects:
       - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: web-2, namespace: shop, uid: r2, ownerReferences: [{apiVersion: apps/v1, kind: Deployment, name: web, uid: d, controller: true}]}, spec: {replicas: 1}}
       - {kind: Pod, metadata: {name: d, namespace: shop, uid: d, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web-2, uid: r2, controller: true}]}, status: {phase: Running, conditions: [{type: Ready, status: "True"}]}}
     want: [{patch: poddisruptionbudgets.policy shop web /status, with: {status: {currentHealthy: 3, desiredHealthy: 2, expectedPods: 4, disruptionsAllowed: 1}}}]
@@ -62,7 +62,7 @@ cases:
   - name: pods of something without a scale stop all evictions
     key: shop/web
     with: {PodDisruptionBudget web: {spec: {minAvailable: "50%"}, status: {disruptionsAllowed: 3, currentHealthy: 3, desiredHealthy: 0, expectedPods: 3}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: j, namespace: shop, uid: j, labels: {app: web}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: j, uid: jj, controller: true}]}}
     want:
       - {event: "Warning CalculateExpectedPodCountFailed: Failed to calculate the number of expected pods: jobs.batch does not implement the scale subresource"}
@@ -71,7 +71,7 @@ cases:
   - name: pods that nobody manages are told of
     key: shop/web
     with: {PodDisruptionBudget web: {spec: {minAvailable: null, maxUnavailable: 1}}}
-    world: [{kind: Pod, metadata: {name: own, namespace: shop, uid: own, labels: {app: web}}, status: {phase: Running, conditions: [{type: Ready, status: "True"}]}}]
+    objects: [{kind: Pod, metadata: {name: own, namespace: shop, uid: own, labels: {app: web}}, status: {phase: Running, conditions: [{type: Ready, status: "True"}]}}]
     want:
       - {event: 'Warning UnmanagedPods: Pods selected by this PodDisruptionBudget (selector: app=web) were found to be unmanaged. As a result, the status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods please set ".spec.minAvailable" field of the PDB to an integer value.'}
       - {patch: poddisruptionbudgets.policy shop web /status, with: {status: {expectedPods: 4, currentHealthy: 3}}}

@@ -1,5 +1,5 @@
 controller: endpoint-controller
-world:
+objects:
   - {kind: Service, metadata: {name: web, namespace: shop, uid: s, labels: {team: a}}, spec: {selector: {app: web}, clusterIP: 10.43.0.9, ports: [{name: http, port: 80, targetPort: web, protocol: TCP}]}}
   - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, labels: {app: web}}, spec: {nodeName: n1, containers: [{name: c, ports: [{name: web, containerPort: 8080, protocol: TCP}]}]}, status: {phase: Running, podIPs: [{ip: 10.42.0.5}], conditions: [{type: Ready, status: "True"}]}}
   - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, labels: {app: web}}, spec: {nodeName: n2, containers: [{name: c, ports: [{name: web, containerPort: 8080, protocol: TCP}]}]}, status: {phase: Running, podIPs: [{ip: 10.42.1.5}]}}
@@ -26,9 +26,9 @@ cases:
     want: []
   - name: endpoints go with their service
     key: shop/gone
-    world: [{kind: Endpoints, metadata: {name: gone, namespace: shop, uid: e, labels: {endpoints.kubernetes.io/managed-by: endpoint-controller}}}]
+    objects: [{kind: Endpoints, metadata: {name: gone, namespace: shop, uid: e, labels: {endpoints.kubernetes.io/managed-by: endpoint-controller}}}]
     want: [{delete: endpoints shop gone, uid: e}]
   - name: endpoints made by hand stay
     key: shop/gone
-    world: [{kind: Endpoints, metadata: {name: gone, namespace: shop, uid: e}}]
+    objects: [{kind: Endpoints, metadata: {name: gone, namespace: shop, uid: e}}]
     want: []

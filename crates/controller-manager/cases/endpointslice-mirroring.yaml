@@ -1,5 +1,5 @@
 controller: endpointslicemirroring-controller
-world:
+objects:
   - {kind: Service, metadata: {name: db, namespace: shop, uid: s}, spec: {ports: [{port: 5432}]}}
   - kind: Endpoints
     metadata: {name: db, namespace: shop, uid: e, labels: {tier: data}, annotations: {note: x, kubectl.kubernetes.io/last-applied-configuration: z}}
@@ -38,7 +38,7 @@ cases:
   - name: what is right is left alone, what is too much goes
     key: shop/db
     with: {Endpoints db: {subsets: [{addresses: [{ip: 192.0.2.7}], ports: [{name: sql, port: 5432, protocol: TCP}]}]}}
-    world:
+    objects:
       - apiVersion: discovery.k8s.io/v1
         kind: EndpointSlice
         metadata: {name: db-1, namespace: shop, uid: e1, labels: {tier: data, kubernetes.io/service-name: db, endpointslice.kubernetes.io/managed-by: endpointslicemirroring-controller.k8s.io}, annotations: {note: x}}
@@ -54,7 +54,7 @@ cases:
     want: [{delete: endpointslices.discovery.k8s.io shop db-2, uid: e2}]
   - name: slices of endpoints that are gone go
     key: shop/lost
-    world:
+    objects:
       - apiVersion: discovery.k8s.io/v1
         kind: EndpointSlice
         metadata: {name: lost-1, namespace: shop, uid: e3, labels: {kubernetes.io/service-name: lost, endpointslice.kubernetes.io/managed-by: endpointslicemirroring-controller.k8s.io}}

@@ -1,5 +1,5 @@
 controller: endpointslice-controller
-world:
+objects:
   - {kind: Service, metadata: {name: web, namespace: shop, uid: s}, spec: {selector: {app: web}, clusterIP: 10.43.0.9, ipFamilies: [IPv4], ports: [{port: 80, targetPort: 8080, protocol: TCP}]}}
   - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, labels: {app: web}}, spec: {nodeName: n1}, status: {phase: Running, podIPs: [{ip: 10.42.0.5}], conditions: [{type: Ready, status: "True"}]}}
   - {kind: Node, metadata: {name: n1, labels: {topology.kubernetes.io/zone: z1}}}
@@ -23,7 +23,7 @@ cases:
   - name: only what changed is written, in place
     key: shop/web
     with: {Pod a: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
-    world:
+    objects:
       - apiVersion: discovery.k8s.io/v1
         kind: EndpointSlice
         metadata: {name: web-1, namespace: shop, uid: e1, resourceVersion: "5", labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}, ownerReferences: [{apiVersion: v1, kind: Service, name: web, uid: s, controller: true}]}
@@ -35,7 +35,7 @@ cases:
         with: {metadata: {resourceVersion: "5"}, endpoints: [{conditions: {ready: false, serving: true, terminating: true}}]}
   - name: nothing to do
     key: shop/web
-    world:
+    objects:
       - apiVersion: discovery.k8s.io/v1
         kind: EndpointSlice
         metadata: {name: web-1, namespace: shop, uid: e1, resourceVersion: "5", labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}, ownerReferences: [{apiVersion: v1, kind: Service, name: web, uid: s, controller: true}]}
@@ -45,7 +45,7 @@ cases:
     want: []
   - name: slices of other ports go
     key: shop/web
-    world:
+    objects:
       - apiVersion: discovery.k8s.io/v1
         kind: EndpointSlice
         metadata: {name: web-1, namespace: shop, uid: e1, labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}, ownerReferences: [{apiVersion: v1, kind: Service, name: web, uid: s, controller: true}]}

@@ -1,5 +1,5 @@
 controller: ephemeral-volume-controller
-world:
+objects:
   - kind: Pod
     metadata: {name: p, namespace: shop, uid: pod-uid}
     spec:
@@ -25,15 +25,15 @@ cases:
           spec: {accessModes: [ReadWriteOnce], storageClassName: local-path, resources: {requests: {storage: 1Gi}}}
   - name: it is made once
     key: shop/p
-    world: [{kind: PersistentVolumeClaim, metadata: {name: p-scratch, namespace: shop, uid: c, ownerReferences: [{apiVersion: v1, kind: Pod, name: p, uid: pod-uid, controller: true}]}}]
+    objects: [{kind: PersistentVolumeClaim, metadata: {name: p-scratch, namespace: shop, uid: c, ownerReferences: [{apiVersion: v1, kind: Pod, name: p, uid: pod-uid, controller: true}]}}]
     want: []
   - name: somebody else's claim of the name is not taken
     key: shop/p
-    world: [{kind: PersistentVolumeClaim, metadata: {name: p-scratch, namespace: shop, uid: c}}]
+    objects: [{kind: PersistentVolumeClaim, metadata: {name: p-scratch, namespace: shop, uid: c}}]
     want: [{event: "Warning FailedBinding: ephemeral volume scratch: PVC shop/p-scratch was not created for pod shop/p (pod is not owner)"}]
   - name: nor that of a pod of the same name before it
     key: shop/p
-    world: [{kind: PersistentVolumeClaim, metadata: {name: p-scratch, namespace: shop, uid: c, ownerReferences: [{apiVersion: v1, kind: Pod, name: p, uid: earlier, controller: true}]}}]
+    objects: [{kind: PersistentVolumeClaim, metadata: {name: p-scratch, namespace: shop, uid: c, ownerReferences: [{apiVersion: v1, kind: Pod, name: p, uid: earlier, controller: true}]}}]
     want: [{event: "Warning FailedBinding: ephemeral volume scratch: PVC shop/p-scratch was not created for pod shop/p (pod is not owner)"}]
   - name: a pod that is going gets none
     key: shop/p

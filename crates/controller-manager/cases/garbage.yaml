@@ -2,13 +2,13 @@ controller: generic-garbage-collector
 cases:
   - name: an object whose only owner is gone goes, after a look at the server
     key: /v1/pods shop/p
-    world: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, resourceVersion: "7", ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: r, uid: r, controller: true}]}}]
+    objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, resourceVersion: "7", ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: r, uid: r, controller: true}]}}]
     want:
       - require-absent: replicasets.apps shop r r
       - {delete: pods shop p, uid: p}
   - name: one living owner is enough, the dead reference is dropped
     key: /v1/pods shop/p
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, resourceVersion: "7", ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: r, uid: r}, {apiVersion: v1, kind: ConfigMap, name: c, uid: c}]}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
     want:
@@ -17,47 +17,47 @@ cases:
         with: {metadata: {ownerReferences: [{kind: ConfigMap, name: c, uid: c}], uid: p, resourceVersion: "7"}}
   - name: another object under the owner's name is not the owner
     key: /v1/pods shop/p
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: c, uid: first}]}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: second}}
     want: [{require-absent: configmaps shop c first}, {delete: pods shop p}]
   - name: an owner of an unknown kind protects
     key: /v1/pods shop/p
-    world: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: example.com/v1, kind: Widget, name: w, uid: w}]}}]
+    objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: example.com/v1, kind: Widget, name: w, uid: w}]}}]
     want: []
   - name: a cluster-scoped owner is found
     key: coordination.k8s.io/v1/leases kube-node-lease/node-a
-    world:
+    objects:
       - {apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: node-a, namespace: kube-node-lease, uid: l, ownerReferences: [{apiVersion: v1, kind: Node, name: node-a, uid: "n"}]}}
       - {kind: Node, metadata: {name: node-a, uid: "n"}}
     want: []
   - name: a dependent of an owner deleted in the foreground goes
     key: /v1/pods shop/p
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: r, uid: r, controller: true, blockOwnerDeletion: true}]}}
       - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: r, namespace: shop, uid: r, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [foregroundDeletion]}}
     want: [{delete: pods shop p, uid: p}]
   - name: in the foreground a dependent with dependents goes in the foreground too
     key: apps/v1/replicasets shop/r
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: r, uid: r, controller: true}]}}
       - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: r, namespace: shop, uid: r, ownerReferences: [{apiVersion: apps/v1, kind: Deployment, name: d, uid: d, controller: true}]}}
       - {apiVersion: apps/v1, kind: Deployment, metadata: {name: d, namespace: shop, uid: d, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [foregroundDeletion]}}
     want: [{delete: replicasets.apps shop r, propagation: Foreground}]
   - name: an owner waits for its blocking dependents
     key: apps/v1/replicasets shop/r
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: r, uid: r, controller: true, blockOwnerDeletion: true}]}}
       - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: r, namespace: shop, uid: r, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [foregroundDeletion]}}
     want: []
   - name: an owner is let go when only others hold it
     key: apps/v1/replicasets shop/r
-    world:
+    objects:
       - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: r, namespace: shop, uid: r, resourceVersion: "4", deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [foregroundDeletion, example.com/own]}}
     want: [{patch: replicasets.apps shop r, with: {metadata: {finalizers: [example.com/own], resourceVersion: "4"}}}]
   - name: orphaned dependents are disowned before the owner goes
     key: apps/v1/replicasets shop/r
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: r, uid: r, controller: true}]}}
       - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: r, namespace: shop, uid: r, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [orphan]}}
     want:
@@ -65,7 +65,7 @@ cases:
       - {patch: replicasets.apps shop r, with: {metadata: {finalizers: []}}}
   - name: an owner of another namespace owns nothing here
     key: /v1/pods shop/p
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: c, uid: c}]}}
       - {kind: ConfigMap, metadata: {name: c, namespace: else, uid: c}}
     want:
@@ -74,19 +74,19 @@ cases:
       - {delete: pods shop p, uid: p}
   - name: an object without a namespace whose owner must have one is kept
     key: /v1/nodes n1
-    world:
+    objects:
       - {kind: Node, metadata: {name: n1, uid: n1, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: c, uid: c}]}}
     want: [{event: 'Warning OwnerRefInvalidNamespace: ownerRef [v1/ConfigMap, namespace: , name: c, uid: c] does not exist in namespace ""'}]
   - name: a circle is opened where it would close
     key: /v1/pods shop/b
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [foregroundDeletion], ownerReferences: [{apiVersion: v1, kind: Pod, name: b, uid: b, blockOwnerDeletion: true}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "3", ownerReferences: [{apiVersion: v1, kind: Pod, name: c, uid: c, blockOwnerDeletion: true}]}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [foregroundDeletion], ownerReferences: [{apiVersion: v1, kind: Pod, name: a, uid: a, blockOwnerDeletion: true}]}}
     want: [{patch: pods shop b, with: {metadata: {resourceVersion: "3", ownerReferences: [{name: c, blockOwnerDeletion: false}]}}}]
   - name: and goes in the foreground then
     key: /v1/pods shop/b
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [foregroundDeletion], ownerReferences: [{apiVersion: v1, kind: Pod, name: b, uid: b, blockOwnerDeletion: true}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, ownerReferences: [{apiVersion: v1, kind: Pod, name: c, uid: c, blockOwnerDeletion: false}]}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [foregroundDeletion]}}

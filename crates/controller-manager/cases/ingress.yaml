@@ -1,5 +1,5 @@
 controller: ingress-controller
-world:
+objects:
   - {kind: IngressClass, apiVersion: networking.k8s.io/v1, metadata: {name: kybern}, spec: {controller: kybern.io/ingress}}
   - {kind: IngressClass, apiVersion: networking.k8s.io/v1, metadata: {name: edge, annotations: {kybern.io/node-selector: role=edge}}, spec: {controller: kybern.io/ingress}}
   - {kind: IngressClass, apiVersion: networking.k8s.io/v1, metadata: {name: nginx}, spec: {controller: k8s.io/ingress-nginx}}
@@ -61,7 +61,7 @@ cases:
     want: [{event: 'Warning UnsupportedBackend: service "web" has no endpoints: it is an ExternalName'}]
   - name: an older Ingress of another namespace has the host
     key: ns/i
-    world:
+    objects:
       - kind: Ingress
         apiVersion: networking.k8s.io/v1
         metadata: {name: first, namespace: m, uid: f, creationTimestamp: "2030-01-01T00:00:00Z"}
@@ -69,7 +69,7 @@ cases:
     want: [{event: 'Warning Conflict: host "a.com" belongs to Ingress m/first, which is older'}]
   - name: a younger one has not, nor one of another controller
     key: ns/i
-    world:
+    objects:
       - kind: Ingress
         apiVersion: networking.k8s.io/v1
         metadata: {name: late, namespace: m, uid: f, creationTimestamp: "2030-01-03T00:00:00Z"}
@@ -81,7 +81,7 @@ cases:
     want: []
   - name: certificates
     key: ns/i
-    world: [{kind: Secret, metadata: {name: bad, namespace: ns}, data: {tls.crt: eA==, tls.key: eA==}}]
+    objects: [{kind: Secret, metadata: {name: bad, namespace: ns}, data: {tls.crt: eA==, tls.key: eA==}}]
     with: {Ingress i: {spec: {tls: [{hosts: [a.com], secretName: none}, {hosts: [a.com], secretName: bad}]}}}
     want:
       - {event: 'Warning SecretNotFound: secret "none" not found'}

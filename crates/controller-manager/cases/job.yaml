@@ -1,5 +1,5 @@
 controller: job-controller
-world:
+objects:
   - apiVersion: batch/v1
     kind: Job
     metadata: {name: work, namespace: shop, uid: j, generation: 1, resourceVersion: "10"}
@@ -44,14 +44,14 @@ cases:
   - name: nothing is left to do while pods run
     key: shop/work
     with: {Job work: {status: {active: 2, ready: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
     want: []
   - name: a pod that succeeded is entered, released and replaced
     key: shop/work
     with: {Job work: {status: {active: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -62,7 +62,7 @@ cases:
   - name: what is entered is not entered again
     key: shop/work
     with: {Job work: {status: {active: 2, uncountedTerminatedPods: {succeeded: [a]}}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
@@ -71,7 +71,7 @@ cases:
   - name: a pod entered as failed stays so whatever is said of it later
     key: shop/work
     with: {Job work: {status: {active: 2, uncountedTerminatedPods: {failed: [a]}}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
@@ -80,7 +80,7 @@ cases:
   - name: a released pod is counted
     key: shop/work
     with: {Job work: {status: {active: 2, uncountedTerminatedPods: {succeeded: [a]}}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
@@ -90,7 +90,7 @@ cases:
   - name: a pod that is gone is counted
     key: shop/work
     with: {Job work: {status: {active: 2, uncountedTerminatedPods: {failed: [a]}}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -99,7 +99,7 @@ cases:
   - name: a counted pod is not counted again
     key: shop/work
     with: {Job work: {status: {active: 2, succeeded: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
@@ -107,14 +107,14 @@ cases:
   - name: more pods do not run than are needed
     key: shop/work
     with: {Job work: {status: {active: 1, succeeded: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: x, namespace: shop, uid: x, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
     want: []
   - name: the last success announces the end
     key: shop/work
     with: {Job work: {status: {active: 1, succeeded: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
     want:
       - patch: jobs.batch shop work /status
@@ -124,7 +124,7 @@ cases:
     key: shop/work
     at: 60
     with: {Job work: {status: {succeeded: 2, uncountedTerminatedPods: {succeeded: [a]}, conditions: [{type: SuccessCriteriaMet, status: "True", reason: CompletionsReached, message: Reached expected number of succeeded pods}]}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
     want:
       - patch: jobs.batch shop work /status
@@ -133,7 +133,7 @@ cases:
   - name: a complete job rests
     key: shop/work
     with: {Job work: {status: {succeeded: 3, conditions: [{type: SuccessCriteriaMet, status: "True", reason: CompletionsReached, message: Reached expected number of succeeded pods}, {type: Complete, status: "True"}]}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
     want: []
   - name: no completions are reached at once
@@ -145,7 +145,7 @@ cases:
   - name: the end waits for pods that are going
     key: shop/work
     with: {Job work: {status: {succeeded: 2, uncountedTerminatedPods: {succeeded: [a]}, conditions: [{type: SuccessCriteriaMet, status: "True", reason: CompletionsReached, message: Reached expected number of succeeded pods}]}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], deletionTimestamp: "2030-01-01T00:00:00Z", deletionGracePeriodSeconds: 0}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -162,7 +162,7 @@ cases:
   - name: without completions one success ends the making of pods
     key: shop/work
     with: {Job work: {spec: {completions: null}, status: {active: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -172,7 +172,7 @@ cases:
   - name: without completions the job waits for those that run
     key: shop/work
     with: {Job work: {spec: {completions: null}, status: {active: 1, succeeded: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Failed}}
     want:
       - patch: jobs.batch shop work /status
@@ -182,7 +182,7 @@ cases:
     key: shop/work
     at: 4
     with: {Job work: {status: {active: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -194,7 +194,7 @@ cases:
     key: shop/work
     at: 10
     with: {Job work: {status: {failed: 3, terminating: null}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2029-12-31T23:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2029-12-31T23:30:00Z"}}}]}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
@@ -207,7 +207,7 @@ cases:
     key: shop/work
     at: 2
     with: {Job work: {status: {active: 2, failed: 1, succeeded: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Succeeded, containerStatuses: [{name: c, state: {terminated: {exitCode: 0, finishedAt: "2030-01-01T00:00:01Z"}}}]}}
       - {kind: Pod, metadata: {name: d, namespace: shop, uid: d, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
@@ -216,7 +216,7 @@ cases:
   - name: one failure too many fails the job and ends the rest
     key: shop/work
     with: {Job work: {spec: {backoffLimit: 0}, status: {active: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -227,7 +227,7 @@ cases:
   - name: the failure is sealed when all is counted and gone
     key: shop/work
     with: {Job work: {spec: {backoffLimit: 0}, status: {terminating: 1, uncountedTerminatedPods: {failed: [a, b]}, conditions: [{type: FailureTarget, status: "True", reason: BackoffLimitExceeded, message: Job has reached the specified backoff limit}]}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
     want:
       - patch: jobs.batch shop work /status
@@ -236,7 +236,7 @@ cases:
   - name: restarts inside pods count against the limit
     key: shop/work
     with: {Job work: {spec: {backoffLimit: 2, parallelism: 1, template: {spec: {restartPolicy: OnFailure}}}, status: {active: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running, containerStatuses: [{name: c, restartCount: 2}]}}
     want:
       - patch: jobs.batch shop work /status
@@ -246,7 +246,7 @@ cases:
   - name: a pod that is being deleted has failed, and its successor waits
     key: shop/work
     with: {Job work: {status: {active: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], deletionTimestamp: "2030-01-01T00:00:00Z", deletionGracePeriodSeconds: 0}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -257,7 +257,7 @@ cases:
   - name: unless only failed pods are replaced
     key: shop/work
     with: {Job work: {spec: {podReplacementPolicy: Failed}, status: {active: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], deletionTimestamp: "2030-01-01T00:00:00Z", deletionGracePeriodSeconds: 0}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -267,7 +267,7 @@ cases:
     key: shop/work
     at: 10
     with: {Job work: {spec: {activeDeadlineSeconds: 30}, status: {active: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -276,7 +276,7 @@ cases:
     key: shop/work
     at: 30
     with: {Job work: {spec: {activeDeadlineSeconds: 30}, status: {active: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -287,7 +287,7 @@ cases:
   - name: a suspended job gives its pods up uncounted
     key: shop/work
     with: {Job work: {spec: {suspend: true}, status: {active: 2, ready: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
     want:
@@ -339,7 +339,7 @@ cases:
   - name: less parallelism gives up the pods that are the least far
     key: shop/work
     with: {Job work: {spec: {parallelism: 1}, status: {active: 2, ready: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Pending}}
     want:
@@ -354,7 +354,7 @@ cases:
   - name: a job that is being deleted makes no pods and lets the others go
     key: shop/work
     with: {Job work: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}, status: {active: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - patch: jobs.batch shop work /status
@@ -362,7 +362,7 @@ cases:
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
   - name: an orphan is adopted and tracked
     key: shop/work
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - require-alive: jobs.batch shop work j
@@ -370,14 +370,14 @@ cases:
         with: {metadata: {ownerReferences: [{uid: j, controller: true}], finalizers: [batch.kubernetes.io/job-tracking], resourceVersion: "11"}}
   - name: a pod that no longer matches is released
     key: shop/work
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: else}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - patch: pods shop a
         with: {metadata: {ownerReferences: [], finalizers: [], resourceVersion: "11"}}
   - name: a pod whose job is gone is let go, after a look at the server
     key: pod shop/a
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: gone, uid: x, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - require-absent: jobs.batch shop gone x
@@ -385,26 +385,26 @@ cases:
         with: {metadata: {finalizers: []}}
   - name: a pod whose job runs is not let go that way
     key: pod shop/a
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want: []
   - name: a pod whose job has ended is let go
     key: pod shop/a
     with: {Job work: {status: {conditions: [{type: Complete, status: "True"}]}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - patch: pods shop a
         with: {metadata: {finalizers: []}}
   - name: the pod of another kind of owner is not ours
     key: pod shop/a
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Batch, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want: []
   - name: an exit code fails the job at once
     key: shop/work
     with: {Job work: {spec: {podFailurePolicy: {rules: [{action: FailJob, onExitCodes: {operator: In, values: [42]}}, {action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}, {action: Count, onExitCodes: {containerName: c, operator: NotIn, values: [5]}}]}, podReplacementPolicy: Failed}, status: {active: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 42, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -415,7 +415,7 @@ cases:
   - name: a condition fails the job too
     key: shop/work
     with: {Job work: {spec: {podFailurePolicy: {rules: [{action: FailJob, onPodConditions: [{type: DisruptionTarget}]}]}}, status: {active: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Failed, conditions: [{type: DisruptionTarget, status: "True"}]}}
     want:
       - patch: jobs.batch shop work /status
@@ -424,7 +424,7 @@ cases:
   - name: an ignored failure is released uncounted, and its successor waits
     key: shop/work
     with: {Job work: {spec: {podFailurePolicy: {rules: [{action: FailJob, onExitCodes: {operator: In, values: [42]}}, {action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}, {action: Count, onExitCodes: {containerName: c, operator: NotIn, values: [5]}}]}, podReplacementPolicy: Failed}, status: {active: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Failed, conditions: [{type: DisruptionTarget, status: "True"}], containerStatuses: [{name: c, state: {terminated: {exitCode: 9, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -435,7 +435,7 @@ cases:
   - name: a failure that matches no rule counts
     key: shop/work
     with: {Job work: {spec: {podFailurePolicy: {rules: [{action: FailJob, onExitCodes: {operator: In, values: [42]}}, {action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}, {action: Count, onExitCodes: {containerName: c, operator: NotIn, values: [5]}}]}, podReplacementPolicy: Failed}, status: {active: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 5, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -464,7 +464,7 @@ cases:
   - name: a success counts by its index
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 3, completions: 4}, status: {active: 3}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0"}}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Succeeded}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "2"}}, spec: {nodeName: n1}, status: {phase: Running}}
@@ -476,7 +476,7 @@ cases:
   - name: a second success of an index counts for nothing
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 3, completions: 4}, status: {active: 3, succeeded: 1, completedIndexes: "1"}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0"}}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Succeeded}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "2"}}, spec: {nodeName: n1}, status: {phase: Running}}
@@ -486,7 +486,7 @@ cases:
   - name: doubles of an index are given up, and pods of none
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 3, completions: 4}, status: {active: 4, ready: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0"}}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0"}}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "2"}}, spec: {nodeName: n1}, status: {phase: Running}}
@@ -505,7 +505,7 @@ cases:
   - name: an index that failed waits for its own time, with its last pod kept
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 2}, status: {active: 1, failedIndexes: ""}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0", batch.kubernetes.io/job-index-failure-count: "1"}}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -513,7 +513,7 @@ cases:
   - name: other indexes do not wait for it
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 3, completions: 3, backoffLimit: 2147483647, backoffLimitPerIndex: 2}, status: {active: 1, failedIndexes: ""}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0", batch.kubernetes.io/job-index-failure-count: "1"}}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -525,7 +525,7 @@ cases:
     key: shop/work
     at: 20
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 2}, status: {active: 1, failedIndexes: ""}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0", batch.kubernetes.io/job-index-failure-count: "1"}}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -535,7 +535,7 @@ cases:
   - name: with the successor there its predecessor is counted
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 2}, status: {active: 2, failedIndexes: ""}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0", batch.kubernetes.io/job-index-failure-count: "1"}}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0", batch.kubernetes.io/job-index-failure-count: "2"}}, spec: {nodeName: n1}, status: {phase: Running}}
@@ -546,7 +546,7 @@ cases:
   - name: an index that failed too often is given up
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 1}, status: {active: 1, failedIndexes: ""}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0", batch.kubernetes.io/job-index-failure-count: "1"}}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 1, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -556,7 +556,7 @@ cases:
   - name: when only failed indexes are left the job fails
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 1}, status: {active: 1, failedIndexes: "0"}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Succeeded}}
     want:
       - patch: jobs.batch shop work /status
@@ -571,7 +571,7 @@ cases:
   - name: a rule gives an index up at its first failure
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 5, podFailurePolicy: {rules: [{action: FailIndex, onExitCodes: {operator: In, values: [42]}}]}}, status: {active: 1, failedIndexes: ""}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0", batch.kubernetes.io/job-index-failure-count: "0"}}, spec: {nodeName: n1}, status: {phase: Failed, containerStatuses: [{name: c, state: {terminated: {exitCode: 42, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -582,7 +582,7 @@ cases:
     key: shop/work
     at: 10
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 1, podFailurePolicy: {rules: [{action: Ignore, onPodConditions: [{type: DisruptionTarget}]}]}}, status: {active: 2, failedIndexes: ""}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0", batch.kubernetes.io/job-index-failure-count: "0"}}, spec: {nodeName: n1}, status: {phase: Failed, conditions: [{type: DisruptionTarget, status: "True"}], containerStatuses: [{name: c, state: {terminated: {exitCode: 9, finishedAt: "2030-01-01T00:00:00Z"}}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
@@ -590,7 +590,7 @@ cases:
   - name: enough successes end the job early
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 3, successPolicy: {rules: [{succeededIndexes: "1,2"}, {succeededIndexes: "0-1", succeededCount: 1}]}}, status: {active: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "0"}}, spec: {nodeName: n1}, status: {phase: Succeeded}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Running}}
     want:

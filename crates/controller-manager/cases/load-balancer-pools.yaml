@@ -1,5 +1,5 @@
 controller: service-controller
-world:
+objects:
   - {kind: ConfigMap, metadata: {name: kybern-load-balancer, namespace: kube-system, uid: c}, data: {default: 192.0.2.10-192.0.2.12, dmz: 198.51.100.0/30}}
   - {kind: Node, metadata: {name: a}, status: {addresses: [{type: InternalIP, address: 192.0.2.10}], conditions: [{type: Ready, status: "True"}]}}
   - {kind: Service, metadata: {name: first, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:01Z", annotations: {}}, spec: {type: LoadBalancer, ipFamilies: [IPv4], ports: [{port: 80, protocol: TCP}]}, status: {loadBalancer: {ingress: [{ip: 192.0.2.11}]}, conditions: [{type: kybern.io/Announced, status: "True", reason: R, message: "", lastTransitionTime: "2030-01-01T00:00:01Z"}]}}

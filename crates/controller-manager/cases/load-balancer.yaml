@@ -1,5 +1,5 @@
 controller: service-controller
-world:
+objects:
   - {kind: Node, metadata: {name: a}, status: {addresses: [{type: InternalIP, address: 10.0.0.10}], conditions: [{type: Ready, status: "True"}]}}
   - {kind: Node, metadata: {name: b}, status: {addresses: [{type: InternalIP, address: 10.0.0.9}], conditions: [{type: Ready, status: "True"}]}}
   - {kind: Service, metadata: {name: web, namespace: shop, uid: w, resourceVersion: "7", creationTimestamp: "2030-01-01T00:00:05Z"}, spec: {type: LoadBalancer, ipFamilies: [IPv4], ports: [{port: 80, protocol: TCP}]}}
@@ -44,7 +44,7 @@ cases:
   - name: local traffic comes to nodes with endpoints
     key: shop/web
     with: {Service web: {spec: {externalTrafficPolicy: Local}}}
-    world:
+    objects:
       - apiVersion: discovery.k8s.io/v1
         kind: EndpointSlice
         metadata: {name: web-1, namespace: shop, labels: {kubernetes.io/service-name: web}}
@@ -55,17 +55,17 @@ cases:
       - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
   - name: a port belongs to the older Service
     key: shop/web
-    world:
+    objects:
       - {kind: Service, metadata: {name: first, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:01Z"}, spec: {type: LoadBalancer, ports: [{port: 80, protocol: TCP}]}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 80/TCP of the nodes belongs to Service shop/first"}]
   - name: who has it keeps it
     key: shop/web
-    world:
+    objects:
       - {kind: Service, metadata: {name: later, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:09Z"}, spec: {type: LoadBalancer, ports: [{port: 80, protocol: TCP}]}, status: {loadBalancer: {ingress: [{ip: 10.0.0.9}]}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 80/TCP of the nodes belongs to Service shop/later"}]
   - name: other ports are no rivals
     key: shop/web
-    world:
+    objects:
       - {kind: Service, metadata: {name: first, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:01Z"}, spec: {type: LoadBalancer, ports: [{port: 80, protocol: UDP}, {port: 81, protocol: TCP}]}}
     want: [{patch: services shop web /status}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
   - name: where the Ingress proxy serves it keeps its ports
@@ -105,7 +105,7 @@ cases:
   - name: nor the API, wherever it listens
     key: shop/web
     with: {Service web: {spec: {ports: [{port: 7443, protocol: TCP}]}}}
-    world:
+    objects:
       - apiVersion: discovery.k8s.io/v1
         kind: EndpointSlice
         metadata: {name: kubernetes, namespace: default, labels: {kubernetes.io/service-name: kubernetes}}

@@ -1,5 +1,5 @@
 controller: local-path-provisioner
-world:
+objects:
   - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: local-path}, provisioner: kybern.io/local-path, reclaimPolicy: Delete, volumeBindingMode: WaitForFirstConsumer}
   - {kind: Node, metadata: {name: n1, uid: "n", resourceVersion: "9", labels: {kubernetes.io/hostname: host-1}, annotations: {kybern.io/local-path: /data/storage}}}
   - kind: PersistentVolumeClaim
@@ -27,7 +27,7 @@ cases:
     want: []
   - name: what is made is not made again
     key: shop/data
-    world: [{kind: PersistentVolume, metadata: {name: pvc-c, uid: v, resourceVersion: "11"}, spec: {}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-c, uid: v, resourceVersion: "11"}, spec: {}}]
     want: []
   - name: another provisioner's claims are its own
     key: shop/data
@@ -51,25 +51,25 @@ cases:
   - name: a directory grows with its claim, where the class allows it
     key: shop/data
     with: {StorageClass local-path: {allowVolumeExpansion: true}, PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: pvc-c}}}
-    world: [{kind: PersistentVolume, metadata: {name: pvc-c, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path}}, spec: {capacity: {storage: 1Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-c, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path}}, spec: {capacity: {storage: 1Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
     want:
       - patch: persistentvolumes pvc-c
         with: {metadata: {resourceVersion: "11"}, spec: {capacity: {storage: 5Gi}}}
   - name: a released volume is given back through its node
     key: volume pvc-x
-    world: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
     want:
       - patch: nodes n1
         with: {metadata: {annotations: {reclaim.kybern.io/pvc-x: delete}, resourceVersion: "9"}}
   - name: while the node is at it nothing happens
     key: volume pvc-x
     with: {Node n1: {metadata: {annotations: {reclaim.kybern.io/pvc-x: delete}}}}
-    world: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
     want: []
   - name: when the files are gone the volume goes
     key: volume pvc-x
     with: {Node n1: {metadata: {annotations: {reclaim.kybern.io/pvc-x: done}}}}
-    world: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
     want: [{delete: persistentvolumes pvc-x, uid: v}]
   - name: and the node is asked no more
     key: volume pvc-x
@@ -80,20 +80,20 @@ cases:
         with: {metadata: {annotations: {reclaim.kybern.io/pvc-x: null}}}
   - name: with the node its disk has gone
     key: volume pvc-x
-    world: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n2}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n2}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
     want: [{require-absent: nodes n2}, {delete: persistentvolumes pvc-x, uid: v}]
   - name: what is to be retained is retained
     key: volume pvc-x
-    world: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Retain}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Retain}, status: {phase: Released}}]
     want: []
   - name: a volume made by hand is nobody's to remove
     key: volume pvc-x
-    world: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
     want: []
   - name: when the directory has grown the claim shows it
     key: shop/data
     with: {StorageClass local-path: {allowVolumeExpansion: true}, PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: pvc-c}, status: {phase: Bound, capacity: {storage: 1Gi}}}}
-    world: [{kind: PersistentVolume, metadata: {name: pvc-c, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path}}, spec: {capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-c, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path}}, spec: {capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
     want:
       - patch: persistentvolumeclaims shop data /status
         with: {metadata: {resourceVersion: "10"}, status: {capacity: {storage: 5Gi}}}

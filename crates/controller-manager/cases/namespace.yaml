@@ -1,17 +1,17 @@
 controller: namespace-controller
 discovered: [wardle.example.com/v1]
-world:
+objects:
   - {kind: Namespace, metadata: {name: shop, uid: "n", deletionTimestamp: "2030-01-01T00:00:00Z"}, spec: {finalizers: [kubernetes]}, status: {phase: Terminating}}
 cases:
   - name: pods go before anything else
     key: shop
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
     want: [{batch: [{delete: pods shop p, uid: p}]}]
   - name: while pods end, nothing else is touched, and the conditions say so
     key: shop
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, deletionTimestamp: "2030-01-01T00:00:00Z"}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
     want:
@@ -27,7 +27,7 @@ cases:
   - name: finalizers and refusals are named
     key: shop
     failure: "no"
-    world:
+    objects:
       - {apiVersion: apps/v1, kind: Deployment, metadata: {name: d, namespace: shop, uid: d, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [example.com/hold]}}
     want:
       - patch: namespaces shop /status
@@ -41,7 +41,7 @@ cases:
               - {status: "True", reason: SomeFinalizersRemain, message: "Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances"}
   - name: then the rest, and only of this namespace
     key: shop
-    world:
+    objects:
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shopping, uid: d}}
     want: [{batch: [{delete: configmaps shop c, uid: c}]}]
@@ -55,11 +55,11 @@ cases:
   - name: a living namespace is left alone
     key: shop
     with: {Namespace shop: {metadata: {deletionTimestamp: null}}}
-    world: [{kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}]
+    objects: [{kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}]
     want: []
   - name: an extension API server that does not answer may have something left
     key: shop
-    world:
+    objects:
       - &metrics {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1beta1.metrics.k8s.io}, spec: {group: metrics.k8s.io, version: v1beta1, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: metrics-server}}, status: {conditions: [{type: Available, status: "False"}]}}
     want:
       - patch: namespaces shop /status
@@ -73,13 +73,13 @@ cases:
               - {}
   - name: but it keeps nothing else from being deleted
     key: shop
-    world:
+    objects:
       - *metrics
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
     want: [{batch: [{delete: configmaps shop c, uid: c}]}, {patch: namespaces shop /status}]
   - name: an extension API server whose resources are not known yet may have something left
     key: shop
-    world:
+    objects:
       - {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v2.wardle.example.com}, spec: {group: wardle.example.com, version: v2, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: wardle}}, status: {conditions: [{type: Available, status: "True"}]}}
     want:
       - patch: namespaces shop /status
@@ -93,7 +93,7 @@ cases:
               - {}
   - name: one whose resources are known keeps nothing back, nor does a version that this server always serves itself
     key: shop
-    world:
+    objects:
       - {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1.wardle.example.com}, spec: {group: wardle.example.com, version: v1, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: wardle}}, status: {conditions: [{type: Available, status: "True"}]}}
       - {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1.}, spec: {version: v1, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: wardle}}, status: {conditions: [{type: Available, status: "False"}]}}
     want:

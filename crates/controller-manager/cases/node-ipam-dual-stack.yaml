@@ -1,6 +1,6 @@
 controller: node-ipam-controller
 dual_stack: true
-world:
+objects:
   - {kind: Node, metadata: {name: a, uid: a}, spec: {podCIDR: 10.42.0.0/24, podCIDRs: [10.42.0.0/24, "fd42::/64"]}}
   - {kind: Node, metadata: {name: b, uid: b}, spec: {podCIDR: 10.42.1.0/24}}
   - {kind: Node, metadata: {name: c, uid: c, resourceVersion: "9"}, spec: {}}

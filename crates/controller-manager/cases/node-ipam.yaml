@@ -1,5 +1,5 @@
 controller: node-ipam-controller
-world:
+objects:
   - {kind: Node, metadata: {name: a, uid: a}, spec: {podCIDR: 10.42.0.0/24}}
   - {kind: Node, metadata: {name: b, uid: b}, spec: {podCIDR: 10.42.2.0/24}}
   - {kind: Node, metadata: {name: c, uid: c, resourceVersion: "9"}, spec: {}}
@@ -14,7 +14,7 @@ cases:
     want: []
   - name: none left is an event
     key: c
-    world:
+    objects:
       - {kind: Node, metadata: {name: d, uid: d}, spec: {podCIDR: 10.42.1.0/24}}
       - {kind: Node, metadata: {name: e, uid: e}, spec: {podCIDR: 10.42.3.0/24}}
     want: [{event: "Warning CIDRNotAvailable: Node c status is now: CIDRNotAvailable"}]

@@ -1,5 +1,5 @@
 controller: ttl-controller
-world:
+objects:
   - {kind: Node, metadata: {name: a, uid: a}}
   - {kind: Node, metadata: {name: b, uid: b, annotations: {node.alpha.kubernetes.io/ttl: "0"}}}
 cases:

@@ -1,5 +1,5 @@
 controller: node-controller
-world:
+objects:
   - kind: Node
     metadata: {name: n1, uid: n1, resourceVersion: "5", creationTimestamp: "2029-12-01T00:00:00Z"}
     spec: {podCIDR: 10.42.0.0/24}
@@ -25,7 +25,7 @@ cases:
     key: n1
     at: 45
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, tolerations: [{key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 300}]}, status: {phase: Running, conditions: [{type: Ready, status: "True"}]}}
     want:
       - patch: nodes n1
@@ -53,7 +53,7 @@ cases:
     key: n1
     at: 45
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
-    world:
+    objects:
       - {kind: Node, metadata: {name: n0, uid: n0}, spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:00:41Z"}]}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}
@@ -62,7 +62,7 @@ cases:
     key: n1
     at: 60
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
-    world:
+    objects:
       - {kind: Node, metadata: {name: n0, uid: n0}, spec: {}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}
@@ -71,7 +71,7 @@ cases:
     key: n1
     at: 60
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
-    world:
+    objects:
       - {kind: Node, metadata: {name: n0, uid: n0, labels: {topology.kubernetes.io/zone: z}}, spec: {}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute}]}}}
@@ -79,7 +79,7 @@ cases:
     key: n1
     at: 60
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
-    world:
+    objects:
       - {kind: Node, metadata: {name: n3, uid: n3}, spec: {}, status: {conditions: [{type: Ready, status: Unknown}]}}
       - {kind: Node, metadata: {name: n4, uid: n4}, spec: {}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
@@ -88,7 +88,7 @@ cases:
     key: n1
     at: 20
     with: {Node n1: {spec: {taints: [{key: own, value: x, effect: NoExecute, timeAdded: "2030-01-01T00:00:00Z"}]}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: intolerant, namespace: shop, uid: p}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: late, namespace: shop, uid: q}, spec: {nodeName: n1, tolerations: [{key: own, operator: Exists, tolerationSeconds: 15}]}, status: {phase: Running, conditions: [{type: PodScheduled, status: "True", lastTransitionTime: "2030-01-01T00:00:10Z"}]}}
     want:
@@ -103,7 +103,7 @@ cases:
       Node n1:
         spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:01:00Z"}]}
         status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, tolerations: [{key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 300}]}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: agent, namespace: shop, uid: q}, spec: {nodeName: n1, tolerations: [{operator: Exists}]}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: elsewhere, namespace: shop, uid: r}, spec: {nodeName: n2}, status: {phase: Running}}

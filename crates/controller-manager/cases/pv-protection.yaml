@@ -1,5 +1,5 @@
 controller: pv-protection-controller
-world:
+objects:
   - {kind: PersistentVolume, metadata: {name: v, uid: v, resourceVersion: "10", deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [kubernetes.io/pv-protection]}, spec: {}, status: {phase: Released}}
 cases:
   - name: a volume nobody has goes

@@ -1,5 +1,5 @@
 controller: pvc-protection-controller
-world:
+objects:
   - {kind: PersistentVolumeClaim, metadata: {name: data, namespace: shop, uid: c, resourceVersion: "10", deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [kubernetes.io/pvc-protection, other]}}
 cases:
   - name: a claim nobody uses goes, after a look at the server
@@ -10,31 +10,31 @@ cases:
         with: {metadata: {finalizers: [other], resourceVersion: "10"}}
   - name: a later change of a pod shows that none is missing
     key: shop/data
-    world: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, resourceVersion: "11"}, spec: {nodeName: n1}, status: {phase: Running}}]
+    objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, resourceVersion: "11"}, spec: {nodeName: n1}, status: {phase: Running}}]
     want: [{patch: persistentvolumeclaims shop data}]
   - name: a claim that a pod uses stays
     key: shop/data
-    world: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Running}}]
+    objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Running}}]
     want: []
   - name: a pod that has ended may still have the volume mounted
     key: shop/data
-    world: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Succeeded}}]
+    objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Succeeded}}]
     want: []
   - name: pods without a node use nothing, nor do those of other namespaces
     key: shop/data
-    world:
+    objects:
       - {kind: Pod, metadata: {name: q, namespace: shop, uid: q}, spec: {volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Pending}}
       - {kind: Pod, metadata: {name: p, namespace: else, uid: r}, spec: {nodeName: n1, volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Running}}
     want: [{require-unchanged: "shop: pods"}, {patch: persistentvolumeclaims shop data}]
   - name: the claim of a pod's ephemeral volume counts as well
     key: shop/p-v
     with: {PersistentVolumeClaim data: {metadata: {name: p-v}}}
-    world: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, volumes: [{name: v, ephemeral: {}}]}, status: {phase: Running}}]
+    objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, volumes: [{name: v, ephemeral: {}}]}, status: {phase: Running}}]
     want: []
   - name: but not when the node is done with the pod
     key: shop/p-v
     with: {PersistentVolumeClaim data: {metadata: {name: p-v, ownerReferences: [{apiVersion: v1, kind: Pod, name: p, uid: p, controller: true}]}}}
-    world: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, resourceVersion: "11", deletionTimestamp: "2030-01-01T00:00:00Z", deletionGracePeriodSeconds: 0, finalizers: [foregroundDeletion]}, spec: {nodeName: n1, volumes: [{name: v, ephemeral: {}}]}, status: {phase: Running}}]
+    objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, resourceVersion: "11", deletionTimestamp: "2030-01-01T00:00:00Z", deletionGracePeriodSeconds: 0, finalizers: [foregroundDeletion]}, spec: {nodeName: n1, volumes: [{name: v, ephemeral: {}}]}, status: {phase: Running}}]
     want: [{patch: persistentvolumeclaims shop p-v}]
   - name: a claim that is not deleted keeps its finalizer
     key: shop/data

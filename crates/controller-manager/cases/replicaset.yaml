@@ -1,5 +1,5 @@
 controller: replicaset-controller
-world:
+objects:
   - apiVersion: apps/v1
     kind: ReplicaSet
     metadata: {name: web, namespace: shop, uid: rs, generation: 1, resourceVersion: "10"}
@@ -34,7 +34,7 @@ cases:
   - name: ended and dying pods do not count, foreign ones neither
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: ended, namespace: shop, uid: a, resourceVersion: "11", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {}, status: {phase: Failed}}
       - {kind: Pod, metadata: {name: dying, namespace: shop, uid: b, resourceVersion: "11", deletionTimestamp: "2030-01-01T00:00:00Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {}}
       - {kind: Pod, metadata: {name: foreign, namespace: shop, uid: c, resourceVersion: "11", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: other, uid: other, controller: true}]}, spec: {}}
@@ -44,7 +44,7 @@ cases:
   - name: pods that failed early are replaced with care, what else is missing is created
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 5}, status: {replicas: 1, fullyLabeledReplicas: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: before, namespace: shop, uid: a, creationTimestamp: "2029-12-30T00:00:00Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, reason: OutOfcpu}}
       - {kind: Pod, metadata: {name: runs, namespace: shop, uid: b, creationTimestamp: "2029-12-31T00:00:00Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: refused, namespace: shop, uid: c, creationTimestamp: "2029-12-31T00:00:10Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, reason: SysctlForbidden, containerStatuses: [{name: c, state: {waiting: {reason: ContainerCreating}}}]}}
@@ -56,7 +56,7 @@ cases:
   - name: of the pods that failed early the latest ten are kept
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 1}}}
-    world: &refused
+    objects: &refused
       - {kind: Pod, metadata: {name: r00, namespace: shop, uid: r00, creationTimestamp: "2029-12-31T00:59:00Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, reason: SysctlForbidden}}
       - {kind: Pod, metadata: {name: r01, namespace: shop, uid: r01, creationTimestamp: "2029-12-31T00:58:00Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, reason: SysctlForbidden}}
       - {kind: Pod, metadata: {name: r02, namespace: shop, uid: r02, creationTimestamp: "2029-12-31T00:57:00Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n1}, status: {phase: Failed, reason: SysctlForbidden}}
@@ -75,7 +75,7 @@ cases:
   - name: of the pods that failed early as many are kept as the set shall have
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 11}}}
-    world: *refused
+    objects: *refused
     want:
       - batch: [{delete: pods shop r11, uid: r11}]
       - {replace: [[{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}]]}
@@ -87,7 +87,7 @@ cases:
   - name: orphans that match are adopted after a look at the owner, others are released
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 0}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: orphan, namespace: shop, uid: a, resourceVersion: "11", labels: {app: web}}, spec: {}}
       - {kind: Pod, metadata: {name: stray, namespace: shop, uid: b, resourceVersion: "12", labels: {app: else}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {}}
     want:
@@ -99,7 +99,7 @@ cases:
   - name: too many pods go unassigned first, then not ready, then young
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 1}, status: {replicas: 4, fullyLabeledReplicas: 4, readyReplicas: 2, availableReplicas: 2}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: old, namespace: shop, uid: a, creationTimestamp: "2029-01-01T00:00:00Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-01-01T00:00:10Z"}]}}
       - {kind: Pod, metadata: {name: young, namespace: shop, uid: b, creationTimestamp: "2029-12-02T00:00:00Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n2}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-12-02T00:00:10Z"}]}}
       - {kind: Pod, metadata: {name: sick, namespace: shop, uid: c, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n3}, status: {phase: Running}}
@@ -113,7 +113,7 @@ cases:
     key: shop/web
     at: 5
     with: {ReplicaSet web: {spec: {replicas: 1, minReadySeconds: 30}, status: {replicas: 1, fullyLabeledReplicas: 1, readyReplicas: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: a, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: node-a}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
     want: [{requeue: 25}]
   - name: a set that is being deleted makes no pods
@@ -123,13 +123,13 @@ cases:
   - name: a pod whose node's clock runs ahead is available as soon as it is ready
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 1}, status: {replicas: 1, fullyLabeledReplicas: 1, readyReplicas: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: a, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: node-a}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:01:00Z"}]}}
     want: [{patch: replicasets.apps shop web /status, with: {metadata: {resourceVersion: "10"}, status: {availableReplicas: 1}}}]
   - name: cheap pods go before others, then those on crowded nodes; equals go by uid
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 1}, status: {replicas: 5, fullyLabeledReplicas: 5, readyReplicas: 5, availableReplicas: 5}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: dear, namespace: shop, uid: a, annotations: {controller.kubernetes.io/pod-deletion-cost: "10"}, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-12-31T00:00:00Z"}]}}
       - {kind: Pod, metadata: {name: cheap, namespace: shop, uid: z, annotations: {controller.kubernetes.io/pod-deletion-cost: "-1"}, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n2}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-01-01T00:00:00Z"}]}}
       - {kind: Pod, metadata: {name: crowded, namespace: shop, uid: d, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-01-01T00:00:00Z"}]}}
@@ -145,7 +145,7 @@ cases:
     key: shop/web
     failure: "not now"
     with: {ReplicaSet web: {spec: {replicas: 0}, status: {replicas: 1, fullyLabeledReplicas: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: a, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {}}
     want:
       - {patch: replicasets.apps shop web /status, with: {status: {conditions: [{type: ReplicaFailure, status: "True", reason: FailedDelete, message: not now}]}}}
@@ -156,7 +156,7 @@ cases:
     want: []
   - name: orphans that are about to be adopted are not made a second time
     key: shop/web
-    world:
+    objects:
       - {kind: Pod, metadata: {name: orphan, namespace: shop, uid: a, resourceVersion: "11", labels: {app: web}}, spec: {}}
     want:
       - require-alive: replicasets.apps shop web rs

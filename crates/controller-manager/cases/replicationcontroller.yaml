@@ -1,5 +1,5 @@
 controller: replication-controller
-world:
+objects:
   - apiVersion: v1
     kind: ReplicationController
     metadata: {name: web, namespace: shop, uid: rc, generation: 1, resourceVersion: "10"}
@@ -24,7 +24,7 @@ cases:
   - name: its selector is a map of labels, by which it adopts and releases
     key: shop/web
     with: {ReplicationController web: {spec: {replicas: 0}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: orphan, namespace: shop, uid: a, resourceVersion: "11", labels: {app: web}}, spec: {}}
       - {kind: Pod, metadata: {name: stray, namespace: shop, uid: b, resourceVersion: "12", labels: {app: else}, ownerReferences: [{apiVersion: v1, kind: ReplicationController, name: web, uid: rc, controller: true}]}, spec: {}}
     want:
@@ -52,7 +52,7 @@ cases:
   - name: counts follow the pods, and there is no count of ending ones
     key: shop/web
     with: {ReplicationController web: {spec: {replicas: 1}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: a, labels: {app: web}, ownerReferences: [{apiVersion: v1, kind: ReplicationController, name: web, uid: rc, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
       - {kind: Pod, metadata: {name: q, namespace: shop, uid: b, deletionTimestamp: "2030-01-01T00:00:00Z", labels: {app: web}, ownerReferences: [{apiVersion: v1, kind: ReplicationController, name: web, uid: rc, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:

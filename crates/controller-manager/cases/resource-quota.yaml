@@ -1,5 +1,5 @@
 controller: resourcequota-controller
-world:
+objects:
   - {kind: ResourceQuota, metadata: {name: q, namespace: shop, uid: q, resourceVersion: "4"}, spec: {hard: {pods: "5", requests.cpu: "2", requests.memory: 1Gi, count/deployments.apps: "3", count/unknowns.example.com: "1", resourcequotas: "1"}}}
   - {kind: Pod, metadata: {name: a, namespace: shop, uid: a}, spec: {containers: [{name: c, resources: {requests: {cpu: 300m, memory: 256Mi}}}]}}
   - {kind: Pod, metadata: {name: b, namespace: shop, uid: b}, spec: {containers: [{name: c, resources: {requests: {cpu: 200m}}}]}, status: {phase: Running}}

@@ -1,5 +1,5 @@
 controller: clusterrole-aggregation-controller
-world:
+objects:
   - {apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: view, uid: v, resourceVersion: "4"}, aggregationRule: {clusterRoleSelectors: [{matchLabels: {agg: view}}]}}
   - {apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: a, labels: {agg: view}}, rules: [{apiGroups: [""], resources: [pods], verbs: [get]}]}
   - {apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: b, labels: {agg: view}}, rules: [{apiGroups: [""], resources: [pods], verbs: [get]}, {apiGroups: [apps], resources: [deployments], verbs: [get]}]}

@@ -1,12 +1,12 @@
 controller: service-account-controller
-world: [{kind: Namespace, metadata: {name: shop, uid: "n"}}]
+objects: [{kind: Namespace, metadata: {name: shop, uid: "n"}}]
 cases:
   - name: every namespace has one
     key: shop
     want: [{create: serviceaccounts shop, object: {metadata: {name: default, namespace: shop}}}]
   - name: there is one
     key: shop
-    world: [{kind: ServiceAccount, metadata: {name: default, namespace: shop, uid: s}}]
+    objects: [{kind: ServiceAccount, metadata: {name: default, namespace: shop, uid: s}}]
     want: []
   - name: not in a namespace that goes
     key: shop

@@ -1,5 +1,5 @@
 controller: service-cidrs-controller
-world:
+objects:
   - apiVersion: networking.k8s.io/v1
     kind: ServiceCIDR
     metadata: {name: more, uid: m, resourceVersion: "9", finalizers: [networking.k8s.io/service-cidr-finalizer]}
@@ -39,7 +39,7 @@ cases:
     key: more
     at: 60
     with: {ServiceCIDR more: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
-    world:
+    objects:
       - {apiVersion: networking.k8s.io/v1, kind: ServiceCIDR, metadata: {name: wide, uid: w}, spec: {cidrs: [10.99.0.0/16]}}
     want: [{patch: servicecidrs.networking.k8s.io more, with: {metadata: {finalizers: []}}}]
   - name: what was taken just before may be heard of later

@@ -1,5 +1,5 @@
 controller: statefulset-controller
-world:
+objects:
   - apiVersion: apps/v1
     kind: StatefulSet
     metadata: {name: web, namespace: shop, uid: s, generation: 1, resourceVersion: "10"}
@@ -83,7 +83,7 @@ cases:
     want: [{patch: controllerrevisions.apps shop web-old, with: {metadata: {resourceVersion: "11"}, revision: 3}}, {requeue: 0}]
   - name: a revision's name that is taken by another counts as a collision
     key: other/api
-    world:
+    objects:
       - {apiVersion: apps/v1, kind: StatefulSet, metadata: {name: api, namespace: other, uid: o, resourceVersion: "3"}, spec: {replicas: 1, selector: {matchLabels: {app: api}}, template: {metadata: {labels: {app: api}}, spec: {containers: [{name: c, image: a}]}}}}
       - {apiVersion: apps/v1, kind: ControllerRevision, metadata: {name: api-7887b9d6f8, namespace: other, uid: x, labels: {app: else}}, revision: 1, data: {}}
     want: [{patch: statefulsets.apps other api /status, with: {metadata: {resourceVersion: "3"}, status: {collisionCount: 1}}}, {requeue: 0}]
@@ -277,7 +277,7 @@ cases:
     key: shop/web
     without: [Pod web-2]
     with: {StatefulSet web: {spec: {volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
-    world: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2}, spec: {}}]
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2}, spec: {}}]
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{create: pods shop, object: {metadata: {name: web-2}}}]
@@ -285,7 +285,7 @@ cases:
     key: shop/web
     without: [Pod web-2]
     with: {StatefulSet web: {spec: {volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
-    world: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2, deletionTimestamp: "2030-01-01T00:00:00Z"}, spec: {}}]
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2, deletionTimestamp: "2030-01-01T00:00:00Z"}, spec: {}}]
     want:
       - patch: statefulsets.apps shop web /status
       - event: "Warning FailedCreate: create Pod web-2 in StatefulSet web failed error: pvc data-web-2 is being deleted"
@@ -308,12 +308,12 @@ cases:
   - name: a changed policy hands claims over
     key: shop/web
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
-    world: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-0, namespace: shop, uid: c0, resourceVersion: "30", ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: web, uid: s, controller: true}]}, spec: {}}]
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-0, namespace: shop, uid: c0, resourceVersion: "30", ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: web, uid: s, controller: true}]}, spec: {}}]
     want: [{batch: [{patch: persistentvolumeclaims shop data-web-0, with: {metadata: {ownerReferences: [], resourceVersion: "30"}}}]}]
   - name: a claim that shall go with its pod belongs to it before the pod is deleted
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 2, persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
-    world: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2, resourceVersion: "30", ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: web, uid: s, controller: true}]}, spec: {}}]
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2, resourceVersion: "30", ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: web, uid: s, controller: true}]}, spec: {}}]
     want:
       - batch: [{patch: persistentvolumeclaims shop data-web-2, with: {metadata: {ownerReferences: [{kind: Pod, name: web-2, uid: p2, controller: true}]}}}]
       - {delete: pods shop web-2}
@@ -321,14 +321,14 @@ cases:
     key: shop/web
     without: [Pod web-2]
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
-    world: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2, ownerReferences: [{apiVersion: v1, kind: Pod, name: web-2, uid: gone, controller: true}]}, spec: {}}]
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2, ownerReferences: [{apiVersion: v1, kind: Pod, name: web-2, uid: gone, controller: true}]}, spec: {}}]
     want:
       - patch: statefulsets.apps shop web /status
       - event: "Warning FailedCreate: create Pod web-2 in StatefulSet web failed error: pvc data-web-2 is being deleted"
   - name: somebody else's claim stays somebody else's
     key: shop/web
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
-    world: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-0, namespace: shop, uid: c0, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: x, uid: x, controller: true}]}, spec: {}}]
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-0, namespace: shop, uid: c0, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: x, uid: x, controller: true}]}, spec: {}}]
     want: []
   - name: a pod whose labels lost its identity gets them back
     key: shop/web
@@ -337,14 +337,14 @@ cases:
   - name: a foreign pod of the name is told about and not touched
     key: shop/web
     without: [Pod web-2]
-    world: [{kind: Pod, metadata: {name: web-2, namespace: shop, uid: f, labels: {app: else}}, spec: {}}]
+    objects: [{kind: Pod, metadata: {name: web-2, namespace: shop, uid: f, labels: {app: else}}, spec: {}}]
     want:
       - patch: statefulsets.apps shop web /status
       - event: 'Warning FailedCreate: create Pod web-2 in StatefulSet web failed error: pods "web-2" already exists'
   - name: orphans of the name are adopted, other matching pods are not
     key: shop/web
     without: [Pod web-2]
-    world:
+    objects:
       - {kind: Pod, metadata: {name: web-2, namespace: shop, uid: f, resourceVersion: "31", labels: {app: web}}, spec: {}}
       - {kind: Pod, metadata: {name: other, namespace: shop, uid: g, labels: {app: web}}, spec: {}}
     want:

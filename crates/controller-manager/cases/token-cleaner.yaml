@@ -1,5 +1,5 @@
 controller: token-cleaner
-world: [{kind: Secret, type: bootstrap.kubernetes.io/token, metadata: {name: bootstrap-token-abc, namespace: kube-system, uid: t}, data: {expiration: MjAzMC0wMS0wMVQwMDowMToxMFo=}}]
+objects: [{kind: Secret, type: bootstrap.kubernetes.io/token, metadata: {name: bootstrap-token-abc, namespace: kube-system, uid: t}, data: {expiration: MjAzMC0wMS0wMVQwMDowMToxMFo=}}]
 cases:
   - name: it is looked at again when it expires
     key: kube-system/bootstrap-token-abc

@@ -1,5 +1,5 @@
 controller: ttl-after-finished-controller
-world:
+objects:
   - apiVersion: batch/v1
     kind: Job
     metadata: {name: work, namespace: shop, uid: j, resourceVersion: "10"}

@@ -1,5 +1,5 @@
 controller: validatingadmissionpolicy-status-controller
-world:
+objects:
   - apiVersion: admissionregistration.k8s.io/v1
     kind: ValidatingAdmissionPolicy
     metadata: {name: p, uid: p, generation: 2}

@@ -1,5 +1,5 @@
 controller: persistent-volume-binder
-world:
+objects:
   - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: fast}, provisioner: example.com/disks, volumeBindingMode: Immediate}
   - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: lazy}, provisioner: example.com/disks, volumeBindingMode: WaitForFirstConsumer}
   - kind: PersistentVolumeClaim
@@ -9,7 +9,7 @@ world:
 cases:
   - name: the smallest volume that suits is taken, the claim named in the volume first
     key: shop/data
-    world:
+    objects:
       - {kind: PersistentVolume, metadata: {name: big, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 50Gi}}, status: {phase: Available}}
       - {kind: PersistentVolume, metadata: {name: fits, uid: b, resourceVersion: "12"}, spec: {accessModes: [ReadWriteOnce, ReadWriteMany], capacity: {storage: 6Gi}}, status: {phase: Available}}
       - {kind: PersistentVolume, metadata: {name: small, uid: s, resourceVersion: "13"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}}, status: {phase: Available}}
@@ -28,13 +28,13 @@ cases:
   - name: a selector chooses
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {selector: {matchLabels: {disk: ssd}}}}}
-    world:
+    objects:
       - {kind: PersistentVolume, metadata: {name: hdd, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}
       - {kind: PersistentVolume, metadata: {name: ssd, uid: b, resourceVersion: "12", labels: {disk: ssd}}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}}, status: {phase: Available}}
     want: [{patch: persistentvolumes ssd}, {patch: persistentvolumes ssd /status}, {patch: persistentvolumeclaims shop data}]
   - name: a volume set aside for the claim goes before all others
     key: shop/data
-    world:
+    objects:
       - {kind: PersistentVolume, metadata: {name: any, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}
       - {kind: PersistentVolume, metadata: {name: mine, uid: b, resourceVersion: "12"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data}}, status: {phase: Available}}
     want:
@@ -44,7 +44,7 @@ cases:
       - patch: persistentvolumeclaims shop data
   - name: also if it has another class
     key: shop/data
-    world: [{kind: PersistentVolume, metadata: {name: mine, uid: b, resourceVersion: "12"}, spec: {storageClassName: manual, accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data}}, status: {phase: Available}}]
+    objects: [{kind: PersistentVolume, metadata: {name: mine, uid: b, resourceVersion: "12"}, spec: {storageClassName: manual, accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data}}, status: {phase: Available}}]
     want: [{patch: persistentvolumes mine}, {patch: persistentvolumes mine /status}, {patch: persistentvolumeclaims shop data}]
   - name: without a volume and a class the claim waits
     key: shop/data
@@ -52,20 +52,20 @@ cases:
   - name: a claim made before there was a default class gets the newest one
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: null}}}
-    world:
+    objects:
       - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: a, creationTimestamp: "2029-01-01T00:00:00Z", annotations: {storageclass.kubernetes.io/is-default-class: "true"}}, provisioner: example.com/disks}
       - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: c, creationTimestamp: "2029-01-02T00:00:00Z", annotations: {storageclass.beta.kubernetes.io/is-default-class: "true"}}, provisioner: example.com/disks}
       - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: d, creationTimestamp: "2029-01-03T00:00:00Z", annotations: {storageclass.kubernetes.io/is-default-class: "false"}}, provisioner: example.com/disks}
     want: [{patch: persistentvolumeclaims shop data, with: {metadata: {resourceVersion: "10"}, spec: {storageClassName: c}}}]
   - name: not if it asks for no class
     key: shop/data
-    world:
+    objects:
       - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: a, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}, provisioner: example.com/disks}
     want: [{event: "Normal FailedBinding: no persistent volumes available for this claim and no storage class is set"}]
   - name: nor if there is a volume without a class for it
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: null}}}
-    world:
+    objects:
       - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: a, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}, provisioner: example.com/disks}
       - {kind: PersistentVolume, metadata: {name: fits, uid: b, resourceVersion: "12"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 6Gi}}, status: {phase: Available}}
     want: [{patch: persistentvolumes fits}, {patch: persistentvolumes fits /status}, {patch: persistentvolumeclaims shop data}]
@@ -87,12 +87,12 @@ cases:
   - name: some claims wait for their first pod, whatever is free
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: lazy}}}
-    world: [{kind: PersistentVolume, metadata: {name: free, uid: a, resourceVersion: "11"}, spec: {storageClassName: lazy, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}]
+    objects: [{kind: PersistentVolume, metadata: {name: free, uid: a, resourceVersion: "11"}, spec: {storageClassName: lazy, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}]
     want: [{event: "Normal WaitForFirstConsumer: waiting for first consumer to be created before binding"}]
   - name: a pod without a node is named
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: lazy}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: web, namespace: shop}, spec: {containers: [], volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}}
       - {kind: Pod, metadata: {name: ended, namespace: shop}, spec: {containers: [], volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Failed}}
       - {kind: Pod, metadata: {name: other, namespace: shop}, spec: {containers: [], volumes: [{name: v, persistentVolumeClaim: {claimName: else}}]}}
@@ -100,14 +100,14 @@ cases:
   - name: so are several
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: lazy}}}
-    world:
+    objects:
       - {kind: Pod, metadata: {name: a, namespace: shop}, spec: {containers: [], volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop}, spec: {containers: [], volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}}
     want: [{event: "Normal WaitForPodScheduled: waiting for pods a,b to be scheduled"}]
   - name: what the scheduler set aside for them is bound
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: lazy}}}
-    world: [{kind: PersistentVolume, metadata: {name: chosen, uid: a, resourceVersion: "11"}, spec: {storageClassName: lazy, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Available}}]
+    objects: [{kind: PersistentVolume, metadata: {name: chosen, uid: a, resourceVersion: "11"}, spec: {storageClassName: lazy, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Available}}]
     want:
       - patch: persistentvolumes chosen /status
       - patch: persistentvolumeclaims shop data
@@ -119,34 +119,34 @@ cases:
   - name: then a free volume is not taken either, because it may be on another node
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {volume.kubernetes.io/selected-node: n1, volume.kubernetes.io/storage-provisioner: example.com/disks, volume.beta.kubernetes.io/storage-provisioner: example.com/disks}}, spec: {storageClassName: lazy}}}
-    world: [{kind: PersistentVolume, metadata: {name: free, uid: a, resourceVersion: "11"}, spec: {storageClassName: lazy, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}]
+    objects: [{kind: PersistentVolume, metadata: {name: free, uid: a, resourceVersion: "11"}, spec: {storageClassName: lazy, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}]
     want: []
   - name: a claim that names its volume gets no other
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {volumeName: gone}}}
-    world: [{kind: PersistentVolume, metadata: {name: free, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}]
+    objects: [{kind: PersistentVolume, metadata: {name: free, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}]
     want: []
   - name: a named volume that does not do is told
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {volumeName: small}}}
-    world: [{kind: PersistentVolume, metadata: {name: small, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}}, status: {phase: Available}}]
+    objects: [{kind: PersistentVolume, metadata: {name: small, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}}, status: {phase: Available}}]
     want: [{event: "Warning VolumeMismatch: Cannot bind to requested volume \"small\": requested PV is too small"}]
   - name: a named volume of another claim is told
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {volumeName: other}}}
-    world: [{kind: PersistentVolume, metadata: {name: other, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: else, uid: e}}, status: {phase: Bound}}]
+    objects: [{kind: PersistentVolume, metadata: {name: other, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: else, uid: e}}, status: {phase: Bound}}]
     want: [{event: "Warning FailedBinding: volume \"other\" already bound to a different claim."}]
   - name: a bound claim shows its volume's size and modes
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v}}}
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce, ReadOnlyMany], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce, ReadOnlyMany], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
     want:
       - patch: persistentvolumeclaims shop data /status
         with: {metadata: {resourceVersion: "10"}, status: {phase: Bound, accessModes: [ReadWriteOnce, ReadOnlyMany], capacity: {storage: 9Gi}}}
   - name: and then rests
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v}, status: {phase: Bound, accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}}}}
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
     want: []
   - name: a bound claim whose volume is gone is lost
     key: shop/data
@@ -158,27 +158,27 @@ cases:
   - name: of two claims of one volume one is lost
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v}, status: {phase: Bound}}}
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {claimRef: {namespace: shop, name: else, uid: e}}, status: {phase: Bound}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {claimRef: {namespace: shop, name: else, uid: e}}, status: {phase: Bound}}]
     want:
       - patch: persistentvolumeclaims shop data /status
         with: {status: {phase: Lost}}
       - {event: "Warning ClaimMisbound: Two claims are bound to the same volume, this one is bound incorrectly"}
   - name: a new volume is available
     key: volume v
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {}, status: {phase: Pending}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {}, status: {phase: Pending}}]
     want:
       - patch: persistentvolumes v /status
         with: {metadata: {resourceVersion: "11"}, status: {phase: Available, lastPhaseTransitionTime: "2030-01-01T00:00:00Z"}}
   - name: a volume whose claim names it is bound
     key: volume v
     with: {PersistentVolumeClaim data: {spec: {volumeName: v}}}
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Available}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Available}}]
     want:
       - patch: persistentvolumes v /status
         with: {status: {phase: Bound}}
   - name: a volume whose claim is gone is released, after a look at the server
     key: volume v
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Bound}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Bound}}]
     want:
       - {require-absent: persistentvolumeclaims shop data older}
       - patch: persistentvolumes v /status
@@ -186,33 +186,33 @@ cases:
   - name: a volume whose claim went elsewhere is free again
     key: volume v
     with: {PersistentVolumeClaim data: {spec: {volumeName: w}}}
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/bound-by-controller: "yes"}}, spec: {claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Available}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/bound-by-controller: "yes"}}, spec: {claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Available}}]
     want:
       - patch: persistentvolumes v
         with: {metadata: {annotations: {pv.kubernetes.io/bound-by-controller: null}}, spec: {claimRef: null}}
   - name: a volume that was provisioned for a claim with another volume is released
     key: volume v
     with: {PersistentVolumeClaim data: {spec: {volumeName: w}}}
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: example.com/disks}}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Available}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: example.com/disks}}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Available}}]
     want:
       - patch: persistentvolumes v /status
         with: {status: {phase: Released}}
   - name: the size of a bound claim is left to whoever expands its volume
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v}, status: {phase: Bound, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}}}
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
     want: []
   - name: a claim becomes bound with the size of the file system and the attributes class of its volume
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v}}}
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {volume.alpha.kubernetes.io/pre-resize-capacity: 5Gi}}, spec: {accessModes: [ReadWriteOnce], volumeAttributesClassName: gold, capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {volume.alpha.kubernetes.io/pre-resize-capacity: 5Gi}}, spec: {accessModes: [ReadWriteOnce], volumeAttributesClassName: gold, capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
     want:
       - patch: persistentvolumeclaims shop data /status
         with: {status: {phase: Bound, capacity: {storage: 5Gi}, currentVolumeAttributesClassName: gold}}
   - name: a volume that a populator has passed to the claim is bound
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: fast, dataSourceRef: {apiGroup: example.com, kind: Backup, name: b}}}}
-    world: [{kind: PersistentVolume, metadata: {name: pvc-prime, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: example.com/disks}}, spec: {storageClassName: fast, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-prime, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: example.com/disks}}, spec: {storageClassName: fast, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
     want:
       - patch: persistentvolumeclaims shop data
         with: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: pvc-prime}}
@@ -229,28 +229,28 @@ cases:
     want: [{event: "Warning ProvisioningFailed: no volume plugin matched name: kubernetes.io/rbd; v1.30 was the last release with it, use a StorageClass of the CSI driver rbd.csi.ceph.com"}]
   - name: a released volume is deleted by its provisioner
     key: volume v
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", finalizers: [external-provisioner.volume.kubernetes.io/finalizer], annotations: {pv.kubernetes.io/provisioned-by: example.com/disks}}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", finalizers: [external-provisioner.volume.kubernetes.io/finalizer], annotations: {pv.kubernetes.io/provisioned-by: example.com/disks}}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
     want: []
   - name: a volume that was created manually cannot be deleted
     key: volume v
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
     want:
       - patch: persistentvolumes v /status
         with: {status: {phase: Failed}}
       - {event: "Warning VolumeFailedDelete: error getting deleter volume plugin for volume \"v\": no deletable volume plugin matched"}
   - name: unless it is a volume of a CSI driver
     key: volume v
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete, csi: {driver: d.io, volumeHandle: h}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete, csi: {driver: d.io, volumeHandle: h}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
     want: []
   - name: the volume of a removed provisioner belongs to the driver that replaces it
     key: volume v
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kubernetes.io/gce-pd}}, spec: {}, status: {phase: Available}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kubernetes.io/gce-pd}}, spec: {}, status: {phase: Available}}]
     want:
       - patch: persistentvolumes v
         with: {metadata: {annotations: {pv.kubernetes.io/migrated-to: pd.csi.storage.gke.io}}}
   - name: a pod deletes the files of a volume that is recycled
     key: volume v
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Recycle, capacity: {storage: 20Gi}, nfs: {server: s, path: /x}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Recycle, capacity: {storage: 20Gi}, nfs: {server: s, path: /x}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
     want:
       - patch: persistentvolumes v
         with: {metadata: {resourceVersion: "11"}}
@@ -260,7 +260,7 @@ cases:
           spec: {activeDeadlineSeconds: 600, restartPolicy: Never, volumes: [{name: vol, nfs: {server: s, path: /x}}]}
   - name: then it is available
     key: volume v
-    world:
+    objects:
       - {kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/bound-by-controller: "yes"}}, spec: {persistentVolumeReclaimPolicy: Recycle, nfs: {server: s, path: /x}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}
       - {kind: Pod, metadata: {name: recycler-for-v, namespace: default, uid: p, annotations: {kybern.io/recycled-claim: older}}, spec: {containers: []}, status: {phase: Succeeded}}
     want:
@@ -270,14 +270,14 @@ cases:
       - {event: "Normal VolumeRecycled: Volume recycled"}
   - name: a pod that has deleted the files of an earlier claim does not count
     key: volume v
-    world:
+    objects:
       - {kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Recycle, nfs: {server: s, path: /x}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}
       - {kind: Pod, metadata: {name: recycler-for-v, namespace: default, uid: p, annotations: {kybern.io/recycled-claim: oldest}}, spec: {containers: []}, status: {phase: Succeeded}}
     want: [{delete: pods default recycler-for-v, uid: p}]
   - name: a pod that has failed is replaced later
     key: volume v
     at: 100
-    world:
+    objects:
       - {kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Recycle, nfs: {server: s, path: /x}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}
       - {kind: Pod, metadata: {name: recycler-for-v, namespace: default, uid: p, creationTimestamp: "2030-01-01T00:00:00Z", annotations: {kybern.io/recycled-claim: older}}, spec: {containers: []}, status: {phase: Failed}}
     want:
@@ -287,7 +287,7 @@ cases:
       - {requeue: 500}
   - name: only NFS and hostPath volumes can be recycled
     key: volume v
-    world: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Recycle, local: {path: /x}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Recycle, local: {path: /x}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
     want:
       - patch: persistentvolumes v /status
         with: {status: {phase: Failed, message: No recycler plugin found for the volume!}}

@@ -1,5 +1,5 @@
 controller: expand-controller
-world:
+objects:
   - kind: PersistentVolume
     metadata: {name: v, uid: v, annotations: {pv.kubernetes.io/provisioned-by: example.com/disks}}
     spec: {capacity: {storage: 1Gi}, csi: {driver: example.com/disks, volumeHandle: h}}
@@ -21,7 +21,7 @@ cases:
     want: []
   - name: the claim of a removed plugin's volume names the driver that expands it
     key: shop/old
-    world:
+    objects:
       - {kind: PersistentVolume, metadata: {name: w, uid: w}, spec: {capacity: {storage: 1Gi}, cinder: {volumeID: h}}}
       - kind: PersistentVolumeClaim
         metadata: {name: old, namespace: shop, uid: o, annotations: {pv.kubernetes.io/bind-completed: "yes"}}

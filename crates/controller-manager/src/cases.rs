@@ -13,7 +13,7 @@ use kybern_client::store::{Item, Store};
 use kybern_client::transport::{AggregatedResources, Resource};
 use kybern_reconcile::def::{ControllerDef, Key};
 use kybern_reconcile::plan::describe;
-use kybern_reconcile::steady::SteadyClock;
+use kybern_reconcile::steady_clock::SteadyClock;
 use kybern_reconcile::view::{PlanContext, Source, View};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ struct CaseFile {
     discovered: BTreeSet<String>,
     /// Objects that exist in every case.
     #[serde(default)]
-    world: Vec<Value>,
+    objects: Vec<Value>,
     cases: Vec<Case>,
 }
 
@@ -54,7 +54,7 @@ struct Case {
     #[serde(default)]
     failure: Option<String>,
     #[serde(default)]
-    world: Vec<Value>,
+    objects: Vec<Value>,
     /// JSON merge patches for the file's objects, by `kind name`.
     #[serde(default)]
     with: BTreeMap<String, Value>,
@@ -203,7 +203,7 @@ fn merge(target: &mut Value, patch: &Value) {
 }
 
 fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
-    let mut objects: Vec<Value> = file.world.iter().chain(&case.world).cloned().collect();
+    let mut objects: Vec<Value> = file.objects.iter().chain(&case.objects).cloned().collect();
     let named = |o: &Value, name: &str| {
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
         format!("{} {}", text(&o["kind"]), text(&o["metadata"]["name"])) == name

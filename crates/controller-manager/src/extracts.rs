@@ -18,7 +18,7 @@ use kybern_api::object::Object;
 use kybern_client::store::ExtractFn;
 use kybern_client::transport::Resource;
 use kybern_client::typed;
-use kybern_reconcile::steady::SteadyClock;
+use kybern_reconcile::steady_clock::SteadyClock;
 use serde::Deserialize;
 use serde_json::Value;
 use smol_str::{SmolStr, format_smolstr};

@@ -37,7 +37,7 @@ use kybern_reconcile::def::{ControllerDef, Role, role};
 use kybern_reconcile::lease;
 use kybern_reconcile::metrics::ControllerMetrics;
 use kybern_reconcile::runtime::{PermissionChanges, Runtime, TransportFactory};
-use kybern_reconcile::steady::SteadyClock;
+use kybern_reconcile::steady_clock::SteadyClock;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

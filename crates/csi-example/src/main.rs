@@ -9,7 +9,7 @@ mod copy;
 mod driver;
 mod faults;
 mod identity;
-mod loops;
+mod loop_devices;
 mod mounts;
 mod node;
 mod registration;

@@ -2,7 +2,7 @@
 
 use crate::driver::{Driver, RpcResult, io_error, is_block, require};
 use crate::store::{Volume, id_of};
-use crate::{loops, mounts};
+use crate::{loop_devices, mounts};
 use kybern_wire::csi as pb;
 use nix::sys::statvfs::statvfs;
 use pb::node_server::Node;
@@ -46,7 +46,7 @@ impl Node for NodeService {
             require("staging_target_path", &request.staging_target_path)?;
             mounts::unmount(staging).map_err(io_error("unmount", staging))?;
             if let Ok(content) = driver.store.content(&request.volume_id) {
-                loops::detach(&content)?;
+                loop_devices::detach(&content)?;
             }
             Ok(pb::NodeUnstageVolumeResponse {})
         };
@@ -94,7 +94,7 @@ impl Node for NodeService {
         let expand = move |driver: &Driver| {
             let volume = driver.store.volume(&id)?;
             if volume.block {
-                loops::refresh(&driver.store.content(&id)?)?;
+                loop_devices::refresh(&driver.store.content(&id)?)?;
             }
             Ok(pb::NodeExpandVolumeResponse { capacity_bytes: volume.capacity })
         };
@@ -125,7 +125,7 @@ fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::No
     require("staging_target_path", &request.staging_target_path)?;
     let content = content(driver, &request.volume_id, request.volume_capability.as_ref())?;
     if is_block(request.volume_capability.as_ref())? {
-        loops::attach(&content)?;
+        loop_devices::attach(&content)?;
     } else {
         let staging = Path::new(&request.staging_target_path);
         mounts::bind(&content, staging, false).map_err(io_error("mount", staging))?;
@@ -151,7 +151,7 @@ fn publish(driver: &Driver, request: &pb::NodePublishVolumeRequest) -> Result<pb
         let (id, _) = driver.store.create_volume(&request.volume_id, Volume::default())?;
         driver.store.content(&id)?
     } else if is_block(capability)? {
-        loops::attach(&content(driver, &request.volume_id, capability)?)?
+        loop_devices::attach(&content(driver, &request.volume_id, capability)?)?
     } else {
         require("staging_target_path", &request.staging_target_path)?;
         content(driver, &request.volume_id, capability)?;

@@ -12,6 +12,7 @@
 pub mod apply_schema;
 pub mod columns;
 pub mod conversion;
+pub mod decl_type;
 pub mod definition;
 mod device_selectors;
 pub mod embedded;
@@ -29,7 +30,6 @@ mod ratcheting;
 pub mod resource;
 pub mod rules;
 pub mod schema;
-pub mod shape;
 pub mod stored_version;
 pub mod validation;
 pub mod version;

@@ -1,7 +1,7 @@
 //! CEL types of whole objects, derived from the schemas of their kinds.
 
+use crate::decl_type::decl_type_of;
 use crate::schema::Schema;
-use crate::shape::decl_type_of;
 use kybern_api::kind::{KindDef, ServedVersion};
 use kybern_api::schema::{Definition, SchemaNode, Type as ApiType, node};
 use kybern_cel::Type;

@@ -1,8 +1,8 @@
 //! CEL rules of a schema (`x-kubernetes-validations`): compiled once, evaluated on each write.
 
+use crate::decl_type::decl_type_of;
 use crate::path::Path;
 use crate::schema::{AdditionalProperties, Rule, Schema, Type};
-use crate::shape::decl_type_of;
 use crate::validation::{KeyedItems, MAX_ERROR_TEXT};
 use kybern_api::error::Cause;
 use kybern_api::json::Json;

@@ -4,8 +4,8 @@
 use kybern_api::json::Json;
 use kybern_cel::value::Value;
 use kybern_cel::{Environment, Limits, Program};
+use kybern_extensions::decl_type::decl_type_of;
 use kybern_extensions::schema::Schema;
-use kybern_extensions::shape::decl_type_of;
 
 const TABLE: &str = include_str!("data/costs.tsv");
 

@@ -5,10 +5,10 @@ use kybern_api::json::Json;
 use kybern_cel::Limits;
 use kybern_cel::decl_type::DeclType;
 use kybern_cel::value::Value as CelValue;
+use kybern_extensions::decl_type::decl_type_of;
 use kybern_extensions::definition::validate;
 use kybern_extensions::rules::{CompiledRule, Rules};
 use kybern_extensions::schema::Schema;
-use kybern_extensions::shape::decl_type_of;
 use serde_json::{Value, json};
 
 const TABLE: &str = include_str!("data/rules.tsv");

@@ -63,7 +63,7 @@ impl<I: Clone> Run<I> {
     /// If there are no seeds.
     pub fn pick(&mut self) -> I {
         let pool = if self.discovered.is_empty() || self.random.one_in(3) { &self.seeds } else { &self.discovered };
-        self.random.of(pool).clone()
+        self.random.choose(pool).clone()
     }
 
     /// Adds an input to the corpus if its result has a new shape. The corpus is limited because some results echo their

@@ -31,7 +31,7 @@ impl Random {
     ///
     /// # Panics
     /// If `choices` is empty.
-    pub fn of<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
+    pub fn choose<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         &choices[self.below(choices.len())]
     }
 }
@@ -103,17 +103,25 @@ fn value(random: &mut Random) -> Value {
         0 => Value::Null,
         1 => random.one_in(2).into(),
         2 => (random.number() as i64).into(),
-        3 => {
-            (*random.of(&[0, -1, 1, i64::from(i32::MAX), i64::from(i32::MAX) + 1, i64::MAX, i64::MIN, 65_536, 1 << 53]))
-                .into()
-        }
-        4 => (*random.of(&[0.5, -0.0, 1e300, 1e-300])).into(),
+        3 => (*random.choose(&[
+            0,
+            -1,
+            1,
+            i64::from(i32::MAX),
+            i64::from(i32::MAX) + 1,
+            i64::MAX,
+            i64::MIN,
+            65_536,
+            1 << 53,
+        ]))
+        .into(),
+        4 => (*random.choose(&[0.5, -0.0, 1e300, 1e-300])).into(),
         5 => json!([]),
         6 => json!({}),
         7 => "x".repeat(1 << random.below(14)).into(),
         8 => nested_value(random.below(120)),
-        9 => Value::Array(vec![Value::from(*random.of(TEXTS)); random.below(40)]),
-        _ => Value::from(*random.of(TEXTS)),
+        9 => Value::Array(vec![Value::from(*random.choose(TEXTS)); random.below(40)]),
+        _ => Value::from(*random.choose(TEXTS)),
     }
 }
 
@@ -172,7 +180,7 @@ fn mutate_node(node: &mut Value, other: &Value, random: &mut Random) {
         (_, node @ Value::Number(_)) => {
             let n = node.as_i64().unwrap_or_default();
             let related_numbers = [n.wrapping_add(1), n.wrapping_neg(), n.wrapping_mul(1000), i64::MAX - n.max(0), 0];
-            *node = (*random.of(&related_numbers)).into();
+            *node = (*random.choose(&related_numbers)).into();
         }
         (_, node) => *node = value(random),
     }
@@ -188,8 +196,8 @@ fn mutate_object(map: &mut Map<String, Value>, replacement: Value, random: &mut 
             map.insert(text(&key, random), inner);
         }
         (2, Some(key)) => drop(map.insert(key, replacement)),
-        (3, _) => drop(map.insert((*random.of(TEXTS)).to_owned(), replacement)),
-        _ => drop(map.insert((*random.of(FIELDS)).to_owned(), value(random))),
+        (3, _) => drop(map.insert((*random.choose(TEXTS)).to_owned(), replacement)),
+        _ => drop(map.insert((*random.choose(FIELDS)).to_owned(), value(random))),
     }
 }
 
@@ -225,8 +233,8 @@ const FIELDS: &[&str] = &[
 pub fn text(text: &str, random: &mut Random) -> String {
     let cut = text.char_indices().nth(random.below(text.chars().count() + 1)).map_or(text.len(), |(at, _)| at);
     match random.below(6) {
-        0 => (*random.of(TEXTS)).to_owned(),
-        1 => format!("{}{}{}", &text[..cut], random.of(TEXTS), &text[cut..]),
+        0 => (*random.choose(TEXTS)).to_owned(),
+        1 => format!("{}{}{}", &text[..cut], random.choose(TEXTS), &text[cut..]),
         2 => text[..cut].to_owned(),
         3 => text.repeat(1 + random.below(40)),
         4 => text.to_uppercase(),
@@ -248,7 +256,7 @@ pub fn bytes(bytes: &mut Vec<u8>, other: &[u8], random: &mut Random) {
             }
             3 => {
                 if let Some(byte) = bytes.get_mut(at) {
-                    *byte = *random.of(&[0, 1, 0x7f, 0x80, 0xff, b'{', b'"', b'\\', b'\n', b'-']);
+                    *byte = *random.choose(&[0, 1, 0x7f, 0x80, 0xff, b'{', b'"', b'\\', b'\n', b'-']);
                 }
             }
             4 => drop(bytes.splice(at..at, [0xff; 10])),

@@ -1,7 +1,7 @@
 //! Applies the cluster's Ingresses to the proxy, and opens its ports while there is an Ingress to serve.
 
 use crate::backend::{self, Backend, Backends, Endpoints, service_of};
-use crate::listen::{Config, Listeners};
+use crate::listeners::{Config, Listeners};
 use crate::metrics::Metrics;
 use crate::proxy::Proxy;
 use crate::routes::Table;

@@ -17,7 +17,7 @@ mod controller;
 mod forward;
 mod headers;
 mod http2;
-mod listen;
+mod listeners;
 mod metrics;
 mod path;
 pub mod proxy;
@@ -27,5 +27,5 @@ mod secrets;
 pub mod tls;
 
 pub use controller::{Ingress, Sources};
-pub use listen::{Config, Listeners};
+pub use listeners::{Config, Listeners};
 pub use metrics::{Metrics, Route as RouteLabels};

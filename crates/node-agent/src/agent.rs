@@ -17,7 +17,7 @@ use crate::node::rotation::CertificateRotation;
 use crate::node::stats::StatsProvider;
 use crate::node::tls::NodeTls;
 use crate::plugins::directory;
-use crate::pods::admit::RuntimeFeatures;
+use crate::pods::admission_checks::RuntimeFeatures;
 use crate::pods::lookup::RuntimeContainerLookup;
 use crate::resource_managers::policies::ResourcePolicies;
 use crate::runtime::Runtime;

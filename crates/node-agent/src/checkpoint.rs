@@ -88,7 +88,7 @@ impl CheckpointStore {
             secrets: encode_all("secrets")?,
             volumes,
         };
-        let encoded = serde_json::to_vec(&checkpoint).map_err(|source| Error::Decode { what: "Pod", source })?;
+        let encoded = serde_json::to_vec(&checkpoint).map_err(|source| Error::Decode { target: "Pod", source })?;
         let file = self.file(uid);
         private_file::replace(&file, encoded).map_err(Error::file("write", &file))?;
         self.fingerprints.lock().insert(uid.to_owned(), fingerprint);
@@ -176,7 +176,7 @@ fn claim_names(pod: &Pod) -> Vec<String> {
 }
 
 fn raw_json(object: &Object) -> Result<Box<RawValue>> {
-    serde_json::from_slice(&object.bytes).map_err(|source| Error::Decode { what: "object", source })
+    serde_json::from_slice(&object.bytes).map_err(|source| Error::Decode { target: "object", source })
 }
 
 fn parse(text: &[u8]) -> std::result::Result<RestoredPod, String> {

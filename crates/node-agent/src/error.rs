@@ -55,49 +55,49 @@ pub enum Error {
     #[error(transparent)]
     Api(#[from] Status),
     /// An object from the API cannot be decoded.
-    #[error("cannot decode {what}: {source}")]
+    #[error("cannot decode {target}: {source}")]
     Decode {
         /// The type that was being decoded.
-        what: &'static str,
+        target: &'static str,
         /// The cause.
         source: serde_json::Error,
     },
     /// An image archive cannot be used.
-    #[error("cannot import {path}: {why}")]
+    #[error("cannot import {path}: {reason}")]
     Archive {
         /// The archive.
         path: String,
         /// The cause.
-        why: String,
+        reason: String,
     },
     /// A settings file cannot be used.
-    #[error("{path}: {why}")]
+    #[error("{path}: {reason}")]
     Settings {
         /// The file.
         path: String,
         /// The cause.
-        why: String,
+        reason: String,
     },
     /// A pod cannot be set up as specified, for example because of a missing key or an unknown volume type.
     #[error("{0}")]
     Pod(String),
     /// A volume cannot be set up.
-    #[error("MountVolume.SetUp failed for volume {volume:?} : {why}")]
+    #[error("MountVolume.SetUp failed for volume {volume:?} : {reason}")]
     Volume {
         /// The volume's name in the pod.
         volume: String,
         /// The cause.
-        why: String,
+        reason: String,
     },
     /// A step of mounting or unmounting a CSI volume failed.
-    #[error("{step} failed for volume {volume:?} : {why}")]
+    #[error("{step} failed for volume {volume:?} : {reason}")]
     VolumeStep {
         /// The kubelet's name for the step, for example `MountVolume.MountDevice`.
         step: &'static str,
         /// The name of the PersistentVolume, or of the volume in the pod.
         volume: String,
         /// The driver and the cause.
-        why: String,
+        reason: String,
     },
     /// A volume is still being mounted. Its pod is notified when the mount finishes.
     #[error("a volume is still being mounted")]

@@ -195,8 +195,8 @@ impl ReferenceManager {
     }
 }
 
-fn decode<T: serde::de::DeserializeOwned>(what: &'static str, object: &Object) -> Result<T> {
-    object.deserialize().map_err(|source| Error::Decode { what, source })
+fn decode<T: serde::de::DeserializeOwned>(target: &'static str, object: &Object) -> Result<T> {
+    object.deserialize().map_err(|source| Error::Decode { target, source })
 }
 
 #[async_trait::async_trait]

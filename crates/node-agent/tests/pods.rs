@@ -23,7 +23,7 @@ use kybern_node_agent::images::pull::ImagePuller;
 use kybern_node_agent::images::pull_records::{PullRecords, VerificationPolicy};
 use kybern_node_agent::images::registries::Registries;
 use kybern_node_agent::node::capacity::Capacity;
-use kybern_node_agent::pods::admit::RuntimeFeatures;
+use kybern_node_agent::pods::admission_checks::RuntimeFeatures;
 use kybern_node_agent::pods::lookup::{ContainerLookup, RuntimeContainerLookup};
 use kybern_node_agent::pods::static_pods::StaticPodSource;
 use kybern_node_agent::pods::status::Termination;

@@ -177,10 +177,10 @@ fn raise_revisions(mut kv: KeyValue, bump: Revision) -> Result<KeyValue, Error> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Retention;
     use crate::memory::MemoryStore;
     use crate::model::{Op, Txn};
     use crate::node::RaftStore;
+    use crate::replay_window::Retention;
     use crate::store::Store;
 
     fn key(value: &str, revision_offset: Option<u32>) -> KeyValue {

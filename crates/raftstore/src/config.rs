@@ -2,7 +2,7 @@
 
 use crate::column_families::NEWEST_FORMAT;
 use crate::disk_space::{DiskProbe, DiskReserve, DiskUsage};
-use crate::history::Retention;
+use crate::replay_window::Retention;
 use crate::types::{Member, MemberId};
 use openraft::SnapshotPolicy;
 use std::path::PathBuf;

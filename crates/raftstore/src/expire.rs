@@ -154,7 +154,7 @@ async fn propose_due<S: Store>(store: &S, deadlines: &Deadlines, term: u64) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Retention;
+    use crate::replay_window::Retention;
     use crate::replica::Replica;
     use crate::state_machine::apply::apply;
     use crate::state_machine::state::State;

@@ -32,7 +32,6 @@ mod fuzz;
 mod handshakes;
 #[cfg(test)]
 mod histories;
-mod history;
 mod known_bugs;
 mod leadership;
 mod log;
@@ -46,6 +45,7 @@ mod pending;
 mod propose;
 mod purge;
 pub mod recovery;
+mod replay_window;
 mod replica;
 mod reports;
 #[cfg(test)]
@@ -62,7 +62,7 @@ mod witness_messages;
 pub use data_health::DataComparison;
 pub use disk_space::{DiskProbe, DiskReserve, DiskUsage, FullDisks, disk_usage};
 pub use handshakes::PendingHandshakes;
-pub use history::Retention;
+pub use replay_window::Retention;
 pub use reports::{MemberReports, WitnessLog};
 pub use types::{Member, MemberId, MemberInfo};
 pub use witness_messages::{MessageError, MessageHandler};

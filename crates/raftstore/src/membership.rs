@@ -420,8 +420,8 @@ mod tests {
     use super::*;
     use crate::config::{Config, ElectionTiming, LogLimits};
     use crate::disk_space::{DiskReserve, disk_usage};
-    use crate::history::Retention;
     use crate::node::RaftStore;
+    use crate::replay_window::Retention;
     use crate::simulation::no_tls;
     use crate::types::log_id;
     use openraft::EntryPayload;

@@ -3,8 +3,8 @@
 
 use crate::backup::StoreSnapshot;
 use crate::expire;
-use crate::history::Retention;
 use crate::model::{KeyValue, MAX_TXN_BYTES, Revision, Txn, TxnOutcome};
+use crate::replay_window::Retention;
 use crate::replica::Replica;
 use crate::state_machine::apply::apply;
 use crate::state_machine::state::State;

@@ -4,8 +4,8 @@
 //! code.
 
 use crate::expire::Deadlines;
-use crate::history::Retention;
 use crate::model::Revision;
+use crate::replay_window::Retention;
 use crate::state_machine::apply::Commit;
 use crate::state_machine::state::State;
 use crate::store::{Error, View, Watch};

@@ -7,9 +7,9 @@
 //! poll for the next item, when a caller completes a read barrier ([`WatchHub::notify_progress`]), and at the latest
 //! [`PROGRESS_INTERVAL`] after the revision changed.
 
-use crate::history::{History, Retention};
 use crate::known_bugs::{KnownBug, is_on};
 use crate::model::{Event, Revision, WatchItem};
+use crate::replay_window::{History, Retention};
 use crate::state_machine::apply::Commit;
 use crate::state_machine::state::State;
 use crate::store::{Error, Watch};

@@ -23,7 +23,7 @@ pub mod plan;
 pub mod queue;
 mod rate_limit;
 pub mod runtime;
-pub mod steady;
+pub mod steady_clock;
 pub mod view;
 
 /// The reason why a plan could not be made.

@@ -7,7 +7,7 @@ use crate::metrics::ControllerMetrics;
 use crate::plan::describe;
 use crate::queue::{WorkQueue, WorkResult};
 use crate::rate_limit::ReplacementLimiter;
-use crate::steady::SteadyClock;
+use crate::steady_clock::SteadyClock;
 use crate::view::{PlanContext, Source, View};
 use futures::FutureExt;
 use kybern_api::environment::{Clock, IdGenerator};

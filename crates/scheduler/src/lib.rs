@@ -30,7 +30,7 @@ mod framework;
 mod metrics;
 mod node;
 mod node_selector;
-mod nominated;
+mod nominations;
 mod plugins;
 mod pod;
 mod pod_counts;

@@ -1,7 +1,7 @@
 //! KubeSchedulerConfiguration (`kubescheduler.config.k8s.io/v1`): profiles, plugins and their arguments.
 
 mod args;
-mod shape;
+mod schema;
 
 use crate::plugins::{PLUGINS, Plugin};
 use crate::profile::ProfileSettings;
@@ -68,7 +68,7 @@ impl Settings {
         for (field, expected) in [("apiVersion", API_VERSION), ("kind", KIND)] {
             root.field(field).one_of(&[expected], &mut out);
         }
-        shape::check(&root, &shape::CONFIGURATION, &mut out);
+        schema::check(&root, &schema::CONFIGURATION, &mut out);
         root.field("percentageOfNodesToScore").in_range(0..=100, &mut out);
         let backoff = backoff(&root, &mut out);
         let extenders = root.field("extenders");

@@ -4,7 +4,7 @@
 use crate::cluster_objects::ClusterObjects;
 use crate::existing_terms::{ExistingTerm, ExistingTerms, terms_of};
 use crate::node::NodeInfo;
-use crate::nominated::Nominations;
+use crate::nominations::Nominations;
 use crate::pod::PodInfo;
 use crate::pod::terms::PodSelector;
 use crate::pod_counts::{DomainCounts, PodCountCache};

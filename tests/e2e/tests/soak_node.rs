@@ -127,7 +127,7 @@ fn next_random(state: &mut u64) -> usize {
 
 #[test]
 #[ignore = "takes minutes: run on demand"]
-fn every_pod_ends_rightly_while_things_are_killed() {
+fn pods_terminate_correctly_while_processes_are_killed() {
     let Some(node) = Node::first() else { return eprintln!("skipped: needs a dev cluster") };
     let program = std::env::var("KYBERN").expect("KYBERN");
     let before = node.count_resources();

@@ -60,7 +60,7 @@ pub(super) fn run(options: SoakOptions) -> Result<()> {
     let mut faults: BTreeMap<String, usize> = BTreeMap::new();
     while Instant::now() < end {
         start_next_round(&cluster, &mut declared)?;
-        let (host, fault) = (*random.of(&HOSTS), *random.of(&FAULTS));
+        let (host, fault) = (*random.choose(&HOSTS), *random.choose(&FAULTS));
         let time = Duration::from_millis(500 + random.below(12_000) as u64);
         println!("    {fault:?} {host} for {:.1} s", time.as_secs_f64());
         start_fault(&cluster, host, fault)?;

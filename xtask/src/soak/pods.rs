@@ -9,7 +9,7 @@ use std::process::Command;
 pub(super) fn run() -> Result<()> {
     let before = Inventory::take()?;
     let cluster = Cluster::create("soak", 1, 1)?;
-    for (test, cycles) in [("pods_that_come_and_go", "1000"), ("every_pod_ends_rightly", "200")] {
+    for (test, cycles) in [("pods_that_come_and_go", "1000"), ("pods_terminate_correctly", "200")] {
         let mut command = Command::new("cargo");
         command.args(["test", "--release", "--package", "kybern-e2e", "--test", "soak_node", "--"]);
         command.args(["--ignored", "--nocapture", test]).env("CYCLES", cycles);

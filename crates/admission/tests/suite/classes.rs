@@ -1,6 +1,6 @@
 //! Tests of storage, ingress and runtime classes, and of image pull policies.
 
-use crate::world::{Call, FakeLister};
+use crate::support::{Call, FakeLister};
 use kybern_admission::{ChainOptions, Operation};
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Tests of DeviceAdminAccess.
 
-use crate::world::{Call, FakeLister};
+use crate::support::{Call, FakeLister};
 use kybern_admission::Operation;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Tests of LimitRanger.
 
-use crate::world::{Call, FakeLister};
+use crate::support::{Call, FakeLister};
 use serde_json::{Value, json};
 
 fn lister(limits: Value) -> FakeLister {

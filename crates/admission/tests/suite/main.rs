@@ -8,4 +8,4 @@ mod nodes;
 mod plugins;
 mod pod_resize;
 mod pod_security;
-mod world;
+mod support;

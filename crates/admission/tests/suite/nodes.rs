@@ -1,7 +1,7 @@
 //! Tests of NodeRestriction.
 
 use crate::plugins::request;
-use crate::world::{Call, FakeLister};
+use crate::support::{Call, FakeLister};
 use kybern_admission::Operation::{self, Create, Delete, Update};
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Tests of the plugins that have no test file of their own. Each test runs the whole chain.
 
-use crate::world::{Call, FakeLister};
+use crate::support::{Call, FakeLister};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_admission::{Chain, ChainOptions, Operation};
 use kybern_api::error::Reason;

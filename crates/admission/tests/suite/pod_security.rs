@@ -1,6 +1,6 @@
 //! Tests of PodSecurity with `cases/pod-security.yaml`, and of its labels and settings.
 
-use crate::world::{Call, FakeLister};
+use crate::support::{Call, FakeLister};
 use kybern_admission::{ChainOptions, Operation};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@
 //! send such a string, because the schema requires a list.
 
 use super::decode::decode_stored;
-use super::text::split_managed_fields;
+use super::json_reader::split_managed_fields;
 use crate::error::Status;
 use crate::kind::KindDef;
 use serde_json::{Map, Value};

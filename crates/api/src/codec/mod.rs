@@ -6,15 +6,16 @@
 //! and watched. Defaults are set here and nowhere else. [`decode_config`] decodes the body of a server-side apply.
 //! Writes decode the stored object with [`decode_for_update`], which leaves the managed fields unparsed.
 
+mod apply_configuration;
 mod block;
 mod canonical;
 mod check;
-mod configuration;
 mod decode;
 mod duplicate_keys;
 mod encode;
 mod etcd;
 mod findings;
+mod json_reader;
 mod list_keys;
 mod managed_fields;
 mod object_meta;
@@ -22,13 +23,12 @@ mod paths;
 mod protobuf;
 #[cfg(test)]
 mod tests;
-mod text;
 mod typed;
 mod untyped;
 mod write;
 mod zeros;
 
-pub use configuration::{check_config, decode_config};
+pub use apply_configuration::{check_config, decode_config};
 pub use decode::{
     BodyType, Decoded, ExpectedType, MAX_DEPTH, decode_body, decode_definition, decode_stored, decode_tree, depth,
     keep_stored_template, reset_status,
@@ -36,10 +36,10 @@ pub use decode::{
 pub use encode::{Encoded, encode, list_header, render, served_tree, stamp, to_yaml};
 pub use etcd::{decode_etcd_value, etcd_value};
 pub use findings::{FieldValidation, MAX_PROBLEMS, Problem};
+pub(crate) use json_reader::without_managed_fields;
+pub use json_reader::{Member, first_value, items, members};
 pub use managed_fields::{decode_for_update, expand_managed_fields, pack_managed_fields};
 pub use object_meta::{ObjectMetaReader, object_meta};
 pub use protobuf::{ChunkedMessage, MEDIA_TYPE as PROTOBUF, has_protobuf, to_protobuf, watch_frame};
-pub(crate) use text::without_managed_fields;
-pub use text::{Member, first_value, items, members};
 pub use untyped::{Parsed, parse};
 pub use zeros::normalize as normalize_zeros;

@@ -1,7 +1,7 @@
 //! The parsed metadata of an object.
 
+use super::json_reader::{JsonReader, ParseError};
 use super::paths::Paths;
-use super::text::{JsonReader, ParseError};
 use crate::error::Status;
 use crate::kind::KindDef;
 use crate::meta::time;

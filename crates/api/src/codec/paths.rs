@@ -1,7 +1,7 @@
 //! Reads a few paths of a JSON text and skips the rest, since the parsed metadata needs only a small part of an
 //! object.
 
-use super::text::{JsonReader, ParseError};
+use super::json_reader::{JsonReader, ParseError};
 use serde_json::{Map, Value};
 
 /// A reusable selection of paths into an object.

@@ -1,7 +1,7 @@
 //! Validation of a container's environment variables.
 
 use super::Field;
-use super::references::{ENV_FIELDS, validate_field_ref, validate_resource_field_ref};
+use super::downward_api::{ENV_FIELDS, validate_field_ref, validate_resource_field_ref};
 use super::volumes::validate_no_backsteps;
 use crate::kind::Causes;
 use crate::meta::names;

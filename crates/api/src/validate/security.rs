@@ -1,7 +1,7 @@
 //! Validation of the security contexts of containers and pods.
 
 use super::go_struct::{GoStruct, GoType};
-use super::{Field, profiles, windows};
+use super::{Field, security_profiles, windows};
 use crate::kind::Causes;
 
 /// Maximum user and group ID.
@@ -17,7 +17,7 @@ pub(super) fn container(context: &Field<'_, '_>, host_users: bool, out: &mut Cau
     if host_users && proc_mount.text() == "Unmasked" {
         proc_mount.invalid("`hostUsers` must be false to use `Unmasked`", out);
     }
-    profiles::seccomp(context, out);
+    security_profiles::seccomp(context, out);
     if *context.field("allowPrivilegeEscalation").value == false {
         if context.field("privileged").flag() {
             let text = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
@@ -31,7 +31,7 @@ pub(super) fn container(context: &Field<'_, '_>, host_users: bool, out: &mut Cau
         }
     }
     windows::options(&context.field("windowsOptions"), out);
-    profiles::app_armor(context, out);
+    security_profiles::app_armor(context, out);
 }
 
 /// Validates the security context of a pod.
@@ -48,11 +48,11 @@ pub(super) fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
         let shared = context.field("shareProcessNamespace");
         shared.invalid_value(&true.into(), "ShareProcessNamespace and HostPID cannot both be enabled", out);
     }
-    profiles::sysctls(spec, out);
+    security_profiles::sysctls(spec, out);
     context.field("fsGroupChangePolicy").optional_one_of(&["Always", "OnRootMismatch"], out);
-    profiles::seccomp(&context, out);
+    security_profiles::seccomp(&context, out);
     windows::options(&context.field("windowsOptions"), out);
-    profiles::app_armor(&context, out);
+    security_profiles::app_armor(&context, out);
     context.field("supplementalGroupsPolicy").optional_one_of(&["Merge", "Strict"], out);
     context.field("seLinuxChangePolicy").optional_one_of(&["MountOption", "Recursive"], out);
 }

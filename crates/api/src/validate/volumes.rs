@@ -1,8 +1,8 @@
 //! Validation of a pod's volumes.
 
+use super::downward_api::{FILE_FIELDS, validate_field_ref, validate_resource_field_ref};
 use super::field::Field;
 use super::quantities::quantity;
-use super::references::{FILE_FIELDS, validate_field_ref, validate_resource_field_ref};
 use crate::kind::Causes;
 use crate::kinds::core::storage_validation::{claim_spec, validate_inline_csi_source};
 use crate::meta::{self, names};

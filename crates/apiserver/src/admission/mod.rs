@@ -12,7 +12,7 @@ pub(crate) mod pipeline;
 mod policies;
 mod reinvocation;
 mod review;
-mod steps;
+mod stages;
 mod webhook_cache;
 mod webhooks;
 

@@ -1,7 +1,7 @@
 //! Builds schema definitions as OpenAPI objects.
 
+use super::common::{OBJECT_META, SpecVersion};
 use super::descriptions::Descriptions;
-use super::shared::{OBJECT_META, SpecVersion};
 use super::values::FieldValues;
 use kybern_api::kind::{KindDef, ServedVersion};
 use kybern_api::kinds::metrics;

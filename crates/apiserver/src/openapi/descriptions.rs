@@ -1,6 +1,6 @@
 //! The descriptions of the Kubernetes API, which were collected at build time.
 
-use super::shared::OBJECT_META;
+use super::common::OBJECT_META;
 use flate2::read::GzDecoder;
 use kybern_api::kind::{ColumnHelp, KindDef};
 use kybern_api::{kinds, schema};

@@ -1,10 +1,10 @@
 //! Paths and operations of the served resources. The operation IDs match Kubernetes', because client generators derive
 //! function names from them.
 
+use super::common::{SpecVersion, capitalize, group_version_path};
 use super::definitions::list_of;
 use super::parameters::{DELETE, DELETE_COLLECTION, LIST, PATCH, Parameter, WRITE, subresource_parameters};
 use super::path::{Operation, path_item};
-use super::shared::{SpecVersion, capitalize, group_version_path};
 use crate::discovery::kinds_in_version;
 use kybern_api::kind::{KindDef, ServedVersion, Subresource};
 use kybern_api::schema;

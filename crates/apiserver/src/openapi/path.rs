@@ -1,7 +1,7 @@
 //! Builds one path of a document: its parameters and operations, for v2 or v3.
 
+use super::common::SpecVersion;
 use super::parameters::{PRETTY, Parameter};
-use super::shared::SpecVersion;
 use crate::patch::{CONTENT_TYPES, PatchType};
 use serde_json::{Map, Value, json};
 

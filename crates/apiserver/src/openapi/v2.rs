@@ -1,8 +1,8 @@
 //! The v2 document, joined from parts: one for all built-in kinds, and one for each custom resource.
 
+use super::common::{SpecVersion, bearer_token, built_in_versions, groups, info};
 use super::gzip::{Piece, Stream};
 use super::operations::{self, Paths};
-use super::shared::{SpecVersion, bearer_token, built_in_versions, groups, info};
 use super::{definitions, protobuf};
 use crate::aggregation::spec::RemoteSpec;
 use crate::discovery::group_versions;

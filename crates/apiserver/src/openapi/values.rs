@@ -6,7 +6,7 @@
 //! and the fields that it selects. If there is no entry, a required scalar defaults to its zero value, and `metadata`
 //! defaults to `{}`.
 
-use super::shared::capitalize;
+use super::common::capitalize;
 use kybern_api::schema::{Field, Type};
 use serde_json::{Value, json};
 

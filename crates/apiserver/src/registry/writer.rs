@@ -13,7 +13,7 @@ use crate::registry::commit::{CommitOutcome, Expect, Mutation, Proposal, commit}
 use crate::registry::consistent_read::may_be_outdated;
 use crate::registry::kinds::Resource;
 use crate::registry::writable_fields::reset_fields;
-use crate::registry::{allocator, managed_fields, metadata, names, quota};
+use crate::registry::{allocator, metadata, names, ownership, quota};
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::info::Verb;
 use crate::request::write_options::WriteOptions;
@@ -271,7 +271,7 @@ impl ObjectWriter<'_> {
             let generation = metadata::number(&old.tree, "generation").unwrap_or_default() + 1;
             metadata::fields_mut(&mut obj).insert("generation".into(), generation.into());
         }
-        if managed_fields::is_unchanged(&obj, &old.tree) && !self.is_stale(name) {
+        if ownership::is_unchanged(&obj, &old.tree) && !self.is_stale(name) {
             return self.confirm_unchanged(&old.object, pinned).await;
         }
         if self.completes_deletion(&obj) {
@@ -508,7 +508,7 @@ impl ObjectWriter<'_> {
         if self.options.applied {
             return Ok(());
         }
-        managed_fields::update_managed_fields(
+        ownership::update_managed_fields(
             self.resource,
             (&self.options.field_manager, self.subresource, self.auth.now),
             obj,

@@ -6,7 +6,7 @@ use crate::request::query::Query;
 use crate::response::body::Body;
 use crate::response::websocket::{self, not_upgradable};
 use crate::state::ServerState;
-use crate::subresource::target::TargetPod;
+use crate::subresource::target_pod::TargetPod;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};

@@ -11,7 +11,7 @@ pub mod portforward;
 pub mod proxy;
 pub mod reviews;
 pub mod scale;
-mod target;
+mod target_pod;
 pub mod token;
 
 use crate::admission::pipeline::AdmissionPipeline;

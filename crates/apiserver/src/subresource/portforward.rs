@@ -8,7 +8,7 @@ use crate::request::query::Query;
 use crate::response::body::Body;
 use crate::response::websocket::{not_upgradable, switching_protocols};
 use crate::state::ServerState;
-use crate::subresource::target::TargetPod;
+use crate::subresource::target_pod::TargetPod;
 use bytes::Bytes;
 use http::{Request, Response};
 use hyper_util::rt::TokioIo;

@@ -3,8 +3,8 @@
 use crate::managed_fields::Writer;
 use crate::patch::{self, PatchType, Patched};
 use crate::registry::kinds::Resource;
-use crate::registry::managed_fields::preserve_reset;
 use crate::registry::metadata;
+use crate::registry::ownership::preserve_reset;
 use crate::registry::schemas::served_schema;
 use crate::registry::writable_fields::remove_kept_metadata;
 use crate::registry::writer::StoredObject;

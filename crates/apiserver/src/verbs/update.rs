@@ -2,7 +2,7 @@
 
 use crate::registry::kinds::Resource;
 use crate::registry::writer::{WriteOutcome, WrittenObject};
-use crate::registry::{managed_fields, metadata};
+use crate::registry::{metadata, ownership};
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::body::RequestBody;
 use crate::request::write_options::WriteOptions;
@@ -21,7 +21,7 @@ pub async fn run(
 ) -> Result<VerbOutput, Status> {
     let options = WriteOptions::parse(&auth.query, &auth.user_agent, "UpdateOptions")?;
     let mut obj = decode(resource, &auth, &payload, &options)?;
-    if managed_fields::is_reset(&payload.bytes) {
+    if ownership::is_reset(&payload.bytes) {
         metadata::fields_mut(&mut obj).insert("managedFields".into(), json!([{}]));
     }
     metadata::match_object(&mut obj, auth.namespace(), auth.name())?;

@@ -2,7 +2,7 @@
 //! server first.
 
 use crate::helpers::MAPS;
-use crate::reviewer::{CONFIGURATIONS, Reply, Reviewer, configure};
+use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure};
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
 use kybern_api::external::ExternalCall;

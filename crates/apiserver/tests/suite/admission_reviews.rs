@@ -1,7 +1,7 @@
 //! Tests which reviews admission webhooks receive, how often, and the effect of their patches.
 
 use crate::helpers::{MAPS, no_body};
-use crate::reviewer::{Reply, Reviewer, configure};
+use crate::test_webhook::{Reply, Reviewer, configure};
 use kybern_authn::TokenConfig;
 use kybern_authn::issuer::Issuer;
 use kybern_authn::pki::new_key_pem;

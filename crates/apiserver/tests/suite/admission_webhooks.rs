@@ -2,7 +2,7 @@
 
 use crate::helpers::{MAPS, no_body};
 use crate::https_server::{HANG_UP, HttpsServer};
-use crate::reviewer::{CONFIGURATIONS, Reply, Reviewer, configure, hook};
+use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure, hook};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kybern_testkit::TestServer;

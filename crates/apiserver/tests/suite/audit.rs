@@ -1,9 +1,9 @@
 //! Tests what audit events record, and what they must never record.
 
 use crate::helpers::{MAPS, create_config_maps, no_body};
-use crate::reviewer::{CONFIGURATIONS, Reply, Reviewer, configure, configure_as};
 use crate::sockets::serve;
-use crate::streams::open;
+use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure, configure_as};
+use crate::websocket_watches::open;
 use bytes::Bytes;
 use kybern_api::environment::FixedClock;
 use kybern_apiserver::audit::{Audit, Event, Log, LogSettings, Policy, Sink};

@@ -1,6 +1,6 @@
 //! Tests that kinds declared by a CustomResourceDefinition are served like built-in kinds.
 
-use crate::reviewer::configure;
+use crate::test_webhook::configure;
 use kybern_testkit::{TestResponse, TestServer};
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use crate::custom_resources::{CRONTABS, server_with_crontabs, tab};
 use crate::helpers::{MAPS, no_body};
-use crate::reviewer::{CONFIGURATIONS, Reply, Reviewer, configure};
+use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Tests the code and reason of the responses to invalid requests.
 
 use crate::helpers::{MAPS, code_and_reason, create_config_maps};
-use crate::hostile::send;
+use crate::hostile_input::send;
 use crate::sockets::serve;
 use bytes::Bytes;
 use kybern_testkit::{TestServer, objects};

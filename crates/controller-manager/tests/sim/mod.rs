@@ -16,7 +16,7 @@ use kybern_reconcile::def::{ControllerDef, Key};
 use kybern_reconcile::events::EventRecorder;
 use kybern_reconcile::executor::{Executor, PlanFailure};
 use kybern_reconcile::plan::{Plan, PlanStep};
-use kybern_reconcile::steady::SteadyClock;
+use kybern_reconcile::steady_clock::SteadyClock;
 use kybern_reconcile::view::{PlanContext, Source, View};
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -1,13 +1,13 @@
 //! CEL expressions that inspect a request: the expressions of admission policies and the match conditions of webhooks.
 
 mod conditions;
-mod facts;
+mod inputs;
 mod types;
 
 pub use conditions::Conditions;
 pub(crate) use conditions::check_conditions;
-pub use facts::{Evaluated, ExpressionInputs};
-pub(crate) use facts::{compile_variables, environment};
+pub use inputs::{Evaluated, ExpressionInputs};
+pub(crate) use inputs::{compile_variables, environment};
 pub use kybern_cel::expression::Expression;
 pub(crate) use kybern_cel::expression::{ANYTHING, BOOL, ResultTypes, STRING, STRING_OR_NULL};
 

@@ -6,7 +6,7 @@ use crate::cli::UpgradeArgs;
 use crate::health::is_ready;
 use crate::process;
 use crate::roles::members::{self, ServerEntry, ServersRequest};
-use crate::upgrade::plan::{Host, HostPart, is_same_version, next_host, no_rollback_pending};
+use crate::upgrade::plan::{Host, HostRole, is_same_version, next_host, no_rollback_pending};
 use crate::upgrade::{
     FileHash, HostAction, HostRequest, HostStatus, INSTALL_TIMEOUT, NewVersion, PART_SIZE, PATH, TRIAL_TIMEOUT,
     WITNESS_PATH, encode, level,
@@ -115,12 +115,12 @@ impl Release {
     }
 
     /// Returns a host's entry for the upgrade plan. `problem` is the machine's known problem, or empty.
-    fn describe(&self, name: &str, part: HostPart, status: Result<HostStatus>, problem: &str) -> Host {
+    fn describe(&self, name: &str, role: HostRole, status: Result<HostStatus>, problem: &str) -> Host {
         let name = name.to_owned();
         match status {
             Ok(status) => Host {
                 name,
-                part,
+                role,
                 is_done: self.is_running(&status) && !status.is_on_trial,
                 is_on_trial: status.is_on_trial,
                 version: if has_packaged_program(&status) { status.package } else { status.version },
@@ -128,7 +128,7 @@ impl Release {
             },
             Err(error) => {
                 let problem = if problem.is_empty() { format!("does not respond: {error:#}") } else { problem.into() };
-                Host { name, part, version: String::new(), is_done: false, is_on_trial: false, problem }
+                Host { name, role, version: String::new(), is_done: false, is_on_trial: false, problem }
             }
         }
     }
@@ -175,12 +175,12 @@ impl Upgrade {
     async fn show(&self) -> Result<()> {
         let mut hosts = self.find_servers().await?;
         hosts.extend(self.find_nodes().await?);
-        hosts.sort_by(|a, b| (a.part, &a.name).cmp(&(b.part, &b.name)));
+        hosts.sort_by(|a, b| (a.role, &a.name).cmp(&(b.role, &b.name)));
         println!("{:<32} {:<16} ACTION", "HOST", "VERSION");
         for host in &hosts {
             let action = match host {
                 Host { problem, .. } if !problem.is_empty() => problem.as_str(),
-                Host { part: HostPart::Witness, is_done: true, version, .. }
+                Host { role: HostRole::Witness, is_done: true, version, .. }
                     if !is_same_version(version, &self.release.version) =>
                 {
                     "by hand"
@@ -201,7 +201,7 @@ impl Upgrade {
             let Some(next) = next_host(&hosts, &self.release.version)? else { break };
             println!("upgrading {} to {}", next.describe(), self.release.version);
             self.upgrade_host(next).await.with_context(|| next.describe())?;
-            let upgraded = nodes.iter_mut().filter(|node| next.part == HostPart::Node && node.name == next.name);
+            let upgraded = nodes.iter_mut().filter(|node| next.role == HostRole::Node && node.name == next.name);
             upgraded.for_each(|node| node.is_done = true);
         }
         if no_rollback_pending(&nodes) {
@@ -227,22 +227,22 @@ impl Upgrade {
                 hosts.push(self.find_witness(member).await);
                 continue;
             }
-            let part = if member.role == "leads" { HostPart::Leader } else { HostPart::Follower };
-            let status = self.send(&member.name, part, HostAction::Status, &[]).await;
-            hosts.push(self.release.describe(&member.name, part, status, server_problem(member)));
+            let role = if member.role == "leads" { HostRole::Leader } else { HostRole::Follower };
+            let status = self.send(&member.name, role, HostAction::Status, &[]).await;
+            hosts.push(self.release.describe(&member.name, role, status, server_problem(member)));
         }
         Ok(hosts)
     }
 
     async fn find_witness(&self, member: &ServerEntry) -> Host {
-        let status = self.send(&member.name, HostPart::Witness, HostAction::Status, &[]).await;
+        let status = self.send(&member.name, HostRole::Witness, HostAction::Status, &[]).await;
         let problem = match &status {
             Ok(_) => String::new(),
             // An older server cannot forward the request, and an older witness does not support it.
             Err(error) if is_unsupported(error) => return check_old_witness(member).await,
             Err(error) => format!("{error:#}; start it first, because the servers need its vote"),
         };
-        self.release.describe(&member.name, HostPart::Witness, status, &problem)
+        self.release.describe(&member.name, HostRole::Witness, status, &problem)
     }
 
     async fn members(&self) -> Result<Vec<ServerEntry>> {
@@ -257,22 +257,22 @@ impl Upgrade {
         let nodes = nodes.items.iter().map(|node| Ok(node.tree()?)).collect::<Result<Vec<Value>>>()?;
         let statuses = futures::stream::iter(&nodes).map(async |node| {
             let name = node["metadata"]["name"].as_str().unwrap_or_default();
-            let status = self.send(name, HostPart::Node, HostAction::Status, &[]).await;
+            let status = self.send(name, HostRole::Node, HostAction::Status, &[]).await;
             let problem = if is_ready(node) { "" } else { "is not Ready" };
-            self.release.describe(name, HostPart::Node, status, problem)
+            self.release.describe(name, HostRole::Node, status, problem)
         });
         Ok(statuses.buffered(MAX_CONCURRENT).collect().await)
     }
 
     /// Sends a request to a host, and returns its status.
-    async fn send(&self, name: &str, part: HostPart, action: HostAction, data: &[u8]) -> Result<HostStatus> {
-        let (api, path) = match part {
-            HostPart::Follower | HostPart::Leader => (self.servers.get(name), PATH),
-            HostPart::Witness => (Some(&*self.any), WITNESS_PATH),
-            HostPart::Node => (Some(&*self.any), PATH),
+    async fn send(&self, name: &str, role: HostRole, action: HostAction, data: &[u8]) -> Result<HostStatus> {
+        let (api, path) = match role {
+            HostRole::Follower | HostRole::Leader => (self.servers.get(name), PATH),
+            HostRole::Witness => (Some(&*self.any), WITNESS_PATH),
+            HostRole::Node => (Some(&*self.any), PATH),
         };
         let api = api.context("it joined after the upgrade started; run the command again")?;
-        let request = HostRequest { node: (part == HostPart::Node).then(|| name.to_owned()), action };
+        let request = HostRequest { node: (role == HostRole::Node).then(|| name.to_owned()), action };
         let response = api.post_raw(path, encode(&request, data)?).await.map_err(|mut status| {
             status.message = printable(&status.message);
             status
@@ -281,7 +281,7 @@ impl Upgrade {
     }
 
     async fn upgrade_host(&self, host: &Host) -> Result<()> {
-        let send_action = async |action| self.send(&host.name, host.part, action, &[]).await;
+        let send_action = async |action| self.send(&host.name, host.role, action, &[]).await;
         let status = send_action(HostAction::Status).await?;
         if !status.is_installing && !self.release.is_running(&status) {
             self.upload(host).await?;
@@ -297,9 +297,9 @@ impl Upgrade {
         let content = &self.release.content;
         let mut offset = 0;
         while offset < content.len() {
-            let part = &content[offset..content.len().min(offset + PART_SIZE)];
+            let role = &content[offset..content.len().min(offset + PART_SIZE)];
             let action = HostAction::Upload { sha256: hash.clone(), offset: offset as u64 };
-            let uploaded = usize::try_from(self.send(&host.name, host.part, action, part).await?.uploaded)?;
+            let uploaded = usize::try_from(self.send(&host.name, host.role, action, role).await?.uploaded)?;
             if uploaded == offset {
                 bail!("it does not store the file");
             }
@@ -310,7 +310,7 @@ impl Upgrade {
 
     /// Queries the progress of a host's upgrade.
     async fn find_progress(&self, host: &Host) -> HostProgress {
-        let status = match self.send(&host.name, host.part, HostAction::Status, &[]).await {
+        let status = match self.send(&host.name, host.role, HostAction::Status, &[]).await {
             Ok(status) => status,
             Err(error) => return HostProgress::Waiting(format!("{error:#}")),
         };
@@ -326,10 +326,10 @@ impl Upgrade {
     /// Fails if a server cannot read the cluster's latest data, or if a node is not Ready. A witness needs no check,
     /// because it only responds once it has caught up.
     async fn check_health(&self, host: &Host, status: &HostStatus) -> Result<()> {
-        if host.part == HostPart::Witness {
+        if host.role == HostRole::Witness {
             return Ok(());
         }
-        if host.part == HostPart::Node {
+        if host.role == HostRole::Node {
             let node = self.any.get(&nodes(), "", &host.name).await?.tree()?;
             return check_ready_since(&node, status.started);
         }
@@ -431,7 +431,7 @@ async fn check_old_witness(member: &ServerEntry) -> Host {
         _ => format!("does not respond at {}; start it first, because the servers need its vote", member.address),
     };
     let (name, version) = (member.name.clone(), member.version.clone());
-    Host { name, part: HostPart::Witness, version, is_done: true, is_on_trial: false, problem }
+    Host { name, role: HostRole::Witness, version, is_done: true, is_on_trial: false, problem }
 }
 
 /// Returns a server's problem and its remedy, or an empty string.
@@ -464,7 +464,7 @@ mod tests {
     fn a_host_is_done_when_its_new_program_is_confirmed() {
         let program = release("0.2.0", NewVersion::Program(FileHash::of(b"new")));
         let package = release("0.2.0-1", NewVersion::PackageVersion("0.2.0-1".into()));
-        let is_done = |release: &Release, status| release.describe("a", HostPart::Node, Ok(status), "").is_done;
+        let is_done = |release: &Release, status| release.describe("a", HostRole::Node, Ok(status), "").is_done;
         assert!(is_done(&program, status("")) && is_done(&package, status("0.2.0-1")));
         assert!(!is_done(&program, HostStatus { is_on_trial: true, ..status("") }));
         assert!(!is_done(&program, HostStatus { sha256: "old".into(), ..status("") }));
@@ -482,7 +482,7 @@ mod tests {
             HostStatus { version: "0.1.0".into(), ..status("0.2.0-1") },
             HostStatus { version: "0.1.0".into(), failure: "no quorum".into(), ..status("0.2.0-1") },
         ] {
-            let host = package.describe("a", HostPart::Follower, Ok(status), "");
+            let host = package.describe("a", HostRole::Follower, Ok(status), "");
             assert_eq!((host.is_done, host.version.as_str()), (false, "0.1.0"));
         }
     }
@@ -523,7 +523,7 @@ mod tests {
     fn known_problem_is_reported_instead_of_the_request_error() {
         let program = release("0.2.0", NewVersion::Program(FileHash::of(b"new")));
         let problem = |known_problem| {
-            program.describe("a", HostPart::Node, Err(anyhow::anyhow!("refused")), known_problem).problem
+            program.describe("a", HostRole::Node, Err(anyhow::anyhow!("refused")), known_problem).problem
         };
         assert_eq!([problem(""), problem("is not Ready")], ["does not respond: refused", "is not Ready"]);
     }

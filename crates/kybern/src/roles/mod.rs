@@ -18,7 +18,7 @@ mod signer;
 pub(crate) mod snapshots;
 mod store_member;
 mod supervise;
-mod upgrades;
+mod upgrade_handler;
 mod vip;
 mod witness;
 

@@ -9,7 +9,7 @@ use super::live_settings::{LiveSettings, SettingsUpdater, run_snapshots};
 use super::members::{self, ServersHandler};
 use super::snapshots::{self, SnapshotHandler, SnapshotSource};
 use super::store_member::{StoreMember, ensure_member};
-use super::upgrades::{UpgradeHandler, WitnessUpgradeHandler};
+use super::upgrade_handler::{UpgradeHandler, WitnessUpgradeHandler};
 use super::{bootstrap, external, process_metrics, supervise, vip, witness};
 use crate::cli::ServerArgs;
 use crate::config::{Component, ServerConfig};

@@ -7,7 +7,7 @@ use super::certificates::{CertificateManager, KeyReceiver};
 use super::live_settings::SettingsUpdater;
 use super::store_member::{API, StoreMember, ensure_member};
 use super::supervise;
-use super::upgrades::WitnessProgram;
+use super::upgrade_handler::WitnessProgram;
 use crate::config::ServerConfig;
 use crate::reclaim;
 use crate::upgrade::HostProgram;

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail};
 
 /// The role of a host in the cluster. The variants are in the order of the upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum HostPart {
+pub enum HostRole {
     /// A server that is not the leader.
     Follower,
     /// The leader. It comes last, so that the leadership moves only once.
@@ -22,7 +22,7 @@ pub struct Host {
     /// Its name.
     pub name: String,
     /// Its role in the cluster.
-    pub part: HostPart,
+    pub role: HostRole,
     /// Its version. Empty if it is not known.
     pub version: String,
     /// True if the host has the new version, or if it is a witness that can only be upgraded manually.
@@ -36,10 +36,10 @@ pub struct Host {
 impl Host {
     /// Returns a text such as `server a`.
     pub fn describe(&self) -> String {
-        let kind = match self.part {
-            HostPart::Follower | HostPart::Leader => "server",
-            HostPart::Node => "node",
-            HostPart::Witness => "witness",
+        let kind = match self.role {
+            HostRole::Follower | HostRole::Leader => "server",
+            HostRole::Node => "node",
+            HostRole::Witness => "witness",
         };
         format!("{kind} {}", self.name)
     }
@@ -50,13 +50,13 @@ impl Host {
 /// # Errors
 /// Fails if a server or the witness has a problem, or if a host cannot be upgraded to this version.
 pub fn next_host<'a>(hosts: &'a [Host], version: &str) -> Result<Option<&'a Host>> {
-    if let Some(server) = hosts.iter().find(|host| host.part != HostPart::Node && !host.problem.is_empty()) {
+    if let Some(server) = hosts.iter().find(|host| host.role != HostRole::Node && !host.problem.is_empty()) {
         bail!("{}: {}", server.describe(), server.problem);
     }
     let mut remaining: Vec<&Host> = hosts.iter().filter(|host| !host.is_done && host.problem.is_empty()).collect();
     // Hosts that an interrupted upgrade left on trial come first: they restart soon, and no other server may be down
     // then.
-    remaining.sort_by(|a, b| (!a.is_on_trial, a.part, &a.name).cmp(&(!b.is_on_trial, b.part, &b.name)));
+    remaining.sort_by(|a, b| (!a.is_on_trial, a.role, &a.name).cmp(&(!b.is_on_trial, b.role, &b.name)));
     for host in &remaining {
         check_skew(&host.version, version).with_context(|| host.describe())?;
     }
@@ -91,7 +91,7 @@ pub fn is_same_version(a: &str, b: &str) -> bool {
 
 /// Returns the numbers of a version such as `1.2.3`, or of a package version such as `1.2.3-1`.
 fn parse_version(text: &str) -> Option<[u32; 3]> {
-    let numbers: Vec<u32> = text.split(['.', '-', '+', '~']).map_while(|part| part.parse().ok()).take(3).collect();
+    let numbers: Vec<u32> = text.split(['.', '-', '+', '~']).map_while(|role| role.parse().ok()).take(3).collect();
     numbers.try_into().ok()
 }
 
@@ -99,14 +99,14 @@ fn parse_version(text: &str) -> Option<[u32; 3]> {
 mod tests {
     use super::*;
 
-    fn host(name: &str, part: HostPart, version: &str) -> Host {
+    fn host(name: &str, role: HostRole, version: &str) -> Host {
         let (name, version) = (name.to_owned(), version.to_owned());
-        Host { name, part, is_done: version == "0.2.0", version, is_on_trial: false, problem: String::new() }
+        Host { name, role, is_done: version == "0.2.0", version, is_on_trial: false, problem: String::new() }
     }
 
     #[test]
     fn servers_come_before_nodes_and_the_leader_last() {
-        use HostPart::{Follower, Leader, Node, Witness};
+        use HostRole::{Follower, Leader, Node, Witness};
         let mut hosts = vec![
             host("n1", Node, "0.1.0"),
             host("a", Leader, "0.1.0"),
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_host_on_trial_comes_first() {
-        let mut hosts = ["a", "b"].map(|name| host(name, HostPart::Follower, "0.1.0"));
+        let mut hosts = ["a", "b"].map(|name| host(name, HostRole::Follower, "0.1.0"));
         hosts[1].is_on_trial = true;
         assert_eq!(next_host(&hosts, "0.2.0").unwrap(), Some(&hosts[1]));
         assert!(!no_rollback_pending(&hosts));
@@ -134,12 +134,12 @@ mod tests {
 
     #[test]
     fn only_a_server_or_witness_problem_stops_the_upgrade() {
-        let mut hosts = vec![host("n1", HostPart::Node, "0.1.0"), host("a", HostPart::Leader, "0.2.0")];
+        let mut hosts = vec![host("n1", HostRole::Node, "0.1.0"), host("a", HostRole::Leader, "0.2.0")];
         hosts[0].problem = "is not connected".into();
         assert_eq!(next_host(&hosts, "0.2.0").unwrap(), None);
         hosts[1].problem = "its disk is full".into();
         assert_eq!(next_host(&hosts, "0.2.0").unwrap_err().to_string(), "server a: its disk is full");
-        let witness = Host { problem: "does not respond".into(), ..host("w", HostPart::Witness, "0.2.0") };
+        let witness = Host { problem: "does not respond".into(), ..host("w", HostRole::Witness, "0.2.0") };
         assert_eq!(next_host(&[witness], "0.2.0").unwrap_err().to_string(), "witness w: does not respond");
     }
 

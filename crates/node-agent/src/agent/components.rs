@@ -18,7 +18,7 @@ use crate::node::shutdown::ShutdownManager;
 use crate::node::status::NodeStatusUpdater;
 use crate::node::{events, lease};
 use crate::plugins::{PluginHandler, PluginManager};
-use crate::pods::admit::RuntimeFeatures;
+use crate::pods::admission_checks::RuntimeFeatures;
 use crate::pods::static_pods::StaticPodSource;
 use crate::pods::{self, Command, PodContext, PodWorkers, security};
 use crate::references::ReferenceManager;
@@ -433,8 +433,8 @@ pub(super) fn require_ipv4(address: &IpAddr) -> Result<Ipv4Addr> {
     match address {
         IpAddr::V4(a) => Ok(*a),
         IpAddr::V6(a) => {
-            let why = format!("a node needs an IPv4 address, and {a} is an IPv6 address; set IPv4 or IPv4,IPv6");
-            Err(Error::Settings { path: "--node-ip".into(), why })
+            let reason = format!("a node needs an IPv4 address, and {a} is an IPv6 address; set IPv4 or IPv4,IPv6");
+            Err(Error::Settings { path: "--node-ip".into(), reason })
         }
     }
 }

@@ -5,10 +5,10 @@
 //! [`dra::ClaimManager`] prepares the devices that the scheduler has allocated to claims. Both save their state, so
 //! that a restart of the agent changes nothing.
 
+mod authority_rewrite;
 pub mod cdi;
 pub mod dra;
 pub mod edits;
-mod incoming;
 pub mod inventory;
 pub mod manager;
 pub mod notifier;

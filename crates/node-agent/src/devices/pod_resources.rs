@@ -1,7 +1,7 @@
 //! The pod-resources API: shows monitoring agents which devices, CPUs and memory the containers have.
 
+use super::authority_rewrite::{listen, wait_until_free};
 use super::dra::{Claims, ContainerClaim, container_claims};
-use super::incoming::{listen, wait_until_free};
 use super::inventory::{Device, DeviceInventory};
 use crate::pods::spec::{self, ContainerType};
 use crate::pods::static_pods::mirrored_uid;

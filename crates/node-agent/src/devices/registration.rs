@@ -1,6 +1,6 @@
 //! The registration of device plugins, either through `kubelet.sock` or through the node's plugin registry.
 
-use super::incoming::{listen, wait_until_free};
+use super::authority_rewrite::{listen, wait_until_free};
 use super::manager::DeviceManager;
 use crate::error::{Error, Result};
 use crate::plugins::{Plugin, PluginHandler};

@@ -1,7 +1,7 @@
 //! Tests the device manager against fake plugins that listen on real sockets.
 
+use super::authority_rewrite::tests::{frame, header};
 use super::dra::ClaimManager;
-use super::incoming::tests::{frame, header};
 use super::inventory::DeviceCounts;
 use super::manager::{DeviceManager, DeviceRequest};
 use super::notifier::PodNotifier;

@@ -215,7 +215,7 @@ fn children(json: &Value) -> Vec<(String, Descriptor)> {
 }
 
 fn archive_error(path: impl std::fmt::Display, cause: impl std::fmt::Display) -> Error {
-    Error::Archive { path: path.to_string(), why: cause.to_string() }
+    Error::Archive { path: path.to_string(), reason: cause.to_string() }
 }
 
 /// Returns the digest of bytes in the format of descriptors.

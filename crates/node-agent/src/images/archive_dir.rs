@@ -130,12 +130,13 @@ impl ArchiveDirectory {
         let (path, scratch) = (path.to_owned(), scratch.to_owned());
         // Reading a large file blocks.
         let opened = tokio::task::spawn_blocking(move || archive::open(&path, &scratch)).await;
-        let archive = opened.map_err(|e| Error::Archive { path: name, why: e.to_string() })??;
+        let archive = opened.map_err(|e| Error::Archive { path: name, reason: e.to_string() })??;
         self.importer.import(&archive, &*self.runtime, "kybern-directory").await
     }
 
     fn save(&self, record: &BTreeMap<String, ImportedArchive>) -> Result<()> {
-        let bytes = serde_json::to_vec(record).map_err(|source| Error::Decode { what: "record of images", source })?;
+        let bytes =
+            serde_json::to_vec(record).map_err(|source| Error::Decode { target: "record of images", source })?;
         std::fs::write(&self.record_file, bytes).map_err(Error::file("write", &self.record_file))
     }
 }

@@ -113,7 +113,7 @@ impl Importer {
         match write_result {
             Err(s) if s.code() == Code::AlreadyExists => Ok(()),
             Err(s) => Err(Error::runtime("WriteContent")(s)),
-            Ok(()) => send_result.map_err(|e| Error::Archive { path: digest.clone(), why: e.to_string() }),
+            Ok(()) => send_result.map_err(|e| Error::Archive { path: digest.clone(), reason: e.to_string() }),
         }
     }
 
@@ -185,5 +185,5 @@ async fn wait_for_image(runtime: &dyn Runtime, name: &str) -> Result<()> {
         tokio::time::sleep(pause).await;
         pause *= 2;
     }
-    Err(Error::Archive { path: name.into(), why: "the runtime does not list the imported image".into() })
+    Err(Error::Archive { path: name.into(), reason: "the runtime does not list the imported image".into() })
 }

@@ -85,7 +85,7 @@ impl Registries {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
             other => other.map_err(Error::file("read", path))?,
         };
-        Self::parse(&text).map_err(|why| Error::Settings { path: path.display().to_string(), why })
+        Self::parse(&text).map_err(|reason| Error::Settings { path: path.display().to_string(), reason })
     }
 
     pub(super) fn parse(text: &str) -> std::result::Result<Self, String> {

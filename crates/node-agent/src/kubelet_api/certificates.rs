@@ -3,7 +3,7 @@
 use super::access::AccessChecker;
 use super::{KubeletApi, RETRY_INTERVAL};
 use crate::node::certificate::{Credential, request_serving_certificate};
-use crate::node::measurements::SERVING_CERTIFICATE;
+use crate::node::operation_metrics::SERVING_CERTIFICATE;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kybern_api::certificates;
 use kybern_api::environment::Lister;

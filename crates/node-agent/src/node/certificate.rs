@@ -1,6 +1,6 @@
 //! The node's client certificate: requested with a bootstrap token, stored on disk, and renewed before it expires.
 
-use super::measurements::CLIENT_CERTIFICATE;
+use super::operation_metrics::CLIENT_CERTIFICATE;
 use crate::error::{Error, Result};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;

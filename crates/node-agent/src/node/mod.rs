@@ -9,7 +9,7 @@ pub mod housekeeping;
 pub(crate) mod kubelet_metrics;
 pub mod lease;
 mod logind;
-pub(crate) mod measurements;
+pub(crate) mod operation_metrics;
 pub mod preflight;
 pub mod pressure;
 pub mod rotation;

@@ -110,7 +110,7 @@ impl CertificateRotation {
     /// Returns the generation that the node has applied.
     async fn node_generation(&self) -> Result<u64> {
         let node = self.writer.transport().get(&nodes(), "", &self.node).await?;
-        let node: Node = node.deserialize().map_err(|source| Error::Decode { what: "the node", source })?;
+        let node: Node = node.deserialize().map_err(|source| Error::Decode { target: "the node", source })?;
         let generation = node.metadata.annotations.as_ref().and_then(|a| a.get(GENERATION_ANNOTATION)?.parse().ok());
         Ok(generation.unwrap_or_default())
     }

@@ -6,7 +6,7 @@
 use super::cgroup_stats::read_cgroup;
 use super::exposition::{self, CgroupSamples};
 use super::kubelet_metrics;
-use super::measurements::write_measurements;
+use super::operation_metrics::write_measurements;
 use super::sandboxes::{SandboxUsage, read_sandboxes};
 use crate::cgroup::Cgroups;
 use crate::error::Result;

@@ -5,7 +5,7 @@ use super::pressure::Pressure;
 use crate::config::Config;
 use crate::devices::inventory::DeviceCounts;
 use crate::error::{Error, Result};
-use crate::pods::admit::RuntimeFeatures;
+use crate::pods::admission_checks::RuntimeFeatures;
 use crate::pods::hugepages;
 use crate::runtime::Runtime;
 use crate::volumes::local::DIRECTORY_ANNOTATION;
@@ -131,7 +131,8 @@ impl NodeStatusUpdater {
             }
             Err(e) => return Err(e.into()),
         };
-        let node: Node = serde_json::from_slice(&response).map_err(|source| Error::Decode { what: "Node", source })?;
+        let node: Node =
+            serde_json::from_slice(&response).map_err(|source| Error::Decode { target: "Node", source })?;
         Ok(node.metadata.uid.unwrap_or_default())
     }
 
@@ -248,7 +249,7 @@ impl NodeStatusUpdater {
     async fn write_status(&self, health: &NodeHealth) -> Result<()> {
         let nodes = nodes();
         let object = self.writer.transport().get(&nodes, "", &self.config.name).await?;
-        let node: Value = object.tree().map_err(|source| Error::Decode { what: "Node", source })?;
+        let node: Value = object.tree().map_err(|source| Error::Decode { target: "Node", source })?;
         let old = node.get("status").cloned().unwrap_or_else(|| json!({}));
         let version = self.runtime.version().await.map(|v| format!("{}://{}", v.runtime_name, v.runtime_version));
         let mut new = old.clone();

@@ -3,7 +3,7 @@
 use super::status::Termination;
 use super::worker::PodWorker;
 use super::worker_state::StateEvent;
-use super::{Command, admit, context, preempt};
+use super::{Command, admission_checks, context, preempt};
 use crate::error::Result;
 use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;
@@ -28,13 +28,14 @@ impl PodWorker {
             self.apply(StateEvent::Deleted);
             return Ok(());
         }
-        let conditions = admit::NodeConditions {
+        let conditions = admission_checks::NodeConditions {
             shutting_down: *ctx.shutting_down.borrow(),
             pressures: &ctx.pressures.borrow().clone(),
         };
         let find_rejection = || {
-            let node_state = || if self.is_static { None } else { admit::node_state_rejection(pod, &conditions) };
-            admit::feature_rejection(pod, &ctx.features).or_else(node_state)
+            let node_state =
+                || if self.is_static { None } else { admission_checks::node_state_rejection(pod, &conditions) };
+            admission_checks::feature_rejection(pod, &ctx.features).or_else(node_state)
         };
         let mut admission = if is_running { None } else { find_rejection() }.map_or(Ok(()), Err);
         if admission.is_ok() && !is_running {

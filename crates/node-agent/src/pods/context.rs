@@ -1,7 +1,7 @@
 //! The state that all pods of the node share.
 
 use super::Command;
-use super::admit::{self, AdmissionNode, RuntimeFeatures};
+use super::admission_checks::{self, AdmissionNode, RuntimeFeatures};
 use super::admitted_pods::{self, AdmittedPods, PodRequests, ResourceList};
 use super::observe::ObservedPod;
 use super::preempt::{self, OtherPod};
@@ -222,7 +222,7 @@ impl PodContext {
                 allocatable: &allocatable,
                 others: &others,
             };
-            if let Some(rejection) = admit::fit_rejection(pod, &requests, &target, is_static) {
+            if let Some(rejection) = admission_checks::fit_rejection(pod, &requests, &target, is_static) {
                 return Err(rejection);
             }
         }

@@ -4,7 +4,7 @@
 //! the runtime. The `plan` and `status` modules do no I/O.
 
 mod admission;
-pub mod admit;
+pub mod admission_checks;
 pub mod admitted_pods;
 mod allocation;
 mod command;
@@ -43,7 +43,7 @@ pub mod static_pods;
 pub mod status;
 mod status_report;
 mod stop;
-mod termination;
+mod termination_message;
 #[cfg(test)]
 mod tests;
 pub mod user_namespaces;
@@ -52,7 +52,7 @@ mod worker_state;
 
 use crate::error::Result;
 use crate::events::InvolvedObject;
-use crate::node::measurements::{RELIST_INTERVALS, RELISTS};
+use crate::node::operation_metrics::{RELIST_INTERVALS, RELISTS};
 use crate::runtime::events::ContainerEvent;
 use crate::runtime::{POD_UID, Runtime};
 use kybern_api::object::Object;

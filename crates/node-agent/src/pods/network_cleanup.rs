@@ -150,7 +150,7 @@ async fn sandbox_netns_name(runtime: &dyn Runtime, sandbox: &str) -> Result<Opti
     };
     let info = response.info.get("info").map(String::as_str).unwrap_or_default();
     let info: serde_json::Value =
-        serde_json::from_str(info).map_err(|source| Error::Decode { what: "PodSandboxStatus", source })?;
+        serde_json::from_str(info).map_err(|source| Error::Decode { target: "PodSandboxStatus", source })?;
     let namespaces = info.pointer("/runtimeSpec/linux/namespaces").and_then(|n| n.as_array()).into_iter().flatten();
     let path = namespaces.filter(|n| n["type"] == "network").find_map(|n| n["path"].as_str());
     Ok(path.and_then(|p| Path::new(p).file_name()).map(OsString::from))

@@ -27,7 +27,7 @@ pub fn encode_pod_list(pods: &[Object]) -> Result<Vec<u8>> {
 
 /// Returns the static pod of a mirror pod, with the status from the API.
 fn static_pod(mirror: &Object, uid: String) -> Result<Value> {
-    let mut pod = mirror.tree().map_err(|source| Error::Decode { what: "Pod", source })?;
+    let mut pod = mirror.tree().map_err(|source| Error::Decode { target: "Pod", source })?;
     pod["metadata"]["uid"] = uid.into();
     if let Some(metadata) = pod["metadata"].as_object_mut() {
         metadata.remove("ownerReferences");

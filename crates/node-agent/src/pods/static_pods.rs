@@ -189,7 +189,7 @@ pub fn mirrored_uid(pod: &Object) -> Option<String> {
 /// # Errors
 /// When the pod cannot be read.
 pub fn mirror_pod(pod: &Object, node: &str, node_uid: &str) -> Result<Value> {
-    let mut mirror: Value = pod.tree().map_err(|source| Error::Decode { what: "Pod", source })?;
+    let mut mirror: Value = pod.tree().map_err(|source| Error::Decode { target: "Pod", source })?;
     mirror["kind"] = "Pod".into();
     mirror["apiVersion"] = "v1".into();
     let metadata = &mut mirror["metadata"];

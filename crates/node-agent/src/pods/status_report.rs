@@ -139,7 +139,7 @@ impl PodWorker {
                 self.context.status_writer.delete(path, &options).await.map(drop)
             }
             (Some(m), _) => {
-                let tree: Value = m.tree().map_err(|source| Error::Decode { what: "Pod", source })?;
+                let tree: Value = m.tree().map_err(|source| Error::Decode { target: "Pod", source })?;
                 let old = tree.get("status").cloned().unwrap_or_else(|| json!({}));
                 let Some(diff) = merge_diff(&old, &status) else { return Ok(()) };
                 let patch = json!({ "metadata": { "uid": m.metadata.uid }, "status": diff });
@@ -215,7 +215,7 @@ impl PodWorker {
 }
 
 fn encode_status(status: &PodStatus) -> Result<Value> {
-    serde_json::to_value(status).map_err(|source| Error::Decode { what: "PodStatus", source })
+    serde_json::to_value(status).map_err(|source| Error::Decode { target: "PodStatus", source })
 }
 
 /// Returns the error of a write, unless the pod no longer exists. The Node authorizer returns 403 for a deleted pod,

@@ -1,6 +1,6 @@
 //! Tests the pod workers with a fake runtime, an in-memory API and fake cgroups.
 
-use super::admit::RuntimeFeatures;
+use super::admission_checks::RuntimeFeatures;
 use super::*;
 use crate::cgroup::Cgroups;
 use crate::config::Config;

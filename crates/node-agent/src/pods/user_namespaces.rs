@@ -106,7 +106,8 @@ fn find_free_ids(pods: &Path) -> Result<u32> {
 fn available_ids(users: &str, groups: &str) -> Result<Range<u32>> {
     let [users, groups] =
         [users, groups].map(|file| file.lines().find_map(|line| line.trim().strip_prefix(SUBID_LINE_PREFIX)));
-    let invalid = |reason: &str| Error::Settings { path: "/etc/subuid".into(), why: format!("user kubelet: {reason}") };
+    let invalid =
+        |reason: &str| Error::Settings { path: "/etc/subuid".into(), reason: format!("user kubelet: {reason}") };
     if users != groups {
         return Err(invalid("/etc/subgid must have the same ids"));
     }
@@ -132,9 +133,9 @@ fn read_first_id(dir: &Path) -> Result<Option<u32>> {
         return Ok(None);
     }
     let record: Value =
-        serde_json::from_slice(&text).map_err(|source| Error::Decode { what: "user namespace of a pod", source })?;
+        serde_json::from_slice(&text).map_err(|source| Error::Decode { target: "user namespace of a pod", source })?;
     let first = record["uidMappings"][0]["hostId"].as_u64().and_then(|id| u32::try_from(id).ok());
-    let missing = || Error::Settings { path: file.display().to_string(), why: "the file has no ids".into() };
+    let missing = || Error::Settings { path: file.display().to_string(), reason: "the file has no ids".into() };
     first.map(Some).ok_or_else(missing)
 }
 

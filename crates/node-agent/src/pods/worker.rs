@@ -7,10 +7,10 @@ use super::plan::{self, Action, ContainerFlags, PlanInput, PodActions};
 use super::resize::{PendingResize, PodResourceState};
 use super::status::{Termination, WaitingReason};
 use super::worker_state::{StateEvent, WorkerState};
-use super::{PodContext, context, spec, start, termination};
+use super::{PodContext, context, spec, start, termination_message};
 use crate::error::{Error, Result};
 use crate::events::InvolvedObject;
-use crate::node::measurements::{POD_STARTS, POD_SYNCS};
+use crate::node::operation_metrics::{POD_STARTS, POD_SYNCS};
 use crate::volumes::csi::{PodCsi, VolumeUser};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -310,13 +310,13 @@ impl PodWorker {
     }
 
     fn decode(&self, object: &Object, vanished: bool) -> Result<Pod> {
-        let mut pod: Pod = object.deserialize().map_err(|source| Error::Decode { what: "Pod", source })?;
+        let mut pod: Pod = object.deserialize().map_err(|source| Error::Decode { target: "Pod", source })?;
         // Only this worker updates the status of a static pod. For other pods, the object may be older than the last
         // report.
         let has_old_status = self.is_static || self.last_revision > Some(object.revision);
         if let Some(status) = self.last_status.clone().filter(|_| has_old_status) {
             pod.status =
-                Some(serde_json::from_value(status).map_err(|source| Error::Decode { what: "PodStatus", source })?);
+                Some(serde_json::from_value(status).map_err(|source| Error::Decode { target: "PodStatus", source })?);
         }
         if vanished && pod.metadata.deletion_timestamp.is_none() {
             // A pod that vanishes from the API was force-deleted, so it gets no grace period. For a static pod,
@@ -486,8 +486,8 @@ impl PodWorker {
         for c in observed.containers.iter_mut().filter(|c| c.state == RuntimeState::Exited) {
             // The message is read only once, because the file is removed with the pod.
             let cached = self.last_observed.containers.iter().find(|k| k.id == c.id && k.state == RuntimeState::Exited);
-            c.message =
-                cached.map_or_else(|| termination::termination_message(&self.context, pod, c), |k| k.message.clone());
+            c.message = cached
+                .map_or_else(|| termination_message::termination_message(&self.context, pod, c), |k| k.message.clone());
         }
         for c in observed.running() {
             if !self.tasks.contains_key(&c.id) {

@@ -4,7 +4,7 @@ use super::{POD_UID, Runtime};
 use crate::cgroup::CgroupDriver;
 use crate::error::{Error, Result};
 use crate::images::pull_monitor::{PullMonitor, with_lease};
-use crate::node::measurements::RUNTIME_OPERATIONS;
+use crate::node::operation_metrics::RUNTIME_OPERATIONS;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Uri;

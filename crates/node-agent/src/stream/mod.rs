@@ -2,12 +2,12 @@
 
 mod blob;
 mod command;
-mod connection;
 mod local;
 mod log_query;
 mod logs;
 mod session;
 mod system_logs;
+mod tcp_relay;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -160,8 +160,8 @@ impl StreamServices {
             Some(What::Logs(logs)) => logs::serve(self, logs, pending).await,
             Some(What::Exec(exec)) => command::exec(self, exec, pending).await,
             Some(What::Attach(attach)) => command::attach(self, attach, pending).await,
-            Some(What::PortForward(forward)) => connection::forward(self, forward, pending).await,
-            Some(What::Dial(dial)) => connection::dial(dial, pending).await,
+            Some(What::PortForward(forward)) => tcp_relay::forward(self, forward, pending).await,
+            Some(What::Dial(dial)) => tcp_relay::dial(dial, pending).await,
             Some(What::Blob(request)) => blob::send_blob(self, request, pending).await,
             Some(What::Http(http)) => serve_http(self, &http, pending).await,
             None => pending.reject(&Status::bad_request("the request does not specify what to open")),

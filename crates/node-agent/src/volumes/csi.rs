@@ -153,7 +153,7 @@ impl CsiVolumes {
         drivers.wait_for_sync().await;
         let Some(item) = drivers.get(&NamespacedName::new("", name)) else { return Ok(None) };
         let driver: CSIDriver =
-            item.object.deserialize().map_err(|source| Error::Decode { what: "CSIDriver", source })?;
+            item.object.deserialize().map_err(|source| Error::Decode { target: "CSIDriver", source })?;
         Ok(Some(driver.spec))
     }
 

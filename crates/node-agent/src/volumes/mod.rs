@@ -107,7 +107,7 @@ async fn set_up_one(context: &mut VolumeContext<'_>, paths: &Paths, volume: &Vol
 fn volume_error(volume: &Volume, error: Error) -> Error {
     match error {
         Error::Volume { .. } | Error::VolumeStep { .. } | Error::VolumePending => error,
-        other => Error::Volume { volume: volume.name.clone(), why: other.to_string() },
+        other => Error::Volume { volume: volume.name.clone(), reason: other.to_string() },
     }
 }
 
@@ -116,14 +116,14 @@ pub fn unsupported(pod: &Pod, image_volumes: bool) -> Option<Error> {
     let is_supported =
         |field: &str| matches!(field, "name" | "image") || TYPES.iter().any(|kind| kind.pod_fields().contains(&field));
     pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).find_map(|v| {
-        let why = if v.image.is_some() && !image_volumes {
+        let reason = if v.image.is_some() && !image_volumes {
             "the container runtime does not support image volumes; they need containerd 2.1 or CRI-O 1.33".to_owned()
         } else {
             let json = serde_json::to_value(v).ok()?;
             let kind = json.as_object()?.keys().find(|k| !is_supported(k.as_str()))?;
             format!("no volume plugin matched: this node has none for {kind}")
         };
-        Some(Error::Volume { volume: v.name.clone(), why })
+        Some(Error::Volume { volume: v.name.clone(), reason })
     })
 }
 

@@ -39,8 +39,8 @@ impl Token {
     /// # Errors
     /// When the response has no token.
     pub fn from_response(response: &WriteResponse, now: Timestamp) -> Result<Self> {
-        let response: TokenRequest =
-            serde_json::from_slice(&response.bytes).map_err(|source| Error::Decode { what: "TokenRequest", source })?;
+        let response: TokenRequest = serde_json::from_slice(&response.bytes)
+            .map_err(|source| Error::Decode { target: "TokenRequest", source })?;
         let status = response.status.unwrap_or_default();
         let (Some(text), Some(expires)) = (status.token, status.expiration_timestamp) else {
             return Err(Error::Pod("the API returned no token".into()));

@@ -105,7 +105,7 @@ impl Client {
             let response = self.send(&member, request).await;
             self.member = response.is_some().then(|| member.member());
             if matches!(response, Some(Response::Written(Ok(_)))) && self.random.one_in(READ_AFTER_WRITE_ONE_IN) {
-                let reader = self.random.of(&members).clone();
+                let reader = self.random.choose(&members).clone();
                 self.send_within(READ_TIMEOUT, &reader, Request::Read(KEYS.into())).await;
             }
         }
@@ -116,7 +116,7 @@ impl Client {
     fn choose<'a, E: Endpoint>(&mut self, members: &'a [E]) -> &'a E {
         let last = members.iter().find(|member| Some(member.member()) == self.member);
         let stays = !self.random.one_in(SWITCH_MEMBER_ONE_IN);
-        last.filter(|_| stays).unwrap_or_else(|| self.random.of(members))
+        last.filter(|_| stays).unwrap_or_else(|| self.random.choose(members))
     }
 
     /// Sends a request, and records its outcome.

@@ -174,7 +174,7 @@ fn a_history_with_a_gap_is_inconclusive() {
 fn overlapping_history(random: &mut Random) -> History {
     let mut builder = HistoryBuilder::default();
     for _ in 0..6 {
-        let key = *random.of(&["k/a", "k/b"]);
+        let key = *random.choose(&["k/a", "k/b"]);
         match random.below(5) {
             0 | 1 => builder.read(),
             2 => builder.write(vec![Guard::Absent(key.into())], vec![put(key, "1", None)]),

@@ -227,7 +227,7 @@ async fn send_old_messages(cluster: &mut Cluster) {
         if terms.is_empty() {
             return;
         }
-        let (term, max_entries) = (*cluster.random.of(&terms), cluster.random.below(20));
+        let (term, max_entries) = (*cluster.random.choose(&terms), cluster.random.below(20));
         let (append, vote) = {
             let invariants = cluster.invariants.lock();
             (invariants.old_append(term, max_entries), invariants.old_vote(term))

@@ -1,8 +1,8 @@
 //! Bounds the event rows on disk: the replay window that a member has after a restart.
 
 use super::apply::Commit;
-use crate::history::{Retention, event_size};
 use crate::model::Revision;
+use crate::replay_window::{Retention, event_size};
 use std::collections::VecDeque;
 use tokio::time::Instant;
 

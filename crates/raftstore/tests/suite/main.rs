@@ -6,8 +6,8 @@
 mod backup;
 mod benchmarks;
 mod common;
-mod copies;
 mod damage;
+mod disk_images;
 mod disks;
 mod guarantees;
 mod members;

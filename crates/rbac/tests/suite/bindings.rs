@@ -1,6 +1,6 @@
 //! Tests of roles and bindings.
 
-use crate::world::{FakeLister, LISTS, RBAC, attributes, binding, role, user};
+use crate::support::{FakeLister, LISTS, RBAC, attributes, binding, role, user};
 use kybern_rbac::{Authorizer, Decision, UnionAuthorizer};
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! Tests of the default roles and bindings.
 
-use crate::world::{FakeLister, attributes, user};
+use crate::support::{FakeLister, attributes, user};
 use kybern_api::object::ObjectMeta;
 use kybern_rbac::bootstrap::{ControllerRole, objects};
 use kybern_rbac::{Authorizer, Decision, Rule, UnionAuthorizer, aggregate, rules_of};
@@ -21,9 +21,9 @@ fn controller() -> ControllerRole {
 fn cluster() -> FakeLister {
     let lister = FakeLister::default();
     objects(&[controller()]).iter().for_each(|object| lister.apply(object));
-    lister.apply(&crate::world::binding("blue", "viewer", "ClusterRole/view", "User:vera"));
-    lister.apply(&crate::world::binding("blue", "editor", "ClusterRole/edit", "User:ed"));
-    lister.apply(&crate::world::binding("blue", "admin", "ClusterRole/admin", "User:ada"));
+    lister.apply(&crate::support::binding("blue", "viewer", "ClusterRole/view", "User:vera"));
+    lister.apply(&crate::support::binding("blue", "editor", "ClusterRole/edit", "User:ed"));
+    lister.apply(&crate::support::binding("blue", "admin", "ClusterRole/admin", "User:ada"));
     lister
 }
 

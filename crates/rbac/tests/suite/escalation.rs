@@ -1,6 +1,6 @@
 //! Tests of privilege escalation prevention.
 
-use crate::world::{FakeLister, RBAC, binding, role, user};
+use crate::support::{FakeLister, RBAC, binding, role, user};
 use kybern_api::attributes::Attributes;
 use kybern_rbac::{Authorizer, Decision, RoleWrite, Rule, UnionAuthorizer, uncovered};
 use serde_json::{Value, json};

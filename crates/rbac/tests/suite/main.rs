@@ -5,4 +5,4 @@ mod defaults;
 mod escalation;
 mod matrix;
 mod nodes;
-mod world;
+mod support;

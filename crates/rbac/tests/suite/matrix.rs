@@ -2,7 +2,7 @@
 //! `cases/people.txt` and `cases/system.txt`, which list the permissions that Kubernetes documents for its default
 //! roles.
 
-use crate::world::{FakeLister, binding, user};
+use crate::support::{FakeLister, binding, user};
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_rbac::bootstrap::objects;
 use kybern_rbac::{Authorizer, Decision, UnionAuthorizer};

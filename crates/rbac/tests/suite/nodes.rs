@@ -1,6 +1,6 @@
 //! Tests that a node may access its own objects, but not the objects of another node.
 
-use crate::world::{FakeLister, attributes, user};
+use crate::support::{FakeLister, attributes, user};
 use kybern_rbac::{Authorizer, Decision, UnionAuthorizer};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Plugin arguments.
 
-use super::shape;
+use super::schema;
 use crate::plugins::{AffinityArgs, FitArgs, ResourceWeight, ScoringStrategy};
 use crate::pod::spec::TopologySpreadConstraint;
 use crate::profile::ProfileSettings;
@@ -20,12 +20,12 @@ pub(super) fn read(config: &Field<'_, '_>, settings: &mut ProfileSettings, out: 
             name.duplicate(out);
         }
         names.push(name.text());
-        let Some(shape) = shape::arguments(name.text()) else {
+        let Some(shape) = schema::arguments(name.text()) else {
             name.invalid("the plugin takes no arguments", out);
             continue;
         };
         let args = item.field("args");
-        shape::check(&args, &shape, out);
+        schema::check(&args, &shape, out);
         let kind = format!("{}Args", name.text());
         args.field("kind").optional_one_of(&[&kind], out);
         args.field("apiVersion").optional_one_of(&[super::API_VERSION], out);

@@ -4,12 +4,12 @@
 
 mod admission;
 mod definitions;
+mod latency;
 mod objects;
 mod openapi;
 mod registration;
 mod requests;
 mod schemas;
-mod times;
 mod webhook;
 
 use super::client::ApiClient;

@@ -2,8 +2,8 @@
 
 use super::super::client::ApiClient;
 use super::super::print_row;
+use super::latency::{RepeatedRequest, measure};
 use super::objects::Objects;
-use super::times::{RepeatedRequest, measure};
 use super::{NAMESPACE, definitions, median_of};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use super::table::{self, Layout, Member};
 use super::wire::Writer;
 use super::{MAGIC, number};
-use crate::codec::text::{JsonReader, ParseError};
+use crate::codec::json_reader::{JsonReader, ParseError};
 use crate::error::Status;
 use crate::meta::time;
 use crate::schema::{self, Definition, SchemaNode, Type};

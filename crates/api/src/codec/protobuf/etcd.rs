@@ -7,7 +7,7 @@ use super::encode::{self, ChunkedMessage};
 use super::number;
 use super::table::{self, FieldKind, JsonField, Message};
 use super::wire::Writer;
-use crate::codec::text::{JsonReader, ParseError};
+use crate::codec::json_reader::{JsonReader, ParseError};
 use crate::error::Status;
 use crate::schema::{Definition, SchemaNode, Type};
 use std::borrow::Cow;

@@ -2,7 +2,7 @@
 
 use super::{create, create_namespace, next_event, on_all_servers, run, type_and_name};
 use crate::helpers::{names, no_body};
-use crate::reviewer::CONFIGURATIONS;
+use crate::test_webhook::CONFIGURATIONS;
 use crate::three_servers::TestCluster;
 use kybern_testkit::objects;
 use serde_json::{Value, json};

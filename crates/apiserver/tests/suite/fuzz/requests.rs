@@ -67,7 +67,7 @@ const PARAMETERS: &[(&str, &[&str])] = &[
 
 /// Returns the path of an object of this kind, or a variation of it.
 fn path(input: &Input, random: &mut Random) -> String {
-    let (def, version) = (input.def, &random.of(&input.def.served).version);
+    let (def, version) = (input.def, &random.choose(&input.def.served).version);
     let mut parts: Vec<String> = match def.group.as_str() {
         "" => vec!["api".into(), version.to_string()],
         group => vec!["apis".into(), group.into(), version.to_string()],
@@ -75,12 +75,12 @@ fn path(input: &Input, random: &mut Random) -> String {
     if def.namespaced() && !random.one_in(12) {
         parts.extend([
             "namespaces".into(),
-            (*random.of(&["default", "default", "default", "none", "kube-system"])).into(),
+            (*random.choose(&["default", "default", "default", "none", "kube-system"])).into(),
         ]);
     }
     parts.push(def.plural.to_string());
     if !random.one_in(4) {
-        parts.push((*random.of(&["a", "a", "here", "missing", "A", "..", "a%2fb", "a%00"])).into());
+        parts.push((*random.choose(&["a", "a", "here", "missing", "A", "..", "a%2fb", "a%00"])).into());
         if random.one_in(3) {
             let subresource =
                 def.subresources.iter().map(|s| s.name.to_string()).nth(random.below(def.subresources.len() + 1));
@@ -102,8 +102,8 @@ fn path(input: &Input, random: &mut Random) -> String {
     let mut path = format!("/{}", encoded.collect::<Vec<_>>().join("/"));
     let parameters: Vec<String> = (0..random.below(4))
         .map(|_| {
-            let (name, values) = random.of(PARAMETERS);
-            format!("{name}={}", random.of(values))
+            let (name, values) = random.choose(PARAMETERS);
+            format!("{name}={}", random.choose(values))
         })
         .collect();
     if !parameters.is_empty() {
@@ -119,12 +119,12 @@ fn payload(input: &Input, other: &Input, random: &mut Random) -> Vec<u8> {
     let pointers = ["/metadata/labels", "/spec", "/data/key", "/metadata/name", "/-", "", "/spec/containers/0/image"];
     match random.below(8) {
         0 => json!([{
-            "op": random.of(&["add", "remove", "replace", "move", "copy", "test", "burn"]), "path": random.of(&pointers),
-            "from": random.of(&pointers), "value": tree,
+            "op": random.choose(&["add", "remove", "replace", "move", "copy", "test", "burn"]), "path": random.choose(&pointers),
+            "from": random.choose(&pointers), "value": tree,
         }])
         .to_string()
         .into_bytes(),
-        1 => json!({"propagationPolicy": random.of(&["Orphan", "Background", "x"]), "preconditions": {"uid": "x"}, "gracePeriodSeconds": tree})
+        1 => json!({"propagationPolicy": random.choose(&["Orphan", "Background", "x"]), "preconditions": {"uid": "x"}, "gracePeriodSeconds": tree})
             .to_string()
             .into_bytes(),
         2 => {
@@ -191,14 +191,14 @@ async fn arbitrary_requests_get_a_valid_response() {
     while run.should_continue() {
         let (input, other) = (run.pick(), run.pick());
         let random = &mut run.random;
-        let (path, method) = (path(&input, random), *random.of(METHODS));
+        let (path, method) = (path(&input, random), *random.choose(METHODS));
         let body = if matches!(method, "GET" | "HEAD") { Vec::new() } else { payload(&input, &other, random) };
         let request = http::Request::builder()
             .method(method)
             .uri(&path)
             .header("authorization", "Bearer admin")
-            .header("content-type", *random.of(MEDIA))
-            .header("accept", *random.of(ACCEPT))
+            .header("content-type", *random.choose(MEDIA))
+            .header("accept", *random.choose(ACCEPT))
             .body(Full::new(Bytes::from(body.clone())));
         let Ok(request) = request else { continue };
         let description = format!("{method} {path} {:?}", request.headers());

@@ -8,7 +8,7 @@ mod attachment;
 mod detach;
 mod history;
 mod names;
-mod needed;
+mod needed_volumes;
 mod problems;
 
 pub(crate) use attachment::attachment_extract;
@@ -29,7 +29,7 @@ use kybern_reconcile::plan::{
     Action, EventRecord, ObjectRef, OutcomeEvents, Plan, Precondition, create, delete, patch_status, reference,
 };
 use kybern_reconcile::view::{PlanContext, View};
-use needed::{NeededVolume, must_be_attached, needed_volumes, nodes_using, uses_volumes};
+use needed_volumes::{NeededVolume, must_be_attached, needed_volumes, nodes_using, uses_volumes};
 use problems::Problem;
 use serde_json::{Value, json};
 use smol_str::SmolStr;

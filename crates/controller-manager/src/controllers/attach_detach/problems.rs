@@ -2,7 +2,7 @@
 
 use super::FAILED_ATTACH;
 use super::attachment::{AttachError, Attachment, AttachmentExtract, csi_volume};
-use super::needed::{NeededVolume, pods_on};
+use super::needed_volumes::{NeededVolume, pods_on};
 use crate::controllers::storage::{CsiVolume, VolumeExtract};
 use crate::extracts::{NodeExtract, PodExtract};
 use jiff::Timestamp;

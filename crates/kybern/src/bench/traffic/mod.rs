@@ -1,10 +1,10 @@
 //! `kybern bench traffic`: clients and servers in network namespaces, which measure the pod network. Each measurement
 //! takes [`MEASUREMENT_DURATION`] and prints a JSON object.
 
-mod flow;
-mod names;
-mod pages;
-mod reach;
+mod connect;
+mod dns;
+mod http_load;
+mod throughput;
 
 use crate::cli::TrafficCommand;
 use anyhow::Result;
@@ -19,11 +19,11 @@ const MEASUREMENT_DURATION: Duration = Duration::from_secs(2);
 /// Fails if a namespace cannot be entered or a server does not respond.
 pub fn run(command: TrafficCommand) -> Result<()> {
     match command {
-        TrafficCommand::Reach { netns } => reach::run(&netns),
-        TrafficCommand::Flow { from, to, address } => flow::run(&from, &to, address),
-        TrafficCommand::Names { netns, server, name, rate } => names::run(&netns, server, &name, rate),
-        TrafficCommand::Page { netns, address } => pages::serve(&netns, address),
-        TrafficCommand::Get { netns, server, host, connections } => pages::get(&netns, server, &host, connections),
+        TrafficCommand::Reach { netns } => connect::run(&netns),
+        TrafficCommand::Flow { from, to, address } => throughput::run(&from, &to, address),
+        TrafficCommand::Names { netns, server, name, rate } => dns::run(&netns, server, &name, rate),
+        TrafficCommand::Page { netns, address } => http_load::serve(&netns, address),
+        TrafficCommand::Get { netns, server, host, connections } => http_load::get(&netns, server, &host, connections),
     }
 }
 

@@ -114,7 +114,7 @@ impl ClaimManager {
         let found = self.transport.get(&typed::resource::<ResourceClaim>(), namespace, &claim.name).await;
         let object = found.map_err(|e| Error::Pod(format!("fetch ResourceClaim {}: {e}", claim.name)))?;
         let found: ResourceClaim =
-            object.deserialize().map_err(|source| Error::Decode { what: "ResourceClaim", source })?;
+            object.deserialize().map_err(|source| Error::Decode { target: "ResourceClaim", source })?;
         let mut drivers = BTreeMap::new();
         for name in claims::claim_drivers(pod, claim, &found).map_err(Error::Pod)? {
             let client = self.drivers.client(&name).inspect_err(|_| {

@@ -130,7 +130,7 @@ impl Attachments {
         self.stored.send_modify(|stored| stored.pending_in_use = Some(volumes.clone()));
         let response = self.writer.patch(path, MERGE_PATCH, &patch).await?;
         let view: NodeView =
-            serde_json::from_slice(&response.bytes).map_err(|source| Error::Decode { what: "Node", source })?;
+            serde_json::from_slice(&response.bytes).map_err(|source| Error::Decode { target: "Node", source })?;
         self.store(view, response.revision.unwrap_or_default());
         Ok(())
     }

@@ -114,7 +114,7 @@ impl CsiVolumes {
 
     async fn read<T: DeserializeOwned>(&self, resource: &'static str, namespace: &str, name: &str) -> Result<T> {
         let object = self.writer.transport().get(&Resource::new("", "v1", resource), namespace, name).await?;
-        object.deserialize().map_err(|source| Error::Decode { what: resource, source })
+        object.deserialize().map_err(|source| Error::Decode { target: resource, source })
     }
 
     /// Expands the file system of a mounted volume. The caller must hold the volume's lock.

@@ -199,7 +199,7 @@ impl CsiVolumes {
             Err(_) if timed_out => VolumeAttachment::default(),
             object => {
                 let object = object?;
-                object.deserialize().map_err(|source| Error::Decode { what: "VolumeAttachment", source })?
+                object.deserialize().map_err(|source| Error::Decode { target: "VolumeAttachment", source })?
             }
         };
         let status = attachment.status.unwrap_or_default();

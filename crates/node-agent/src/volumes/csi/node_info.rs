@@ -176,7 +176,7 @@ impl NodeInfo {
             object => object?,
         };
         if object.metadata.owner_references.iter().any(|owner| owner.uid == uid) {
-            let node: CSINode = object.deserialize().map_err(|source| Error::Decode { what: "CSINode", source })?;
+            let node: CSINode = object.deserialize().map_err(|source| Error::Decode { target: "CSINode", source })?;
             return Ok(Some(node.spec.drivers));
         }
         let options = DeleteOptions { uid: Some(object.metadata.uid.to_string()), ..DeleteOptions::default() };

@@ -305,7 +305,8 @@ impl RecordStore {
 
 /// Encodes a version of a record. It starts with a line break, because the previous line may be incomplete.
 fn encode(record: &VolumeRecord) -> Result<String> {
-    let text = serde_json::to_string(record).map_err(|source| Error::Decode { what: "record of a volume", source })?;
+    let text =
+        serde_json::to_string(record).map_err(|source| Error::Decode { target: "record of a volume", source })?;
     Ok(format!("\n{text}"))
 }
 

@@ -51,7 +51,7 @@ impl StepError {
 
 impl From<StepError> for Error {
     fn from(e: StepError) -> Self {
-        Self::VolumeStep { step: e.step, volume: e.volume, why: e.detail }
+        Self::VolumeStep { step: e.step, volume: e.volume, reason: e.detail }
     }
 }
 

@@ -131,7 +131,7 @@ async fn pause(cluster: &mut Cluster, max_millis: usize) {
 async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
     let ids = cluster.ids();
     let leader = cluster.leader().await.unwrap_or(ids[0]);
-    let victim = if cluster.random.one_in(2) { leader } else { *cluster.random.of(&ids) };
+    let victim = if cluster.random.one_in(2) { leader } else { *cluster.random.choose(&ids) };
     let others: Vec<MemberId> = ids.iter().copied().filter(|id| *id != victim).collect();
     match fault {
         Fault::Kill => {

@@ -3,7 +3,7 @@
 use super::super::{JSON_PATCH, create, create_namespace, on_all_servers, run};
 use super::{hook_settings, register};
 use crate::helpers::{names, no_body};
-use crate::reviewer::{Reply, Reviewer, configuration};
+use crate::test_webhook::{Reply, Reviewer, configuration};
 use crate::three_servers::TestCluster;
 use kybern_testkit::objects;
 use serde_json::{Value, json};

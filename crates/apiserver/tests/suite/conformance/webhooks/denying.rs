@@ -3,7 +3,7 @@
 use super::super::{DEFINITIONS, any_fields, create, create_namespace, define, definition, run, thing};
 use super::{hook_settings, register};
 use crate::helpers::no_body;
-use crate::reviewer::{Reply, Reviewer};
+use crate::test_webhook::{Reply, Reviewer};
 use crate::three_servers::Reply as Response;
 use kybern_testkit::objects;
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ mod denying;
 mod mutating;
 
 use super::{create, on_all_servers};
-use crate::reviewer::{Reply, Reviewer, configuration};
+use crate::test_webhook::{Reply, Reviewer, configuration};
 use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use super::super::{JSON_PATCH, any_fields, create, create_namespace, define, definition, run, thing};
 use super::{hook_settings, register};
-use crate::reviewer::{Reply, Reviewer};
+use crate::test_webhook::{Reply, Reviewer};
 use crate::three_servers::TestCluster;
 use kybern_testkit::objects;
 use serde_json::{Value, json};

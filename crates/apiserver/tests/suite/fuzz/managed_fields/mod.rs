@@ -32,9 +32,9 @@ fn managed_fields_match_the_reference_implementation() {
             let Some(mut new) = decode(def, &body) else { continue };
             input.tree = body;
             add_managed_fields(&mut new, stored.as_ref(), &mut run.random);
-            let manager = *run.random.of(&["kubectl", "manager", "a \"b\"\\"]);
-            let subresource = *run.random.of(&["", "", "status"]);
-            let api_version = *run.random.of(&["v1", "v1", "apps/v1"]);
+            let manager = *run.random.choose(&["kubectl", "manager", "a \"b\"\\"]);
+            let subresource = *run.random.choose(&["", "", "status"]);
+            let api_version = *run.random.choose(&["v1", "v1", "apps/v1"]);
             let now = Timestamp::from_second(second).expect("a time");
             let writer = Writer { manager, subresource, api_version, now };
             stored = Some(write(def, stored.as_ref(), &new, &writer));

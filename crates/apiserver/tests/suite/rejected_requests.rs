@@ -2,7 +2,7 @@
 //! `hostile` (bodies), `limits` (connections) and `known_vulnerabilities` (names).
 
 use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
-use crate::hostile::send;
+use crate::hostile_input::send;
 use crate::sockets::{Served, send_request, serve};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestServer, objects};
