@@ -2,21 +2,21 @@
 # Builds RocksDB once, as a static library outside the checkout.
 #
 # cargo would compile it again for every package selection and profile (14 to 28 minutes each time);
-# with ROCKSDB_LIB_DIR set, the sys crate only generates its bindings. The sources are the sys crate's
-# own, taken from cargo's registry, joined into unity files of twelve (3 to 6 minutes on two cores).
+# with ROCKSDB_LIB_DIR set, the sys crate only generates its bindings. The sources come from the sys crate
+# in cargo's registry, and are compiled as unity files of twelve sources each (3 to 6 minutes on two cores).
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/env.sh"
 
 manifest=$here/../Cargo.toml
-src_of() { # directory of a locked dependency's sources
+source_dir() { # Prints the source directory of a locked dependency.
   cargo metadata --format-version 1 --locked --manifest-path "$manifest" |
     python3 -c "import json,sys; print(next(p['manifest_path'] for p in json.load(sys.stdin)['packages'] if p['name']=='$1'))" | xargs dirname
 }
 command -v python3 >/dev/null || die "python3 is missing: apt-get install python3"
-sys=$(src_of librocksdb-sys)
-lz4=$(src_of lz4-sys)/liblz4/lib
-# Each function has a section of its own, so that the linker leaves out those that nothing calls.
+sys=$(source_dir librocksdb-sys)
+lz4=$(source_dir lz4-sys)/liblz4/lib
+# Put each function in its own section, so that the linker can drop unused ones.
 flags='-O2 -ffunction-sections -fdata-sections'
 version="$(basename "$sys") $flags"
 stamp=$ROCKSDB_LIB_DIR/version

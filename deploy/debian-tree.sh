@@ -1,5 +1,5 @@
-# Sourced by scripts that need a minimal Debian tree: of Debian 12, or of the release whose code name is in `$suite`.
-# Packages come from this machine's own apt sources. The tree in `$tree` is removed when the script ends.
+# Sourced by scripts that need a minimal Debian root file system: Debian 12, or the release named in `$suite`.
+# Packages come from this machine's own apt sources. The tree in `$tree` is removed when the script exits.
 suite=${suite:-bookworm}
 [ "$(id -u)" = 0 ] || die "root is needed for debootstrap and chroot"
 command -v debootstrap >/dev/null || install_packages debootstrap
@@ -8,14 +8,14 @@ tree=$(mktemp -d "$KYBERN_CACHE/tree.XXXXXX")
 mounts=()
 remove_tree() {
   for m in "${mounts[@]}"; do umount -l "$tree$m" 2>/dev/null || true; done
-  # Never remove through a mount that is still there.
+  # Never delete files through a mount that is still active.
   grep -q " $tree/" /proc/self/mountinfo && die "$tree still has mounts; not removed"
   rm -rf "$tree"
 }
 trap remove_tree EXIT
 bind() { mkdir -p "$tree$2"; mount --bind "$1" "$tree$2"; mounts=("$2" "${mounts[@]}"); }
 
-# Runs a command in the tree, with the settings for proxies and package registries of this machine.
+# Runs a command in the tree, with this machine's proxy and package registry settings.
 in_tree() {
   # shellcheck disable=SC2046
   env -i HOME=/root PATH=/root/.cargo/bin:/usr/sbin:/usr/bin:/sbin:/bin LANG=C.UTF-8 DEBIAN_FRONTEND=noninteractive \
@@ -25,15 +25,15 @@ in_tree() {
 
 mirror=$(debian_mirror)
 [ -n "$mirror" ] || die "no package source is configured in /etc/apt"
-say "making a minimal Debian tree ($suite)"
+say "creating a minimal Debian tree ($suite)"
 debootstrap --variant=minbase "$suite" "$tree" "$mirror" >"$tree.log" 2>&1 || { tail -n 5 "$tree.log"; die "debootstrap failed"; }
 rm -f "$tree.log"
 cp -rL /etc/apt/. "$tree/etc/apt/"
-own_suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
-if [ "$suite" != "$own_suite" ]; then
-  # Sources of others than Debian may not have this release.
+host_suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
+if [ "$suite" != "$host_suite" ]; then
+  # Third-party sources may not have this release.
   for file in "$tree"/etc/apt/sources.list "$tree"/etc/apt/sources.list.d/*; do
-    if grep -qs "$mirror" "$file"; then sed -i "s/\b$own_suite\b/$suite/g" "$file"; else rm -f "$file"; fi
+    if grep -qs "$mirror" "$file"; then sed -i "s/\b$host_suite\b/$suite/g" "$file"; else rm -f "$file"; fi
   done
 fi
 [ -f /etc/resolv.conf ] && cp -L /etc/resolv.conf "$tree/etc/resolv.conf"

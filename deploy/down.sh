@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Removes the cluster that up.sh made: processes, namespaces, mounts, cgroups and data.
+# Removes the cluster that up.sh created: processes, namespaces, mounts, cgroups and data.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/env.sh"

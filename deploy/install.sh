@@ -1,23 +1,23 @@
 #!/bin/sh
-# Installs Kybern and starts it as a systemd service. Running it again upgrades the program or changes the settings.
+# Installs Kybern and starts it as a systemd service. Running it again upgrades the binary or changes the settings.
 set -eu
 
 usage() {
   cat <<'M'
 Usage: install.sh [OPTIONS] [server|agent] [FLAGS]
 
-Installs Kybern and starts it as a service: a server, or an agent that runs pods. FLAGS are those of `kybern server` and
+Installs Kybern and starts it as a service: a server, or an agent that runs pods. FLAGS are passed to `kybern server` or
 `kybern agent`. Without a command, the installed services are upgraded; on a new machine, a server is installed, or an
 agent if KYBERN_URL is set.
 
 Options:
-  --from PLACE    Directory, archive or URL to install from [default: the directory of this script]
+  --from SOURCE   Directory, archive or URL to install from [default: the directory of this script]
   --with-agent    After the server, also install an agent, so that this machine runs pods
   --no-start      Do not enable and start the service
   --no-check      Do not check the machine first
 
 Variables:
-  INSTALL_KYBERN_FROM, INSTALL_KYBERN_SKIP_START=true, INSTALL_KYBERN_SKIP_CHECK=true    as the options
+  INSTALL_KYBERN_FROM, INSTALL_KYBERN_SKIP_START=true, INSTALL_KYBERN_SKIP_CHECK=true    same as the options
   INSTALL_KYBERN_EXEC    command and flags, for example "server --tls-san kube.example.com"
   KYBERN_URL, KYBERN_TOKEN, KYBERN_NODE_NAME, ...    stored as settings of the service
 
@@ -30,10 +30,10 @@ M
 
 config=/etc/kybern
 prefix=/usr/local
-# On Red Hat's distributions, sudo leaves this directory out.
+# On Red Hat distributions, sudo removes this directory from PATH.
 PATH=$PATH:$prefix/bin
 # `kybern uninstall` removes the files in this list.
-list=$prefix/share/kybern/files
+file_list=$prefix/share/kybern/files
 newline='
 '
 
@@ -56,15 +56,15 @@ download() { # URL FILE
   if command -v curl >/dev/null; then curl -fsSL -o "$2" "$1"; else wget -q -O "$2" "$1"; fi
 }
 
-obtain() { # PLACE NAME: puts a file into the working directory
+fetch() { # LOCATION NAME: copies or downloads a file into the working directory
   if is_url "$1"; then download "$1/$2" "$work/$2"; else cp "$1/$2" "$work/$2"; fi
 }
 
-# Sets `files` to the directory with the unpacked program. It is empty if the program is installed already.
+# Sets `files` to the directory with the unpacked binary, or to the empty string if Kybern is already installed.
 find_files() {
   files=
   if [ -z "$from" ]; then
-    # The script may also come from a pipe.
+    # The script may also be piped into the shell.
     case $0 in
       */install.sh | install.sh)
         from=$(cd "$(dirname "$0")" && pwd)
@@ -73,7 +73,7 @@ find_files() {
     esac
   fi
   if [ -z "$from" ]; then
-    command -v kybern >/dev/null || die "there is no program to install; name a directory, an archive or a URL with --from"
+    command -v kybern >/dev/null || die "nothing to install; specify a directory, an archive or a URL with --from"
   elif [ -f "$from/kybern" ]; then
     files=$from
   else
@@ -81,37 +81,37 @@ find_files() {
   fi
 }
 
-# Unpacks the archive that `from` names, or that of this architecture in the directory or URL.
+# Unpacks the archive in `from`. If `from` is a directory or its URL, picks the archive for this architecture.
 unpack() {
   case $from in
     *.tar.gz)
       name=${from##*/}
-      case $from in */*) place=${from%/*} ;; *) place=. ;; esac
+      case $from in */*) location=${from%/*} ;; *) location=. ;; esac
       ;;
-    *) name='' place=${from%/} ;;
+    *) name='' location=${from%/} ;;
   esac
-  if is_url "$place" && ! command -v curl >/dev/null && ! command -v wget >/dev/null; then
+  if is_url "$location" && ! command -v curl >/dev/null && ! command -v wget >/dev/null; then
     die "neither curl nor wget is installed; install one of them"
   fi
-  if obtain "$place" SHA256SUMS 2>/dev/null; then
+  if fetch "$location" SHA256SUMS 2>/dev/null; then
     [ -n "$name" ] || name=$(awk -v end="-linux-$(architecture).tar.gz" \
       'substr($2, length($2) - length(end) + 1) == end { name = $2 } END { print name }' "$work/SHA256SUMS")
     [ -n "$name" ] || die "$from has no archive for $(architecture)"
   elif [ -z "$name" ] || is_url "$from"; then
-    die "cannot read $place/SHA256SUMS; check --from"
+    die "cannot read $location/SHA256SUMS; check --from"
   fi
-  obtain "$place" "$name" || die "cannot get $place/$name"
+  fetch "$location" "$name" || die "cannot fetch $location/$name"
   if [ -f "$work/SHA256SUMS" ]; then
     (cd "$work" && awk -v name="$name" '$2 == name' SHA256SUMS | sha256sum -c - >/dev/null 2>&1) ||
-      die "$place/$name is damaged: its checksum is not the one in SHA256SUMS; copy it again"
+      die "$location/$name is damaged: its checksum does not match SHA256SUMS; copy it again"
   fi
-  tar -xzf "$work/$name" -C "$work" || die "cannot unpack $place/$name"
+  tar -xzf "$work/$name" -C "$work" || die "cannot unpack $location/$name"
   files=$(echo "$work"/kybern-*/)
   files=${files%/}
-  [ -f "$files/kybern" ] || die "$place/$name is no archive of Kybern"
+  [ -f "$files/kybern" ] || die "$location/$name is not a Kybern archive"
 }
 
-# Installs the programs that an agent runs. Elsewhere than on Debian, `kybern check` names the missing programs.
+# Installs the programs that an agent runs. On systems without apt, `kybern check` lists the missing programs.
 install_packages() {
   missing=
   for pair in containerd:containerd runc:runc nft:nftables ss:iproute2 modprobe:kmod; do
@@ -127,7 +127,7 @@ install_packages() {
   fi
 }
 
-# Prepares a new or changed file beside its target. Nothing is in use before `commit`.
+# Writes a new or changed file next to its target. It does not take effect until `commit`.
 stage() { # MODE FILE TARGET
   cmp -s "$2" "$3" && return
   echo "$3" >>"$work/staged"
@@ -136,7 +136,7 @@ stage() { # MODE FILE TARGET
     die "cannot write $3; nothing has been changed"
 }
 
-# Puts the prepared files into place. A running program can be replaced, but not overwritten.
+# Renames the staged files to their targets. A running binary can be replaced this way, but not overwritten.
 commit() {
   [ -f "$work/staged" ] || return 0
   while read -r file; do
@@ -146,14 +146,14 @@ commit() {
   changed=1
 }
 
-# Removes what an interrupted or failed installation has prepared.
+# Removes the files that an interrupted or failed installation has staged.
 clean_up() {
   if [ -f "$work/staged" ]; then
     while read -r file; do
       rm -f "$file.new"
     done <"$work/staged"
-    # They are empty unless Kybern was installed before.
-    rmdir "$config" "$(dirname "$list")" 2>/dev/null || true
+    # These directories are empty unless Kybern was installed before.
+    rmdir "$config" "$(dirname "$file_list")" 2>/dev/null || true
   fi
   rm -rf "$work"
 }
@@ -173,10 +173,10 @@ stage_files() {
     stage "$mode" "$files/$file" "$target"
   done <"$work/files"
   cut -d ' ' -f 3 "$work/files" >"$work/list"
-  stage 644 "$work/list" "$list"
+  stage 644 "$work/list" "$file_list"
 }
 
-quote() { # VALUE: for an environment file of systemd
+quote() { # VALUE: prints it if it is safe to put in a systemd environment file
   case $1 in
     *\'* | *\"* | *\\* | *"$newline"*)
       die "a value with quotes, backslashes or line breaks cannot be a flag of the service; set it in $config/config.yaml"
@@ -192,7 +192,7 @@ write_settings() { # FLAGS...: writes them to the working directory
     flags="$flags'$flag' "
   done
   {
-    echo "# Written by install.sh. It replaces this file when it gets new settings."
+    echo "# Written by install.sh. Running it with new settings replaces this file."
     for name in KYBERN_URL KYBERN_TOKEN KYBERN_AGENT_TOKEN KYBERN_NODE_NAME KYBERN_CONFIG_FILE KYBERN_OTLP_ENDPOINT \
       KYBERN_LOG KYBERN_LOG_FORMAT; do
       eval "value=\${$name:-}"
@@ -212,17 +212,17 @@ start_service() { # ROLE
   if [ -z "$start" ]; then
     say "start it with: systemctl enable --now kybern-$1"
   elif ! command -v systemctl >/dev/null; then
-    say "this machine has no systemd; let its init system run: kybern $1 (settings: $config/$1.env)"
+    say "this machine has no systemd; configure its init system to run: kybern $1 (settings: $config/$1.env)"
   else
     systemctl daemon-reload
     systemctl enable "kybern-$1.service" >/dev/null 2>&1 || die "cannot enable kybern-$1; see systemctl status kybern-$1"
     if [ -n "$changed" ]; then verb=restart; else verb=start; fi
-    systemctl "$verb" "kybern-$1.service" || die "kybern-$1 does not start; see journalctl -u kybern-$1"
-    say "kybern-$1 runs; its log: journalctl -u kybern-$1"
+    systemctl "$verb" "kybern-$1.service" || die "kybern-$1 failed to start; see journalctl -u kybern-$1"
+    say "kybern-$1 is running; to see its log: journalctl -u kybern-$1"
   fi
 }
 
-# Sets `program` to the program to install.
+# Sets `program` to the binary to install, and checks that it runs on this machine.
 check_program() {
   program=${files:+$files/}kybern
   "$program" --version >/dev/null ||
@@ -238,7 +238,7 @@ install_role() { # ROLE FLAGS...
   role=$1
   shift
   write_settings "$@"
-  # Nothing has been changed up to here.
+  # Nothing has been changed up to this point.
   if [ -n "$files" ]; then stage_files; fi
   stage_settings "$role"
   commit
@@ -259,7 +259,8 @@ add_agent() {
     sleep 1
   done
   KYBERN_URL=$(sed -n 's/^ *server: *"\{0,1\}\([^" ]*\).*/\1/p' "$config/kybern.yaml" 2>/dev/null | head -n 1)
-  [ -n "$KYBERN_URL" ] || die "$config/kybern.yaml does not name the server; run install.sh agent --server URL --token TOKEN"
+  [ -n "$KYBERN_URL" ] ||
+    die "$config/kybern.yaml has no server address; run install.sh agent --server URL --token TOKEN"
   KYBERN_TOKEN=$token
   export KYBERN_URL KYBERN_TOKEN
   install_role agent
@@ -315,9 +316,9 @@ else
   install_role "$@"
 fi
 if [ -n "$with_agent" ] && [ -n "$start" ]; then
-  # These are the server's.
+  # This setting is only meant for the server.
   unset KYBERN_AGENT_TOKEN
   add_agent
 elif [ "${role:-}" = server ] && [ -n "$start" ]; then
-  say "to add machines, run on this one: kybern token create --role agent"
+  say "to add machines, run this here: kybern token create --role agent"
 fi

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Packs a directory as an image with one layer, in the format of docker save:
+# Packs a directory as a single-layer image in `docker save` format:
 #   deploy/pack-image.sh DIRECTORY NAME CONFIG ARCHIVE
 # CONFIG is the image's configuration as JSON, such as {"Cmd":["/bin/sh"]}.
 set -euo pipefail

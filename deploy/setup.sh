@@ -1,30 +1,31 @@
 #!/usr/bin/env bash
-# Installs what is missing to build and run Kybern on Debian 12 (as root), and builds the binary. Prints the command for
-# what Debian does not have: Rust and a newer kubectl.
-# Prints what it does and how long that takes; doing it again costs seconds.
+# Installs the packages needed to build and run Kybern on Debian 12 (as root), and builds the binary. For Rust and a
+# newer kubectl, which Debian does not provide, it prints the installation commands.
+# Reports each step and how long it takes. Running it again takes only seconds.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/env.sh"
 cd "$here/.."
 
-packages() { # PACKAGE=PROGRAM-OR-FILE pairs: what is missing of them
-  local want=() pair
+missing_packages() { # PACKAGE=PROGRAM-OR-FILE...: prints the packages whose program or file is missing
+  local absent=() pair
   for pair in "$@"; do
     local file=${pair#*=}
     case $file in
-      /*) compgen -G "$file" >/dev/null || want+=("${pair%%=*}") ;;
-      *) command -v "$file" >/dev/null || want+=("${pair%%=*}") ;;
+      /*) compgen -G "$file" >/dev/null || absent+=("${pair%%=*}") ;;
+      *) command -v "$file" >/dev/null || absent+=("${pair%%=*}") ;;
     esac
   done
-  echo "${want[@]:-}"
+  echo "${absent[@]:-}"
 }
 
 is_at_least() { # VERSION MINIMUM
   [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" = "$2" ]
 }
 
-[ "$(id -u)" = 0 ] || die "root is needed to install packages and to make network namespaces; run with sudo"
-missing=$(packages ca-certificates=/etc/ssl/certs/ca-certificates.crt curl=curl git=git python3=python3 g++=g++ make=make \
+[ "$(id -u)" = 0 ] || die "root is needed to install packages and to create network namespaces; run with sudo"
+missing=$(missing_packages ca-certificates=/etc/ssl/certs/ca-certificates.crt curl=curl git=git python3=python3 \
+  g++=g++ make=make \
   "libclang-dev=/usr/lib/llvm-*/lib/libclang.so" nftables=nft iptables=iptables iproute2=ip busybox-static=/bin/busybox \
   containerd=containerd runc=runc openssl=openssl)
 [ -n "$(kubectl_path)" ] || missing="$missing kubernetes-client"
@@ -39,7 +40,7 @@ if ! is_at_least "${kubectl:-0}" 1.33; then
 fi
 
 rust=$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
-# Debian has rustup since version 13.
+# Debian 13 and later package rustup.
 if ! command -v cargo >/dev/null && apt-cache show rustup >/dev/null 2>&1; then install_packages rustup; fi
 cargo=
 # With rustup, this installs the toolchain.
@@ -51,7 +52,7 @@ fi
 
 mkdir -p "$KYBERN_CACHE"
 free=$(df -Pm "$KYBERN_CACHE" | awk 'NR == 2 { print $4 }')
-[ "$free" -ge 6000 ] || die "$KYBERN_CACHE has $free MB free, the build needs 6000; set KYBERN_CACHE to another place"
+[ "$free" -ge 6000 ] || die "$KYBERN_CACHE has $free MB free, but the build needs 6000; set KYBERN_CACHE elsewhere"
 [ -d "$CARGO_TARGET_DIR/release/deps" ] || say "the first build takes 15 to 25 minutes on two cores"
 deploy/build-rocksdb.sh
 say "building kybern"

@@ -17,7 +17,7 @@ say "importing a small web image"
 image=$("$here/web-image.sh")
 "$kybern" image import --name "$name" "$image"
 
-say "a Deployment of three replicas and a Service"
+say "creating a Deployment with three replicas and a Service"
 k apply -f "$here/first.yaml"
 k rollout status deployment/web --timeout=120s
 k get nodes -o wide
@@ -30,6 +30,6 @@ Kybern is up. Try:
   kubectl scale deployment web --replicas 5
   kubectl logs deploy/web
   curl http://10.89.0.21:30080/          # the Service, at a node's NodePort
-  $kybern dev kill server-1              # and watch nothing happen
+  $kybern dev kill server-1              # the cluster keeps working
   deploy/down.sh                         # remove everything
 M

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes a small image from Debian's static busybox: a web server that tells its host name, a shell, and
+# Builds a small image from Debian's static busybox: a web server that returns its hostname, a shell, and
 # busybox's tools. Prints the path of the archive (docker save format).
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)

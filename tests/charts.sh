@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Takes a Helm chart through install, upgrade, rollback and uninstall on the cluster of KUBECONFIG, with every version of
-# Helm that HELM names, and prints one line for each step:
+# Installs, upgrades, rolls back and uninstalls a Helm chart on the cluster in KUBECONFIG, with each Helm binary listed
+# in HELM, and prints one line per step:
 #   HELM="helm3 helm4" tests/charts.sh CHART VALUES.yaml replicaCount=2
-# The upgrade sets the last argument. After each step the cluster's objects are compared with the release. Objects that
-# the chart expects to exist can be given in VALUES.before.yaml. The cluster must have the images.
+# The upgrade passes the last argument to --set. After each step, the cluster's objects are compared with the release.
+# Put objects that the chart expects to exist in VALUES.before.yaml. The cluster must have the chart's images.
 set -uo pipefail
 [ $# = 3 ] && [ -n "${KUBECONFIG:-}" ] || { sed -n '2,6s/^# *//p' "$0" >&2; exit 2; }
 chart=$1 values=$2 change=$3 name=$(basename "$1") failed=0
@@ -12,7 +12,7 @@ mkdir -p "$logs"
 cp "$KUBECONFIG" "$logs/kubeconfig"
 export KUBECONFIG=$logs/kubeconfig
 
-# Prints how the objects of a manifest differ from those of the cluster.
+# Prints how the objects of a manifest differ from those in the cluster.
 differences() {
   kubectl diff -f "$1" >"$1.diff" 2>&1
   case $? in
@@ -30,11 +30,11 @@ remaining() {
 }
 
 step() { # HELM STEP ARGUMENT...
-  local helm=$1 step=$2 log=$logs/$(basename "$1")-$2 start=$SECONDS result=ok found='' took
+  local helm=$1 step=$2 log=$logs/$(basename "$1")-$2 start=$SECONDS result=ok found='' duration
   shift 2
   timeout 150 "$helm" "$step" "$name" "$@" --wait --timeout 90s >"$log" 2>&1 ||
     result="FAILED: $(grep -i '^error' "$log" | tail -n 1 | cut -c1-300)"
-  took=$((SECONDS - start))
+  duration=$((SECONDS - start))
   if [ "$result" = ok ] && [ "$step" = uninstall ]; then
     found=$(remaining "$logs/manifest")
   elif [ "$result" = ok ]; then
@@ -43,7 +43,7 @@ step() { # HELM STEP ARGUMENT...
   fi
   [ -z "$found" ] || result="FAILED afterwards: $found"
   [ "$result" = ok ] || { failed=1; kubectl get pods,events >"$log.state" 2>&1; }
-  printf '%-18s %-6s %-10s %3d s  %s\n' "$name" "$(basename "$helm")" "$step" "$took" "$result"
+  printf '%-18s %-6s %-10s %3d s  %s\n' "$name" "$(basename "$helm")" "$step" "$duration" "$result"
 }
 
 for helm in ${HELM:-helm}; do
@@ -56,7 +56,7 @@ for helm in ${HELM:-helm}; do
   step "$helm" upgrade "$chart" -f "$values" --set "$change"
   step "$helm" rollback 1
   step "$helm" uninstall
-  # Helm leaves the definitions of a chart's crds directory, and those with the resource policy "keep".
+  # Helm does not delete the CRDs in a chart's crds directory, or those with the resource policy "keep".
   "$helm" show crds "$chart" | kubectl delete --ignore-not-found --timeout 60s -f - >"$logs/definitions" 2>&1
   kubectl get --ignore-not-found -o name -f "$logs/manifest" | grep '^customresourcedefinition' |
     xargs -r kubectl delete --timeout 60s >/dev/null || failed=1

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests that scripts written for an older release still work. Runs the same steps with both programs, and fails for each
+# Tests that scripts written for an older release still work. Runs the same steps with both binaries, and fails for each
 # command, flag, route, resource, verb and metric that only the older one has. Takes as long as a cold build the first
 # time, and seconds after that.
 #   tests/compatibility.sh [COMMIT]       the older release, by default the oldest one whose data this one can read
@@ -37,7 +37,7 @@ list_commands() {
   done
 }
 
-# Prints the lines of `list_commands` that this release lacks. The help omits aliases, so they are looked up in
+# Prints the lines from `list_commands` that this release lacks. The help omits aliases, so they are looked up in
 # names.txt, which a unit test compares with the parser.
 missing_flags() {
   local words flag help
@@ -91,7 +91,7 @@ END
     sleep 0.2
   done
   tail -n 20 "$dir/server.log" >&2
-  die "$program does not start"
+  die "$program failed to start"
 }
 
 run_commands() {
@@ -106,7 +106,7 @@ run_commands() {
   kube create configmap settings --from-literal=a=b
 }
 
-# Prints the routes that answer: the released ones, and those that the older release lists at `/`.
+# Prints the routes that respond. Tries the routes in routes.txt and those that the older release lists at `/`.
 list_routes() {
   local path
   while read -r path; do
@@ -154,11 +154,11 @@ done
 list_commands | sort -u >"$work/flags"
 grep -qx 'token create --role' "$work/flags" || die "cannot read the flags from the help of the older release"
 for kind in route resource metric; do
-  grep -q "^$kind " "$work/old/names" || die "the older release has shown no $kind"
+  grep -q "^$kind " "$work/old/names" || die "no $kind was found in the older release"
 done
 {
   missing_flags <"$work/flags"
   comm -23 "$work/old/names" "$work/new/names"
 } >"$work/lost"
-[ ! -s "$work/lost" ] || { cat "$work/lost"; die "only the older release has these"; }
+[ ! -s "$work/lost" ] || { cat "$work/lost"; die "the names above exist only in the older release"; }
 say "all $(cat "$work/flags" "$work/old/names" | wc -l) names of the older release still work"

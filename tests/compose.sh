@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Starts the cluster of deploy/compose in a Docker of its own, runs a Deployment on both nodes, and kills, stops and
-# restarts containers at random. In the end, everything that was declared must run. Then it removes everything.
-#   tests/compose.sh [MINUTES] [SEED]        by default one minute; the whole test takes four more the first time
+# Starts the deploy/compose cluster in a separate Docker daemon, runs a Deployment on both nodes, and kills, stops and
+# restarts containers at random. Then it checks that the cluster has fully recovered, and removes everything.
+#   tests/compose.sh [MINUTES] [SEED]        one minute by default; the first run takes four minutes longer
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
@@ -19,7 +19,7 @@ finish() {
   code=$?
   if [ $code != 0 ]; then
     for host in "${hosts[@]}"; do
-      say "the end of the log of $host"
+      say "last log lines of $host"
       docker logs --tail 8 "kybern-$host" 2>&1 || true
     done
   fi
@@ -29,7 +29,7 @@ finish() {
 }
 trap finish EXIT
 
-# Runs kubectl with each server until one carries out the command.
+# Runs kubectl against each server until the command succeeds.
 kube() {
   local server
   for server in 11 12 13; do
@@ -46,7 +46,7 @@ wait_for() { # DESCRIPTION COMMAND...: waits up to three minutes
     sleep 0.5
   done
 }
-deployment_runs() { # REPLICAS
+deployment_is_available() { # REPLICAS
   [ "$(kube get deployment web --output 'jsonpath={.status.updatedReplicas}/{.status.availableReplicas}/{.status.replicas}')" = "$1/$1/$1" ]
 }
 both_nodes_run_pods() {
@@ -61,7 +61,7 @@ start_docker
 in_docker_network deploy/compose/up.sh "$archives"/kybern-*-image-*.tar
 deploy/compose/load.sh "$web"
 kube apply -f deploy/first.yaml || die "$(cat "$docker_home/kubectl.log")"
-wait_for "the Deployment does not run" deployment_runs 3
+wait_for "the Deployment is not running" deployment_is_available 3
 wait_for "the Deployment runs on one node only" both_nodes_run_pods
 
 say "killing, stopping and restarting containers for $minutes min (seed $seed)"
@@ -75,11 +75,11 @@ while [ $SECONDS -lt $end ]; do
     1) docker stop -t 5 "$host" >/dev/null ;;
     2) docker restart -t 5 "$host" >/dev/null ;;
   esac
-  # Without a majority of the servers this fails, and then it need not be stored.
+  # This fails without a quorum. Only ConfigMaps whose creation succeeded must exist at the end.
   if kube create configmap "round-$round" >/dev/null; then stored+=("round-$round"); fi
   kube scale deployment web --replicas $((RANDOM % 6)) >/dev/null || true
   sleep $((RANDOM % 4))
-  # Every third time, the container stays off for another round.
+  # One time in three, the container stays down for another round.
   if [ $((RANDOM % 3)) != 0 ]; then docker start "${hosts[@]/#/kybern-}" >/dev/null; fi
 done
 docker start "${hosts[@]/#/kybern-}" >/dev/null
@@ -87,14 +87,14 @@ docker start "${hosts[@]/#/kybern-}" >/dev/null
 say "checking the cluster after $round rounds with ${#stored[@]} stored objects"
 wait_for "a server is missing" all_servers_vote
 wait_for "a node is not ready" nodes_are_ready
-wait_for "the API does not store anything" kube scale deployment web --replicas 4
-wait_for "the Deployment does not run" deployment_runs 4
+wait_for "the API does not accept writes" kube scale deployment web --replicas 4
+wait_for "the Deployment is not running" deployment_is_available 4
 found=$(kube get configmaps --output name)
 for name in "${stored[@]}"; do
-  grep -qx "configmap/$name" <<<"$found" || die "$name was stored, and is gone"
+  grep -qx "configmap/$name" <<<"$found" || die "$name was stored but has been lost"
 done
 
 say "removing the cluster"
 docker-compose -f deploy/compose/compose.yaml --project-name kybern down -v >/dev/null 2>&1
-[ -z "$(docker ps --all --quiet)$(docker volume ls --quiet)" ] || die "containers or volumes are left"
-say "everything ran after the failures"
+[ -z "$(docker ps --all --quiet)$(docker volume ls --quiet)" ] || die "containers or volumes were left behind"
+say "the cluster recovered from all failures"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Lists which metrics of published Kubernetes dashboards and alerts the cluster of KUBECONFIG has, with their labels:
+# Checks which metrics and labels used by published Kubernetes dashboards and alerts exist in the cluster in KUBECONFIG:
 #   tests/dashboards.sh [--all] [URL...]
-# Each URL is a further source, such as a server's port for the state of objects. Without --all, only missing metrics are
+# Each URL is an extra source, such as a server's kube-state-metrics port. Without --all, only missing metrics are
 # listed. The queries are in tests/data/dashboard-metrics.tsv. The cluster must have the image kybern.local/web:1.
 set -euo pipefail
 [ -n "${KUBECONFIG:-}" ] || { sed -n '2,5s/^# *//p' "$0" >&2; exit 2; }
@@ -25,7 +25,7 @@ for workload in deployment/web statefulset/store daemonset/daemon; do
 done
 "$kubectl" wait --namespace $namespace --for condition=Failed job/failing --timeout 60s >/dev/null
 
-# Every server has metrics of its own requests, and the leader also those of controllers and scheduler.
+# Every server has metrics for its own requests. The leader also has the controller and scheduler metrics.
 servers=$("$kubectl" get endpointslices --namespace default --selector kubernetes.io/service-name=kubernetes \
   --output 'jsonpath={range .items[*].endpoints[*]}{.addresses[0]}{"\n"}{end}')
 for server in $servers; do
@@ -36,7 +36,7 @@ for node in $("$kubectl" get nodes --output 'jsonpath={.items[*].metadata.name}'
     "$kubectl" get --raw "/api/v1/nodes/$node/proxy/$path"
   done
 done >"$work/nodes"
-# The servers' port for the state of objects needs a token.
+# The servers' kube-state-metrics port needs a token.
 "$kubectl" create clusterrole $namespace --verb get --non-resource-url /metrics/kube-state >/dev/null
 "$kubectl" create clusterrolebinding $namespace --clusterrole $namespace --serviceaccount $namespace:default >/dev/null
 echo "Authorization: Bearer $("$kubectl" create token default --namespace $namespace --duration 10m)" >"$work/header"
@@ -46,9 +46,9 @@ for url; do
 done >"$work/others"
 
 awk -F '\t' -v all="$all" '
-  BEGIN { split("apiserver scheduler controller-manager", server, " "); for (i in server) place[server[i]] = "servers"
-          split("kubelet cadvisor proxy", node, " "); for (i in node) place[node[i]] = "nodes" }
-  # The metrics: a name, and labels in braces. A histogram counts as one metric.
+  BEGIN { split("apiserver scheduler controller-manager", server, " "); for (i in server) file_of[server[i]] = "servers"
+          split("kubelet cadvisor proxy", node, " "); for (i in node) file_of[node[i]] = "nodes" }
+  # Parse the scraped metrics: a name, followed by labels in braces. A histogram counts as one metric.
   FILENAME !~ /\.tsv$/ {
     from = FILENAME
     sub(/.*\//, "", from)
@@ -68,22 +68,25 @@ awk -F '\t' -v all="$all" '
         line = substr(line, RLENGTH + 1)
       }
     }
-    if (!((from, name, labels) in seen)) { seen[from, name, labels]; known[from, name] = known[from, name] labels "\n" }
+    if (!((from, name, labels) in seen)) {
+      seen[from, name, labels]
+      scraped[from, name] = scraped[from, name] labels "\n"
+    }
     next
   }
   /^#/ { next }
   {
     # Metrics about objects can come from the servers or from another program.
-    all_series = $1 in place ? known[place[$1], $2] : known["servers", $2] known["others", $2]
+    all_series = $1 in file_of ? scraped[file_of[$1], $2] : scraped["servers", $2] scraped["others", $2]
     problem = all_series == "" ? "missing" : ""
     if (!problem && $3 != "-") {
       # All labels must be in the same series.
       count = split(all_series, series, "\n")
-      wanted = split($3, label, ",")
+      label_count = split($3, label, ",")
       best = ""
       for (i = 1; i < count; i++) {
         lacks = ""
-        for (j = 1; j <= wanted; j++) if (index(series[i], "," label[j] ",") == 0) lacks = lacks " " label[j]
+        for (j = 1; j <= label_count; j++) if (index(series[i], "," label[j] ",") == 0) lacks = lacks " " label[j]
         if (lacks == "") { best = ""; break }
         if (best == "" || length(lacks) < length(best)) best = lacks
       }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Unpacks packages of any Debian release into a directory of the cache, and prints the directory. Installs nothing.
+# Unpacks packages from any Debian release into a cache directory, and prints its path. Installs nothing.
 #   tests/debian-packages.sh SUITE PACKAGE...
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -18,7 +18,7 @@ if [ ${#missing[@]} -gt 0 ]; then
     -o "Dir::Cache=$apt" -o Acquire::Languages=none -o APT::Sandbox::User=root)
   {
     apt-get "${options[@]}" update && cd "$apt/downloads" && apt-get "${options[@]}" download "${missing[@]}"
-  } >"$apt/log" 2>&1 || { tail -n 3 "$apt/log" >&2; die "cannot get ${missing[*]} from Debian"; }
+  } >"$apt/log" 2>&1 || { tail -n 3 "$apt/log" >&2; die "cannot download ${missing[*]} from Debian"; }
   for file in "$apt"/downloads/*.deb; do
     dpkg -x "$file" "$root"
     touch "$apt/unpacked/$(dpkg-deb --field "$file" Package)"

@@ -1,6 +1,6 @@
-# Sourced by tests that need Docker. `start_docker` starts Debian 13's in a network namespace of its own and without
-# firewall rules, so that this machine's network and containers stay as they are. Its programs are not installed. The
-# function `in_docker_network` runs a command in that namespace. `stop_docker` removes everything.
+# Sourced by tests that need Docker. `start_docker` starts Debian 13's Docker in a separate network namespace and
+# without firewall rules, so that this machine's network and containers are not affected. Docker is unpacked but not
+# installed. `in_docker_network` runs a command in that namespace, and `stop_docker` removes everything.
 docker_home=$KYBERN_CACHE/docker
 docker_cgroup=kybern-docker
 docker_pid=
@@ -12,7 +12,7 @@ start_docker() {
   local programs
   programs=$("$(dirname "${BASH_SOURCE[0]}")/debian-packages.sh" trixie containerd docker-cli docker-compose docker.io)
   export PATH=$programs/usr/sbin:$programs/usr/bin:$PATH DOCKER_HOST=unix://$docker_home/docker.sock
-  # One may be left by a test that was killed.
+  # A killed test may have left a daemon running.
   stop_docker
   mkdir -p "$docker_home"
   ip netns add kybern-docker
@@ -23,7 +23,7 @@ start_docker() {
     >"$docker_home/log" 2>&1 </dev/null &
   docker_pid=$!
   until docker version >/dev/null 2>&1; do
-    kill -0 "$docker_pid" 2>/dev/null || { tail -n 5 "$docker_home/log"; die "Docker does not start"; }
+    kill -0 "$docker_pid" 2>/dev/null || { tail -n 5 "$docker_home/log"; die "Docker failed to start"; }
     sleep 0.1
   done
 }
@@ -32,7 +32,7 @@ stop_docker() {
   local pid
   pid=$(cat "$docker_home/pid" 2>/dev/null) || pid=$docker_pid
   if [ -n "$pid" ] && grep -qs "$docker_home/data" "/proc/$pid/cmdline"; then
-    # Ends the containers too.
+    # This also stops the containers.
     kill "$pid"
     while [ -e "/proc/$pid" ] && ! grep -qs '^State:.Z' "/proc/$pid/status"; do sleep 0.1; done
   fi

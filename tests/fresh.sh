@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds Kybern inside a minimal Debian 12 tree, with this machine's Rust toolchain, so that a package missing from the
-# scripts and pages shows: with up.sh's steps, and with `cargo install`. Takes as long as two cold builds (40 to 60 min).
+# Builds Kybern inside a minimal Debian 12 tree with this machine's Rust toolchain, to detect packages that the scripts
+# and docs fail to mention. It builds twice, with the steps of up.sh and with `cargo install`, which takes 40 to 60 min.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
@@ -14,13 +14,13 @@ mkdir -p "$tree/src"
 git -C "$here/.." archive HEAD | tar -x -C "$tree/src"
 say "trying cargo install without the packages that the build needs"
 in_tree sh -c 'apt-get update -qq && apt-get install -y -qq --no-install-recommends gcc libc6-dev' >/dev/null
-if in_tree "${install[@]}" >"$tree/install.log" 2>&1; then die "the build needs no packages"; fi
+if in_tree "${install[@]}" >"$tree/install.log" 2>&1; then die "the build unexpectedly succeeded"; fi
 grep -q 'apt-get install g++ make libclang-dev' "$tree/install.log" ||
   { tail -n 20 "$tree/install.log"; die "the error does not name the missing packages"; }
-say "installing and building inside it"
+say "installing and building inside the tree"
 in_tree /src/deploy/setup.sh
 chroot "$tree" /var/cache/kybern/target/release/kybern --version
 say "installing with cargo"
 in_tree env CARGO_TARGET_DIR=/var/cache/kybern/install "${install[@]}"
 chroot "$tree" /usr/local/bin/kybern --version
-say "a fresh Debian 12 builds Kybern"
+say "Kybern builds on a fresh Debian 12"

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The first process of a machine of tests/machine.sh: prepares its cgroups and mounts, and becomes its systemd.
+# The first process of a machine started by tests/machine.sh: prepares its cgroups and mounts, then execs systemd.
 #   machine-init.sh NAME TREE
 set -e
 name=$1 tree=$2
@@ -8,7 +8,7 @@ if [ "${3:-}" != inside ]; then
   for directory; do
     group=$directory/kybern-test-$name
     mkdir -p "$group"
-    # Version 1 accepts processes only after these are set.
+    # With cgroups v1, a cpuset accepts processes only after these files are set.
     for file in cpuset.cpus cpuset.mems; do
       if [ -f "$directory/$file" ] && [ ! -f "$directory/cgroup.controllers" ]; then cat "$directory/$file" >"$group/$file"; fi
     done
@@ -18,7 +18,7 @@ if [ "${3:-}" != inside ]; then
 fi
 
 mount --make-rprivate /
-# runc needs a root directory that is a mount.
+# runc needs a root directory that is a mount point.
 mount --bind "$tree" "$tree"
 mount -t proc proc "$tree/proc"
 mount --rbind /dev "$tree/dev"
@@ -39,9 +39,9 @@ else
   done
 fi
 mount -t tmpfs tmpfs "$tree/run"
-# systemd would take the name that debootstrap has copied from this machine.
+# systemd would otherwise use the hostname that debootstrap copied from this machine.
 echo "$name" >"$tree/etc/hostname"
 hostname "$name"
-# Debian 13's systemd supports version 1 of cgroups only with this setting of the kernel.
+# Debian 13's systemd supports cgroups v1 only with this kernel command line option.
 exec env -i container=other SYSTEMD_PROC_CMDLINE=SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1 \
   PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin chroot "$tree" /lib/systemd/systemd --show-status=false

@@ -1,10 +1,10 @@
-# Sourced by tests that need whole machines: starts Debian trees with their own systemd. Processes, network, mounts and
-# cgroups of a machine are separate from this machine's, and so is what `kybern uninstall` removes. All machines are in
-# one network, which leads nowhere else.
-declare -A machines=() # The process IDs of their systemd.
+# Sourced by tests that need whole machines: starts Debian trees with their own systemd. Each machine has its own
+# processes, network, mounts and cgroups, so `kybern uninstall` cannot affect the host. All machines share one isolated
+# network.
+declare -A machines=() # The process ID of each machine's systemd.
 
 start_machine() { # NAME TREE ADDRESS
-  local name=$1 tree=$2 address=$3 namespace=kybern-test-$1 starter
+  local name=$1 tree=$2 address=$3 namespace=kybern-test-$1 unshare_pid
   if [ ! -e /run/netns/kybern-test ]; then
     ip netns add kybern-test
     ip -n kybern-test link add br0 type bridge
@@ -19,11 +19,11 @@ start_machine() { # NAME TREE ADDRESS
   ip -n "$namespace" route add default via "${address%.*}.254"
   nsenter --net="/run/netns/$namespace" unshare --mount --pid --fork --uts --ipc --kill-child \
     sh "$(dirname "${BASH_SOURCE[0]}")/machine-init.sh" "$name" "$tree" >"$tree.console" 2>&1 </dev/null &
-  starter=$!
-  # Before its first process is systemd, it still sees the files of this machine.
-  until machines[$name]=$(pgrep --parent "$starter") && grep -qsx systemd "/proc/${machines[$name]}/comm" &&
+  unshare_pid=$!
+  # Wait until the first process is systemd. Before that, it still sees the host's files.
+  until machines[$name]=$(pgrep --parent "$unshare_pid") && grep -qsx systemd "/proc/${machines[$name]}/comm" &&
     on "$name" systemctl --quiet is-active multi-user.target 2>/dev/null; do
-    kill -0 "$starter" 2>/dev/null || { tail -n 5 "$tree.console"; die "the machine $name does not start"; }
+    kill -0 "$unshare_pid" 2>/dev/null || { tail -n 5 "$tree.console"; die "the machine $name failed to start"; }
     sleep 0.1
   done
 }
@@ -40,7 +40,7 @@ on() { # NAME COMMAND...
 stop_machines() {
   local namespace process
   for process in "${machines[@]}"; do
-    # All other processes of the machine end with its first one.
+    # Killing the machine's first process kills all its other processes.
     kill -KILL "$process" 2>/dev/null || true
   done
   wait

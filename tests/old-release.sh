@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the path of the program of an older release. Builds it the first time, which takes as long as a cold build.
+# Prints the path of an older release's binary. Builds it the first time, which takes as long as a cold build.
 #   tests/old-release.sh [COMMIT]       by default the oldest release whose data this one can read
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)

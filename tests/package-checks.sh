@@ -1,17 +1,17 @@
 # Sourced by the scripts that run on the machines of tests/package.sh.
 say() { printf '\033[1m==>\033[0m %s\n' "$*"; }
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
-expect() { # WORDS COMMAND...: the command must succeed and print the words
-  words=$1
+expect() { # TEXT COMMAND...: the command must succeed and print TEXT
+  text=$1
   shift
-  "$@" >/tmp/output 2>&1 || { cat /tmp/output; die "$* fails"; }
-  grep -q -- "$words" /tmp/output || { cat /tmp/output; die "$* does not say: $words"; }
+  "$@" >/tmp/output 2>&1 || { cat /tmp/output; die "$* failed"; }
+  grep -q -- "$text" /tmp/output || { cat /tmp/output; die "$* did not print: $text"; }
 }
-refuse() { # WORDS COMMAND...: the command must fail and print the words
-  words=$1
+expect_failure() { # TEXT COMMAND...: the command must fail and print TEXT
+  text=$1
   shift
-  if "$@" >/tmp/output 2>&1; then cat /tmp/output; die "$* succeeds"; fi
-  grep -q -- "$words" /tmp/output || { cat /tmp/output; die "$* does not say: $words"; }
+  if "$@" >/tmp/output 2>&1; then cat /tmp/output; die "$* unexpectedly succeeded"; fi
+  grep -q -- "$text" /tmp/output || { cat /tmp/output; die "$* did not print: $text"; }
 }
 wait_for() { # COMMAND...
   tries=0
@@ -29,5 +29,5 @@ expect_nothing_left() {
   left="$left$(awk '$5 ~ /kybern/' /proc/self/mountinfo)$(ip -o address show dev lo | grep 10.43 || true)"
   left="$left$(cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\0' ' ' | grep -oE 'kybern (server|agent)|/run/[k]ybern' || true)"
   left="$left$(ls -d /var/lib/kubelet 2>/dev/null || true)"
-  [ -z "$left" ] || die "these are left: $left"
+  [ -z "$left" ] || die "left behind: $left"
 }

@@ -1,25 +1,26 @@
 #!/bin/sh
-# Runs on a machine of tests/package.sh: uses and removes Kybern as its packages install it.
+# Runs on a machine of tests/package.sh: installs Kybern from each package, uses it and removes it.
 set -eu
 . /packages/package-checks.sh
 node_is_ready() { kybern kubectl get nodes | grep -qw Ready; }
 
-say "the Debian package"
+say "testing the Debian package"
 expect 'Setting up kybern' apt-get install --yes /packages/kybern.deb
 expect 'kybern ' kybern --version
 if systemctl --quiet is-enabled kybern-server || systemctl --quiet is-enabled kybern-agent; then
   die "the installation has enabled a service"
 fi
-[ "$(stat -c %a /etc/kybern /etc/kybern/config.yaml | tr '\n' ' ')" = "700 600 " ] || die "everybody can read the settings"
+[ "$(stat -c %a /etc/kybern /etc/kybern/config.yaml | tr '\n' ' ')" = "700 600 " ] ||
+  die "the settings are readable by others"
 [ -f /usr/share/man/man1/kybern-server.1.gz ] || die "the man pages are missing"
 kybern check || die "the machine is not ready"
 expect 'TCP 7443 for the API: free' kybern check server --https-listen-port 7443
-refuse "unexpected argument '--nothing'" kybern check server --nothing
-refuse 'cannot reach 10.0.0.2:6443' kybern check agent --server https://10.0.0.2:6443
+expect_failure "unexpected argument '--nothing'" kybern check server --nothing
+expect_failure 'cannot reach 10.0.0.2:6443' kybern check agent --server https://10.0.0.2:6443
 systemd-socket-activate --listen 0.0.0.0:6443 /bin/true &
 listener=$!
 wait_for sh -c 'ss -ltn | grep -q :6443'
-refuse 'TCP 6443 for the API: used by systemd-socket' kybern check server
+expect_failure 'TCP 6443 for the API: used by systemd-socket' kybern check server
 kill $listener
 nft 'add table inet test; add chain inet test input { type filter hook input priority 0; policy drop; }'
 expect 'warn  firewall' kybern check server
@@ -28,40 +29,41 @@ systemctl enable --now kybern-server
 wait_for kybern token create --role agent
 token=$(kybern token create --role agent)
 expect 'has the same time' kybern check agent --server https://10.0.0.2:6443 --token "$token"
-refuse 'does not know this token' kybern check agent --server https://10.0.0.2:6443 --token "${token%.*}.0123456789abcdef"
+expect_failure 'does not know this token' kybern check agent --server https://10.0.0.2:6443 \
+  --token "${token%.*}.0123456789abcdef"
 expect 'TCP 6443 for the API: used by Kybern itself' kybern check
 first=$(main_process kybern-server)
 expect 'Setting up kybern' dpkg --install /packages/kybern.deb
 [ "$first" != "$(main_process kybern-server)" ] || die "the upgrade has not restarted the server"
 wait_for kybern token list
-refuse 'confirm it with --yes' kybern uninstall
+expect_failure 'confirm it with --yes' kybern uninstall
 expect 'Kybern is removed' kybern uninstall --yes
 expect_nothing_left
 
-say "the archive, with a server and a node"
+say "testing the archive, with a server and a node"
 cd /packages/kybern-*/
-refuse 'must be server or agent' ./install.sh worker
-refuse 'cannot be a flag of the service' ./install.sh server --tls-san "it's"
-refuse '--nothing' ./install.sh server --nothing
+expect_failure 'must be server or agent' ./install.sh worker
+expect_failure 'cannot be a flag of the service' ./install.sh server --tls-san "it's"
+expect_failure '--nothing' ./install.sh server --nothing
 expect_nothing_left
 # A disk that becomes full during the installation.
 mount -t tmpfs -o size=16k tmpfs /usr/local/share
-refuse 'nothing has been changed' ./install.sh --no-start --no-check server
+expect_failure 'nothing has been changed' ./install.sh --no-start --no-check server
 umount /usr/local/share
 expect_nothing_left
-begun=$(date +%s%N)
+start_time=$(date +%s%N)
 PATH=/usr/sbin:/usr/bin:/sbin:/bin ./install.sh --with-agent server --tls-san 'kube.example.com' --audit-log-path '/var/log/an audit.log'
 [ -f '/var/log/an audit.log' ] || die "a flag with a space is not passed on"
-# The shell remembers where the package had the program.
+# The shell has cached the path where the Debian package installed the binary.
 hash -r
 wait_for node_is_ready
-say "the first node is ready after $((($(date +%s%N) - begun) / 1000000)) ms"
+say "the first node is ready after $((($(date +%s%N) - start_time) / 1000000)) ms"
 first=$(main_process kybern-server kybern-agent)
-expect 'kybern-agent runs' ./install.sh
+expect 'kybern-agent is running' ./install.sh
 mkdir /tmp/foreign
 cp -r systemd share /tmp/foreign
 install -m 755 /bin/false /tmp/foreign/kybern
-refuse 'does not run on this machine' ./install.sh --from /tmp/foreign
+expect_failure 'does not run on this machine' ./install.sh --from /tmp/foreign
 [ "$first" = "$(main_process kybern-server kybern-agent)" ] || die "the second installation has restarted the services"
 kybern kubectl create deployment web --image=kybern.local/pause:1 --replicas 2
 kybern kubectl rollout status deployment/web --timeout=30s || {
@@ -73,13 +75,13 @@ kybern check || die "the running node is not ready"
 expect 'Kybern is removed' kybern uninstall --yes
 expect_nothing_left
 
-say "the archive, from a directory with checksums"
+say "testing the archive, from a directory with checksums"
 sed -i 's/^0/1/; t; s/^./0/' /packages/SHA256SUMS
-refuse 'is damaged' ./install.sh --from /packages --no-start
+expect_failure 'is damaged' ./install.sh --from /packages --no-start
 mv /packages/SHA256SUMS.good /packages/SHA256SUMS
 KYBERN_URL=https://10.0.0.9:6443 KYBERN_TOKEN=secret expect 'systemctl enable --now kybern-agent' \
   ./install.sh --from /packages --no-start --no-check
 grep -q 'KYBERN_TOKEN="secret"' /etc/kybern/agent.env || die "the token is not stored"
-[ "$(stat -c %a /etc/kybern/agent.env)" = 600 ] || die "everybody can read the token"
+[ "$(stat -c %a /etc/kybern/agent.env)" = 600 ] || die "the token is readable by others"
 expect 'Kybern is removed' kybern uninstall --yes
 expect_nothing_left

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs, uses, upgrades and removes the packages on machines with a minimal Debian 12, and then with Debian 13. They
-# are trees with their own systemd. Takes about seven minutes, and as long as a cold build more the first time.
-#   tests/package.sh [DIRECTORY [SUITE]]      DIRECTORY has the output of `cargo xtask package`
+# Installs, uses, upgrades and removes the packages on machines with a minimal Debian 12, and then with Debian 13. The
+# machines are Debian trees with their own systemd. Takes about seven minutes, plus a cold build the first time.
+#   tests/package.sh [DIRECTORY [SUITE]]      DIRECTORY contains the output of `cargo xtask package`
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
@@ -38,13 +38,13 @@ repack() { # NAME VERSION [PROGRAM]
   dpkg-deb --root-owner-group -Zgzip -z1 --build "$files" "$tree/packages/kybern-$1.deb" >/dev/null
   rm -r "$files"
 }
-# The repository of the old release could not build packages yet.
+# The old release could not build packages yet, so put its binary into the current package.
 repack old 0.0.1 "$old_program"
 version=$(dpkg-deb --field "$tree/packages/kybern.deb" Version)
 repack broken "$version+1" /bin/false
 repack next "$version+2"
 install -m 755 "$(kubectl_path)" "$tree/usr/bin/kubectl"
-say "installing what the package depends on"
+say "installing the package's dependencies"
 # shellcheck disable=SC2016
 in_tree sh -ec '
   apt-get update -qq
@@ -57,7 +57,7 @@ start_machine test "$tree" 10.0.0.2
 on test sh /packages/package-inside.sh
 stop_machines
 
-say "two machines with the old release"
+say "starting two machines with the old release"
 start_machine first "$tree.first" 10.0.0.11
 start_machine second "$tree.second" 10.0.0.12
 wait_for() { # COMMAND...
@@ -79,7 +79,7 @@ uninstall_all() {
     on "$machine" sh -ec '. /packages/package-checks.sh; expect_nothing_left'
   done
 }
-set_up_agent() { # MACHINE: the agent on a server
+set_up_agent() { # MACHINE: starts an agent alongside the server
   on "$1" sh -ec 'umask 077; cat >/etc/kybern/agent.env' <<S
 KYBERN_URL="https://10.0.0.11:6443"
 KYBERN_TOKEN="$agent_token"
@@ -102,9 +102,9 @@ kube create deployment web --image=kybern.local/pause:1 --replicas 4
 kube rollout status deployment/web --timeout 60s
 before=$(containers)
 
-say "the upgrade, one machine after the other"
+say "upgrading one machine at a time"
 for machine in second first; do
-  # The configuration file has been changed, and stays.
+  # The configuration file has been modified, and the upgrade must keep it.
   on "$machine" apt-get install -qq --yes /packages/kybern.deb >/dev/null
   wait_for servers_vote
   wait_for nodes_are_ready
@@ -115,19 +115,19 @@ done
 kube scale deployment web --replicas 6
 kube rollout status deployment/web --timeout 60s
 
-say "the removal"
+say "uninstalling"
 uninstall_all
 
-say "the README's steps with the archive"
+say "following the README's steps with the archive"
 on first sh -ec 'cd /packages/kybern-*/; ./install.sh --with-agent'
 agent_token=$(on first kybern token create --role agent)
 on second sh -ec "cd /packages/kybern-*/; ./install.sh agent --server https://10.0.0.11:6443 --token '$agent_token'"
 wait_for nodes_are_ready
 uninstall_all
 
-say "Vagrant's provisioning"
+say "testing the Vagrant provisioning script"
 for machine in first second; do
-  # The machines reach no package source.
+  # The machines cannot reach any package source.
   on "$machine" sh -ec 'rm -f /etc/apt/sources.list /etc/apt/sources.list.d/*
     mkdir /vagrant; cp /packages/kybern.deb /vagrant/kybern_0.deb'
 done
@@ -136,11 +136,11 @@ cp "$tree.first/vagrant/agent-token" "$tree.second/vagrant"
 on second bash /packages/provision.sh agent 10.0.0.12 10.0.0.11
 wait_for kube wait --for condition=Ready node/second --timeout 1s
 
-say "kybern upgrade with a package that does not work, and with one that does"
-on first kybern upgrade --to /packages/kybern-broken.deb >"$tree.console" 2>&1 && die "a broken package is installed"
+say "testing kybern upgrade with a broken package, then with a working one"
+on first kybern upgrade --to /packages/kybern-broken.deb >"$tree.console" 2>&1 && die "a broken package was installed"
 grep -q 'it has its old version' "$tree.console" || die "the upgrade does not explain its failure: $(cat "$tree.console")"
 on first cmp /usr/bin/kybern "/proc/$(on first systemctl show --property=MainPID --value kybern-server)/exe" ||
-  die "the old program is not back"
+  die "the old binary was not restored"
 on first kybern upgrade --to /packages/kybern-next.deb
 [ "$(on second dpkg-query --show --showformat '${Version}' kybern)" = "$version+2" ] || die "the node is not upgraded"
 for machine in first second; do on "$machine" rm -r /vagrant; done

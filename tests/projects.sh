@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Installs projects as their users do, on the cluster of KUBECONFIG, and removes them again:
+# Installs third-party projects the way their users would, on the cluster in KUBECONFIG, and removes them again:
 #   tests/projects.sh PROJECT...
 # A project is a file with its published manifests, or a directory with `manifests` and `samples`. Its name becomes the
-# namespace of objects without one. See tests/projects/README.md. The cluster must have the image KYBERN_OPERATORS.
+# default namespace of its objects. See tests/projects/README.md. The cluster must have the image KYBERN_OPERATORS.
 set -euo pipefail
 [ $# -gt 0 ] && [ -n "${KUBECONFIG:-}" ] || { sed -n '2,5s/^# *//p' "$0" >&2; exit 2; }
 here=$(cd "$(dirname "$0")" && pwd)

@@ -1,22 +1,22 @@
 #!/usr/bin/env bash
-# Follows "Try it on this machine" of the README. It creates and removes the dev cluster "dev", which must not exist.
+# Follows "Try it on this machine" in the README. Creates and removes the dev cluster "dev", which must not exist.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
 cd "$here/.."
 unset KYBERN_NAME
 cluster=/var/lib/kybern/dev/dev page=http://10.89.0.21:30080/
-for words in deploy/up.sh deploy/down.sh "export KUBECONFIG=$cluster/kubeconfig" "curl $page"; do
-  grep -qF "$words" README.md || die "the README no longer says: $words"
+for text in deploy/up.sh deploy/down.sh "export KUBECONFIG=$cluster/kubeconfig" "curl $page"; do
+  grep -qF "$text" README.md || die "the README no longer contains: $text"
 done
 [ ! -e $cluster ] || die "the dev cluster exists; remove it with deploy/down.sh"
 trap deploy/down.sh EXIT
 deploy/up.sh
 export KUBECONFIG=$cluster/kubeconfig
 [ "$("$(kubectl_path)" get nodes | grep -cw Ready)" = 2 ] || die "the cluster does not have two ready nodes"
-answer=$(curl --silent --show-error --noproxy '*' --max-time 5 --retry 10 --retry-connrefused $page)
-[[ $answer == *web-* ]] || die "the Service does not answer with the name of a pod: $answer"
+response=$(curl --silent --show-error --noproxy '*' --max-time 5 --retry 10 --retry-connrefused $page)
+[[ $response == *web-* ]] || die "the Service did not respond with a pod name: $response"
 trap - EXIT
 deploy/down.sh
-[ ! -e $cluster ] || die "$cluster is left"
+[ ! -e $cluster ] || die "$cluster was left behind"
 say "the quick start works"

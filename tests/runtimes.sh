@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs end-to-end tests of containers with other releases of containerd: 1.6 from Debian 12, 1.7 from Debian 13 and 2.1
-# from the next one. They are fetched from Debian, and not installed. runc is this machine's.
+# Runs the end-to-end container tests with other containerd releases: 1.6 from Debian 12, 1.7 from Debian 13 and 2.1
+# from the next Debian release. They are downloaded but not installed. The tests use this machine's runc.
 #   tests/runtimes.sh [SUITE...]             by default bookworm, trixie and forky; about two minutes each
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -16,7 +16,7 @@ trap '"$kybern" dev delete --name $name >/dev/null' EXIT
 tests=(--test lifecycle --test volumes --test streams --test isolation)
 for suite; do
   programs=$("$here/debian-packages.sh" "$suite" containerd)
-  # The agent takes the first containerd in its PATH, and containerd the first shim.
+  # The agent uses the first containerd in its PATH, and containerd uses the first shim.
   export PATH=$programs/usr/bin:$path
   version=$(containerd --version | grep -oE ' v?[0-9]+\.[0-9]+\.[0-9]+' | head -n 1 | tr -d ' v')
   say "containerd $version ($suite)"
@@ -24,10 +24,10 @@ for suite; do
   "$kybern" dev create --name $name --servers 1 --nodes 2
   KUBECONFIG=$("$kybern" dev kubeconfig --name $name)
   export KUBECONFIG
-  used=$("$KUBECTL" get nodes --output 'jsonpath={.items[*].status.nodeInfo.containerRuntimeVersion}')
-  case $used in
+  runtime_versions=$("$KUBECTL" get nodes --output 'jsonpath={.items[*].status.nodeInfo.containerRuntimeVersion}')
+  case $runtime_versions in
     "containerd://$version"* | "containerd://v$version"*) ;;
-    *) die "the nodes run $used" ;;
+    *) die "the nodes run $runtime_versions" ;;
   esac
   "$kybern" image import --name $name "$web" >/dev/null
   cargo test --release --locked --package kybern-e2e "${tests[@]}" -- --test-threads 4 ||

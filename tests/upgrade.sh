@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests upgrade, backup and restore with data that an older release has written: first that of a single server, then
-# that of a dev cluster with pods. Needs root. Takes as long as a cold build the first time, and minutes after that.
+# Tests upgrade, backup and restore with data written by an older release, first for a single server and then for a dev
+# cluster with pods. Needs root. Takes as long as a cold build the first time, and minutes after that.
 #   tests/upgrade.sh [COMMIT]       the older release, by default the oldest one whose data this one can read
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -34,12 +34,12 @@ trap finish EXIT
 
 kube() { KUBECONFIG=$kubeconfig "$KUBECTL" --namespace old "$@"; }
 
-# Repeats a command until it succeeds, and prints its output: WHAT COMMAND...
+# Repeats a command until it succeeds, and prints its output: DESCRIPTION COMMAND...
 eventually() {
-  local what=$1 deadline=$((SECONDS + 120))
+  local description=$1 deadline=$((SECONDS + 120))
   shift
   until "$@" >"$work/output" 2>"$work/errors"; do
-    [ $SECONDS -lt $deadline ] || die "$what: not within 120 s: $(cat "$work/output" "$work/errors")"
+    [ $SECONDS -lt $deadline ] || die "$description: timed out after 120 s: $(cat "$work/output" "$work/errors")"
     sleep 0.2
   done
   cat "$work/output"
@@ -62,14 +62,14 @@ write_objects() {
 }
 
 test_single_server() {
-  say "writing the data of a server with the older release"
+  say "writing a server's data with the older release"
   kubeconfig=$work/kubeconfig
-  # The name and the ranges are those of tests/e2e/src/local_server.rs.
+  # The name and the ranges must match tests/e2e/src/local_server.rs.
   "$old" server --config /nonexistent --node-name first --node-ip 127.0.0.1 --https-listen-port 20643 \
     --peer-port 20680 --data-dir "$work/data" --write-kubeconfig "$kubeconfig" \
     --cluster-cidr 10.42.0.0/16,fd42::/56 --service-cidr 10.43.0.0/16,fd43::/112 >"$work/server.log" 2>&1 &
   server=$!
-  # Without this file, kubectl would ask another server.
+  # Without this file, kubectl would connect to another server.
   eventually "the old server writes its kubeconfig" test -s "$kubeconfig"
   eventually "the old server is ready" kube get --raw /readyz >/dev/null
   write_objects >/dev/null
@@ -78,11 +78,11 @@ test_single_server() {
   wait "$server" || true
   server=
   rm "$work/server.log"
-  say "saving and restoring it with this release"
+  say "saving and restoring the data with this release"
   KYBERN_OLD_DATA=$work cargo test --release --locked --package kybern-e2e --test old_data -- --nocapture
 }
 
-# Starts a pod on each node and two more, and leaves a file in each container.
+# Starts one pod per node plus two more, and creates a marker file in each container.
 start_pods() {
   local pod workload
   eventually "pods can be created" kube get serviceaccount default
@@ -102,35 +102,35 @@ YAML
     kube rollout status $workload --timeout 120s
   done
   pods=$(kube get pods --output name)
-  [ "$(wc -l <<<"$pods")" = $((2 + ${#nodes[@]})) ] || die "the pods are not those of the workloads: $pods"
+  [ "$(wc -l <<<"$pods")" = $((2 + ${#nodes[@]})) ] || die "unexpected number of pods: $pods"
   for pod in $pods; do
     eventually "$pod runs" kube exec "$pod" -- touch /tmp/mark
   done
 }
 
-# Prints what neither an upgrade nor a restore may change: objects without their revisions, and containers.
+# Prints the state that an upgrade or restore must not change: objects without their revisions, and containers.
 describe_cluster() {
   local container='.status.containerStatuses[0]'
   local columns="{.metadata.name} {.metadata.uid} {.status.podIP} {$container.containerID} {$container.restartCount}"
-  # A controller writes kube-root-ca.crt again.
+  # Skip kube-root-ca.crt, because a controller rewrites it.
   kube get configmaps,secrets,roles,rolebindings,services --field-selector 'metadata.name!=kube-root-ca.crt' \
     --output json | grep -v '"resourceVersion":' &&
     kube get pods --output "jsonpath={range .items[*]}$columns{'\n'}{end}"
 }
 
-# Prints a column of a host in `kybern dev list`: HOST NUMBER
+# Prints one column of a host's row in `kybern dev list`: HOST NUMBER
 host_column() {
   "$KYBERN" dev list | awk -v name=$name -v host="$1" -v column="$2" \
     '/^[^ ]/ { cluster = $1 } cluster == name && $1 == host { print $column }'
 }
 
-# HOST PROGRAM
+# Succeeds if a host is running the given binary: HOST PROGRAM
 runs_program() { [ "/proc/$(host_column "$1" 5)/exe" -ef "$2" ]; }
 
-# Runs kubectl with one server instead of the load balancer: SERVER ARGUMENT...
+# Runs kubectl against one server instead of the load balancer: SERVER ARGUMENT...
 on_server() { kube --server "https://$(host_column "$1" 3):6443" --request-timeout 20s "${@:2}"; }
 
-# An earlier attempt may have succeeded without an answer: SERVER NAME
+# Creates a ConfigMap, or finds it if an earlier attempt succeeded but its response was lost: SERVER NAME
 create_config_map() {
   on_server "$1" --namespace default create configmap "$2" || on_server "$1" --namespace default get configmap "$2"
 }
@@ -147,23 +147,23 @@ write_on_each_server() {
 check_cluster() {
   local host pod found
   for host in "${servers[@]}"; do
-    found=$(eventually "$host answers" on_server "$host" --namespace default get configmaps --output name)
+    found=$(eventually "$host responds" on_server "$host" --namespace default get configmaps --output name)
     [ "$(grep -c '^configmap/write-' <<<"$found")" = $writes ] || die "$host does not have $writes writes: $found"
   done
   for pod in $pods; do
     eventually "$pod still has its file" kube exec "$pod" -- test -e /tmp/mark
   done
-  eventually "the cluster answers" describe_cluster >"$work/found"
+  eventually "the cluster responds" describe_cluster >"$work/found"
   diff "$work/expected" "$work/found" | cut -c 1-200 || die "objects or containers have changed"
 }
 
-# A dev cluster runs the file `kybern` in the directory of a host instead of its own program, if that file is newer.
+# If a host's directory has a file `kybern` that is newer than the dev cluster's own binary, the host runs that file.
 install_old_program() {
   cat >"$cluster_dir/$1/kybern" <<SCRIPT
 #!/usr/bin/env bash
 arguments=()
 while [ \$# -gt 0 ]; do
-  # Older agents do not know this flag.
+  # Older agents do not support this flag.
   if [ "\$1" = --kubelet-root-dir ]; then shift; else arguments+=("\$1"); fi
   shift
 done
@@ -175,7 +175,7 @@ SCRIPT
 # Starts the hosts that are stopped, and waits until all are ready.
 start_hosts() { "$KYBERN" dev create --name $name "${size[@]}" >/dev/null; }
 
-# Restarts a host with another program, then writes and checks: HOST PROGRAM
+# Restarts a host with another binary, then writes to each server and checks the cluster: HOST PROGRAM
 switch_program() {
   say "restarting $1 with $2"
   "$KYBERN" dev stop "$1" --name $name
@@ -198,8 +198,8 @@ test_cluster() {
   write_on_each_server
   describe_cluster >"$work/expected"
 
-  # The old daemon can only start its own program. The containers keep running meanwhile.
-  say "restarting all hosts with the older release, under the daemon of this one"
+  # The old daemon can only start its own binary. The containers keep running meanwhile.
+  say "restarting all hosts with the older release, under this release's daemon"
   "$old" dev stop --name $name
   for host in "${servers[@]}" "${nodes[@]}"; do install_old_program "$host"; done
   start_hosts
@@ -210,7 +210,7 @@ test_cluster() {
   switch_program server-2 "$old"
   switch_program server-2 "$KYBERN"
 
-  say "saving it under load, and restoring it on three new servers"
+  say "backing up the cluster under load, and restoring it on three new servers"
   KUBECONFIG=$kubeconfig KYBERN_NAME=$name \
     cargo test --release --locked --package kybern-e2e --test restore -- --nocapture
   check_cluster

@@ -1,7 +1,8 @@
-# Installs the driver on every node. Its volumes are on the node on which they are created.
+# Installs the driver on every node. Each volume is local to the node that created it.
 #
-# With the sidecars csi-node-driver-registrar, external-provisioner and others, it is deployed like any CSI driver. Here
-# it registers itself, and `csi-example create-volume NAME` in a pod creates a volume.
+# The driver can be deployed like any CSI driver, with csi-node-driver-registrar, external-provisioner and the other
+# sidecars. This manifest uses none: the driver registers itself, and running `csi-example create-volume NAME` in its
+# pod creates a volume.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {name: example.csi.kybern.io}
@@ -31,12 +32,12 @@ spec:
         - --node-socket=/var/lib/kubelet/plugins/example.csi.kybern.io/csi.sock
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-        # To mount volumes.
+        # Needed to mount volumes.
         securityContext: {privileged: true}
         volumeMounts:
         - {name: driver, mountPath: /csi}
         - {name: registration, mountPath: /registration}
-        # The node sees what the driver mounts here.
+        # Propagates the driver's mounts to the node.
         - {name: kubelet, mountPath: /var/lib/kubelet, mountPropagation: Bidirectional}
         - {name: devices, mountPath: /dev}
       volumes:

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes the image of the CSI driver, and prints the path of its archive (docker save format):
+# Builds the image of the CSI driver, and prints the path of its archive (docker save format):
 #   crates/csi-example/image.sh PROGRAM SIDECARS
-# It has PROGRAM and SIDECARS (tests/csi-sidecars) with their libraries, and Debian's static busybox for losetup.
+# It contains PROGRAM and SIDECARS (tests/csi-sidecars) with their libraries, and Debian's static busybox for losetup.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"

@@ -1,5 +1,5 @@
-# Three servers and two nodes in containers. deploy/compose/up.sh loads the image, starts the containers and lets them
-# join. KYBERN_NETWORK is the first part of their addresses.
+# Three servers and two nodes in containers. deploy/compose/up.sh loads the image, starts the containers and joins
+# them to the cluster. KYBERN_NETWORK sets the first three octets of their addresses.
 
 x-server: &server
   image: ${KYBERN_IMAGE:-kybern}
@@ -11,11 +11,11 @@ x-node: &node
   command:
     - agent
     - --server=https://${KYBERN_NETWORK:-10.89.255}.11:6443
-    # The disk is shared with the rest of the machine. Its usage must not evict pods, or remove images that were loaded.
+    # The disk is shared with the rest of the machine. High usage must not evict pods or remove loaded images.
     - --eviction-hard=memory.available<100Mi,nodefs.available<1Gi,nodefs.inodesFree<1%
     - --image-gc-high-threshold=100
-  # A node needs these rights instead of `privileged`, which hardened hosts refuse: it creates namespaces, mounts, cgroups
-  # and nftables rules. The image's entry point makes cgroups and kernel settings writable.
+  # A node needs these capabilities to create namespaces, mounts, cgroups and nftables rules. They replace `privileged`,
+  # which hardened hosts reject. The image's entry point makes cgroups and kernel settings writable.
   cap_add: [MKNOD, NET_ADMIN, SYS_ADMIN, SYS_PTRACE]
   security_opt: [apparmor=unconfined, seccomp=unconfined]
   tmpfs: [/run]

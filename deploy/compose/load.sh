@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Puts images onto all nodes of the compose cluster: images of this machine's Docker, or archives of `docker save`.
+# Loads images onto all nodes of the Compose cluster, from this machine's Docker or from `docker save` archives.
 #   deploy/compose/load.sh IMAGE|ARCHIVE...
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../env.sh"
-[ $# -gt 0 ] || die "name an image or an archive"
+[ $# -gt 0 ] || die "specify an image or an archive"
 nodes=$(docker ps --filter name=kybern-node- --format '{{.Names}}')
 [ -n "$nodes" ] || die "no node is running; start the cluster with deploy/compose/up.sh"
 work=$(mktemp -d "${TMPDIR:-/tmp}/kybern-load.XXXXXX")

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Starts three servers and two nodes as containers, and prints where the kubeconfig is:
-#   deploy/compose/up.sh [IMAGE.tar]     with the image of `cargo xtask package`, or with one that is built now
-# Running it again starts containers that have stopped, and replaces those with another image. To remove everything:
+#   deploy/compose/up.sh [IMAGE.tar]     IMAGE.tar comes from `cargo xtask package`; by default an image is built
+# Running it again starts stopped containers and replaces those whose image has changed. To remove everything:
 #   docker compose -f deploy/compose/compose.yaml --project-name kybern down -v
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -27,7 +27,7 @@ export KYBERN_IMAGE
 say "starting three servers and two nodes"
 "${compose[@]}" -f "$here/compose.yaml" --project-name kybern up --no-start
 
-# Succeeds if the data directory of a container has a file that appears when its server or agent joins.
+# Succeeds if a container's data directory has the given file, which its server or agent creates when it joins.
 has_joined() { # HOST FILE
   docker cp "kybern-$1:/var/lib/kybern/$2" - >/dev/null 2>&1
 }
@@ -37,7 +37,7 @@ create_token() { # ROLE
     sleep 0.2
   done
   docker logs --tail 5 kybern-server-1 >&2
-  die "the first server does not answer; its log ends as above"
+  die "the first server does not respond; the end of its log is shown above"
 }
 new=() joined=(kybern-server-1)
 for host in server-2 server-3 node-1 node-2; do
@@ -57,7 +57,7 @@ done
 
 config=$KYBERN_CACHE/compose.yaml
 (umask 077 && docker exec kybern-server-1 cat /etc/kybern/kybern.yaml >"$config")
-# The API is published on the loopback interface. The servers' certificates name that address.
+# The API is published on the loopback interface. The servers' certificates include that address.
 sed -i 's#^\( *server: \).*#\1https://127.0.0.1:6443#' "$config"
 say "waiting for the nodes"
 for attempt in $(seq 600); do
@@ -70,5 +70,5 @@ cat <<M
 Kybern is up. Try:
   export KUBECONFIG=$config
   kubectl get nodes
-  deploy/compose/load.sh app:1           # puts an image of this machine's Docker onto the nodes
+  deploy/compose/load.sh app:1           # loads an image from this machine's Docker onto the nodes
 M

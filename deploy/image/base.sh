@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes the lower layer of Kybern's image: Debian 12 with the programs that an agent runs. Prints the path of the
-# compressed archive. After a week it is made again, so that it has Debian's security updates.
+# Builds the base layer of Kybern's image: Debian 12 with the programs that an agent runs. Prints the path of the
+# compressed archive. The layer is rebuilt after a week to pick up Debian's security updates.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../env.sh"
@@ -19,7 +19,7 @@ in_tree sh -ec '
 ' >"$tree.log" 2>&1 || { tail -n 5 "$tree.log"; rm -f "$tree.log"; die "the packages cannot be installed"; }
 rm -f "$tree.log"
 
-# The settings and certificates of this machine do not belong into the image.
+# This machine's settings and certificates do not belong in the image.
 rm -rf "$tree"/etc/{apt,ssl/certs}/* "$tree"/etc/{hostname,hosts,resolv.conf} "$tree"/var/{cache,log,lib/apt/lists}/*
 mkdir -p "$tree"/etc/apt/{apt.conf.d,preferences.d,sources.list.d,trusted.gpg.d} "$tree/var/cache/apt/archives/partial"
 for part in "debian $suite $suite-updates" "debian-security $suite-security"; do
@@ -30,9 +30,9 @@ in_tree update-ca-certificates --fresh >/dev/null
 find "$tree/usr/share/doc" -type f ! -name copyright -delete
 rm -rf "$tree"/usr/share/{info,locale,man}/*
 
-say "packing it"
+say "packing the layer"
 mkdir -p "$(dirname "$out")"
-# /dev and /proc are mounts of this machine.
+# /dev and /proc are mounted from this machine, so `--one-file-system` skips them.
 chmod 755 "$tree"
 tar -C "$tree" --one-file-system --sort=name --numeric-owner -cf - . | gzip -n >"$out.partial"
 mv "$out.partial" "$out"

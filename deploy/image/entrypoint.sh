@@ -1,16 +1,17 @@
 #!/bin/sh
 # Entry point of the image: runs kybern with the container's arguments, after preparing the container for an agent.
 #
-# Docker mounts cgroups and kernel settings read-only in containers without full privileges. An agent needs them, so
-# this undoes it. The option `systempaths=unconfined` would do a part of that, but docker-compose 1 does not know it.
+# Docker mounts cgroups and kernel settings read-only in containers without full privileges. An agent must write to
+# them, so this script makes them writable. The option `systempaths=unconfined` would do part of that, but
+# docker-compose 1 does not support it.
 set -eu
 
 mount_points() { awk -v path="$1" '$5 ~ path { print $5 }' /proc/self/mountinfo; }
 
 prepare() {
-  # Pods can share mounts with the node only if the node's own are shared.
+  # Pods can share mounts with the node only if the node's own mounts are shared.
   if ! mount --make-rshared / 2>/dev/null; then
-    echo "error: an agent needs a container with further rights: --cap-add SYS_ADMIN --cap-add NET_ADMIN" \
+    echo "error: an agent needs a container with more privileges: --cap-add SYS_ADMIN --cap-add NET_ADMIN" \
       "--cap-add SYS_PTRACE --security-opt seccomp=unconfined --security-opt apparmor=unconfined" >&2
     exit 1
   fi
@@ -20,12 +21,12 @@ prepare() {
   for path in $(mount_points '^/sys/fs/cgroup'); do
     mount -o remount,bind,rw "$path"
   done
-  # In version 2, only a cgroup without processes can limit its children. So the processes of this container, whose
-  # cgroup is the root that it sees, move to a child.
+  # With cgroups v2, only a cgroup without processes can limit its children. This container sees its own cgroup as the
+  # root, so move its processes to a child cgroup.
   if [ -e /sys/fs/cgroup/cgroup.controllers ] && grep -qx '0::/' /proc/self/cgroup; then
     mkdir -p /sys/fs/cgroup/init
     for process in $(cat /sys/fs/cgroup/cgroup.procs); do
-      # `cat` has ended by now.
+      # This fails for the `cat` process, which has already exited.
       echo "$process" >/sys/fs/cgroup/init/cgroup.procs 2>/dev/null || true
     done
   fi

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes one virtual machine a host of the cluster, with the Debian package: ROLE ADDRESS FIRST-SERVER.
-# The first server leaves tokens and the kubeconfig in /vagrant, which up.sh carries to the others.
+# Installs the Debian package on one virtual machine and adds it to the cluster: ROLE ADDRESS FIRST-SERVER.
+# The first server writes tokens and the kubeconfig to /vagrant, and up.sh copies them to the other machines.
 set -euo pipefail
 role=$1 address=$2 first=$3
 export DEBIAN_FRONTEND=noninteractive

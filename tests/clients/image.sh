@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Makes the image in which the end-to-end tests run operators, and prints the path of its archive (docker save format):
+# Builds the image in which the end-to-end tests run operators, and prints the path of its archive (docker save format):
 #   tests/clients/image.sh PROGRAM
-# It has kopf with Debian's Python, the operator that uses it, and PROGRAM, the operator of the kube crate.
+# It contains Debian's Python with kopf, the kopf operator, and PROGRAM, the operator written with the kube crate.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
 program=$1 images=$KYBERN_CACHE/images
-out=$images/operators.tar python=$images/kopf-layer.tar wanted=$here/python/operator-requirements.txt
+out=$images/operators.tar python=$images/kopf-layer.tar requirements=$here/python/operator-requirements.txt
 if [ -f "$out" ] && [ "$out" -nt "$0" ] && [ "$out" -nt "$program" ] && [ "$out" -nt "$here/python/greetings.py" ] &&
-  [ "$out" -nt "$wanted" ]; then echo "$out"; exit 0; fi
+  [ "$out" -nt "$requirements" ]; then echo "$out"; exit 0; fi
 mkdir -p "$images"
 work=$(mktemp -d "${TMPDIR:-/tmp}/kybern-operators.XXXXXX")
 trap 'rm -rf "$work"' EXIT
@@ -17,20 +17,22 @@ chmod 755 "$work"
 # Packs a directory as a layer.
 pack() { tar -C "$1" --sort=name --owner=0 --group=0 --numeric-owner -cf "$2.partial" . && mv "$2.partial" "$2"; }
 
-if [ ! -f "$python" ] || [ "$python" -ot "$wanted" ] || [ "$python" -ot "$0" ]; then
+if [ ! -f "$python" ] || [ "$python" -ot "$requirements" ] || [ "$python" -ot "$0" ]; then
   root=$work/python
   mkdir -p "$work/packages" "$root"/{dev,proc,sys,tmp,certificate,operator}
   chmod 1777 "$root/tmp"
   packages=(python3.11-minimal libpython3.11-minimal libpython3.11-stdlib libc6 libgcc-s1 libssl3 libexpat1 zlib1g
     libffi8 libbz2-1.0 liblzma5 libuuid1)
   download() { (cd "$work/packages" && apt-get download "${packages[@]}"); }
-  { download || { apt-get update && download; }; } >"$work/log" 2>&1 || { tail -n 3 "$work/log" >&2; die "Debian's Python 3.11 can't be had"; }
+  { download || { apt-get update && download; }; } >"$work/log" 2>&1 ||
+    { tail -n 3 "$work/log" >&2; die "cannot download Debian's Python 3.11"; }
   for package in "$work"/packages/*.deb; do dpkg -x "$package" "$root"; done
   rm -rf "$root/usr/share" "$root"/usr/lib/*/gconv
   python3 -m pip install --quiet --disable-pip-version-check --root-user-action ignore --retries 1 --no-compile \
     --only-binary :all: --implementation cp --python-version 3.11 --platform "manylinux2014_$(uname -m)" \
-    --platform "manylinux_2_28_$(uname -m)" --target "$root/usr/lib/python3/dist-packages" --requirement "$wanted" >&2
-  # Also writes the byte code of what an operator imports, so that pods start sooner.
+    --platform "manylinux_2_28_$(uname -m)" --target "$root/usr/lib/python3/dist-packages" \
+    --requirement "$requirements" >&2
+  # This also compiles the modules that the operator imports to bytecode, so that pods start faster.
   chroot "$root" /usr/bin/python3.11 -E -c 'import aiohttp.web, kopf.cli'
   pack "$root" "$python"
 fi

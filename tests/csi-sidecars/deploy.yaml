@@ -1,7 +1,7 @@
-# Installs the driver of crates/csi-example as an ordinary CSI driver: a Deployment that manages the volumes, and a
+# Installs the driver in crates/csi-example as an ordinary CSI driver: a Deployment that manages the volumes, and a
 # DaemonSet that mounts them. The stand-ins have the permissions of the real sidecars.
 #
-# All nodes must have the same files in the directory DATA. NAMESPACE is that of the driver.
+# All nodes must have the same files in the directory DATA. NAMESPACE is the driver's namespace.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {name: disks.csi.kybern.io}
@@ -13,7 +13,7 @@ metadata: {name: csi-disks}
 provisioner: disks.csi.kybern.io
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
-# Only decides where the first pod of a claim runs.
+# This only determines where the first pod that uses a claim runs.
 allowedTopologies:
 - matchLabelExpressions: [{key: kubernetes.io/hostname, values: [node-1]}]
 ---
@@ -101,13 +101,13 @@ spec:
         - --node-socket=/var/lib/kubelet/plugins/disks.csi.kybern.io/csi.sock
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-        # To mount volumes.
+        # Needed to mount volumes.
         securityContext: {privileged: true}
         volumeMounts:
         - {name: socket, mountPath: /csi}
         - {name: data, mountPath: /data}
         - {name: registration, mountPath: /registration}
-        # The node sees what the driver mounts here.
+        # Propagates the driver's mounts to the node.
         - {name: kubelet, mountPath: /var/lib/kubelet, mountPropagation: Bidirectional}
         - {name: devices, mountPath: /dev}
       volumes:

@@ -1,5 +1,5 @@
-# The custom resources of snapshots, with the fields that the stand-ins use. The rules have the same effect as the real
-# ones.
+# The volume snapshot CRDs, reduced to the fields that the stand-ins use. Their validation rules have the same effect as
+# the real ones.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -1,4 +1,4 @@
-# An example device plugin: two devices on each node, of which every pod gets its own copy of /dev/null.
+# An example device plugin with two devices on each node. Each device is a copy of /dev/null.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: device-plugin}

@@ -1,4 +1,4 @@
-# An example driver of dynamic resource allocation: two devices on each node, and the class example-devices.
+# An example dynamic resource allocation (DRA) driver with two devices on each node, and the class example-devices.
 apiVersion: resource.k8s.io/v1
 kind: DeviceClass
 metadata: {name: example-devices}

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the image with the example device plugin and the example driver, and prints the path of its archive (docker save
+# Builds the image with the example device plugin and DRA driver, and prints the path of its archive (docker save
 # format):
 #   tests/devices/image.sh DIRECTORY-OF-THE-PROGRAMS
 set -euo pipefail

@@ -1,4 +1,4 @@
-"""The cluster of KUBECONFIG: kubectl, and requests whose whole answer a test needs."""
+"""Access to the cluster in KUBECONFIG, through kubectl or through direct requests that return the full response."""
 
 import base64
 import http.client
@@ -16,7 +16,7 @@ WARNING = re.compile(r"$|Warning:|[IW]\d{4} ")
 
 
 def eventually(check, seconds=60):
-    """Returns the first true result of a check, or the last one when the time is over."""
+    """Returns the first true result of a check, or its last result after the timeout."""
     end = time.monotonic() + seconds
     while not (result := check()) and time.monotonic() < end:
         time.sleep(0.2)
@@ -25,7 +25,7 @@ def eventually(check, seconds=60):
 
 class Cluster:
     def __init__(self, directory):
-        """Keeps a kubeconfig of its own in a directory, because the namespace in it changes."""
+        """Keeps a copy of the kubeconfig in `directory`, because `use_namespace` modifies it."""
         self.program, self.kubeconfig = os.environ["KUBECTL"], f"{directory}/kubeconfig"
         view = [self.program, "config", "view", "--raw", "--flatten", "--minify", "--output=json"]
         self.config = json.loads(subprocess.run(view, check=True, capture_output=True).stdout)
@@ -47,36 +47,36 @@ class Cluster:
         self.resources = {}
 
     def use_namespace(self, name):
-        """Makes a namespace that of all objects without one, as `kubectl config set-context --current` does."""
+        """Sets the default namespace, as `kubectl config set-context --current` does."""
         self.namespace = name
         self.config["contexts"][0]["context"]["namespace"] = name
         with open(self.kubeconfig, "w", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
             json.dump(self.config, file)
 
     def kubectl(self, *arguments):
-        """Returns the lines of kubectl's output, and those of its errors without warnings."""
+        """Returns kubectl's output lines and its error lines, excluding warnings."""
         command = [self.program, f"--kubeconfig={self.kubeconfig}", *arguments]
-        done = subprocess.run(command, capture_output=True, text=True)
-        errors = [line for line in done.stderr.splitlines() if not WARNING.match(line)]
-        return done.stdout.splitlines(), errors
+        result = subprocess.run(command, capture_output=True, text=True)
+        errors = [line for line in result.stderr.splitlines() if not WARNING.match(line)]
+        return result.stdout.splitlines(), errors
 
     def request(self, method, path, body=None, content_type="application/json"):
-        """Returns the status code and the object of an answer."""
+        """Returns the status code and the decoded body of the response."""
         data = None if body is None else json.dumps(body)
         for attempt in range(5):
             try:
                 self.connection.request(method, path, data, {**self.headers, "Content-Type": content_type})
-                answer = self.connection.getresponse()
-                text = answer.read()
+                response = self.connection.getresponse()
+                text = response.read()
             except (http.client.HTTPException, ConnectionError):
                 # The server may close an idle connection at any time.
                 self.connection.close()
                 if attempt == 4:
                     raise
                 continue
-            if answer.status != 429 or attempt == 4:
-                is_json = answer.headers.get_content_type() == "application/json"
-                return answer.status, json.loads(text) if is_json else {"message": text.decode().strip()}
+            if response.status != 429 or attempt == 4:
+                is_json = response.headers.get_content_type() == "application/json"
+                return response.status, json.loads(text) if is_json else {"message": text.decode().strip()}
             time.sleep(1)
 
     def resource(self, api_version, kind):
@@ -107,25 +107,25 @@ class Cluster:
         return "name" in item["metadata"] and self.request("GET", self.path(item))[0] == 200
 
     def apply(self, item):
-        """Applies an object, and returns the status code and the answer."""
+        """Applies an object, and returns the status code and the response."""
         query = "fieldManager=projects&fieldValidation=Strict"
         if "name" not in item["metadata"]:
             return self.request("POST", f"{self.collection(item)}?{query}", item)
         return self.request("PATCH", f"{self.path(item)}?{query}&force=true", item, APPLY)
 
     def delete(self, items):
-        """Deletes objects and waits until they are gone. Returns those that stay."""
+        """Deletes objects and waits until they are gone. Returns those that still exist."""
         for item in items:
             self.request("DELETE", self.path(item), {"propagationPolicy": "Background"})
         return self.wait_until_gone(items)
 
     def wait_until_gone(self, items):
-        """Returns the objects that still exist after a while."""
-        left = list(items)
+        """Returns the objects that still exist after the timeout."""
+        remaining = list(items)
 
         def is_empty():
-            left[:] = [item for item in left if self.exists(item)]
-            return not left
+            remaining[:] = [item for item in remaining if self.exists(item)]
+            return not remaining
 
         eventually(is_empty)
-        return left
+        return remaining

@@ -1,35 +1,35 @@
-"""Puts faults into valid samples, each against one rule of the schema."""
+"""Injects faults into valid samples. Each fault violates one rule of the schema."""
 
 import copy
 import re
 
 # Kubernetes validates these itself, or ignores them.
-OTHERS = ("apiVersion", "kind", "metadata", "status")
-OTHER_TYPE = {"string": 7, "integer": "spoilt", "number": "spoilt", "boolean": "spoilt", "array": "spoilt",
+BUILT_IN_FIELDS = ("apiVersion", "kind", "metadata", "status")
+WRONG_TYPE_VALUES = {"string": 7, "integer": "spoilt", "number": "spoilt", "boolean": "spoilt", "array": "spoilt",
     "object": "spoilt"}
 
 
-def places(schema, value, path=()):
+def walk(schema, value, path=()):
     """Yields every value within an object, with its schema and its path."""
     if path:
         yield schema, value, path
     if isinstance(value, list) and isinstance(schema.get("items"), dict):
         for index, item in enumerate(value):
-            yield from places(schema["items"], item, (*path, index))
+            yield from walk(schema["items"], item, (*path, index))
     elif isinstance(value, dict):
         is_object = not path or schema.get("x-kubernetes-embedded-resource")
-        others = schema.get("additionalProperties")
+        additional = schema.get("additionalProperties")
         for key, item in value.items():
-            child = schema.get("properties", {}).get(key, others if isinstance(others, dict) else None)
-            if child and not (is_object and key in OTHERS):
-                yield from places(child, item, (*path, key))
+            child = schema.get("properties", {}).get(key, additional if isinstance(additional, dict) else None)
+            if child and not (is_object and key in BUILT_IN_FIELDS):
+                yield from walk(child, item, (*path, key))
 
 
 def faults(schema, value, path):
-    """Yields faults for a value: the fault's name, the value with it, and the path of the field that is wrong."""
+    """Yields faults for a value: the fault's name, the invalid value, and the path of the invalid field."""
     kind, properties = schema.get("type"), schema.get("properties", {})
-    if kind in OTHER_TYPE:
-        yield "type", OTHER_TYPE[kind], path
+    if kind in WRONG_TYPE_VALUES:
+        yield "type", WRONG_TYPE_VALUES[kind], path
     if kind == "string" and "enum" in schema:
         yield "enum", "spoilt", path
     if kind in ("integer", "number") and "minimum" in schema:
@@ -63,19 +63,19 @@ def replace(item, path, value):
     return item
 
 
-def spoil(sample, schema):
-    """Yields copies of a sample with one fault of each kind, as deep as possible, and the path of the wrong field."""
+def invalid_copies(sample, schema):
+    """Yields copies of a sample with one fault each, nested as deeply as possible, and the invalid field's path."""
     deepest = {}
-    for place_schema, value, path in places(schema, sample):
-        for name, spoilt, wrong in faults(place_schema, value, path):
-            if name not in deepest or len(wrong) > len(deepest[name][2]):
-                deepest[name] = path, spoilt, wrong
-    for name, (path, value, wrong) in deepest.items():
-        yield name, replace(sample, path, value), ".".join(str(key) for key in wrong)
+    for value_schema, value, path in walk(schema, sample):
+        for name, invalid_value, field_path in faults(value_schema, value, path):
+            if name not in deepest or len(field_path) > len(deepest[name][2]):
+                deepest[name] = path, invalid_value, field_path
+    for name, (path, value, field_path) in deepest.items():
+        yield name, replace(sample, path, value), ".".join(str(key) for key in field_path)
 
 
-def names_field(answer, field):
-    """True if a refusal names a field."""
-    causes = answer.get("details", {}).get("causes", [])
-    named = [cause.get("field", "") for cause in causes] + re.findall(r'unknown field "([^"]*)"', answer["message"])
-    return field in [re.sub(r"\[([^]]*)\]", r".\1", name) for name in named]
+def names_field(response, field):
+    """Returns True if an error response names the field."""
+    causes = response.get("details", {}).get("causes", [])
+    fields = [cause.get("field", "") for cause in causes] + re.findall(r'unknown field "([^"]*)"', response["message"])
+    return field in [re.sub(r"\[([^]]*)\]", r".\1", name) for name in fields]

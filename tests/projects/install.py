@@ -1,5 +1,5 @@
-"""Installs projects, tries their samples, and removes everything again. Prints a line for each project, and below it
-one for each refusal and each problem."""
+"""Installs projects, tries their samples, and removes everything again. Prints a line for each project, followed by
+a line for each rejected sample and each problem."""
 
 import json
 import sys
@@ -7,7 +7,7 @@ import tempfile
 import time
 
 from cluster import Cluster, eventually
-from faults import names_field, spoil
+from faults import names_field, invalid_copies
 from operators import LABEL, StandIns
 from project import Project
 
@@ -15,7 +15,7 @@ POLICY = "stand-ins-only"
 ADMISSION = "admissionregistration.k8s.io/v1"
 
 
-def hold_pods(cluster):
+def block_scheduling(cluster):
     """Keeps the projects' own pods from being scheduled, so that no node pulls their images."""
     policy = {"apiVersion": ADMISSION, "kind": "MutatingAdmissionPolicy", "metadata": {"name": POLICY}, "spec": {
         "matchConstraints": {"resourceRules": [
@@ -28,25 +28,25 @@ def hold_pods(cluster):
     binding = {"apiVersion": ADMISSION, "kind": "MutatingAdmissionPolicyBinding", "metadata": {"name": POLICY},
         "spec": {"policyName": POLICY}}
     for item in (policy, binding):
-        status, answer = cluster.apply(item)
+        status, response = cluster.apply(item)
         if status >= 300:
-            sys.exit(f"{item['kind']}: {answer['message']}")
+            sys.exit(f"{item['kind']}: {response['message']}")
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": POLICY, "namespace": "default"},
         "spec": {"containers": [{"name": "c", "image": "i"}]}}
 
-    def is_held():
-        answer = cluster.request("POST", f"{cluster.collection(pod)}?dryRun=All", pod)[1]
-        return answer.get("spec", {}).get("schedulerName") == "none"
+    def is_blocked():
+        response = cluster.request("POST", f"{cluster.collection(pod)}?dryRun=All", pod)[1]
+        return response.get("spec", {}).get("schedulerName") == "none"
 
-    if not eventually(is_held):
-        sys.exit("the policy that holds pods has no effect")
+    if not eventually(is_blocked):
+        sys.exit("the policy that keeps pods from being scheduled has no effect")
     return [policy, binding]
 
 
 class Installation:
     def __init__(self, cluster, project, directory):
         self.cluster, self.project, self.directory = cluster, project, directory
-        self.problems, self.refusals, self.accepted, self.unknown, self.spoilt = [], [], [], 0, 0
+        self.problems, self.rejections, self.accepted, self.unknown, self.faults_detected = [], [], [], 0, 0
         self.namespaces, self.applied, self.stand_ins = [], 0, None
 
     def add_namespace(self, name):
@@ -57,7 +57,7 @@ class Installation:
             self.namespaces.append(item)
 
     def apply(self):
-        """Applies the manifests whole, and once more what needs definitions and webhooks of the same manifests."""
+        """Applies all manifests, then retries the objects that depend on CRDs or webhooks from the same manifests."""
         cluster = self.cluster
         if self.project.before:
             cluster.kubectl("apply", "--server-side", f"--filename={self.project.before}")
@@ -87,7 +87,7 @@ class Installation:
                 continue
             metadata = sample["metadata"] = sample.get("metadata") or {}
             if resource["namespaced"]:
-                # What controllers create for a sample, such as claims, goes with the project's namespace.
+                # Objects created for a sample, such as claims, are then deleted with the project's namespace.
                 if metadata.get("namespace", "default") == "default":
                     metadata["namespace"] = cluster.namespace
                 self.add_namespace(metadata["namespace"])
@@ -98,11 +98,11 @@ class Installation:
                 metadata["name"] += "-x"
             names.add(key)
             existed = "name" in metadata and cluster.exists(sample)
-            status, answer = cluster.apply(sample)
+            status, response = cluster.apply(sample)
             if status >= 300:
-                self.refusals.append(f"{sample['kind']} {metadata.get('name', '')}: {answer['message']}")
+                self.rejections.append(f"{sample['kind']} {metadata.get('name', '')}: {response['message']}")
             elif not existed:
-                self.accepted.append({**sample, "metadata": answer["metadata"]})
+                self.accepted.append({**sample, "metadata": response["metadata"]})
 
     def schema(self, item):
         """Returns the schema of one of the project's own kinds, or None."""
@@ -114,7 +114,7 @@ class Installation:
         return None
 
     def try_faults(self):
-        """Spoils one accepted sample of every kind and version."""
+        """Submits invalid copies of one accepted sample of every kind and version."""
         tried = set()
         for sample in self.accepted:
             key = sample["apiVersion"], sample["kind"]
@@ -123,17 +123,17 @@ class Installation:
                 continue
             tried.add(key)
             name = {"name": "spoilt", "namespace": sample["metadata"].get("namespace", self.cluster.namespace)}
-            for fault, item, field in spoil({**sample, "metadata": name}, schema):
+            for fault, item, field in invalid_copies({**sample, "metadata": name}, schema):
                 path = f"{self.cluster.collection(item)}?fieldValidation=Strict"
-                status, answer = self.cluster.request("POST", path, item)
-                where = f"{sample['kind']} with a wrong {field} ({fault})"
+                status, response = self.cluster.request("POST", path, item)
+                description = f"{sample['kind']} with a wrong {field} ({fault})"
                 if status < 300:
-                    self.problems.append(f"{where} is accepted")
+                    self.problems.append(f"{description} is accepted")
                     self.cluster.delete([item])
-                elif names_field(answer, field):
-                    self.spoilt += 1
+                elif names_field(response, field):
+                    self.faults_detected += 1
                 else:
-                    self.problems.append(f"{where}: {status} {answer['message']}")
+                    self.problems.append(f"{description}: {status} {response['message']}")
 
     def try_versions(self):
         """Lists the samples in all versions, which converts them."""
@@ -144,20 +144,20 @@ class Installation:
                 continue
             for version in (v["name"] for v in spec["versions"] if v["served"]):
                 path = f"/apis/{spec['group']}/{version}/{spec['names']['plural']}"
-                status, answer = self.cluster.request("GET", path)
-                if status != 200 or not answer["items"]:
-                    self.problems.append(f"{path}: {status} {answer.get('message', 'has no items')}")
+                status, response = self.cluster.request("GET", path)
+                if status != 200 or not response["items"]:
+                    self.problems.append(f"{path}: {status} {response.get('message', 'has no items')}")
 
     def remove(self):
-        """Removes objects with finalizers while there is somebody to remove these, and then all others."""
+        """Deletes custom resources first, while the stand-ins can still remove their finalizers, then the rest."""
         cluster = self.cluster
-        own = [item for item in self.project.custom_resources() if cluster.exists(item)]
-        left = cluster.delete([*reversed(self.accepted), *own])
+        custom_resources = [item for item in self.project.custom_resources() if cluster.exists(item)]
+        left = cluster.delete([*reversed(self.accepted), *custom_resources])
         arguments = ["--ignore-not-found", "--timeout=90s", f"--filename={self.project.manifests}"]
         _, errors = cluster.kubectl("delete", *arguments)
-        # Resources of kinds whose definitions have just gone.
-        gone = ("no matches for kind", "ensure CRDs are installed first")
-        self.problems += [f"delete: {line}" for line in errors if not any(text in line for text in gone)]
+        # Ignore errors about kinds whose CRDs have just been deleted.
+        ignored_errors = ("no matches for kind", "ensure CRDs are installed first")
+        self.problems += [f"delete: {line}" for line in errors if not any(text in line for text in ignored_errors)]
         if self.stand_ins:
             self.stand_ins.remove()
         left += cluster.delete(self.namespaces)
@@ -181,11 +181,12 @@ class Installation:
         finally:
             left = self.remove()
         print(f"{name}: {self.applied} of {len(self.project.objects)} objects applied;"
-            f" samples: {len(self.accepted)} accepted, {len(self.refusals)} refused, {self.unknown} of unknown kinds;"
-            f" {self.spoilt} spoilt samples refused with the field;"
+            f" samples: {len(self.accepted)} accepted, {len(self.rejections)} rejected,"
+            f" {self.unknown} of unknown kinds;"
+            f" {self.faults_detected} invalid samples rejected with the field path;"
             f" stand-in for {len(self.stand_ins.services)} Services;"
             f" {time.monotonic() - start:.0f} s; left: {' '.join(left) or 'nothing'}")
-        lists = ("unreadable", self.project.unreadable), ("refused", self.refusals), ("PROBLEM", self.problems)
+        lists = ("unreadable", self.project.unreadable), ("rejected", self.rejections), ("PROBLEM", self.problems)
         for kind, texts in lists:
             for text in texts:
                 print(f"  {kind} {' '.join(text.split())[:400]}")
@@ -197,7 +198,7 @@ def main(paths):
     with tempfile.TemporaryDirectory(prefix="kybern-projects.") as directory:
         cluster = Cluster(directory)
         cluster.use_namespace("default")
-        policies = hold_pods(cluster)
+        policies = block_scheduling(cluster)
         try:
             results = [Installation(cluster, Project(path), directory).run() for path in paths]
         finally:

@@ -29,7 +29,7 @@ def client_configs(item):
 
 
 def called_services(cluster, project):
-    """Returns the ports that are called of every Service, by namespace and name."""
+    """Returns the ports that the API server calls on each Service, keyed by namespace and name."""
     found = {}
     for item in project.objects:
         for _, config in client_configs(item):
@@ -39,9 +39,9 @@ def called_services(cluster, project):
     return found
 
 
-def target_ports(service, called):
-    """Returns the names or numbers of the pods' ports to which a Service sends what comes to the called ports."""
-    return {port.get("targetPort", port["port"]) for port in service["spec"]["ports"] if port["port"] in called}
+def target_ports(service, ports):
+    """Returns the names or numbers of the pod ports to which a Service forwards the given ports."""
+    return {port.get("targetPort", port["port"]) for port in service["spec"]["ports"] if port["port"] in ports}
 
 
 def container_ports(targets):
@@ -67,8 +67,8 @@ class StandIns:
 
     def __init__(self, cluster, project, directory):
         self.cluster, self.problems = cluster, []
-        called = called_services(cluster, project)
-        self.certificate, key = certificate(directory, called)
+        service_ports = called_services(cluster, project)
+        self.certificate, key = certificate(directory, service_ports)
         self.secret = {"tls.crt": self.certificate, "tls.key": key, "stand_in.py": PROGRAM.read_text()}
         self.binding = {"apiVersion": f"{RBAC}/v1", "kind": "ClusterRoleBinding",
             "metadata": {"name": f"stand-in-{project.name}"}, "subjects": [],
@@ -80,7 +80,7 @@ class StandIns:
             kinds.append([f"/apis/{spec['group']}/{version}", spec["names"]["plural"]])
         # Services of one operator usually select the same pods.
         pods, self.services, self.pods = {}, [], 0
-        for (namespace, name), ports in called.items():
+        for (namespace, name), ports in service_ports.items():
             status, service = cluster.request("GET", f"/api/v1/namespaces/{namespace}/services/{name}")
             if status == 200 and service["spec"].get("selector"):
                 selector = tuple(sorted(service["spec"]["selector"].items()))
@@ -92,13 +92,13 @@ class StandIns:
         for namespace, name in self.services:
             if not eventually(lambda: self.is_ready(namespace, name)):
                 self.problems.append(f"the stand-in of Service {namespace}/{name} does not become ready")
-        self.trust(project)
+        self.inject_ca_bundle(project)
 
     def create(self, item):
-        status, answer = self.cluster.apply(item)
+        status, response = self.cluster.apply(item)
         if status >= 300:
-            self.problems.append(f"stand-in: {answer['message']}")
-        return answer
+            self.problems.append(f"stand-in: {response['message']}")
+        return response
 
     def start(self, namespace, labels, ports, kinds):
         """Starts a pod that has the labels of an operator's pods."""
@@ -118,7 +118,7 @@ class StandIns:
         if ports:
             probe = {"tcpSocket": {"port": ports[0]["containerPort"]}, "periodSeconds": 1}
             container["readinessProbe"] = probe
-        # With a controller, no DaemonSet or ReplicaSet of the project adopts the pod.
+        # A controller reference keeps the project's DaemonSets and ReplicaSets from adopting the pod.
         owner = {"apiVersion": "v1", "kind": "Secret", "name": name, "controller": True,
             "uid": secret.get("metadata", {}).get("uid", "")}
         self.create({"apiVersion": "v1", "kind": "Pod",
@@ -134,7 +134,7 @@ class StandIns:
         slices = self.cluster.request("GET", path)[1].get("items", [])
         return any(e["conditions"]["ready"] for s in slices for e in s.get("endpoints") or [])
 
-    def trust(self, project):
+    def inject_ca_bundle(self, project):
         """Puts the certificate into the objects that name the Services, as operators do themselves."""
         bundle = base64.b64encode(self.certificate.encode()).decode()
         for item in project.objects:
@@ -146,10 +146,10 @@ class StandIns:
             patch = [{"op": "add", "path": f"{at}/caBundle", "value": bundle} for at, c in configs if c.get("service")]
             if item["kind"] == "APIService":
                 patch.append({"op": "add", "path": "/spec/insecureSkipTLSVerify", "value": False})
-            status, answer = self.cluster.request("PATCH", path, patch, JSON_PATCH)
+            status, response = self.cluster.request("PATCH", path, patch, JSON_PATCH)
             if status != 200:
-                self.problems.append(f"caBundle of {item['kind']} {item['metadata']['name']}: {answer['message']}")
+                self.problems.append(f"caBundle of {item['kind']} {item['metadata']['name']}: {response['message']}")
 
     def remove(self):
-        """Removes what does not go with the namespaces."""
+        """Removes the objects that are not deleted along with the namespaces."""
         return self.cluster.delete([self.binding])

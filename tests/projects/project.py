@@ -21,7 +21,7 @@ Loader.add_implicit_resolver(INT, re.compile(r"^[-+]?(0[0-7]*|0x[0-9a-fA-F]+|[1-
 
 
 def read_objects(path, unreadable):
-    """Returns the objects of a file, or of a directory's files. Adds files that are no YAML to `unreadable`."""
+    """Returns the objects of a file, or of a directory's files. Adds files that are not valid YAML to `unreadable`."""
     files = [path] if path.is_file() else sorted(path.glob("*.y*ml"))
     objects = []
     for file in files:

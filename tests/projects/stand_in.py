@@ -1,6 +1,6 @@
-"""Does in a pod what every operator does, for operators whose image cannot be had.
+"""Runs in a pod as a generic replacement for operators whose image is unavailable.
 
-It allows every request that an admission webhook reviews, converts objects by changing their apiVersion, and answers as
+It allows every request that an admission webhook reviews, converts objects by changing their apiVersion, and acts as
 an extension API server without resources. Like many operators, it puts a finalizer on every object of the project's
 kinds, and removes the finalizers when the object is deleted.
 """
@@ -31,17 +31,17 @@ class Handler(http.server.BaseHTTPRequestHandler):
             response["result"] = {"status": "Success"}
         else:
             response["allowed"] = True
-        self.answer(200, {"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response})
+        self.respond(200, {"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response})
 
     def do_GET(self):
         parts = self.path.split("?")[0].strip("/").split("/")
         if len(parts) == 3 and parts[0] == "apis":
             version = "/".join(parts[1:])
-            self.answer(200, {"apiVersion": "v1", "kind": "APIResourceList", "groupVersion": version, "resources": []})
+            self.respond(200, {"apiVersion": "v1", "kind": "APIResourceList", "groupVersion": version, "resources": []})
         else:
-            self.answer(404, {"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": 404})
+            self.respond(404, {"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": 404})
 
-    def answer(self, status, body):
+    def respond(self, status, body):
         data = json.dumps(body).encode()
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
@@ -68,7 +68,7 @@ def serve(port):
 
 
 def request(method, path, body=None, content_type="application/json"):
-    """Sends a request to the API server and returns the answer, of which nothing is read yet."""
+    """Sends a request to the API server and returns the response, with its body still unread."""
     context = ssl.create_default_context(cafile=f"{ACCOUNT}/ca.crt")
     address = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
     connection = http.client.HTTPSConnection(*address, context=context)
@@ -83,25 +83,25 @@ def update_finalizers(root, plural, item):
     finalizers = metadata.get("finalizers", [])
     if "deletionTimestamp" in metadata:
         # The garbage collector removes these two.
-        wanted = [name for name in finalizers if name in ("orphan", "foregroundDeletion")]
+        desired = [name for name in finalizers if name in ("orphan", "foregroundDeletion")]
     else:
-        wanted = finalizers if FINALIZER in finalizers else [*finalizers, FINALIZER]
-    if wanted == finalizers:
+        desired = finalizers if FINALIZER in finalizers else [*finalizers, FINALIZER]
+    if desired == finalizers:
         return
     namespace = f"/namespaces/{metadata['namespace']}" if "namespace" in metadata else ""
-    patch = {"metadata": {"finalizers": wanted, "resourceVersion": metadata["resourceVersion"]}}
+    patch = {"metadata": {"finalizers": desired, "resourceVersion": metadata["resourceVersion"]}}
     path = f"{root}{namespace}/{plural}/{metadata['name']}"
-    answer = request("PATCH", path, json.dumps(patch), "application/merge-patch+json")
-    # After a conflict, the watch brings the newer object.
-    if answer.status not in (200, 404, 409):
-        print(path, answer.read().decode())
+    response = request("PATCH", path, json.dumps(patch), "application/merge-patch+json")
+    # After a conflict, the watch delivers the newer object.
+    if response.status not in (200, 404, 409):
+        print(path, response.read().decode())
 
 
 def watch(root, plural):
     while True:
         try:
-            answer = request("GET", f"{root}/{plural}?watch=true")
-            for line in answer:
+            response = request("GET", f"{root}/{plural}?watch=true")
+            for line in response:
                 event = json.loads(line)
                 if event.get("type") in ("ADDED", "MODIFIED"):
                     update_finalizers(root, plural, event["object"])

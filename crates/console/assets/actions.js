@@ -1,11 +1,11 @@
-// Changes of objects that need no editor: scale, restart and delete. Each asks first.
+// Actions on objects that need no editor: scale, restart and delete. Each asks for confirmation.
 
 import { FIELD_MANAGER, apiPath, getJson, sendJson, withQuery } from './api.js';
 import { el } from './dom.js';
 import { ask, button } from './ui.js';
 
 const RESTARTABLE = new Set(['Deployment', 'StatefulSet', 'DaemonSet']);
-/** Much else is lost with these, so their name has to be typed. */
+/** Deleting one of these also deletes a lot of other data, so the user has to type its name to confirm. */
 const PRECIOUS = new Set([
   'Namespace', 'Node', 'CustomResourceDefinition', 'PersistentVolume', 'PersistentVolumeClaim',
 ]);
@@ -53,7 +53,7 @@ async function remove(found, { metadata: { name, namespace, uid } }, ondeleted) 
   const isValid = () => !isPrecious || typed.value === name;
   const title = `Delete ${found.kind} ${name}${place}?`;
   if (!await ask({ title, action: 'Delete', isValid, isDangerous: true }, confirmation)) return;
-  // An object of the same name that was created meanwhile stays.
+  // The precondition protects an object that has since been recreated with the same name.
   const options = { apiVersion: 'v1', kind: 'DeleteOptions', preconditions: { uid }, propagationPolicy: 'Background' };
   await sendJson('DELETE', apiPath(found, namespace, name), options);
   ondeleted();

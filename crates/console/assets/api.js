@@ -5,7 +5,7 @@ import { currentToken } from './session.js';
 /** The name under which the API server records the fields that this page changes. */
 export const FIELD_MANAGER = 'kybern-console';
 
-/** A refused or failed request. The code is 0 if the server was not reached. */
+/** A rejected or failed request. The code is 0 if the server was not reached. */
 export class ApiError extends Error {
   constructor(code, message, reason = '') {
     super(message || `The server answered with the status ${code}.`);
@@ -28,7 +28,7 @@ export async function send(path, options = {}) {
   const token = await currentToken();
   if (token) headers.Authorization = `Bearer ${token}`;
   if (body !== undefined) headers['Content-Type'] = type;
-  // Nothing is kept on the disk of this machine, unless the caller says that it is no secret.
+  // Responses are not cached on disk, unless the caller allows it because they contain no secrets.
   const request = { method, headers, body, signal, cache: options.cache ?? 'no-store' };
   const response = await fetch(path, request).catch((error) => {
     throw signal?.aborted ? error : new ApiError(0, 'The server cannot be reached.');
@@ -40,23 +40,23 @@ export async function send(path, options = {}) {
   throw error;
 }
 
-/** Returns the error for a response, whose body usually is a Status. */
+/** Returns the error for a response, whose body is usually a Status. */
 export function toError(code, text) {
   try {
     const status = JSON.parse(text);
     if (status.kind === 'Status') return new ApiError(code, status.message, status.reason);
   } catch {
-    // Not JSON: a proxy may have answered.
+    // The body is not JSON. It may have come from a proxy.
   }
   return new ApiError(code, text.trim().slice(0, 500));
 }
 
-/** Returns a document. */
+/** Sends a GET request and returns the parsed JSON. */
 export async function getJson(path, options) {
   return (await send(path, options)).json();
 }
 
-/** Sends an object with a method other than GET, and returns the answer. */
+/** Sends an object with a method other than GET, and returns the response. */
 export async function sendJson(method, path, object, type) {
   return getJson(path, { method, type, body: JSON.stringify(object) });
 }
@@ -67,11 +67,11 @@ export function apiPath({ group, version, plural }, namespace = '', name = '', s
   const place = namespace ? ['namespaces', namespace] : [];
   const segments = [...root, ...place, plural, name, subresource].filter(Boolean);
   // Browsers would resolve these to another path.
-  if (segments.some((segment) => segment === '.' || segment === '..')) throw new Error('This is no valid name.');
+  if (segments.some((segment) => segment === '.' || segment === '..')) throw new Error('This is not a valid name.');
   return `/${segments.map(encodeURIComponent).join('/')}`;
 }
 
-/** Appends parameters to a path. Empty ones are left out. */
+/** Appends parameters to a path. Empty parameters are omitted. */
 export function withQuery(path, parameters) {
   const text = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value)).toString();
   return text ? `${path}?${text}` : path;

@@ -1,4 +1,4 @@
-// A line over the last hour.
+// A line chart of the last hour.
 
 import { el, svg } from './dom.js';
 import { duration, formatBytes, formatCores } from './format.js';
@@ -6,7 +6,7 @@ import { INTERVAL, PERIOD } from './usage.js';
 
 const WIDTH = 600;
 const HEIGHT = 80;
-/** A longer time between two samples interrupts the line: nobody looked at the page meanwhile. */
+/** A longer gap between two samples breaks the line, because the page was hidden during that time. */
 const GAP = 3 * INTERVAL;
 
 /** Returns the data of an SVG path through `[time, value]` pairs, from an hour before `now` to `now`. */
@@ -21,7 +21,7 @@ export function linePath(points, highest, now) {
   }).join('');
 }
 
-/** Returns the charts of CPU and memory for samples; none without samples. The limits are in cores and bytes, or 0. */
+/** Returns CPU and memory charts, or none if there are no samples. The limits are in cores and bytes, or 0. */
 export function usageCharts(samples, cores, bytes) {
   if (samples.length === 0) return [];
   const points = (place) => samples.map((sample) => [sample[0], sample[place]]);

@@ -1,4 +1,4 @@
-// Describes an object: its metadata, what matters about its kind, its conditions and its containers.
+// Describes an object: its metadata, the key fields of its kind, its conditions and its containers.
 
 import { ago, el } from './dom.js';
 import { containerState, formatBytes, formatCores, parseQuantity } from './format.js';

@@ -1,14 +1,14 @@
 // Differences between texts, line by line.
 
 /**
- * Comparisons of lines that a difference may cost. Beyond that, everything between the first and the last change
- * differs.
+ * The maximum number of line comparisons for a diff. Beyond that, everything between the first and the last change
+ * is treated as changed.
  */
 const MOST_COMPARISONS = 4_000_000;
 
 /**
- * Returns the changes that turn the lines `from` into the lines `to`. Each replaces the lines from `start` to before
- * `end` of `from` with `lines`.
+ * Returns the changes that turn the lines `from` into the lines `to`. Each replaces the lines of `from` in the range
+ * `start` to `end` (exclusive) with `lines`.
  */
 export function changes(from, to) {
   let head = 0;
@@ -23,7 +23,7 @@ export function changes(from, to) {
   return found.map(({ start, end, lines }) => ({ start: start + head, end: end + head, lines }));
 }
 
-/** Returns the length of the longest common subsequence of the rests from each pair of lines on. */
+/** Returns the length of the longest common subsequence for every pair of suffixes of the two line lists. */
 function commonLengths(old, now) {
   const lengths = Array.from({ length: old.length + 1 }, () => new Uint32Array(now.length + 1));
   for (let i = old.length - 1; i >= 0; i -= 1) {
@@ -62,7 +62,7 @@ function walk(old, now, lengths) {
 
 /**
  * Returns the difference of two texts as `[mark, line]` pairs: `-` for removed lines, `+` for added ones, a space for
- * up to `context` lines around them, and `…` for the lines left out.
+ * up to `context` lines around them, and `…` for omitted lines.
  */
 export function diff(from, to, context = 3) {
   const old = from.split('\n');
@@ -80,7 +80,7 @@ export function diff(from, to, context = 3) {
   return result;
 }
 
-/** Adds the lines between two changes, of which only those near one are shown. */
+/** Adds the unchanged lines between two changes. Only the lines close to a change are shown. */
 function addContext(result, old, from, to, context, isBetween) {
   const first = isBetween ? Math.min(to, from + context) : from;
   const last = Math.max(first, to - context);
@@ -90,8 +90,8 @@ function addContext(result, old, from, to, context, isBetween) {
 }
 
 /**
- * Applies to `base` both what changed in `mine` and in `theirs`. Returns the text, or null if both changed the same
- * lines differently.
+ * Merges the changes from `base` to `mine` and from `base` to `theirs`. Returns the merged text, or null if the
+ * changes conflict.
  */
 export function merge(base, mine, theirs) {
   const lines = base.split('\n');

@@ -5,8 +5,8 @@ import { age } from './format.js';
 const SVG = 'http://www.w3.org/2000/svg';
 
 /**
- * Creates an HTML element. Attributes whose names begin with `on` are event listeners; those that are undefined, null
- * or false are left out, as are such children.
+ * Creates an HTML element. Attributes whose names begin with `on` are event listeners; attributes and children that
+ * are undefined, null or false are omitted.
  */
 export function el(tag, attributes = {}, ...children) {
   return fill(document.createElement(tag), attributes, children);
@@ -41,7 +41,7 @@ export function refreshTimes() {
   for (const time of document.querySelectorAll('time[datetime]')) time.textContent = age(time.dateTime);
 }
 
-/** Returns a function that calls `work` at most once in `pause` milliseconds, the last time after the last call. */
+/** Returns a function that calls `work` at most once every `pause` milliseconds, and always after the last call. */
 export function throttle(work, pause) {
   let last = -Infinity;
   let timer = null;

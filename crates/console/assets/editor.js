@@ -1,5 +1,5 @@
-// Shows and edits an object as YAML. The server writes and reads the YAML, checks a change without storing it (dry
-// run), and refuses one that is based on an old version. Changes that others made meanwhile are merged.
+// Shows and edits an object as YAML. The server generates and parses the YAML, validates a change without storing it
+// (dry run), and rejects a change that is based on an old version. Concurrent changes by others are merged.
 
 import { FIELD_MANAGER, apiPath, send, warnings, withQuery } from './api.js';
 import { diff, merge } from './diff.js';
@@ -9,7 +9,7 @@ import { button, errorMessage } from './ui.js';
 const YAML = 'application/yaml';
 const MARKS = { '+': 'added', '-': 'removed' };
 
-/** Removes the managed fields, which only the server changes. It keeps them when they are missing from an update. */
+/** Removes the managed fields, which only the server changes. The server keeps them if an update omits them. */
 export function withoutManagedFields(yaml) {
   const lines = yaml.split('\n');
   const metadata = lines.indexOf('metadata:');
@@ -23,7 +23,7 @@ export function withoutManagedFields(yaml) {
   return [...lines.slice(0, start), ...lines.slice(end)].join('\n');
 }
 
-/** Replaces the version on which a text is based. */
+/** Replaces the resource version in a YAML text. */
 export function withVersion(yaml, version) {
   return yaml.replace(/^( +resourceVersion: *).*$/m, (_, key) => `${key}"${version}"`);
 }
@@ -39,7 +39,7 @@ export function showEditor({ main, found, object, signal }) {
   const changed = el('pre', { class: 'diff', 'aria-label': 'Changes' });
   const review = button('Review changes', () => run(check), { class: 'main' });
   const save = button('Save', () => run(store), { class: 'main', hidden: true });
-  /** The text of the server on which the user's changes are based. */
+  /** The server's version of the text, on which the user's changes are based. */
   let base = '';
 
   const run = async (action) => {
@@ -64,7 +64,7 @@ export function showEditor({ main, found, object, signal }) {
     forget();
     say(canEdit ? '' : 'This resource cannot be changed.');
   }
-  /** Hides a review that no longer matches the text. */
+  /** Hides the diff preview when it no longer matches the text. */
   function forget() {
     changed.replaceChildren();
     save.hidden = true;
@@ -85,7 +85,7 @@ export function showEditor({ main, found, object, signal }) {
     forget();
     say('Saved.', ...list(warnings(response)));
   }
-  /** Shows an error. After a conflict, brings in the changes of others. */
+  /** Shows an error. After a conflict, merges in the changes made by others. */
   async function explain(error) {
     forget();
     if (error.reason !== 'Conflict') return say(errorMessage(error));

@@ -1,4 +1,4 @@
-// Events, the latest first.
+// Lists events, newest first.
 
 import { apiPath } from './api.js';
 import { ago, el, throttle } from './dom.js';
@@ -48,7 +48,7 @@ export function showEvents(main, { query }, signal) {
   main.append(heading('Events', ' ', view.count), view.toolbar, view.message, view.table.node);
 }
 
-/** Shows the events about an object. Those about objects without a namespace are in the namespace `default`. */
+/** Shows the events for an object. Events for cluster-scoped objects are in the `default` namespace. */
 export function showObjectEvents({ main, found: { kind }, object: { metadata: { name, namespace } }, signal }) {
   const view = tableView('Events', keyOf, '');
   view.table.setColumns(columns(false, false));

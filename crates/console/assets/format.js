@@ -1,4 +1,4 @@
-// Texts for times, quantities and containers. Nothing here touches the page.
+// Formats times, quantities and container states. Nothing here touches the DOM.
 
 const MINUTE = 60;
 const HOUR = 60 * MINUTE;
@@ -18,7 +18,7 @@ export function secondsSince(timestamp, now = Date.now()) {
   return Number.isNaN(time) ? 0 : (now - time) / 1000;
 }
 
-/** Returns the time since a timestamp as a text, or an empty one if there is no timestamp. */
+/** Returns the time since a timestamp as a string, or an empty string if there is no timestamp. */
 export function age(timestamp, now = Date.now()) {
   return timestamp ? duration(secondsSince(timestamp, now)) : '';
 }
@@ -29,7 +29,7 @@ const FACTORS = {
   ...Object.fromEntries(BINARY.map((name, power) => [name, 1024 ** (power + 1)])),
 };
 
-/** Parses a quantity of Kubernetes, such as 250m, 4Gi or 1e3. Returns NaN if it is none. */
+/** Parses a Kubernetes quantity, such as 250m, 4Gi or 1e3. Returns NaN if it is invalid. */
 export function parseQuantity(text) {
   const parts = /^([+-]?[0-9.]+)(?:([eE][+-]?[0-9]+)|([a-zA-Z]+))?$/.exec(String(text ?? ''));
   if (!parts) return NaN;
@@ -58,7 +58,7 @@ export function count(number, noun) {
   return `${number.toLocaleString('en')} ${noun}${number === 1 ? '' : 's'}`;
 }
 
-/** Control sequences, strings such as titles, which end with their line at the latest, and short sequences. */
+/** Matches control sequences, control strings such as titles (up to the end of the line), and short escapes. */
 const ESCAPE_SEQUENCE = new RegExp([
   /\x1b\[[0-?]*[ -/]*[@-~]/,
   /\x1b[\]PX^_][^\x07\x1b\n]*(?:\x07|\x1b\\)?/,
@@ -70,7 +70,7 @@ export function plainText(text) {
   return text.replace(ESCAPE_SEQUENCE, '').replace(/[\x00-\x08\x0b-\x1f\x7f-\x9f]/g, '');
 }
 
-/** Returns bytes in the base64 of URLs, without padding. */
+/** Encodes bytes as URL-safe base64, without padding. */
 export function base64url(bytes) {
   return btoa(String.fromCharCode(...bytes)).replaceAll('+', '-').replaceAll('/', '_').replace(/=+$/, '');
 }

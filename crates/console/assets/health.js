@@ -1,5 +1,5 @@
-// Finds what needs attention, in plain sentences. These are pure functions of objects and of the rows of the pods'
-// table.
+// Finds the problems that need attention and describes them in plain sentences. These are pure functions of objects and
+// of pod table rows.
 
 import { href, objectPath } from './router.js';
 import { count, secondsSince } from './format.js';
@@ -34,7 +34,7 @@ const POD_PROBLEMS = {
   Running: ['warning', 'is running but not ready', 'are running but not ready'],
   NotReady: ['warning', 'is not ready', 'are not ready'],
 };
-/** Statuses that are normal for a while after the creation. */
+/** Statuses that are normal for a while after a pod is created. */
 const STARTING = new Set(['Pending', 'ContainerCreating', 'PodInitializing', 'Running', 'NotReady']);
 
 const NODE_CONDITIONS = {
@@ -64,7 +64,7 @@ export function serverProblems(report) {
   return failed.map((name) => ({ severity: 'error', text: `The server's health check ${name} fails.` }));
 }
 
-/** Returns a condition of an object that is True or False, by its type. */
+/** Returns the object's condition of the given type, or undefined if it has none. */
 export function condition(object, type) {
   const all = object.status?.conditions;
   return Array.isArray(all) ? all.find((found) => found.type === type) : undefined;
@@ -145,14 +145,14 @@ function podGroupProblem({ status, owner, pods }) {
   return { severity, text, link: href(['r', 'core', 'v1', 'pods'], { ns: namespace, q: owner }) };
 }
 
-/** Returns the name of a pod's workload. That of a Deployment is the name of its ReplicaSet without the hash. */
+/** Returns the name of a pod's workload. For a Deployment, this is the ReplicaSet's name without the hash. */
 export function ownerOf({ metadata }) {
   const owner = (metadata.ownerReferences ?? []).find((reference) => reference.controller);
   const hash = metadata.labels?.['pod-template-hash'];
   return hash && owner?.name.endsWith(`-${hash}`) ? owner.name.slice(0, -hash.length - 1) : owner?.name;
 }
 
-/** Returns the status that makes a pod a problem, or null. The cells are those of the pods' table. */
+/** Returns the status that makes a pod a problem, or null. The cells come from the pod table. */
 export function podProblem({ metadata, cells }, now = Date.now()) {
   const [, ready, shown] = cells.map(String);
   const status = shown.replace(/^Init:/, '');
@@ -185,7 +185,7 @@ export function summarize({ nodes = [], pods = [] }, problems) {
   ].filter(Boolean);
 }
 
-/** Returns how many pods of a workload are ready, as a text and a tone. `kind` is that of the workload. */
+/** Returns how many pods of a workload are ready, as a text and a tone. `kind` is the workload's kind. */
 export function workloadState(kind, { spec = {}, status = {} }) {
   if (kind === 'CronJob') {
     const active = (status.active ?? []).length;

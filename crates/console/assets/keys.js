@@ -1,5 +1,5 @@
-// The input that keys send to a terminal. Texts come from the input field instead, which also works with the keyboards
-// of phones and of languages that compose characters.
+// Encodes key presses as terminal input. Ordinary text comes from the input field instead, which also works with phone
+// keyboards and with input methods that compose characters.
 
 const ARROWS = { ArrowUp: 'A', ArrowDown: 'B', ArrowRight: 'C', ArrowLeft: 'D', End: 'F', Home: 'H' };
 const EDITING = {
@@ -8,7 +8,7 @@ const EDITING = {
 const FUNCTIONS = { F1: 'P', F2: 'Q', F3: 'R', F4: 'S' };
 const SIMPLE = { Enter: '\r', Tab: '\t', Escape: '\x1b', Backspace: '\x7f' };
 
-/** Returns what a keyboard event sends, or null if it is a text or belongs to the browser. */
+/** Returns the terminal input for a keyboard event, or null for ordinary text and browser shortcuts. */
 export function encodeKey(event, applicationKeys = false) {
   const { key, ctrlKey = false, altKey = false, shiftKey = false, metaKey = false } = event;
   if (metaKey) return null;
@@ -19,7 +19,7 @@ export function encodeKey(event, applicationKeys = false) {
   if (ARROWS[key]) return modifiers > 1 ? `\x1b[1;${modifiers}${ARROWS[key]}` : prefix + ARROWS[key];
   if (EDITING[key]) return modifiers > 1 ? `\x1b[${EDITING[key]};${modifiers}~` : `\x1b[${EDITING[key]}~`;
   if (FUNCTIONS[key]) return modifiers > 1 ? `\x1b[1;${modifiers}${FUNCTIONS[key]}` : `\x1bO${FUNCTIONS[key]}`;
-  // With both, a key of many European keyboards types a character such as @.
+  // On many European keyboards, Ctrl+Alt (AltGr) with a key types a character such as @.
   if (key.length !== 1 || (ctrlKey && altKey)) return null;
   if (ctrlKey) return shiftKey && /^[a-z]$/i.test(key) ? null : control(key);
   return altKey ? `\x1b${key}` : null;
@@ -33,7 +33,7 @@ function control(key) {
   return code >= 0x40 && code <= 0x5f ? String.fromCharCode(code - 0x40) : null;
 }
 
-/** Returns a pasted text as a terminal sends it. Escape characters in it cannot end the paste early. */
+/** Encodes pasted text the way a terminal sends it. Escape characters in it cannot end the paste early. */
 export function encodePaste(text, isBracketed) {
   const lines = text.replace(/\r\n|\n/g, '\r');
   return isBracketed ? `\x1b[200~${lines.replaceAll('\x1b', '')}\x1b[201~` : lines;

@@ -1,4 +1,4 @@
-// The objects of any resource, with the columns that kubectl shows: those of custom resources, too.
+// Lists the objects of any resource, including custom resources, with the columns that kubectl shows.
 
 import { apiPath } from './api.js';
 import { ago, el, throttle } from './dom.js';
@@ -36,7 +36,7 @@ export async function showList(main, { path, query }, signal) {
 }
 
 /**
- * Returns the parts of a view with one table: a filter, which is also in the address, the number of items and a place
+ * Returns the parts of a view with one table: a filter (also stored in the URL), the number of items and a slot
  * for an error. `update(list)` shows the items of a list.
  */
 export function tableView(label, identify, filter) {
@@ -71,7 +71,7 @@ export function tableView(label, identify, filter) {
   };
 }
 
-/** Returns the columns for the definitions of a table. Without definitions, the objects have a name and an age. */
+/** Returns the columns for a table's column definitions. Without definitions, the columns are name and age. */
 export function tableColumns({ plural, group, version }, definitions, hasNamespace) {
   const resource = { group, version, plural };
   const name = { title: 'Name', text: ({ metadata }) => metadata.name, cell: (item) => objectLink(resource, item) };
@@ -93,7 +93,7 @@ function toText(cell) {
   return typeof cell === 'number' ? cell : String(cell ?? '');
 }
 
-/** Returns the number in a text such as `5 (2m ago)`, and other texts as they are. */
+/** Returns the number in a string such as `5 (2m ago)`. Other strings are returned unchanged. */
 export function toNumber(text) {
   return /^\d+( \(|$)/.test(text) ? Number.parseInt(text, 10) : text;
 }

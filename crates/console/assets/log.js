@@ -1,4 +1,4 @@
-// The log of a container. It stops while nobody looks, and continues where it stopped.
+// Shows a container's log. Streaming pauses while the page is hidden, and resumes where it left off.
 
 import { apiPath, send, withQuery } from './api.js';
 import { containersOf } from './describe.js';
@@ -8,9 +8,9 @@ import { button, errorMessage } from './ui.js';
 import { pause, presence, readLines, retryPause } from './watch.js';
 
 const PODS = { group: '', version: 'v1', plural: 'pods' };
-/** Lines to begin with. */
+/** The number of lines to load at first. */
 const FIRST_LINES = 1000;
-/** Lines that are kept on the page. */
+/** The maximum number of lines that are kept on the page. */
 const MOST_LINES = 10_000;
 /** Distance from the end in pixels within which new lines scroll into view. */
 const NEAR = 30;
@@ -21,12 +21,12 @@ export function splitLine(line) {
   return end < 0 ? ['', line] : [line.slice(0, end), line.slice(end + 1)];
 }
 
-/** Returns a timestamp whose fraction has nine digits, so that timestamps can be compared as texts. */
+/** Returns a timestamp whose fraction has nine digits, so that timestamps can be compared as strings. */
 function fullTime(time) {
   return time.replace(/(\.\d+)?(Z|[+-]\d\d:\d\d)$/, (_, fraction = '.', zone) => fraction.padEnd(10, '0') + zone);
 }
 
-/** Drops the lines up to the time `last`, which a log repeats when it continues from that time. */
+/** Drops the lines up to the time `last`, which the server repeats when the log is resumed from that time. */
 export function dropKnown(lines, last) {
   const first = lines.findIndex(([time]) => fullTime(time) > fullTime(last));
   return first < 0 ? [] : lines.slice(first);
@@ -40,7 +40,7 @@ export function showLog({ main, object, signal }) {
   const container = el('select', { 'aria-label': 'Container' }, ...all.map(({ container: { name: option } }) => (
     el('option', { selected: option === first.container.name }, option)
   )));
-  // A container that keeps crashing has usually said why before it ended.
+  // A container that keeps crashing has usually logged the reason before it exited.
   const previous = el('input', { type: 'checkbox', checked: Boolean(failing) });
   const times = el('input', { type: 'checkbox' });
   const state = el('p', { role: 'status' });
@@ -68,7 +68,7 @@ export function showLog({ main, object, signal }) {
   restart();
 }
 
-/** Reads a log, and follows it unless it is the one before the last restart. */
+/** Reads a log, and follows it unless it is the log of the previous container instance. */
 async function readLog(path, query, lines, state, signal) {
   let last = '';
   let failures = 0;

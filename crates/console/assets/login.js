@@ -1,4 +1,4 @@
-// The login page, which also says how to get a token.
+// The login page, which also explains how to get a token.
 
 import { getJson } from './api.js';
 import { el } from './dom.js';
@@ -37,7 +37,7 @@ export async function showLogin(main, problem, enter) {
       el('p', {}, 'Run "kubectl proxy" and open http://127.0.0.1:8001/console. It needs no token.')),
   ));
   token.focus();
-  // Without settings, the token is the only way.
+  // If the settings cannot be loaded, only token login is offered.
   const { oidc } = await getJson('/console/settings.json').catch(() => ({}));
   if (!oidc) return;
   const logIn = () => import('./oidc.js').then(({ begin }) => begin(oidc)).catch(fail);

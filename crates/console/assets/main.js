@@ -1,4 +1,4 @@
-// Starts the console: logs the user in and shows the view that the address names.
+// Starts the console: logs the user in and shows the view that the URL selects.
 
 import { apiPath, getJson, onUnauthorized, sendJson, withQuery } from './api.js';
 import { showApis } from './apis.js';
@@ -17,10 +17,10 @@ import { showWorkloads } from './workloads.js';
 
 const TIME_INTERVAL = 10_000;
 const MOST_NAMESPACES = 1000;
-/** Watches that leave room for other requests over HTTP/1.1, where browsers open six connections to a server. */
+/** The watch limit over HTTP/1.1, where browsers open only six connections per server and other requests need some. */
 const FEW_WATCHES = 3;
 
-/** The views by the first segment of their address. */
+/** The views, keyed by the first segment of their route. */
 const VIEWS = {
   '': showOverview,
   nodes: showNodes,
@@ -34,7 +34,7 @@ const VIEWS = {
 const PARTS = ['main', 'menu', 'namespace', 'namespaces', 'user', 'logout'];
 const page = Object.fromEntries(PARTS.map((id) => [id, document.getElementById(id)]));
 
-/** The tasks of the current view, and of the current user. */
+/** Controllers that abort the tasks of the current view and of the current session. */
 let view = new AbortController();
 let session = null;
 
@@ -70,7 +70,7 @@ function updateMenu({ path, query }) {
   }
 }
 
-/** Shows the objects of another namespace: those of the same resource if the view is that of one object. */
+/** Switches to another namespace. If a single object is shown, goes to the list of its resource. */
 function chooseNamespace() {
   const { path, query } = parseRoute(location.hash);
   const parameters = { ...Object.fromEntries(query), ns: page.namespace.value.trim() };
@@ -79,7 +79,7 @@ function chooseNamespace() {
 
 async function offerNamespaces() {
   const path = withQuery(apiPath({ group: '', version: 'v1', plural: 'namespaces' }), { limit: MOST_NAMESPACES });
-  // A user without the permission types the name.
+  // A user who may not list namespaces can still type a name.
   const { items } = await getJson(path).catch(() => ({ items: [] }));
   page.namespaces.replaceChildren(...items.map(({ metadata }) => el('option', { value: metadata.name })));
 }
@@ -96,7 +96,7 @@ async function enter() {
   await showView();
 }
 
-/** Shows the login page. Credentials that were not refused are kept, so that the page only has to be reloaded. */
+/** Shows the login page. Credentials that were not rejected are kept, so that reloading the page is enough. */
 async function leave(problem, isRefused = true) {
   session?.abort();
   session = null;

@@ -37,7 +37,7 @@ function roles({ metadata }) {
   return labels.map((label) => label.slice(ROLE.length)).join(', ');
 }
 
-/** Returns the column for the usage of a resource. `place` is that of its value in a sample. */
+/** Returns the column for the usage of a resource. `place` is the index of its value in a sample. */
 function usageColumn(title, resource, place, format) {
   const share = (node) => {
     const used = nodeSamples.latest(node.metadata.name)?.[place];
@@ -50,7 +50,7 @@ function usageColumn(title, resource, place, format) {
     sort: (node) => share(node).used ?? -1,
     cell: (node) => {
       const { used, all, text } = share(node);
-      // The text beside it says the same.
+      // Hidden from screen readers, because the text next to it has the same information.
       const level = { value: used, max: all, high: all * 0.9, 'aria-hidden': 'true' };
       return el('span', { class: 'usage' }, used !== undefined && el('meter', level), text);
     },

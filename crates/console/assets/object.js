@@ -15,7 +15,7 @@ import { nodeSamples, onNodeSample, podSamples, samplePod } from './usage.js';
 import { followList, followObject, keyOf } from './watch.js';
 
 const PODS = { group: '', version: 'v1', plural: 'pods' };
-/** The tabs by name, some only for one kind. The larger ones are loaded when they are opened. */
+/** The tabs by name. Some apply to only one kind. The larger ones are loaded when they are opened. */
 const TABS = {
   '': { title: 'Overview', show: showSummary },
   events: { title: 'Events', show: showObjectEvents },
@@ -31,11 +31,11 @@ function loadTab(file, name) {
   };
 }
 
-/** Leads from a reference, which names a kind, to the object. */
+/** Resolves a reference, which has a kind instead of a resource, and redirects to the object. */
 export async function followReference({ path: [, apiVersion, kind, namespace, name] }) {
   const found = await findKind(apiVersion, kind);
   if (!found) throw new Error(`The cluster has no kind ${kind} in ${apiVersion}.`);
-  // Objects in a namespace may belong to one without, such as a node.
+  // A namespaced object may be owned by a cluster-scoped one, such as a node.
   location.replace(href(objectPath(found, found.isNamespaced ? namespace : '', name)));
 }
 
@@ -102,7 +102,7 @@ function showSummary({ main, found, object, observers, signal }) {
   const update = (current) => {
     const open = [...description.querySelectorAll('details')].map((details) => details.open);
     description.replaceChildren(...describe(found.knownKind, current));
-    // Keep the sections open that the user has expanded.
+    // Sections that the user has expanded stay open.
     const details = description.querySelectorAll('details');
     if (open.length === details.length) details.forEach((element, index) => { element.open = open[index]; });
   };
@@ -134,7 +134,7 @@ function showUsage(charts, kind, { metadata: { name, namespace }, status, spec }
   }
 }
 
-/** Returns the sum of the containers' limits, or 0 if one has none. */
+/** Returns the sum of the containers' limits, or 0 if any container has no limit. */
 export function limitOf(containers, resource) {
   const limits = containers.map(({ resources }) => parseQuantity(resources?.limits?.[resource]));
   return limits.reduce((all, limit) => all + limit, 0) || 0;

@@ -55,12 +55,12 @@ export async function begin({ issuer, clientId }) {
   location.assign(address);
 }
 
-/** Completes the login after the browser has come back. Returns the credentials. */
+/** Completes the login after the redirect back from the issuer. Returns the credentials. */
 export async function finish() {
   const parameters = new URLSearchParams(location.search);
   const login = JSON.parse(sessionStorage.getItem(PENDING) ?? 'null');
   sessionStorage.removeItem(PENDING);
-  // The address must not keep the code.
+  // Remove the authorization code from the URL.
   history.replaceState(null, '', `/console${login?.view ?? ''}`);
   if (login?.state !== parameters.get('state')) throw new Error('This login was not started here. Log in again.');
   if (parameters.has('error')) {
@@ -77,7 +77,7 @@ export async function finish() {
   return toCredentials(login, answer);
 }
 
-/** Returns new credentials for those that are about to expire. */
+/** Renews credentials that are about to expire. */
 export async function renew(credentials) {
   const { refreshToken } = credentials;
   const answer = await requestTokens(credentials, { grant_type: 'refresh_token', refresh_token: refreshToken });

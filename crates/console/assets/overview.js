@@ -1,4 +1,4 @@
-// The overview: the state of the cluster in sentences, and what needs attention first.
+// The overview: a summary of the cluster's state, and the problems that need attention, most severe first.
 
 import { apiPath, send } from './api.js';
 import { usageCharts } from './chart.js';
@@ -38,7 +38,7 @@ export function showOverview(main, { query }, signal) {
     const objects = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, [...list.items.values()]]));
     const found = [...server, ...findProblems(objects)];
     const sentences = summarize(objects, found).join(' ');
-    // Elements are replaced only by others, so that links keep the focus and screen readers read each text once.
+    // Replace elements only if their content changed, so that links keep focus and screen readers do not repeat it.
     const next = JSON.stringify([sentences, found]);
     if (next === shown) return;
     shown = next;
@@ -81,7 +81,7 @@ async function readServerProblems(signal) {
   }
 }
 
-/** Returns the charts for the sum of all nodes; none without samples. */
+/** Returns the charts for the sum of all nodes, or none if there are no samples. */
 function clusterCharts(nodes) {
   const amount = ({ status }, resource) => parseQuantity(status?.allocatable?.[resource]) || 0;
   const sum = (resource) => nodes.reduce((all, node) => all + amount(node, resource), 0);

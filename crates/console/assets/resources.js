@@ -1,15 +1,15 @@
-// The resources that the cluster serves, by discovery.
+// The resources that the cluster serves, according to API discovery.
 
 import { getJson } from './api.js';
 
 const AGGREGATED = 'application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList';
 
-/** Groups whose kinds the page knows. Custom resources may have kinds of the same names. */
+/** Groups whose kinds the page knows. Custom resources in other groups may use the same kind names. */
 const KNOWN_GROUPS = ['', 'apps', 'batch'];
 
 let known = null;
 
-/** Returns all resources. With `isFresh`, those of custom resources that were defined just now, too. */
+/** Returns all resources. With `isFresh`, bypasses the cache to include newly defined custom resources. */
 export function allResources(isFresh = false) {
   if (isFresh || !known) {
     const documents = ['/api', '/apis'].map((path) => getJson(path, { accept: AGGREGATED, cache: 'no-cache' }));
@@ -20,7 +20,7 @@ export function allResources(isFresh = false) {
   return known;
 }
 
-/** Returns the resources in the groups of discovery documents, each in the preferred version first. */
+/** Returns the resources in discovery documents. Each resource's preferred version comes first. */
 export function parseDiscovery(groups) {
   return groups.flatMap(({ metadata = {}, versions = [] }) => {
     const seen = new Set();
@@ -44,12 +44,12 @@ export function parseDiscovery(groups) {
   });
 }
 
-/** Returns the first resource that matches. Looks again if there is none, because it may be new. */
+/** Returns the first resource that matches. Repeats discovery if there is none, because it may be new. */
 async function find(matches) {
   return (await allResources()).find(matches) ?? (await allResources(true)).find(matches);
 }
 
-/** Returns a resource by its names, or undefined if it is not served. */
+/** Returns a resource by group, version and plural name, or undefined if it is not served. */
 export function findResource({ group, version, plural }) {
   return find((served) => served.group === group && served.version === version && served.plural === plural);
 }

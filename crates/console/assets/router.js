@@ -1,12 +1,12 @@
-// The addresses of the views. They are in the fragment, so that links can be shared and the server never sees them.
+// The routes of the views. They are in the URL fragment, so that links can be shared and the server never sees them.
 //
 //   #/                                       overview
-//   #/nodes, #/workloads, #/events, #/api    lists of their own
+//   #/nodes, #/workloads, #/events, #/api    dedicated list views
 //   #/r/GROUP/VERSION/PLURAL                 objects of a resource; the core group is `core`
-//   #/r/GROUP/VERSION/PLURAL/NAMESPACE/NAME  an object, and its tabs below; without a namespace, `-`
+//   #/r/GROUP/VERSION/PLURAL/NAMESPACE/NAME  an object, optionally followed by a tab; `-` for no namespace
 //   #/kind/APIVERSION/KIND/NAMESPACE/NAME    the same, for references that name a kind
 //
-// The parameter `ns` is the namespace, `q` the text that rows must contain.
+// The parameter `ns` is the namespace, and `q` is the text that rows must contain.
 
 /** Parses a fragment into its segments and parameters. */
 export function parseRoute(fragment) {
@@ -22,7 +22,7 @@ function decode(segment) {
   }
 }
 
-/** Returns the link to a view. Empty parameters are left out. */
+/** Returns the link to a view. Empty parameters are omitted. */
 export function href(path, query = {}) {
   const parameters = new URLSearchParams(Object.entries(query).filter(([, value]) => value));
   const text = parameters.toString();

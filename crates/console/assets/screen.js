@@ -1,8 +1,8 @@
-// The screen of a terminal: a grid of characters that a program controls with escape sequences, as on xterm. It knows
-// nothing of the page. Sequences that would let a program act outside the screen, such as those for the title and the
-// clipboard, are ignored, and answers never contain what the program has sent.
+// The screen of a terminal: a grid of characters that a program controls with escape sequences, as on xterm. It is
+// independent of the DOM. Sequences that would let a program act outside the screen, such as those for the title and
+// the clipboard, are ignored, and replies never contain data that the program has sent.
 
-/** Lines that are kept after they have left the top of the screen. */
+/** The maximum number of scrollback lines. */
 const MOST_PAST = 2000;
 const TAB = 8;
 const LONGEST_PARAMETERS = 256;
@@ -12,19 +12,19 @@ const BLANK = Object.freeze({ text: ' ', style: PLAIN });
 /** The second half of a wide character. */
 const REST = '';
 
-/** The drawing characters that some programs use for frames, from the letter j on. */
+/** The line-drawing characters that some programs use for frames, keyed by the ASCII character that selects them. */
 const FRAMES = Object.freeze({
   j: '┘', k: '┐', l: '┌', m: '└', n: '┼', q: '─', t: '├', u: '┤', v: '┴', w: '┬', x: '│',
   a: '▒', '`': '◆', '~': '·',
 });
 
-/** The characters that take two columns: those of East Asian scripts, and pictures. */
+/** The characters that take two columns: East Asian scripts and emoji. */
 const WIDE = [
   [0x1100, 0x115f], [0x2e80, 0xa4cf], [0xac00, 0xd7a3], [0xf900, 0xfaff], [0xfe30, 0xfe6f], [0xff00, 0xff60],
   [0xffe0, 0xffe6], [0x1f300, 0x1f64f], [0x1f680, 0x1f6ff], [0x1f900, 0x1f9ff], [0x20000, 0x3fffd],
 ];
 
-/** Returns the columns that a character takes: 0 for combining ones, 2 for wide ones. */
+/** Returns a character's width in columns: 0 for combining characters, 2 for wide characters. */
 export function widthOf(character) {
   const code = character.codePointAt(0);
   if (code < 0x300) return 1;
@@ -37,7 +37,7 @@ function emptyLine(columns) {
 }
 
 export class Screen {
-  /** `reply(text)` sends an answer to the program. */
+  /** `reply(text)` sends a reply to the program. */
   constructor(columns, rows, reply = () => {}) {
     this.columns = columns;
     this.rows = rows;
@@ -47,7 +47,7 @@ export class Screen {
 
   reset() {
     this.lines = Array.from({ length: this.rows }, () => emptyLine(this.columns));
-    /** Lines that have left the top since the page took them. */
+    /** Lines that have scrolled off the top since the last call of `takePast`. */
     this.past = [];
     this.other = null;
     this.cursor = { row: 0, column: 0, isWrapping: false };
@@ -60,7 +60,7 @@ export class Screen {
     this.parameters = '';
   }
 
-  /** Changes the size. The lines around the cursor stay. */
+  /** Changes the size. The lines around the cursor are kept. */
   resize(columns, rows) {
     const fit = (lines) => {
       const drop = Math.max(0, Math.min(lines.length - rows, this.cursor.row - rows + 1));
@@ -80,7 +80,7 @@ export class Screen {
     Object.assign(this, { columns, rows, lines, margins: [0, rows - 1] });
   }
 
-  /** Returns and forgets the lines that have left the top of the screen. */
+  /** Removes and returns the lines that have scrolled off the top of the screen. */
   takePast() {
     return this.past.splice(0);
   }
@@ -184,7 +184,7 @@ export class Screen {
     const line = this.lines[cursor.row];
     const column = cursor.isWrapping ? cursor.column : cursor.column - 1;
     const cell = line.cells[column];
-    // A character with endless accents would take endless memory.
+    // Limit the combining characters per cell, so that memory use stays bounded.
     if (!cell || cell.text.length > 16) return;
     line.cells[column] = { ...cell, text: cell.text + character };
     line.isChanged = true;
@@ -212,7 +212,7 @@ export class Screen {
       const gone = this.lines.splice(from, lines);
       this.lines.splice(bottom - lines + 1, 0, ...empty);
       if (from === 0 && !this.other && !isDeletion) this.past.push(...gone);
-      // Trimmed rarely, because that moves all of them.
+      // Trim only occasionally, because trimming moves all the lines.
       if (this.past.length > 2 * MOST_PAST) this.past.splice(0, this.past.length - MOST_PAST);
     } else {
       this.lines.splice(bottom - lines + 1, lines);
@@ -292,7 +292,7 @@ export class Screen {
 
   #eraseLine(row, from, to) {
     const line = this.lines[row];
-    // The background colour stays, as on xterm.
+    // The background colour is kept, as on xterm.
     const { bg } = this.style;
     line.cells.fill(bg === null ? BLANK : { text: ' ', style: { ...PLAIN, bg } }, from, to);
     line.isChanged = true;
@@ -337,7 +337,7 @@ export class Screen {
     }
   }
 
-  /** Changes between the usual screen and the one for programs that fill it, such as editors. */
+  /** Switches between the normal screen and the alternate screen that full-screen programs such as editors use. */
   #useOther(isOn, savesCursor) {
     if (isOn === (this.other !== null)) return;
     if (isOn) {
@@ -355,7 +355,7 @@ export class Screen {
     this.margins = [0, this.rows - 1];
   }
 
-  /** Colours are numbers from 0 to 255, or texts like #ff0000. Flags are names separated by spaces. */
+  /** Colours are numbers from 0 to 255, or strings like #ff0000. Flags are names separated by spaces. */
   #setStyle(numbers) {
     const style = { ...this.style };
     const flags = new Set(style.flags.split(' ').filter(Boolean));

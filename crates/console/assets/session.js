@@ -1,8 +1,8 @@
-// The user's credentials. They are kept for this tab alone, and never in a cookie, which browsers would also send with
-// the requests of other sites. Without a token, a client certificate of the browser may identify the user.
+// The user's credentials. They are kept for this tab only, and never in a cookie, which browsers would also send with
+// cross-site requests. Without a token, the browser's client certificate may identify the user.
 
 const KEY = 'kybern-session';
-/** A token is renewed when it is valid for less than this, in milliseconds. */
+/** A token is renewed when it expires in less than this many milliseconds. */
 const RENEWAL_TIME = 30_000;
 
 let session;
@@ -30,14 +30,14 @@ export function save(credentials) {
 }
 
 /**
- * Returns the token for a request, or an empty text. A token of OpenID Connect is renewed first if it is about to
+ * Returns the token for a request, or an empty string. An OpenID Connect token is renewed first if it is about to
  * expire.
  */
 export async function currentToken() {
   const known = current();
   if (known?.refreshToken && known.expires - Date.now() < RENEWAL_TIME) {
-    // The user may log out meanwhile. If the renewal fails, the server refuses the old token, and the user logs in
-    // again.
+    // The user may log out during the renewal. If the renewal fails, the server rejects the old token, and the user has
+    // to log in again.
     const replace = (credentials) => current() === known && save(credentials);
     renewal ??= import('./oidc.js')
       .then(({ renew }) => renew(known))

@@ -1,36 +1,36 @@
-// A table that only creates the rows in view, so that ten thousand of them scroll smoothly.
+// A table that renders only the visible rows, so that ten thousand rows scroll smoothly.
 
 import { el } from './dom.js';
 
-/** Rows above and below the visible part that exist too. */
+/** The number of extra rows that are rendered above and below the visible part. */
 const MARGIN = 10;
-/** Rows whose texts determine the widths of the columns. */
+/** The number of rows that are sampled to determine the column widths. */
 const SAMPLE = 200;
 const NARROWEST = 5;
 const WIDEST = 60;
 
-/** Returns the first row to create and the one after the last. */
+/** Returns the range of rows to render. The end is exclusive. */
 export function visibleRange(scrollTop, height, rowHeight, count) {
   const first = Math.floor(scrollTop / rowHeight) - MARGIN;
   const end = Math.ceil((scrollTop + height) / rowHeight) + MARGIN;
   return [Math.min(count, Math.max(0, first)), Math.min(count, Math.max(0, end))];
 }
 
-/** Orders numbers before texts, and each by value. */
+/** Orders numbers before strings, and each by value. */
 export function compare(a, b) {
   if (typeof a !== typeof b) return typeof a === 'number' ? -1 : 1;
   if (a === b) return 0;
   return a < b ? -1 : 1;
 }
 
-/** Returns the items ordered by the value that `valueOf` returns for each. Equal ones keep their order. */
+/** Returns the items ordered by the value that `valueOf` returns for each. Equal items keep their order. */
 export function sortItems(items, valueOf, isDescending) {
   const keyed = items.map((item) => [valueOf(item), item]);
   const direction = isDescending ? -1 : 1;
   return keyed.sort(([a], [b]) => direction * compare(a, b)).map(([, item]) => item);
 }
 
-/** Returns a function that tells whether a text contains all words of `filter`, in any case and order. */
+/** Returns a function that checks whether a text contains all words of `filter`, in any case and order. */
 export function matcher(filter) {
   const words = filter.toLowerCase().split(/\s+/).filter(Boolean);
   return (text) => words.every((word) => text.includes(word));
@@ -39,10 +39,10 @@ export function matcher(filter) {
 /**
  * A table of items. Each column has
  * - `title`;
- * - `text(item)`: what the cell shows, what the filter finds and, as a number or a text, what it is sorted by;
+ * - `text(item)`: the number or string that the cell shows, which is also used for filtering and sorting;
  * - `sort(item)`, optional: a value for sorting instead;
  * - `cell(item)`, optional: an element to show instead of the text;
- * - `isMinor`, optional: left out on narrow screens.
+ * - `isMinor`, optional: hidden on narrow screens.
  */
 export class Table {
   #keyOf;
@@ -77,7 +77,7 @@ export class Table {
     return this.#sorted.length;
   }
 
-  /** Sets the columns, and the one by which the table is sorted at first. */
+  /** Sets the columns, and the initial sort order. */
   setColumns(columns, order = { column: 0, isDescending: false }) {
     this.#columns = columns;
     this.#order = order;
@@ -94,7 +94,7 @@ export class Table {
     this.#update();
   }
 
-  /** Creates the rows again, when something else that they show has changed. */
+  /** Renders the rows again, after a change to data that they show but that is not part of the items. */
   refresh() {
     this.#texts = new WeakMap();
     for (const entry of this.#shown.values()) entry.item = null;
@@ -148,7 +148,7 @@ export class Table {
     this.#schedule();
   }
 
-  /** Widens the columns for a sample of their texts. They never become narrower, so that the table keeps still. */
+  /** Widens the columns to fit a sample of their texts. They never shrink, so that the layout stays stable. */
   #measure() {
     const step = Math.max(1, Math.floor(this.#sorted.length / SAMPLE));
     for (let i = 0; i < this.#sorted.length; i += step) {
@@ -185,7 +185,7 @@ export class Table {
     for (const [key, { row }] of this.#shown) {
       if (shown.get(key)?.row !== row) row.remove();
     }
-    // Rows that stay are not moved, since that would take the focus away.
+    // Existing rows are not moved, because they would lose focus.
     let next = this.#above.nextSibling;
     for (const { row } of shown.values()) {
       if (row === next) next = next.nextSibling;
@@ -198,7 +198,7 @@ export class Table {
     this.#measureRow(shown);
   }
 
-  /** The height of a row depends on the font and the zoom, so it is known only when there is one. */
+  /** The height of a row depends on the font and the zoom, so it can only be measured once a row exists. */
   #measureRow(shown) {
     const [first] = shown.values();
     const height = first?.row.getBoundingClientRect().height ?? 0;

@@ -13,15 +13,15 @@ const PODS = { group: '', version: 'v1', plural: 'pods' };
 const PROTOCOL = 'v5.channel.k8s.io';
 const BEARER = 'base64url.bearer.authorization.k8s.io.';
 const CHANNELS = { stdin: 0, stdout: 1, stderr: 2, error: 3, resize: 4 };
-/** bash where there is one, otherwise sh. */
+/** Runs bash if it is available, otherwise sh. */
 const SHELL = ['/bin/sh', '-c', 'TERM=xterm-256color; export TERM; command -v bash >/dev/null && exec bash || exec sh'];
 const MOST_PAST = 2000;
 /** Keys that phones do not have. */
 const EXTRA_KEYS = { Esc: '\x1b', Tab: '\t', 'Ctrl+C': '\x03', 'Ctrl+D': '\x04', '↑': '\x1b[A', '↓': '\x1b[B' };
-/** The content of the input field, so that deleting it is noticed where keyboards send no keys. */
+/** Placeholder text in the input field, so that Backspace can be detected on keyboards that send no key events. */
 const MARK = ' ';
 
-/** Returns a message of a channel. */
+/** Encodes a message for a channel. */
 export function frame(channel, text) {
   const bytes = new TextEncoder().encode(text);
   const message = new Uint8Array(bytes.length + 1);
@@ -103,12 +103,12 @@ async function connect(path, view, signal) {
   signal.addEventListener('abort', () => socket.close(), { once: true });
 }
 
-/** Returns why a WebSocket was refused, which browsers do not tell: the same request without an upgrade fails alike. */
+/** Finds out why a WebSocket was rejected, which browsers hide, by repeating the request without the upgrade. */
 async function explainRefusal(path) {
   try {
     await send(path);
   } catch (error) {
-    // This is the answer to a permitted request without an upgrade.
+    // This is the response to a permitted request without an upgrade.
     if (error.code !== 400 || !/upgrade/i.test(error.message)) return error;
   }
   return new ApiError(0, 'The terminal cannot be opened. A proxy on the way may not support WebSocket.');
@@ -150,7 +150,7 @@ class TerminalView {
     });
   }
 
-  /** Begins a session: `write(text)` sends input, `resize(columns, rows)` tells the size. */
+  /** Begins a session: `write(text)` sends input, `resize(columns, rows)` reports the size. */
   start(write, resize) {
     this.#send = write;
     this.#screen.reply = write;
@@ -176,7 +176,7 @@ class TerminalView {
     this.#schedule();
   }
 
-  /** Ends the session with a text or an element that tells why. */
+  /** Ends the session with a text or an element that explains why. */
   end(reason) {
     this.#send = () => {};
     this.#state.replaceChildren(reason);
@@ -184,13 +184,13 @@ class TerminalView {
 
   #keyDown(event) {
     if (event.isComposing) return;
-    // Without a way out, the Tab key would lead no further.
+    // Shift+F6 leaves the terminal. Keyboard users need this because the terminal captures the Tab key.
     if (event.key === 'F6' && event.shiftKey) {
       event.preventDefault();
       this.#input.blur();
       return;
     }
-    // With a selection, Ctrl+C copies it.
+    // If text is selected, Ctrl+C copies it.
     if (event.ctrlKey && event.key.toLowerCase() === 'c' && !getSelection().isCollapsed) return;
     const text = encodeKey(event, this.#screen.modes.applicationKeys);
     if (text === null || (event.ctrlKey && event.key.toLowerCase() === 'v')) return;
@@ -249,7 +249,7 @@ function styledSpan({ text, style: { fg, bg, flags }, isCursor }) {
   return span;
 }
 
-/** Returns a colour of the 256 that xterm has, or the given one. */
+/** Converts an xterm palette index (0 to 255) to a CSS colour. Strings are returned unchanged. */
 export function toCss(color) {
   if (typeof color === 'string') return color;
   if (color >= 232) return `rgb(${Array(3).fill(8 + (color - 232) * 10).join(' ')})`;

@@ -1,9 +1,9 @@
-// Parts that several views share.
+// UI components that several views share.
 
 import { el } from './dom.js';
 import { href, objectPath } from './router.js';
 
-/** Returns the heading of a view. It gets the focus, so that screen readers read it after a change of the view. */
+/** Returns the heading of a view. It gets the focus, so that screen readers read it when the view changes. */
 export function heading(text, ...more) {
   document.title = `${text} · Kybern`;
   return el('h1', { tabindex: '-1' }, text, ...more);
@@ -21,12 +21,12 @@ export function objectLink(resource, { metadata: { name, namespace } }) {
   return el('a', { href: href(objectPath(resource, namespace, name)) }, name);
 }
 
-/** Returns a text whose colour stresses it: `good`, `bad` or neither. */
+/** Returns a text that is coloured according to its tone: `good`, `bad` or neither. */
 export function toned(text, tone) {
   return el('span', { class: tone && `tone ${tone}` }, text);
 }
 
-/** Returns the names and values of an object as a list of definitions. Missing values are left out. */
+/** Returns the names and values of an object as a definition list. Missing values are omitted. */
 export function facts(entries) {
   const known = entries.filter(([, value]) => value !== undefined && value !== null && value !== '' && value !== false);
   return el('dl', {}, ...known.map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value))));
@@ -44,7 +44,8 @@ export function button(text, onclick, attributes = {}) {
 }
 
 /**
- * Asks in a dialog. Resolves to true if the user chooses `action`. It can be chosen only while `isValid()` is true.
+ * Shows a confirmation dialog. Resolves to true if the user chooses `action`, which is enabled only while `isValid()`
+ * is true.
  */
 export function ask({ title, action, isValid = () => true, isDangerous = false }, ...content) {
   return new Promise((resolve) => {

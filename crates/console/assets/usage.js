@@ -1,5 +1,5 @@
-// CPU and memory over the last hour. The servers keep no history, which would cost them something while nobody looks.
-// So this page keeps samples of the metrics API for as long as it is open.
+// CPU and memory over the last hour. The servers keep no history, because that would cost resources even when nobody
+// uses the console. Instead, this page samples the metrics API for as long as it is open.
 
 import { getJson } from './api.js';
 import { parseQuantity } from './format.js';
@@ -9,7 +9,7 @@ import { pause, presence } from './watch.js';
 export const INTERVAL = 15_000;
 /** Milliseconds for which samples are kept. */
 export const PERIOD = 3_600_000;
-/** The name of the sum of all nodes. */
+/** The series name for the sum of all nodes. */
 export const ALL = '';
 
 const METRICS = '/apis/metrics.k8s.io/v1beta1';
@@ -25,12 +25,12 @@ export class Samples {
     this.#series.set(name, [...kept, [time, cores, bytes]]);
   }
 
-  /** Returns the samples of a name, the oldest first. */
+  /** Returns the samples for a name, oldest first. */
   of(name) {
     return this.#series.get(name) ?? [];
   }
 
-  /** Returns the last sample of a name, if it is recent. */
+  /** Returns the last sample for a name, if it is recent. */
   latest(name, now = Date.now()) {
     const last = this.of(name).at(-1);
     return last && now - last[0] < 4 * INTERVAL ? last : null;
@@ -63,7 +63,7 @@ export function onNodeSample(observer, signal) {
   signal.addEventListener('abort', () => observers.delete(observer), { once: true });
 }
 
-/** Forgets all samples, because the next user may not see them. */
+/** Discards all samples, because the next user may not be allowed to see them. */
 export function forgetSamples() {
   nodeSamples.clear();
   podSamples.clear();
@@ -80,7 +80,7 @@ export async function sampleNodes(signal) {
   await repeat(`${METRICS}/nodes`, ({ items }) => {
     recordNodes(nodeSamples, items);
     observers.forEach((observer) => observer());
-    // They survive a reload of the page, which phones do on their own.
+    // Store the samples so that they survive a page reload, which phones trigger on their own.
     const text = JSON.stringify(nodeSamples);
     if (text.length < MOST_STORED) sessionStorage.setItem(STORED, text);
   }, signal);
@@ -115,7 +115,7 @@ async function repeat(path, record, signal) {
     try {
       record(await getJson(path, { signal: visible }));
     } catch (error) {
-      // A new pod has no usage yet, but a user without the permission will not get it soon.
+      // Keep trying if a new pod has no usage yet, but give up if the user lacks permission.
       if ([401, 403].includes(error.code)) return;
     }
     await pause(INTERVAL, visible);

@@ -1,5 +1,5 @@
-// Lists that follow the server. A list is read in pages and then watched from its version. When the server no longer
-// knows the version (410), the list is read again. While nobody looks at the page, no connection is open.
+// Lists that stay in sync with the server. A list is read in pages and then watched from its resource version. If that
+// version has expired (410), the list is read again. No connection is open while the page is hidden.
 
 import { ApiError, getJson, send, withQuery } from './api.js';
 
@@ -10,12 +10,12 @@ const POLL_INTERVAL = 10_000;
 const LONGEST_PAUSE = 30_000;
 const TABLE = 'application/json;as=Table;v=v1;g=meta.k8s.io';
 
-/** The number of watches, and how many may be open. Over HTTP/1.1, browsers open six connections to a server. */
+/** The number of open watches and their limit. Over HTTP/1.1, browsers open only six connections per server. */
 export const watches = { open: 0, limit: 100 };
 
 let look = new AbortController();
 
-/** Notices when the page is hidden or the machine was offline. Called once, before the first list. */
+/** Detects when the page is hidden or the machine was offline. Called once, before the first list. */
 export function observePresence() {
   const renewLook = () => {
     look.abort();
@@ -25,7 +25,7 @@ export function observePresence() {
   addEventListener('online', renewLook);
 }
 
-/** Tells whether somebody looks at the page. */
+/** Tracks whether the page is visible. */
 export const presence = {
   /** Resolves when the page is visible, or when `signal` is aborted. */
   async visible(signal) {
@@ -42,7 +42,7 @@ export const presence = {
   },
 };
 
-/** Resolves after a time, or when `signal` is aborted. */
+/** Resolves after a delay, or when `signal` is aborted. */
 export function pause(milliseconds, signal) {
   return new Promise((resolve) => {
     if (signal.aborted) return resolve();
@@ -60,12 +60,12 @@ export function keyOf({ metadata }) {
   return `${metadata.namespace ?? ''}/${metadata.name}`;
 }
 
-/** A custom resource may have a kind of this name, too. */
+/** Returns true for a Table. Also checks the API version, because a custom resource may have the same kind. */
 function isTable({ kind, apiVersion = '' }) {
   return kind === 'Table' && apiVersion.startsWith('meta.k8s.io/');
 }
 
-/** Returns the rows of a table, without what the page does not show. */
+/** Returns the rows of a table, without the data that the page does not show. */
 function rowsOf(table) {
   return (table.rows ?? []).map(({ cells, object }) => ({ cells, metadata: object.metadata }));
 }
@@ -82,7 +82,7 @@ export function listItems(list) {
 
 /**
  * Applies the events of a watch to a map of items. Returns the version to continue from.
- * Throws an ApiError for an event that reports one.
+ * Throws an ApiError for an error event.
  */
 export function applyEvents(items, events, version) {
   let latest = version;
@@ -98,7 +98,7 @@ export function applyEvents(items, events, version) {
   return latest;
 }
 
-/** Returns complete lines of a text that arrives in pieces. */
+/** Splits text that arrives in chunks into complete lines. */
 export class LineReader {
   #rest = '';
 
@@ -121,8 +121,8 @@ export function afterError({ code }, isWatching) {
 }
 
 /**
- * Returns the pause in milliseconds after a number of failures in a row. Pages that lost a server return at different
- * times.
+ * Returns the delay in milliseconds after a number of consecutive failures. Jitter keeps pages that lost the same
+ * server from reconnecting at the same time.
  */
 export function retryPause(failures, random = Math.random()) {
   return Math.min(LONGEST_PAUSE, 500 * 2 ** failures) * (0.5 + random / 2);
@@ -131,8 +131,9 @@ export function retryPause(failures, random = Math.random()) {
 /**
  * Follows a list until `signal` is aborted.
  *
- * `source.list(signal)` reads the list and returns its version, or an empty text if it has none. `source.watch(version,
- * signal)` yields the version after each batch of events. `report(error)` is called with null once it works again.
+ * `source.list(signal)` reads the list and returns its version, or an empty string if it has none.
+ * `source.watch(version, signal)` yields the version after each batch of events. `report(error)` is called with null
+ * once it works again.
  */
 export async function follow(source, report, signal, { present = presence, wait = pause } = {}) {
   let version = '';
@@ -199,7 +200,7 @@ export function followList(path, { query = {}, table = false, signal, onchange }
         if (page.columnDefinitions?.length) list.columns = page.columnDefinitions;
         version = page.metadata?.resourceVersion ?? '';
         next = page.metadata?.continue ?? '';
-        // The first pages are shown at once. Later, the old list stays until the new one is complete.
+        // The first pages are shown immediately. Later, the old list stays until the new one is complete.
         if (next && !list.isComplete) {
           list.items = items;
           onchange(list);
@@ -230,7 +231,7 @@ export function followList(path, { query = {}, table = false, signal, onchange }
 
 /**
  * Follows one object of the resource at `path` until `signal` is aborted. Calls `onchange` with the object, or with
- * null once it is deleted, and `onerror` with an error or null. It needs no permission to list.
+ * null once it is deleted, and `onerror` with an error or null. It does not need the `list` permission.
  */
 export function followObject(path, name, { signal, onchange, onerror }) {
   const source = {
@@ -254,7 +255,7 @@ export function followObject(path, name, { signal, onchange, onerror }) {
   return follow(source, onerror, signal);
 }
 
-/** Yields the lines of a response as they arrive, those of a piece together. */
+/** Yields the lines of a response as they arrive, in one batch per chunk. */
 export async function* readLines(response) {
   const lines = new LineReader();
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();

@@ -34,7 +34,7 @@ export function showWorkloads(main, { query }, signal) {
     for (const [kind, list] of lists) {
       error ??= list.error;
       for (const item of list.items.values()) {
-        // Objects of a list do not name their kind.
+        // The items of a list have no `kind` field.
         item.kind = kind;
         if (!isOfCronJob(item)) items.set(`${kind}/${keyOf(item)}`, item);
       }

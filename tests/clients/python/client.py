@@ -1,4 +1,4 @@
-"""List, watch, patch, exec and apply with the Python client; one `ok` line for each."""
+"""Tests list, watch, patch, exec and apply with the Python client. Prints one `ok` line for each."""
 
 import sys
 import threading
@@ -16,13 +16,13 @@ def config_map(name, **data):
     return client.V1ConfigMap(metadata=client.V1ObjectMeta(name=name, labels={"app": "python"}), data=data)
 
 
-def refused(status, reason, call, *args, **kwargs):
+def assert_rejected(status, reason, call, *args, **kwargs):
     try:
         call(*args, **kwargs)
     except ApiException as error:
         assert error.status == status and reason in error.body, (error.status, error.body)
         return
-    raise AssertionError(f"should have been refused with {status} {reason}")
+    raise AssertionError(f"should have been rejected with {status} {reason}")
 
 
 def lists():
@@ -36,9 +36,9 @@ def lists():
     assert [i.metadata.name for i in first.items + rest.items] == ["a", "b", "c"]
     assert first.metadata.resource_version == rest.metadata.resource_version
     assert any(i.metadata.name == NAMESPACE for i in core.list_namespace().items)
-    refused(404, "NotFound", core.read_namespaced_config_map, "missing", NAMESPACE)
-    refused(409, "AlreadyExists", core.create_namespaced_config_map, NAMESPACE, config_map("a"))
-    refused(422, "Invalid", core.create_namespaced_config_map, NAMESPACE, config_map("A"))
+    assert_rejected(404, "NotFound", core.read_namespaced_config_map, "missing", NAMESPACE)
+    assert_rejected(409, "AlreadyExists", core.create_namespaced_config_map, NAMESPACE, config_map("a"))
+    assert_rejected(422, "Invalid", core.create_namespaced_config_map, NAMESPACE, config_map("A"))
 
 
 def watches():
@@ -67,7 +67,7 @@ def patches():
     replaced = core.read_namespaced_config_map("a", NAMESPACE)
     replaced.data = {"key": "z"}
     core.replace_namespaced_config_map("a", NAMESPACE, replaced)
-    refused(409, "Conflict", core.replace_namespaced_config_map, "a", NAMESPACE, replaced)
+    assert_rejected(409, "Conflict", core.replace_namespaced_config_map, "a", NAMESPACE, replaced)
     dry = core.patch_namespaced_config_map("a", NAMESPACE, {"data": {"key": "dry"}}, dry_run="All")
     assert dry.data == {"key": "dry"}
     assert core.read_namespaced_config_map("a", NAMESPACE).data == {"key": "z"}
@@ -94,15 +94,15 @@ def applies():
 
 def executes():
     connect = core.connect_get_namespaced_pod_exec
-    said = stream(connect, POD, NAMESPACE, command=["/bin/sh", "-c", "echo out; echo err >&2"],
+    output = stream(connect, POD, NAMESPACE, command=["/bin/sh", "-c", "echo out; echo err >&2"],
                   stderr=True, stdin=False, stdout=True, tty=False)
-    assert sorted(said.split()) == ["err", "out"], said
-    talk = stream(connect, POD, NAMESPACE, command=["/bin/sh"], stderr=True, stdin=True, stdout=True,
+    assert sorted(output.split()) == ["err", "out"], output
+    shell = stream(connect, POD, NAMESPACE, command=["/bin/sh"], stderr=True, stdin=True, stdout=True,
                   tty=False, _preload_content=False)
-    talk.write_stdin("echo $((6*7)); exit 3\n")
-    talk.run_forever(timeout=20)
-    assert talk.read_stdout().strip() == "42"
-    assert talk.returncode == 3
+    shell.write_stdin("echo $((6*7)); exit 3\n")
+    shell.run_forever(timeout=20)
+    assert shell.read_stdout().strip() == "42"
+    assert shell.returncode == 3
     assert "started" in core.read_namespaced_pod_log(POD, NAMESPACE)
 
 

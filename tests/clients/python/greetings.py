@@ -1,5 +1,5 @@
-"""An operator written with kopf. It answers Greetings: their status repeats their text. Webhooks trim the text and
-refuse a word. Of several replicas, the one with the highest priority works, the others wait."""
+"""An operator written with kopf. It copies the text of each Greeting to its status. Webhooks trim the text and reject
+a forbidden word. If there are several replicas, only the one with the highest priority is active."""
 
 import os
 import random
@@ -8,12 +8,12 @@ import kopf
 
 POD, NAMESPACE, SERVICE = os.environ["POD_ID"], os.environ["NAMESPACE"], os.environ["SERVICE"]
 GREETINGS = {"group": os.environ["GROUP"], "version": "v1", "plural": "greetings"}
-# Persistent webhooks stay in the configuration when a replica ends.
+# Persistent webhooks stay in the configuration when a replica exits.
 WRITES = {"operations": ["CREATE", "UPDATE"], "persistent": True}
 
 
 async def serve(review):
-    """Serves the webhooks behind the operator's Service, with the certificate of a Secret."""
+    """Serves the webhooks behind the operator's Service, with the certificate from a Secret."""
     files = {"certfile": "/certificate/tls.crt", "pkeyfile": "/certificate/tls.key"}
     async with kopf.WebhookServer(port=9443, host=f"{SERVICE}.{NAMESPACE}.svc", **files) as server:
         async for client_config in server(review):
@@ -28,7 +28,7 @@ def configure(settings: kopf.OperatorSettings, **_):
     settings.admission.managed = os.environ["REGISTRATION"]
     settings.peering.priority = random.randint(0, 32767)
     settings.peering.lifetime = 10
-    # The schema of Greetings has no place for kopf's own status.
+    # The Greeting schema has no field for kopf's own status.
     settings.persistence.progress_storage = kopf.AnnotationsProgressStorage()
 
 
@@ -48,7 +48,7 @@ def check(spec, **_):
 @kopf.on.resume(**GREETINGS)
 @kopf.on.create(**GREETINGS)
 @kopf.on.update(**GREETINGS)
-def answer(spec, patch, **_):
+def update_status(spec, patch, **_):
     patch.status["text"] = spec["text"]
     patch.status["operator"] = POD
 

@@ -65,7 +65,7 @@ test('requests have the paths of the API', () => {
   assert.equal(apiPath(pods, 'shop', 'web', 'log'), '/api/v1/namespaces/shop/pods/web/log');
   assert.equal(apiPath({ group: 'apps', version: 'v1', plural: 'deployments' }), '/apis/apps/v1/deployments');
   assert.equal(apiPath(pods, 'a', '../x'), '/api/v1/namespaces/a/pods/..%2Fx');
-  assert.throws(() => apiPath(pods, '..', 'x'), /no valid name/);
+  assert.throws(() => apiPath(pods, '..', 'x'), /not a valid name/);
   assert.equal(withQuery('/x', { a: '1 2', b: '', c: undefined }), '/x?a=1+2');
   const status = JSON.stringify({ kind: 'Status', message: 'no', reason: 'Forbidden' });
   assert.deepEqual({ ...toError(403, status) }, { code: 403, reason: 'Forbidden' });

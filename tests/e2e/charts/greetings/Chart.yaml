@@ -1,4 +1,4 @@
 apiVersion: v2
 name: greetings
-description: The operator of tests/clients/kube, for the tests of Helm.
+description: Installs the operator in tests/clients/kube, for the Helm tests.
 version: 1.0.0

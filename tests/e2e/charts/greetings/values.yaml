@@ -2,5 +2,5 @@
 group: greetings.example.com
 image: kybern.local/operators:1
 replicas: 1
-# The webhook refuses texts with this word.
+# The webhook rejects texts that contain this word.
 forbidden: spam

@@ -1,4 +1,4 @@
-{{/* A container of the operator's image. Its argument selects what it does. */}}
+{{/* A container that runs the operator's image. Its argument selects what it does. */}}
 {{- define "greetings.container" -}}
 name: operator
 image: {{ .root.Values.image }}

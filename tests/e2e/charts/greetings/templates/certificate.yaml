@@ -1,4 +1,4 @@
-# Creates the certificate before anything else is installed. The operator itself has no right to do so.
+# Creates the certificate before anything else is installed. The operator itself has no permission to do so.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

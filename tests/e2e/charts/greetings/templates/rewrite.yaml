@@ -1,4 +1,4 @@
-# Writes all objects again after an upgrade, through the new webhooks.
+# Rewrites all objects after an upgrade, so that they pass through the new webhooks.
 apiVersion: batch/v1
 kind: Job
 metadata:
