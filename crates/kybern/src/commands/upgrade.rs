@@ -297,9 +297,9 @@ impl Upgrade {
         let content = &self.release.content;
         let mut offset = 0;
         while offset < content.len() {
-            let role = &content[offset..content.len().min(offset + PART_SIZE)];
+            let chunk = &content[offset..content.len().min(offset + PART_SIZE)];
             let action = HostAction::Upload { sha256: hash.clone(), offset: offset as u64 };
-            let uploaded = usize::try_from(self.send(&host.name, host.role, action, role).await?.uploaded)?;
+            let uploaded = usize::try_from(self.send(&host.name, host.role, action, chunk).await?.uploaded)?;
             if uploaded == offset {
                 bail!("it does not store the file");
             }

@@ -91,7 +91,7 @@ pub fn is_same_version(a: &str, b: &str) -> bool {
 
 /// Returns the numbers of a version such as `1.2.3`, or of a package version such as `1.2.3-1`.
 fn parse_version(text: &str) -> Option<[u32; 3]> {
-    let numbers: Vec<u32> = text.split(['.', '-', '+', '~']).map_while(|role| role.parse().ok()).take(3).collect();
+    let numbers: Vec<u32> = text.split(['.', '-', '+', '~']).map_while(|part| part.parse().ok()).take(3).collect();
     numbers.try_into().ok()
 }
 
