@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - Every call checks the client's certificate and permissions.
-//! Only store keys that begin with `etcd/` are written.
+//! - Only store keys that begin with `etcd/` are written.
 //! - A transaction whose outcome is unknown is never proposed again.
 
 mod access;

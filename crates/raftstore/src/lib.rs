@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! - A write is acknowledged only after the fsync on a quorum.
-//! The revision increases by one with every committed transaction that modifies a key, and never decreases.
+//! - The revision increases by one with every committed transaction that modifies a key, and never decreases.
 //! - `state_machine` is deterministic: no clock, no randomness, no hash order.
 //! - A watch delivers every event of its prefix once and in order, or ends with an error.
 //! - A transaction whose outcome is unknown is never proposed again.

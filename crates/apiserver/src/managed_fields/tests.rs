@@ -64,7 +64,7 @@ fn oldest_update_entries_are_merged_and_entries_are_sorted_by_time() {
     }
     let entries = read_entries(&tree);
     assert_eq!(entries.len(), MAX_UPDATE_ENTRIES);
-    let ancient = entries.iter().find(|e| e.manager == ANCIENT).unwrap();
+    let ancient = entries.iter().find(|e| e.manager == ANCIENT_MANAGER).unwrap();
     assert!(ancient.fields.as_json().contains("f:a4"));
     assert_eq!(entries.last().map(|e| e.time.as_str()), Some("1970-01-01T00:00:13Z"));
 }

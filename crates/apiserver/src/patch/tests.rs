@@ -24,7 +24,7 @@ fn strategic_merge() {
     for case in cases {
         let node = schema::node(&case.schema).unwrap();
         let patch = case.patch.to_string();
-        match (apply_patch(PatchType::StrategicCase, case.current, patch.as_bytes(), &node), case.error) {
+        match (apply_patch(PatchType::Strategic, case.current, patch.as_bytes(), &node), case.error) {
             (Ok(patched), None) => assert_eq!(Some(patched.tree), case.result, "{}", case.name),
             (Err(status), Some(error)) => assert!(status.message.contains(&error), "{}: {status}", case.name),
             (other, _) => panic!("{}: {other:?}", case.name),
@@ -148,9 +148,9 @@ fn json_patch_enforces_limits_and_reports_strict_errors() {
 fn patches_that_may_depend_on_managed_fields_are_recognised() {
     let cases = [
         (PatchType::Merge, r#"{"metadata":{"managedFields":[]}}"#, false),
-        (PatchType::StrategicCase, r#"{"metadata":{"labels":{"a":""}}}"#, false),
-        (PatchType::StrategicCase, r#"{"metadata":{"$setElementOrder/managedFields":[]}}"#, true),
-        (PatchType::StrategicCase, r#"{"metadata":{"managed\u0046ields":[]}}"#, true),
+        (PatchType::Strategic, r#"{"metadata":{"labels":{"a":""}}}"#, false),
+        (PatchType::Strategic, r#"{"metadata":{"$setElementOrder/managedFields":[]}}"#, true),
+        (PatchType::Strategic, r#"{"metadata":{"managed\u0046ields":[]}}"#, true),
         (PatchType::Json, r#"[{"op":"add","path":"/metadata/labels/a","value":"b"}]"#, false),
         (PatchType::Json, r#"[{"op":"remove","path":"/metadata/managedFields/0"}]"#, true),
         (PatchType::Json, r#"[{"op":"copy","from":"x/metadata","path":"/spec"}]"#, true),
@@ -165,7 +165,7 @@ fn patches_that_may_depend_on_managed_fields_are_recognised() {
 #[test]
 fn null_patch_is_empty_for_strategic_merge_and_invalid_for_merge() {
     let run = |kind| apply_patch(kind, json!({"a": 1}), b"null", &schema::ANY).map(|p| p.tree).map_err(|s| s.code);
-    assert_eq!(run(PatchType::StrategicCase), Ok(json!({"a": 1})));
+    assert_eq!(run(PatchType::Strategic), Ok(json!({"a": 1})));
     assert_eq!(run(PatchType::Merge), Err(400));
 }
 

@@ -40,7 +40,7 @@ impl Binder {
         }
         let status = json!({"extendedResourceClaimStatus": status(pod, desired)});
         let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
-        self.writer.patch(self.at(pod, "status"), MERGE_PATCH, &patch).await?;
+        self.writer.patch(self.pod_path(pod, "status"), MERGE_PATCH, &patch).await?;
         Ok(PlannedClaim { claim, ..planned.clone() })
     }
 }

@@ -145,7 +145,7 @@ fn check_text_parsers(input: &Input, random: &mut Random) -> String {
         "a/b",
         "10.0.0.0/8",
     ];
-    let text = mutate::text(random.of::<&str>(VALID_TEXTS), random);
+    let text = mutate::text(random.choose::<&str>(VALID_TEXTS), random);
     let text = mutate::text(&text, random);
     let _guard = ExecutionGuard::new("words", text.as_bytes());
     let labels = Selector::parse(&text);
