@@ -37,6 +37,8 @@ pub enum ParseError {
 const NANO: i128 = 1_000_000_000;
 /// The largest quantity, 2⁶³-1, in units of 10⁻⁹. Larger values are clamped to it.
 const MAX: i128 = i64::MAX as i128 * NANO;
+/// The number of decimal digits of [`MAX`].
+const MAX_DIGITS: usize = 28;
 const BINARY: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 const DECIMAL: [(&str, i32); 10] =
     [("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
@@ -183,15 +185,28 @@ fn split(text: &str) -> Option<(bool, &str, &str, &str)> {
     (!whole.is_empty() || !fraction.is_empty()).then_some((negative, whole, fraction, suffix))
 }
 
-/// Returns `mantissa * 10^power`, rounded up and limited to [`MAX`]; the mantissa is not negative.
-fn times_power_of_ten(mantissa: i128, power: i32) -> i128 {
-    if power >= 0 {
-        return (0..power).try_fold(mantissa, |m, _| m.checked_mul(10).filter(|m| *m <= MAX)).unwrap_or(MAX).min(MAX);
+/// Converts `WHOLE.FRACTION` with a scale to units of 10⁻⁹, rounded up and limited to [`MAX`]. The time depends only
+/// on the number of digits, not on the exponent.
+fn to_nano(whole: &str, fraction: &str, scale: Scale) -> i128 {
+    let (factor, exponent) = match scale {
+        Scale::Two(power) => (1_i128 << power, 0),
+        Scale::Ten(power) => (1, power as isize),
+    };
+    let digits = || whole.bytes().chain(fraction.bytes()).map(|digit| i128::from(digit - b'0'));
+    let digit_count = whole.len() + fraction.len();
+    // The number of digits before the decimal point, once the unit is 10⁻⁹.
+    let point = (whole.len() + 9).saturating_add_signed(exponent);
+    let integer = digits().take(point).fold(0_i128, |number, digit| (number * 10 + digit).min(MAX));
+    let trailing_zeros = point.saturating_sub(digit_count).min(MAX_DIGITS) as u32;
+    // Long multiplication of the digits after the point, from right to left.
+    let (mut carry, mut has_remainder) = (0_i128, false);
+    for digit in digits().rev().take(digit_count.saturating_sub(point)) {
+        let product = digit * factor + carry;
+        has_remainder |= product % 10 != 0;
+        carry = product / 10;
     }
-    match u32::try_from(-power).ok().and_then(|p| 10_i128.checked_pow(p)) {
-        Some(divisor) => mantissa.div_euclid(divisor) + i128::from(mantissa.rem_euclid(divisor) != 0),
-        None => i128::from(mantissa != 0),
-    }
+    let scaled = integer.saturating_mul(10_i128.pow(trailing_zeros)).saturating_mul(factor);
+    scaled.saturating_add(carry + i128::from(has_remainder)).min(MAX)
 }
 
 impl FromStr for Quantity {
@@ -200,20 +215,7 @@ impl FromStr for Quantity {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let (negative, whole, fraction, suffix) = split(text).ok_or(ParseError::Form)?;
         let (scale, format) = scale(suffix).ok_or(ParseError::Suffix)?;
-        let number = |digits: &str| {
-            digits.bytes().try_fold(0_i128, |n, d| n.checked_mul(10)?.checked_add(i128::from(d - b'0'))).unwrap_or(MAX)
-        };
-        // 18 fraction digits keep the mantissa in range and exceed the stored precision.
-        let fraction = &fraction[..fraction.len().min(18)];
-        let fraction_digits = i32::try_from(fraction.len()).unwrap_or(0);
-        let mantissa = times_power_of_ten(number(whole).min(MAX), fraction_digits).saturating_add(number(fraction));
-        let nano = match scale {
-            Scale::Ten(power) => times_power_of_ten(mantissa, power.saturating_add(9 - fraction_digits)),
-            Scale::Two(power) => {
-                times_power_of_ten(mantissa.checked_mul(1 << power).unwrap_or(i128::MAX), 9 - fraction_digits)
-            }
-        };
-        let nano = nano.min(MAX);
+        let nano = to_nano(whole, fraction, scale);
         Ok(Self { nano: if negative { -nano } else { nano }, format })
     }
 }
@@ -308,5 +310,25 @@ mod tests {
         assert_eq!((q("1") - q("250m")).to_string(), "750m");
         assert_eq!([q("100m"), q("200m")].into_iter().sum::<Quantity>().to_string(), "300m");
         assert_eq!(q("1u").rounded_to_milli().to_string(), "1m");
+    }
+
+    #[test]
+    fn extreme_exponents_and_long_numbers_are_parsed_exactly() {
+        let cases = [
+            ("0e2147483647", "0"),
+            ("1e2147483647", "9223372036854775807"),
+            ("0.0000000001e-2147483648", "1e-9"),
+            ("10000000000.000000000000000000", "10G"),
+            ("1.0000000000000000000001", "1000000001n"),
+            ("0.00000000000000000001e20", "1"),
+            ("1000000000000000000000000000000000000000000e-42", "1"),
+            ("1024.500000000000000000Ti", "1049088Gi"),
+            ("0.0000000000009765625Ki", "1n"),
+            ("0.0000000000009765626Ki", "2n"),
+            ("99999999999999999999Ei", "9223372036854775807"),
+        ];
+        for (text, want) in cases {
+            assert_eq!(canonical(text), want, "{text}");
+        }
     }
 }
