@@ -4,6 +4,7 @@
 //! ranges, steps and names, the descriptors `@hourly` to `@yearly`, and `@every DURATION`. Time zones come from the tz
 //! database that is compiled into the binary, so all servers use the same rules.
 
+use crate::meta::time::go_duration;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -147,48 +148,12 @@ fn parse_descriptor(text: &str) -> Result<Schedule, String> {
             let Some(duration) = text.strip_prefix("@every ") else {
                 return Err(format!("unrecognized descriptor: {text}"));
             };
-            return parse_duration(duration)
-                .map(|s| Schedule::Every(s.max(1)))
+            return go_duration(duration)
+                .map(|nanoseconds| Schedule::Every((nanoseconds / 1_000_000_000).max(1)))
                 .map_err(|reason| format!("failed to parse duration {text}: {reason}"));
         }
     };
     Schedule::parse(fields)
-}
-
-/// Parses a Go duration such as `1h30m` or `1.5s`, truncated to whole seconds.
-fn parse_duration(text: &str) -> Result<i64, String> {
-    const UNITS: [(&str, f64); 8] =
-        [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("μs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-    let invalid = || format!("time: invalid duration {text:?}");
-    let (negative, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Ok(0);
-    }
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let number: f64 = rest[..end].parse().map_err(|_| invalid())?;
-        rest = &rest[end..];
-        let end = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let unit = &rest[..end];
-        if unit.is_empty() {
-            return Err(format!("time: missing unit in duration {text:?}"));
-        }
-        let size = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, size)| *size);
-        total += number * size.ok_or_else(|| format!("time: unknown unit {unit:?} in duration {text:?}"))?;
-        rest = &rest[end..];
-    }
-    // Go's durations are limited to 2^63 nanoseconds, about 292 years.
-    if total >= 9.223e9 {
-        return Err(invalid());
-    }
-    Ok(if negative { 0 } else { total as i64 })
 }
 
 fn parse_field(text: &str, bounds: &Bounds) -> Result<u64, String> {
@@ -298,6 +263,7 @@ mod tests {
             ("@monthly", "2026-07-09T00:00:00Z", "2026-08-01T00:00:00Z"),
             ("@yearly", "2026-07-09T00:00:00Z", "2027-01-01T00:00:00Z"),
             ("@every 1h30m", "2026-07-09T00:00:00.7Z", "2026-07-09T01:30:00Z"),
+            ("@every 4.1m", "2026-07-09T00:00:00Z", "2026-07-09T00:04:06Z"),
             ("@every 10ms", "2026-07-09T00:00:00Z", "2026-07-09T00:00:01Z"),
         ] {
             assert_eq!(next_times(schedule, "", after, 1), [want], "{schedule}");
