@@ -203,7 +203,9 @@ fn sorted<'a>(items: Vec<Value<'a>>, keys: Vec<Value<'a>>) -> Result<Value<'a>> 
         first.compare(first).map_err(|_| EvalError::new("list elements must be comparable"))?;
     }
     let mut pairs: Vec<_> = keys.into_iter().zip(items).collect();
-    pairs.sort_by(|(a, _), (b, _)| a.compare(b).ok().flatten().unwrap_or(Ordering::Equal));
+    // NaN sorts last, because `sort_by` may panic unless the order is total.
+    let is_nan = |key: &Value<'a>| matches!(key, Value::Double(double) if double.is_nan());
+    pairs.sort_by(|(a, _), (b, _)| a.compare(b).ok().flatten().unwrap_or_else(|| is_nan(a).cmp(&is_nan(b))));
     Ok(Value::list(pairs.into_iter().map(|(_, item)| item).collect()))
 }
 
@@ -258,4 +260,17 @@ fn intersects<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         }
     }
     Ok(Value::Bool(false))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nan_sorts_after_all_numbers() {
+        let keys = Vec::from([3.0, f64::NAN, 1.0, f64::NAN, 2.0].map(Value::Double));
+        let positions: Vec<Value<'_>> = (0..5).map(Value::Int).collect();
+        let expected = Value::list(Vec::from([2, 4, 0, 1, 3].map(Value::Int)));
+        assert!(matches!(sorted(positions, keys).and_then(|list| list.equals(&expected)), Ok(true)));
+    }
 }
