@@ -52,6 +52,8 @@ pub fn validate_endpoint_ip(address: &Field<'_, '_>, out: &mut Causes) {
 
 /// Returns the reason why an address cannot be an endpoint, or `None` if it can.
 pub fn endpoint_ip_error(address: IpAddr) -> Option<String> {
+    // An IPv4-mapped address such as `::ffff:127.0.0.1` stands for the IPv4 address.
+    let address = address.to_canonical();
     let link_local = match address {
         IpAddr::V4(v4) => v4.is_link_local(),
         IpAddr::V6(v6) => v6.is_unicast_link_local(),
@@ -85,6 +87,8 @@ mod tests {
             ("::", "unspecified"),
             ("127.9.9.9", "loopback"),
             ("::1", "loopback"),
+            ("::ffff:127.0.0.1", "loopback"),
+            ("::ffff:169.254.1.1", "link-local range"),
             ("169.254.1.1", "link-local range"),
             ("fe80::1", "link-local range"),
             ("224.0.0.1", "multicast"),
