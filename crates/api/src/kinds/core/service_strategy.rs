@@ -100,9 +100,7 @@ impl Strategy for Service {
         validate_ports(&spec, &service_type, out);
         validate_traffic_policies(&spec, out);
         validate_external_fields(&spec, &service_type, out);
-        for address in spec.field("externalIPs").items() {
-            validate_ip(&address, out);
-        }
+        validate_external_ips(&spec, old, out);
         if service_type.has_address {
             if spec.field("clusterIP").text() == HEADLESS && service_type.node_ports {
                 let text = format!("may not be set to 'None' for {} services", spec.field("type").text());
@@ -274,6 +272,19 @@ fn validate_traffic_policies(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
+/// Validates `externalIPs`. An update may keep the addresses of the old Service, so that a Service that was stored
+/// with a loopback or link-local address can still be changed and finalized.
+fn validate_external_ips(spec: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
+    let old_addresses: HashSet<&str> =
+        old.into_iter().flat_map(|old| tree::list(old, "spec.externalIPs")).filter_map(Value::as_str).collect();
+    for address in spec.field("externalIPs").items() {
+        validate_ip(&address, out);
+        if !old_addresses.contains(address.text()) {
+            validate::validate_endpoint_ip(&address, out);
+        }
+    }
+}
+
 /// Validates fields that only apply to externally accessible services.
 fn validate_external_fields(spec: &Field<'_, '_>, service_type: &ServiceType, out: &mut Causes) {
     let policy = spec.field("externalTrafficPolicy");
@@ -405,5 +416,18 @@ mod tests {
             "clusterIPs": [], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack", "selector": {"a": "b"},
             "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}]});
         assert_eq!(service["spec"], expected);
+    }
+
+    #[test]
+    fn external_ips_must_not_be_local_unless_they_are_already_stored() {
+        let service = json!({"spec": {"externalIPs": ["192.0.2.1", "127.0.0.1", "169.254.1.1", "0.0.0.0"]}});
+        let invalid_fields = |old: Option<&Value>| {
+            let mut out = Causes::new();
+            let root = Field::root(&service);
+            validate_external_ips(&root.field("spec"), old, &mut out);
+            out.iter().map(|c| c.field.to_string()).collect::<Vec<_>>()
+        };
+        assert_eq!(invalid_fields(None), ["spec.externalIPs[1]", "spec.externalIPs[2]", "spec.externalIPs[3]"]);
+        assert_eq!(invalid_fields(Some(&service)), Vec::<String>::new());
     }
 }
