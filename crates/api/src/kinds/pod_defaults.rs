@@ -1,6 +1,7 @@
 //! Defaults for pod specs. Most apply to pods and pod templates, some only to pods.
 
 use crate::meta::quantity::Quantity;
+use crate::quota::pod::containers_resources;
 use crate::tree::{
     at, at_mut, for_each, is_unset, object_or_insert, remove, set_default, set_default_if_zero, set_if_absent, text,
 };
@@ -77,41 +78,29 @@ pub(crate) fn pod_only(spec: &mut Value) {
             }
         });
     }
-    default_pod_level_resources(spec);
+    default_pod_level_requests(spec);
 }
 
-/// Defaults the pod-level resources. A missing limit or request becomes the sum over the containers, if every container
-/// specifies it. A request that is still missing defaults to the limit.
-fn default_pod_level_resources(spec: &mut Value) {
-    if at(spec, "resources").is_none() {
+/// Defaults the pod-level requests of a pod that has pod-level limits. A missing request becomes the effective request
+/// of the containers, including init containers and sidecars, or the limit if no container requests the resource.
+fn default_pod_level_requests(spec: &mut Value) {
+    if at(spec, "resources.limits").and_then(Value::as_object).is_none_or(Map::is_empty) {
         return;
     }
-    for list_name in ["limits", "requests"] {
-        let sums: Vec<(&str, Quantity)> = POD_LEVEL_RESOURCES
-            .iter()
-            .filter_map(|name| Some((*name, sum_of_containers(spec, list_name, name)?)))
-            .collect();
-        if sums.is_empty() {
-            continue;
-        }
-        if let Some(list) = object_or_insert(spec, "resources").and_then(|r| object_or_insert(r, list_name)) {
-            sums.iter().for_each(|(name, sum)| set_if_absent(list, name, sum.to_string()));
+    let container_requests = containers_resources(spec, "requests");
+    let Some(resources) = spec.get_mut("resources") else { return };
+    for name in POD_LEVEL_RESOURCES {
+        if let Some(amount) = container_requests.get(name)
+            && let Some(requests) = object_or_insert(resources, "requests")
+        {
+            set_if_absent(requests, name, amount.to_string());
         }
     }
-    if let Some(resources) = spec.get_mut("resources") {
-        default_requests_from_limits(resources);
-    }
+    default_requests_from_limits(resources);
 }
 
-/// Resources that can be set at pod level.
+/// Resources whose pod-level request defaults to the request of the containers.
 const POD_LEVEL_RESOURCES: [&str; 2] = ["cpu", "memory"];
-
-/// Returns the sum over the regular containers if each of them specifies the resource.
-fn sum_of_containers(spec: &Value, list_name: &str, name: &str) -> Option<Quantity> {
-    let containers = at(spec, "containers")?.as_array()?;
-    let amount = |c: &Value| Quantity::from_value(c.get("resources")?.get(list_name)?.get(name)?).ok();
-    containers.iter().map(amount).sum::<Option<Quantity>>().filter(|q| !q.is_zero())
-}
 
 /// Copies `serviceAccountName` to the older field `serviceAccount`, and vice versa.
 fn sync_service_account_fields(spec: &mut Value) {
@@ -411,5 +400,25 @@ mod tests {
         pod_only(&mut spec);
         let expected = json!({"limits": {"memory": "1Gi"}, "requests": {"cpu": "1100m", "memory": "1Gi"}});
         assert_eq!(spec["resources"], expected);
+    }
+
+    #[test]
+    fn pod_level_requests_include_init_containers_and_sidecars() {
+        let mut spec = json!({
+            "resources": {"limits": {"cpu": "4"}},
+            "initContainers": [{"resources": {"requests": {"memory": "1Gi"}}},
+                {"restartPolicy": "Always", "resources": {"requests": {"cpu": "200m"}}}],
+            "containers": [{"resources": {"requests": {"cpu": "100m", "memory": "1Mi"}}}, {}],
+        });
+        pod_only(&mut spec);
+        assert_eq!(spec["resources"], json!({"limits": {"cpu": "4"}, "requests": {"cpu": "300m", "memory": "1Gi"}}));
+    }
+
+    #[test]
+    fn pod_level_resources_without_limits_get_no_defaults() {
+        let resources = json!({"requests": {"cpu": "1"}});
+        let mut spec = json!({"resources": resources, "containers": [{"resources": {"limits": {"memory": "1Gi"}}}]});
+        pod_only(&mut spec);
+        assert_eq!(spec["resources"], resources);
     }
 }
