@@ -49,6 +49,12 @@ cases:
 - name: scale target without an API version
   set: [[/spec/scaleTargetRef/apiVersion, null]]
   expect: ['spec.scaleTargetRef.apiVersion: Invalid value: "": apiVersion must specify API group']
+- name: a ReplicationController needs no API group
+  set: [[/spec/scaleTargetRef, {apiVersion: v1, kind: ReplicationController, name: web}]]
+- name: the API version is checked again when the kind changes
+  set: [[/spec/scaleTargetRef, {apiVersion: v1, kind: ReplicationController, name: web}]]
+  update: [[/spec/scaleTargetRef/kind, Deployment]]
+  expect: ['spec.scaleTargetRef.apiVersion: Invalid value: "v1": apiVersion must specify API group']
 - name: scaling rules with an empty list of policies
   set: [[/spec/behavior, {scaleUp: {policies: []}}]]
   expect: ["spec.behavior.scaleUp.policies: Required value: must specify at least one Policy"]

@@ -90,10 +90,10 @@ impl Strategy for HorizontalPodAutoscaler {
             status.field("currentReplicas").not_negative(out);
             status.field("desiredReplicas").not_negative(out);
         } else {
-            let old_version = old.map(|old| tree::text(old, "spec.scaleTargetRef.apiVersion"));
-            let old_target_is_invalid =
-                old_version.is_some_and(|version| validation::validate_target_version(version).is_err());
-            validation::spec(&root.field("spec"), old_target_is_invalid, out);
+            let keeps_target_type = ["spec.scaleTargetRef.apiVersion", "spec.scaleTargetRef.kind"]
+                .into_iter()
+                .all(|path| old.is_some_and(|old| tree::text(old, path) == tree::text(obj, path)));
+            validation::spec(&root.field("spec"), keeps_target_type, out);
         }
     }
     fn set_defaults(&self, obj: &mut Value) {

@@ -20,9 +20,9 @@ const SOURCES: [(&str, &str); 5] = [
     ("Resource", "resource"),
 ];
 
-/// Validates the spec. If `old_target_is_invalid` is true, the stored object already has an invalid
-/// `scaleTargetRef.apiVersion`, and that field is not checked.
-pub(super) fn spec(spec: &Field<'_, '_>, old_target_is_invalid: bool, out: &mut Causes) {
+/// Validates the spec. If `keeps_target_type` is true, an update leaves the kind and API version of the scale target
+/// unchanged, and the API version is not checked.
+pub(super) fn spec(spec: &Field<'_, '_>, keeps_target_type: bool, out: &mut Causes) {
     let (min_replicas, max_replicas) = (spec.field("minReplicas"), spec.field("maxReplicas"));
     if min_replicas.int().is_some_and(|n| n < 1) {
         min_replicas.invalid("must be greater than or equal to 1", out);
@@ -37,7 +37,7 @@ pub(super) fn spec(spec: &Field<'_, '_>, old_target_is_invalid: bool, out: &mut 
     let target = spec.field("scaleTargetRef");
     validate_reference(&target, out);
     let version = target.field("apiVersion");
-    if !old_target_is_invalid && let Err(reason) = validate_target_version(version.text()) {
+    if !keeps_target_type && let Err(reason) = validate_target_version(version.text(), target.field("kind").text()) {
         version.invalid_value(&version.text().into(), &reason, out);
     }
     for metric in spec.field("metrics").items() {
@@ -52,16 +52,20 @@ pub(super) fn spec(spec: &Field<'_, '_>, old_target_is_invalid: bool, out: &mut 
     }
 }
 
-/// Validates the API version of the scaled object: `GROUP/VERSION`.
+/// Validates the API version of the scaled object: `GROUP/VERSION`. Only a ReplicationController, which belongs to the
+/// core group, needs no group.
 ///
 /// # Errors
-/// Returns the validation message if the version has no group or more than one slash.
-pub(super) fn validate_target_version(version: &str) -> Result<(), String> {
-    match version.split('/').count() {
-        1 => Err("apiVersion must specify API group".to_owned()),
-        2 if version.starts_with('/') => Err("apiVersion must specify API group".to_owned()),
-        2 => Ok(()),
-        _ => Err(format!("unexpected GroupVersion string: {version}")),
+/// Returns the validation message if the version lacks a required group or has more than one slash.
+fn validate_target_version(version: &str, kind: &str) -> Result<(), String> {
+    if version.matches('/').count() > 1 {
+        return Err(format!("unexpected GroupVersion string: {version}"));
+    }
+    let has_group = version.split_once('/').is_some_and(|(group, _)| !group.is_empty());
+    if has_group || kind == "ReplicationController" {
+        Ok(())
+    } else {
+        Err("apiVersion must specify API group".to_owned())
     }
 }
 
