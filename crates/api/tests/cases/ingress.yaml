@@ -21,7 +21,9 @@ cases:
   expect: ["spec: Invalid value: null: either `defaultBackend` or `rules` must be specified"]
 - name: both spellings of the class
   set: [[/metadata/annotations, {kubernetes.io/ingress.class: x}]]
-  expect: ["annotations.kubernetes.io/ingress.class: Invalid value: \"x\": can not be set when the class field is also set"]
+  expect: ["annotations.kubernetes.io/ingress.class: Invalid value: \"x\": must match `ingressClassName` when both are specified"]
+- name: the class annotation may equal the class field
+  set: [[/metadata/annotations, {kubernetes.io/ingress.class: x}], [/spec/ingressClassName, x]]
 - name: both spellings may be there afterwards
   update: [[/metadata/annotations, {kubernetes.io/ingress.class: x}]]
 - name: a bad class

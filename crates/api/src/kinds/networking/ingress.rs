@@ -64,10 +64,10 @@ impl Strategy for Ingress {
         if old.is_none() && class.is_present() {
             let metadata = root.field("metadata");
             let annotation = metadata.field("annotations").field(CLASS_ANNOTATION).value;
-            if !annotation.is_null() {
+            if !annotation.is_null() && annotation != class.value {
                 // Kubernetes reports the path `annotations`, without the `metadata` prefix.
                 let reported_path = root.field("annotations");
-                let text = "can not be set when the class field is also set";
+                let text = "must match `ingressClassName` when both are specified";
                 reported_path.field(CLASS_ANNOTATION).invalid_value(annotation, text, out);
             }
         }
