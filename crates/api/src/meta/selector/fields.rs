@@ -105,14 +105,16 @@ fn field_value(meta: &ObjectMeta, source: Source) -> &str {
 }
 
 fn resolve_field(def: &KindDef, field: &str) -> Result<Source, String> {
+    // Built-in kinds without selectable fields of their own accept the namespace even if they are cluster-scoped.
+    let has_default_fields = def.selectable_fields.is_empty() && !def.is_custom();
     match field {
         NAME => return Ok(Source::Name),
-        "metadata.namespace" if def.namespaced() => return Ok(Source::Namespace),
+        "metadata.namespace" if def.namespaced() || has_default_fields => return Ok(Source::Namespace),
         _ => {}
     }
     let is_field = |s: &crate::kind::SelectableField| s.path == field || s.alias.as_deref() == Some(field);
     def.selectable_fields.iter().position(is_field).map(Source::Field).ok_or_else(|| {
-        if def.selectable_fields.is_empty() && !def.is_custom() {
+        if has_default_fields {
             format!("\"{field}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
         } else {
             format!("field label not supported: {field}")
@@ -229,5 +231,13 @@ mod tests {
         );
         assert_eq!(unescape(r"a\,b\=c\\").as_deref(), Ok(r"a,b=c\"));
         assert!(unescape(r"a\b").is_err());
+    }
+
+    #[test]
+    fn cluster_scoped_kinds_with_the_default_fields_accept_the_namespace() {
+        let roles = kinds::find("rbac.authorization.k8s.io", "clusterroles").expect("a kind");
+        for (text, want) in [("metadata.namespace!=a", true), ("metadata.namespace=a", false)] {
+            assert_eq!(FieldSelector::parse(roles, text).expect(text).matches(&ObjectMeta::default()), want, "{text}");
+        }
     }
 }
