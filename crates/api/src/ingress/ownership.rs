@@ -98,9 +98,29 @@ impl HostOwnership {
             Entry::Occupied(entry) => {
                 let host_suffix = if host.is_empty() { String::new() } else { format!(" of host {host:?}") };
                 let (path, holder) = (&path.path, &entry.get().key);
-                conflicts.push(format!("path {path:?}{host_suffix} belongs to Ingress {holder}, which is older"));
+                conflicts.push(if *holder == claimant.key {
+                    format!("path {path:?}{host_suffix} is listed more than once; only the first entry is used")
+                } else {
+                    format!("path {path:?}{host_suffix} belongs to Ingress {holder}, which is older")
+                });
                 false
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ingress::Rule;
+
+    #[test]
+    fn a_path_that_one_ingress_repeats_is_reported_as_a_duplicate() {
+        let path = Path { kind: PathType::Prefix, path: "/x".to_owned(), backend: None };
+        let rule = Rule { host: SmolStr::default(), paths: vec![path.clone(), path] };
+        let ingress = Ingress { rules: vec![rule], ..Ingress::default() };
+        let accepted = HostOwnership::default().assign(&ingress);
+        assert_eq!(accepted.rules[0].1.len(), 1);
+        assert_eq!(accepted.conflicts, ["path \"/x\" is listed more than once; only the first entry is used"]);
     }
 }
