@@ -99,6 +99,7 @@
     - { name: f, persistentVolumeClaim: { claimName: x } }
     - { name: g, csi: { driver: x } }
     - { name: h, ephemeral: {} }
+    - { name: i, image: { reference: x } }
   at: { "restricted:v1.0": "" }
 - why: volumes that bypass the cluster
   spec: { volumes: [{ name: share, nfs: { server: x, path: / } }, { name: i, iscsi: { targetPortal: x } }] }

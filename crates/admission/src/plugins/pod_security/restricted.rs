@@ -31,8 +31,17 @@ pub(super) fn capabilities_linux(pod: &Pod<'_>) -> Option<Finding> {
 }
 
 /// Volume types that do not give access to the node.
-const VOLUMES: [&str; 8] =
-    ["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "persistentVolumeClaim", "projected", "secret"];
+const VOLUMES: [&str; 9] = [
+    "configMap",
+    "csi",
+    "downwardAPI",
+    "emptyDir",
+    "ephemeral",
+    "image",
+    "persistentVolumeClaim",
+    "projected",
+    "secret",
+];
 
 pub(super) fn volumes(pod: &Pod<'_>) -> Option<Finding> {
     let kind = |v: &Value| -> Option<String> {
