@@ -45,7 +45,7 @@ fn resources_outside_the_limit_range_are_rejected() {
         (
             json!({ "type": "Container", "max": { "cpu": "1" } }),
             ["1/1", "-/-"],
-            Some("maximum cpu usage per Container is 1. No limit is specified"),
+            Some("maximum cpu usage per Container is 1.  No limit is specified"),
         ),
         (json!({ "type": "Container", "min": { "cpu": "100m" } }), ["100m/1", "0.1/-"], None),
         (
@@ -59,6 +59,11 @@ fn resources_outside_the_limit_range_are_rejected() {
             json!({ "type": "Container", "maxLimitRequestRatio": { "cpu": "2" } }),
             ["500m/1", "100m/1"],
             Some("cpu max limit to request ratio per Container is 2, but provided ratio is 10.000000"),
+        ),
+        (
+            json!({ "type": "Container", "maxLimitRequestRatio": { "cpu": "2" } }),
+            ["500m/1", "100m/-"],
+            Some("cpu max limit to request ratio per Container is 2, but no limit is specified or limit is 0"),
         ),
         (json!({ "type": "Pod", "max": { "cpu": "2" } }), ["1/1", "1/1"], None),
         (

@@ -85,7 +85,7 @@ fn check_bounds(usage: &Usage, limit: &Value, limit_type: &str) -> Vec<String> {
 fn below_min(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
     let text = format!("minimum {resource} usage per {limit_type} is {bound}");
     match (usage.requests.get(resource), usage.limits.get(resource)) {
-        (None, _) => Some(format!("{text}. No request is specified")),
+        (None, _) => Some(format!("{text}.  No request is specified")),
         (Some(request), _) if *request < bound => Some(format!("{text}, but request is {request}")),
         (_, Some(limit)) if *limit < bound => Some(format!("{text}, but limit is {limit}")),
         _ => None,
@@ -95,7 +95,7 @@ fn below_min(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -
 fn above_max(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
     let text = format!("maximum {resource} usage per {limit_type} is {bound}");
     match (usage.limits.get(resource), usage.requests.get(resource)) {
-        (None, _) => Some(format!("{text}. No limit is specified")),
+        (None, _) => Some(format!("{text}.  No limit is specified")),
         (Some(limit), _) if *limit > bound => Some(format!("{text}, but limit is {limit}")),
         (_, Some(request)) if *request > bound => Some(format!("{text}, but request is {request}")),
         _ => None,
@@ -104,9 +104,11 @@ fn above_max(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -
 
 fn above_ratio(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
     let text = format!("{resource} max limit to request ratio per {limit_type} is {bound}");
-    let (request, limit) = (usage.requests.get(resource), usage.limits.get(resource));
-    let (Some(request), Some(limit)) = (request.filter(|r| !r.is_zero()), limit.filter(|l| !l.is_zero())) else {
+    let Some(request) = usage.requests.get(resource).filter(|request| !request.is_zero()) else {
         return Some(format!("{text}, but no request is specified or request is 0"));
+    };
+    let Some(limit) = usage.limits.get(resource).filter(|limit| !limit.is_zero()) else {
+        return Some(format!("{text}, but no limit is specified or limit is 0"));
     };
     let ratio = limit.milli() as f64 / request.milli() as f64;
     (ratio > bound.milli() as f64 / 1000.0).then(|| format!("{text}, but provided ratio is {ratio:.6}"))
