@@ -72,9 +72,11 @@ struct Volume {
     csi: Option<Csi>,
     azure_file: Option<SecretName>,
     cephfs: Option<WithSecret>,
+    cinder: Option<WithSecret>,
     flex_volume: Option<WithSecret>,
     iscsi: Option<WithSecret>,
     rbd: Option<WithSecret>,
+    #[serde(rename = "scaleIO")]
     scale_io: Option<WithSecret>,
     storageos: Option<WithSecret>,
 }
@@ -191,7 +193,8 @@ impl PodView {
 impl Volume {
     fn secret(&self, name: &str) -> bool {
         let by_name = [&self.secret, &self.azure_file].into_iter().flatten().any(|s| s.secret_name == name);
-        let drivers = [&self.cephfs, &self.flex_volume, &self.iscsi, &self.rbd, &self.scale_io, &self.storageos];
+        let drivers =
+            [&self.cephfs, &self.cinder, &self.flex_volume, &self.iscsi, &self.rbd, &self.scale_io, &self.storageos];
         by_name
             || drivers.into_iter().flatten().any(|d| refers_to(d.secret_ref.as_ref(), name))
             || self.csi.as_ref().is_some_and(|c| refers_to(c.node_publish_secret_ref.as_ref(), name))
@@ -227,5 +230,21 @@ impl Container {
 
     fn value_sources(&self) -> impl Iterator<Item = &ValueFrom> {
         self.env.iter().filter_map(|e| e.value_from.as_ref())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_pod_references_the_secrets_of_its_volume_drivers() {
+        for driver in ["cephfs", "cinder", "flexVolume", "iscsi", "rbd", "scaleIO", "storageos"] {
+            let pod = json!({"spec": {"volumes": [{"name": "v", driver: {"secretRef": {"name": "key"}}}]}});
+            let pod: PodView = serde_json::from_value(pod).expect("a pod");
+            assert!(pod.references(Referenced::Secret, "key"), "{driver}");
+            assert!(!pod.references(Referenced::Secret, "other"), "{driver}");
+        }
     }
 }
