@@ -44,13 +44,16 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Parses the header of a token. Fails if its signature algorithm is not accepted.
+    /// Parses the header of a token. Fails if its signature algorithm is not accepted or it requires an extension.
     pub(super) fn from_token(token: &str) -> Result<Self, String> {
         let text = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default()).map_err(|e| e.to_string())?;
         let header: Self = serde_json::from_slice(&text).map_err(|e| format!("invalid token header: {e}"))?;
         let is_accepted = RSA.into_iter().chain(EC.map(|(_, name)| name)).any(|name| name == header.algorithm);
-        if !is_accepted || header.crit.is_some() {
+        if !is_accepted {
             return Err(format!("signature algorithm {:?} is not accepted", header.algorithm));
+        }
+        if header.crit.is_some() {
+            return Err("critical header extensions (\"crit\") are not supported".to_owned());
         }
         Ok(header)
     }
@@ -147,4 +150,17 @@ fn coordinate(text: &str) -> Option<Vec<u8>> {
     let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
     let missing = P521_COORDINATE_SIZE.checked_sub(bytes.len())?;
     Some([vec![0; missing], bytes].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejected_header_is_reported_with_its_cause() {
+        let error = |header: &str| Header::from_token(&URL_SAFE_NO_PAD.encode(header)).err();
+        assert_eq!(error(r#"{"alg":"RS256"}"#), None);
+        assert!(error(r#"{"alg":"HS256"}"#).is_some_and(|message| message.contains("signature algorithm")));
+        assert!(error(r#"{"alg":"RS256","crit":["exp"]}"#).is_some_and(|message| message.contains("crit")));
+    }
 }
