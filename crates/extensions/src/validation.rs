@@ -209,7 +209,7 @@ fn check_number(
         out.add(invalid_in_body(path, value, format_args!("should be less than{or_equal} {max}")), false);
     }
     if let Some(factor) = checks.multiple_of
-        && (number / factor).fract().abs() > 1e-9
+        && violates_multiple_of(number, factor)
     {
         out.add(invalid_in_body(path, value, format_args!("should be a multiple of {factor}")), false);
     }
@@ -223,6 +223,14 @@ fn check_number(
         let text = format!("Checked value must be of type {ty} with format {format} in {path}");
         out.add(path.invalid(DisplayValue(value), text), false);
     }
+}
+
+/// Returns true if the number is not a multiple of the factor. Fractions such as 0.1 have no exact binary form, so for
+/// them the quotient may miss an integer by a rounding error, in either direction.
+fn violates_multiple_of(number: f64, factor: f64) -> bool {
+    let quotient = number / factor;
+    let rounding_error = if factor.fract() == 0.0 { 0.0 } else { 4.0 * f64::EPSILON * quotient.abs() };
+    (quotient - quotient.round()).abs() > rounding_error.max(1e-9)
 }
 
 fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) {
@@ -444,6 +452,8 @@ mod tests {
             r#"a: Invalid value: "string": a in body must be of type integer: "string""#,
         ),
         (r#"{"type":"integer"}"#, "1.0", ""),
+        (r#"{"type":"number","multipleOf":0.1}"#, "0.3", ""),
+        (r#"{"type":"number","multipleOf":0.01}"#, "1234567.89", ""),
         (r#"{"type":"string","enum":["x","y"]}"#, r#""z""#, r#"a: Unsupported value: "z": supported values: "x", "y""#),
         (r#"{"type":"string","maxLength":2}"#, r#""abc""#, "a: Too long: may not be more than 2 bytes"),
         (
