@@ -43,10 +43,12 @@ pub struct CompiledRule {
     pub program: Result<Program, String>,
     /// The compiled `messageExpression`, if there is one.
     pub message: Option<Result<Program, String>>,
+    /// The rule's `fieldPath` as errors show it, or `None` if it is unset or invalid.
+    field_path: Option<String>,
 }
 
 impl CompiledRule {
-    pub(crate) fn new(rule: &Rule, decl_type: &Arc<DeclType>) -> Self {
+    pub(crate) fn new(rule: &Rule, schema: &Schema, decl_type: &Arc<DeclType>) -> Self {
         let old = if rule.optional_old_self {
             Arc::new(DeclType::simple(CelType::optional(decl_type.ty.clone()), 0, 1))
         } else {
@@ -63,7 +65,8 @@ impl CompiledRule {
             compile(&rule.message_expression, &CelType::String, "messageExpression ", type_error)
         });
         let type_error = "cel expression must evaluate to a bool";
-        Self { rule: rule.clone(), program: compile(&rule.rule, &CelType::Bool, "", type_error), message }
+        let field_path = resolve_field_path(schema, &rule.field_path);
+        Self { rule: rule.clone(), program: compile(&rule.rule, &CelType::Bool, "", type_error), message, field_path }
     }
     /// Returns true if the rule uses the old value.
     pub fn uses_old_self(&self) -> bool {
@@ -73,6 +76,35 @@ impl CompiledRule {
         let text = if self.rule.message.is_empty() { &self.rule.rule } else { &self.rule.message };
         text.trim()
     }
+}
+
+/// Converts a `fieldPath` such as `.a['b.c']` to the form that errors use: `a.b.c` for a declared field, and `a[b.c]`
+/// for the key of a map. Returns `None` if the path is empty, malformed or not in the schema.
+pub(crate) fn resolve_field_path(mut schema: &Schema, mut path: &str) -> Option<String> {
+    let mut resolved = String::new();
+    loop {
+        let (name, rest) = split_field_path(path)?;
+        let separator = if resolved.is_empty() { "" } else { "." };
+        let element = if schema.property(&name).is_some() { format!("{separator}{name}") } else { format!("[{name}]") };
+        resolved.push_str(&element);
+        schema = schema.field(&name)?;
+        if rest.is_empty() {
+            return Some(resolved);
+        }
+        path = rest;
+    }
+}
+
+/// Splits a `fieldPath` into its first name and the remaining path.
+fn split_field_path(path: &str) -> Option<(String, &str)> {
+    if let Some(quoted) = path.strip_prefix("['") {
+        let (name, rest) = quoted.split_once("']")?;
+        return Some((name.replace("\\'", "'"), rest));
+    }
+    let path = path.strip_prefix('.')?;
+    let segment = path.split('.').next()?;
+    let (name, rest) = path.split_at(segment.find("['").unwrap_or(segment.len()));
+    Some((name.to_owned(), rest))
 }
 
 /// Returns a computed message with surrounding white space removed, or `None` if it is empty, too long or has several
@@ -113,7 +145,7 @@ impl Rules {
         Some(Self {
             ty: schema.ty,
             decl_type: Arc::clone(decl_type),
-            node_rules: schema.rules.iter().map(|rule| CompiledRule::new(rule, decl_type)).collect(),
+            node_rules: schema.rules.iter().map(|rule| CompiledRule::new(rule, schema, decl_type)).collect(),
             properties: schema.properties.iter().filter_map(property).collect(),
             values: if let AdditionalProperties::Schema(values) = &schema.additional_properties {
                 compile_element(values)
@@ -368,9 +400,8 @@ impl RulesEvaluation<'_> {
             "" => format!("failed rule: {}", compiled.text()),
             message => message.to_owned(),
         });
-        let field_path = compiled.rule.field_path.trim().trim_start_matches('.');
-        let inner = path.field(field_path);
-        let path = if field_path.is_empty() { path } else { &inner };
+        let inner = compiled.field_path.as_deref().map(|field_path| path.field(field_path));
+        let path = inner.as_ref().unwrap_or(path);
         let value_text = match value {
             Json::String(text) => Some(format!("{text:?}")),
             Json::Int(int) => Some(int.to_string()),
@@ -445,5 +476,16 @@ mod tests {
         assert_eq!(run(spec(rule), object.clone(), Some(json!({"spec": {"min": 1}}))).0.len(), 1);
         let rule = json!({"rule": "self.min < 2"});
         assert_eq!(run(spec(rule), object.clone(), Some(object)), (vec![], 1), "unchanged values only warn");
+    }
+
+    #[test]
+    fn field_paths_are_reported_without_quotes() {
+        let cases = [("['a.b']", "spec.a.b"), (".labels['a.b']", "spec.labels[a.b]"), (".labels.a", "spec.labels[a]")];
+        for (field_path, expected) in cases {
+            let mut schema = spec(json!({"rule": "false", "message": "wrong", "fieldPath": field_path}));
+            schema["properties"]["spec"]["properties"] = json!({"a.b": {"type": "string"},
+                "labels": {"type": "object", "additionalProperties": {"type": "string"}}});
+            assert_eq!(run(schema, json!({"spec": {}}), None).0, [format!("{expected}: Invalid value: wrong")]);
+        }
     }
 }

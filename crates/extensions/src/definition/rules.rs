@@ -1,8 +1,7 @@
 //! Validates the CEL rules of a definition: they must compile and stay within cost limits.
 
-use super::versions::find_by_path;
 use crate::path::Path;
-use crate::rules::{CompiledRule, Rules};
+use crate::rules::{CompiledRule, Rules, resolve_field_path};
 use crate::schema::{AdditionalProperties, Rule, Schema};
 use kybern_api::error::Cause;
 use kybern_api::schema::ListType;
@@ -188,20 +187,8 @@ fn check_rule_fields(schema: &Schema, rule: &Rule, path: &Path<'_>, causes: &mut
         let field_path = path.field("fieldPath");
         if rule.field_path.trim().is_empty() {
             causes.push(field_path.invalid(quoted(&rule.field_path), "must be non-empty if specified"));
-        } else if find_field(schema, &rule.field_path).is_none() {
+        } else if resolve_field_path(schema, &rule.field_path).is_none() {
             causes.push(field_path.invalid(quoted(&rule.field_path), "must be a valid path"));
         }
     }
-}
-
-/// Returns the schema at a path such as `.a.b` or `['a.b'].c`.
-fn find_field<'s>(schema: &'s Schema, path: &str) -> Option<&'s Schema> {
-    let Some(quoted) = path.strip_prefix("['") else {
-        let end = path.find("['").unwrap_or(path.len());
-        let found = find_by_path(schema, &path[..end])?;
-        return if end == path.len() { Some(found) } else { find_field(found, &path[end..]) };
-    };
-    let (name, rest) = quoted.split_once("']")?;
-    let found = schema.field(&name.replace("\\'", "'"))?;
-    if rest.is_empty() { Some(found) } else { find_field(found, rest) }
 }
