@@ -286,34 +286,46 @@ impl SchemaNode<'_> {
             }
             for (index, schema) in schemas.iter().enumerate() {
                 let may_have_any_of = name == "allOf" && index == 0;
-                self.check_nested(schema, may_have_any_of, &field_path.index(index), causes);
+                self.check_nested(schema, may_have_any_of, path, &field_path.index(index), causes);
             }
         }
         if let Some(not) = non_null(self.json, "not") {
-            self.check_nested(not, false, &path.field("not"), causes);
+            self.check_nested(not, false, path, &path.field("not"), causes);
         }
     }
 
-    /// Validates a schema inside one of this node's `allOf`, `anyOf`, `oneOf` or `not`.
-    fn check_nested(self, json: &Value, may_have_any_of: bool, path: &Path<'_>, causes: &mut Vec<Cause>) {
+    /// Validates a schema inside one of this node's `allOf`, `anyOf`, `oneOf` or `not`. `node_path` is the path of this
+    /// node, and `path` is the path of the nested schema.
+    fn check_nested(
+        self,
+        json: &Value,
+        may_have_any_of: bool,
+        node_path: &Path<'_>,
+        path: &Path<'_>,
+        causes: &mut Vec<Cause>,
+    ) {
         check_structural(json, path, causes);
         check_pattern(json, self.patterns, path, causes);
-        let properties = path.field("properties");
+        let (properties, outer_properties) = (path.field("properties"), node_path.field("properties"));
         for (name, property) in non_null(json, "properties").and_then(Value::as_object).into_iter().flatten() {
-            let field_path = properties.key(name);
+            let (field_path, outer_path) = (properties.key(name), outer_properties.key(name));
             match self.json.get("properties").and_then(|properties| properties.get(name)) {
                 _ if name == "metadata" => {
                     causes.push(field_path.forbidden("must not be specified in a nested context"))
                 }
-                Some(outer) => SchemaNode { json: outer, ..self }.check_nested(property, false, &field_path, causes),
-                None => causes.push(field_path.required(&format!("because it is defined in {field_path}"))),
+                Some(outer) => {
+                    SchemaNode { json: outer, ..self }.check_nested(property, false, &outer_path, &field_path, causes)
+                }
+                None => causes.push(outer_path.required(&format!("because it is defined in {field_path}"))),
             }
         }
         if let Some(items) = non_null(json, "items") {
-            let field_path = path.field("items");
+            let (field_path, outer_path) = (path.field("items"), node_path.field("items"));
             match non_null(self.json, "items") {
-                Some(outer) => SchemaNode { json: outer, ..self }.check_nested(items, false, &field_path, causes),
-                None => causes.push(field_path.required(&format!("because it is defined in {field_path}"))),
+                Some(outer) => {
+                    SchemaNode { json: outer, ..self }.check_nested(items, false, &outer_path, &field_path, causes)
+                }
+                None => causes.push(outer_path.required(&format!("because it is defined in {field_path}"))),
             }
         }
         for name in ["allOf", "anyOf", "oneOf"] {
@@ -323,11 +335,11 @@ impl SchemaNode<'_> {
             }
             let field_path = path.field(name);
             for (index, schema) in schemas.iter().enumerate() {
-                self.check_nested(schema, false, &field_path.index(index), causes);
+                self.check_nested(schema, false, node_path, &field_path.index(index), causes);
             }
         }
         if let Some(not) = non_null(json, "not") {
-            self.check_nested(not, false, &path.field("not"), causes);
+            self.check_nested(not, false, node_path, &path.field("not"), causes);
         }
     }
 }
@@ -509,5 +521,14 @@ mod tests {
             error_messages(&json!({"type": "object", "properties": {"l": {"type": "array", "maxItems": 5, "items": {
             "type": "string", "maxLength": 5, "x-kubernetes-validations": [{"rule": "self == oldSelf"}]}}}}));
         assert!(found[0].contains("uncorrelatable portion of the schema within s.properties[l]"), "{found:?}");
+    }
+
+    #[test]
+    fn a_field_that_only_a_combination_declares_is_required_outside_it() {
+        let schema = json!({"type": "object", "properties": {"a": {"type": "object"}},
+            "anyOf": [{"properties": {"a": {"properties": {"b": {}}}}}]});
+        let expected = "s.properties[a].properties[b]: Required value: because it is defined in \
+                        s.anyOf[0].properties[a].properties[b]";
+        assert_eq!(error_messages(&schema), [expected]);
     }
 }
