@@ -184,6 +184,6 @@ fn check_selectable(fields: &Value, version: &Value, path: &Path<'_>, causes: &m
 }
 
 /// Returns the schema at a path such as `.spec.name`.
-pub(super) fn find_by_path<'s>(schema: &'s Schema, path: &str) -> Option<&'s Schema> {
+fn find_by_path<'s>(schema: &'s Schema, path: &str) -> Option<&'s Schema> {
     path.strip_prefix('.')?.split('.').try_fold(schema, Schema::field)
 }
