@@ -9,6 +9,7 @@ mod table;
 
 use serde_json::Value;
 use smol_str::SmolStr;
+use std::cmp::Ordering;
 use std::sync::{Arc, LazyLock};
 
 /// The type of a value.
@@ -251,7 +252,11 @@ pub struct Definition {
 impl Definition {
     /// Returns the field with this name.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        self.fields.binary_search_by(|f| f.name.as_str().cmp(name)).ok().map(|i| &self.fields[i])
+        self.field_index(name).map(|index| &self.fields[index])
+    }
+    /// Returns the position in [`Self::fields`] of the field with this name.
+    pub(crate) fn field_index(&self, name: &str) -> Option<usize> {
+        self.fields.binary_search_by(|field| compare_names(field.name.as_str(), name)).ok()
     }
     /// True for raw JSON in Kubernetes' own types, which need not be an object (`default: 5` in a
     /// CustomResourceDefinition).
@@ -266,6 +271,11 @@ impl Definition {
     pub fn short_name(&self) -> &str {
         self.name.rsplit('.').next().unwrap_or_default()
     }
+}
+
+/// Orders two field names like `str::cmp`. Most names differ in their first byte, which avoids a call to `memcmp`.
+pub(crate) fn compare_names(left: &str, right: &str) -> Ordering {
+    left.as_bytes().first().cmp(&right.as_bytes().first()).then_with(|| left.cmp(right))
 }
 
 /// Returns the built-in definition with this name.
@@ -295,8 +305,7 @@ pub(crate) fn type_of(word: &str) -> Type {
 }
 
 fn definition_index(name: &str) -> Option<u16> {
-    let index = table::builtin().definitions.binary_search_by(|d| d.name.as_str().cmp(name)).ok()?;
-    u16::try_from(index).ok()
+    table::builtin().indexes.get(name).copied()
 }
 
 #[cfg(test)]
@@ -324,6 +333,16 @@ mod tests {
             assert_eq!(find(&definition.name).map(|d| &d.name), Some(&definition.name));
         }
         assert!(all().len() > 500);
+    }
+
+    #[test]
+    fn field_names_are_ordered_like_strings() {
+        let names = ["", "$ref", "Port", "a", "ab", "b", "name", "namespace", "ü"];
+        for left in names {
+            for right in names {
+                assert_eq!(compare_names(left, right), left.cmp(right), "{left:?} {right:?}");
+            }
+        }
     }
 
     #[test]

@@ -267,10 +267,7 @@ impl Visitor<'_> for FieldSeed<'_> {
         f.write_str("a field name")
     }
     fn visit_str<E: serde::de::Error>(self, name: &str) -> Result<Key, E> {
-        Ok(match self.0.fields.binary_search_by(|f| f.name.as_str().cmp(name)) {
-            Ok(index) => Key::Known(index),
-            Err(_) => Key::Unknown(name.to_owned()),
-        })
+        Ok(self.0.field_index(name).map_or_else(|| Key::Unknown(name.to_owned()), Key::Known))
     }
 }
 

@@ -5,7 +5,7 @@
 //! this way. Objects are stored in that form, so such a write changes nothing and starts no rollout.
 
 use super::protobuf::{Layout, Member, layout};
-use crate::schema::{SchemaNode, Type};
+use crate::schema::{SchemaNode, Type, compare_names};
 use serde_json::{Map, Value};
 
 /// Removes zero values that are equivalent to absent ones, and adds those that are always written. Idempotent.
@@ -35,7 +35,7 @@ fn object(members: &[Member], map: &mut Map<String, Value>) {
     let mut members = members.iter().peekable();
     let (mut missing, mut zeros) = (Vec::new(), Vec::new());
     for (name, value) in map.iter_mut() {
-        while let Some(absent) = members.next_if(|m| m.name < name.as_str()) {
+        while let Some(absent) = members.next_if(|m| compare_names(m.name, name).is_lt()) {
             missing.extend(absent.always.then_some(absent));
         }
         let Some(member) = members.next_if(|m| m.name == name.as_str()) else { continue };

@@ -2,6 +2,7 @@
 
 use super::{Definition, DefinitionRef, Field, GroupVersionKind, ListType, Rules, SchemaNode, Type};
 use smol_str::SmolStr;
+use std::collections::HashMap;
 use std::sync::LazyLock;
 
 static TEXT: &str = include_str!("../../schema/v1.36.schema");
@@ -10,6 +11,8 @@ static TEXT: &str = include_str!("../../schema/v1.36.schema");
 pub(super) struct Builtin {
     /// Sorted by name.
     pub(super) definitions: Vec<Definition>,
+    /// The index of each definition, by name.
+    pub(super) indexes: HashMap<&'static str, u16>,
 }
 
 static BUILTIN: LazyLock<Builtin> = LazyLock::new(|| parse(TEXT));
@@ -34,7 +37,7 @@ fn parse(text: &'static str) -> Builtin {
         }
     }
     finish_definition(&mut definitions, &mut fields);
-    Builtin { definitions }
+    Builtin { definitions, indexes: names.into_iter().zip(0..=u16::MAX).collect() }
 }
 
 fn finish_definition(definitions: &mut [Definition], fields: &mut Vec<Field>) {
