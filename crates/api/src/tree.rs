@@ -12,7 +12,13 @@ pub static NULL: Value = Value::Null;
 /// Returns the value at a dotted path, for example `spec.template.metadata`. Keys that contain dots (labels)
 /// cannot be addressed: read their map and index it.
 pub fn at<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
-    path.split('.').try_fold(tree, |v, key| v.as_object()?.get(key))
+    split_path(path, '.').try_fold(tree, |v, key| v.as_object()?.get(key))
+}
+
+/// Splits a path into its keys. A `char` pattern would call `memchr` and `memcmp` for each key, which is slower for
+/// such short strings than an array pattern.
+fn split_path(path: &str, separator: char) -> impl Iterator<Item = &str> {
+    path.split([separator])
 }
 
 /// Returns the value at a JSON pointer. Unlike [`Value::pointer`], it avoids an allocation for each part of the
@@ -22,7 +28,7 @@ pub fn pointer<'a>(tree: &'a Value, pointer: &str) -> Option<&'a Value> {
         return tree.pointer(pointer);
     }
     let Some(parts) = pointer.strip_prefix('/') else { return Some(tree).filter(|_| pointer.is_empty()) };
-    parts.split('/').try_fold(tree, |value, part| match value {
+    split_path(parts, '/').try_fold(tree, |value, part| match value {
         Value::Object(map) => map.get(part),
         Value::Array(_) => value.pointer(&format!("/{part}")),
         _ => None,
@@ -65,7 +71,7 @@ pub fn entries<'a>(tree: &'a Value, path: &str) -> impl Iterator<Item = (&'a Str
 
 /// Returns the value at a dotted path for modification.
 pub fn at_mut<'a>(tree: &'a mut Value, path: &str) -> Option<&'a mut Value> {
-    path.split('.').try_fold(tree, |v, key| v.as_object_mut()?.get_mut(key))
+    split_path(path, '.').try_fold(tree, |v, key| v.as_object_mut()?.get_mut(key))
 }
 
 /// Calls `f` for every element of the array at a path.
