@@ -182,7 +182,9 @@ pub fn decode_tree(
 /// # Errors
 /// 500 if the bytes are not JSON, which indicates a bug in the store.
 pub fn decode_stored(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
-    let mut tree = serde_json::from_slice(bytes).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
+    // Checking the whole text for UTF-8 at once is cheaper than letting the parser check each string.
+    let json = std::str::from_utf8(bytes).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
+    let mut tree = serde_json::from_str(json).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
     normalize(def, &mut tree);
     Ok(tree)
 }
