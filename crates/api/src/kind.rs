@@ -406,6 +406,11 @@ pub trait Strategy: Send + Sync + 'static {
     /// Sets Kubernetes' defaults; idempotent. Runs only in the codec, for request bodies and stored bytes
     /// alike.
     fn set_defaults(&self, _obj: &mut Value) {}
+    /// True if [`Strategy::set_defaults`] reads and changes nothing but the spec. The codec then skips it for a patch
+    /// that leaves the spec unchanged.
+    fn defaults_only_spec(&self) -> bool {
+        false
+    }
     /// Clears fields that a client may not set, and restores those that an update silently keeps. The engine
     /// has already separated status and spec and merged system metadata.
     fn prepare(&self, _ctx: &Context<'_>, _obj: &mut Value, _old: Option<&Value>) {}

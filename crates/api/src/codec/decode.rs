@@ -146,12 +146,12 @@ pub(super) fn read_body(
 }
 
 /// Checks and converts the result of a patch, and sets its defaults. `before` is the object before the patch, if the
-/// served version is the stored version; unchanged parts are not checked again.
+/// served version is the stored version; unchanged parts are not checked again. It must already have its defaults.
 ///
 /// # Errors
 /// 422 on field `patch`.
 pub fn decode_tree(
-    tree: Value,
+    mut tree: Value,
     before: Option<&Value>,
     def: &KindDef,
     served: &ServedVersion,
@@ -164,6 +164,7 @@ pub fn decode_tree(
     let node = schema_node(&served.schema, custom)?;
     let mut findings = Findings::default();
     let reject = |message: String| invalid_patch(def, &name, &message);
+    let unchanged_spec = before.and_then(|before| take_unchanged_spec(def, &mut tree, before));
     let result = match before {
         Some(before) => read_changed(&node, before, tree, &mut findings),
         None => Seed { node: &node, findings: &mut findings }.deserialize(tree),
@@ -172,8 +173,22 @@ pub fn decode_tree(
         result.map_err(|e| reject(findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text)))?;
     prune(custom, &mut tree, &mut findings);
     let mut decoded = finish(tree, findings.problems, expected, validation, reject)?;
-    to_stored(def, served, &mut decoded);
+    match unchanged_spec {
+        Some(spec) => {
+            zeros::normalize(&node, &mut decoded.tree);
+            decoded.tree["spec"] = spec;
+            decoded.warnings.extend(owner_references::dedup_owner_references(&mut decoded.tree));
+        }
+        None => to_stored(def, served, &mut decoded),
+    }
     Ok(decoded)
+}
+
+/// Removes and returns the spec of a patched tree if it needs no decoding, because the patch has not changed it and
+/// the rest of the object cannot affect its defaults.
+fn take_unchanged_spec(def: &KindDef, tree: &mut Value, before: &Value) -> Option<Value> {
+    let is_unchanged = def.strategy.defaults_only_spec() && tree.get("spec") == before.get("spec");
+    if is_unchanged { tree::remove(tree, "spec") } else { None }
 }
 
 /// Decodes stored bytes into the form in which this release stores objects: zero values are omitted or written as

@@ -209,6 +209,37 @@ fn only_changed_parts_of_a_patched_tree_are_checked() {
 }
 
 #[test]
+fn skipping_an_unchanged_pod_spec_does_not_change_the_result_of_a_patch() {
+    let def = crate::kinds::find("", "pods").unwrap();
+    let container = json!({"name": "c", "image": "i", "ports": [{"containerPort": 80}],
+        "resources": {"limits": {"cpu": "1"}}, "readinessProbe": {"httpGet": {"port": 80}}});
+    let spec = json!({"hostNetwork": true, "serviceAccount": "s", "volumes": [{"name": "v"}],
+        "resources": {"limits": {"memory": "1Gi"}}, "containers": [container]});
+    let stored = json!({"metadata": {"name": "a"}, "spec": spec, "status": {"phase": "Pending"}});
+    let before = decode_stored(stored.to_string().as_bytes(), def).unwrap();
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u"});
+    let changes = [
+        ("kind", json!("Pod")),
+        ("kind", json!("Node")),
+        ("metadata", json!({"name": "a", "generateName": "", "ownerReferences": [owner, owner]})),
+        ("status", json!({"phase": "", "containerStatuses": [{"name": "c"}], "unknown": 1})),
+        ("status", json!({"phase": 1})),
+        ("status", Value::Null),
+        ("spec", json!({"containers": [{"name": "d"}]})),
+        ("spec", Value::Null),
+    ];
+    for (key, value) in changes {
+        let mut tree = before.clone();
+        tree[key] = value;
+        let decode = |before: Option<&Value>| {
+            let decoded = decode_tree(tree.clone(), before, def, &def.served[0], FieldValidation::Warn);
+            decoded.map(|decoded| (decoded.tree, decoded.warnings)).map_err(|status| status.message)
+        };
+        assert_eq!(decode(Some(&before)), decode(None), "{tree}");
+    }
+}
+
+#[test]
 fn encoded_object_is_stamped_with_a_revision_and_rendered_with_its_kind() {
     let def = deployment();
     let tree = json!({

@@ -55,6 +55,9 @@ impl Strategy for Pod {
             pod_defaults::pod_only(spec);
         }
     }
+    fn defaults_only_spec(&self) -> bool {
+        true
+    }
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         if old.is_none() {
             pod_selectors::merge_label_keys(obj);
