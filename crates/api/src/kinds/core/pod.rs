@@ -108,11 +108,9 @@ impl Strategy for Pod {
     }
     /// Assigning a pod to its node does not change the generation.
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
-        let (new, old) = (Field::root(new), Field::root(old));
-        let (new, old) = (new.field("spec"), old.field("spec"));
-        let count_other_fields = |spec: &Field<'_, '_>| spec.entries().filter(|(key, _)| *key != "nodeName").count();
-        count_other_fields(&new) != count_other_fields(&old)
-            || new.entries().any(|(key, field)| key != "nodeName" && *field.value != *old.field(key).value)
+        let [new_fields, old_fields] =
+            [new, old].map(|pod| tree::entries(pod, "spec").filter(|(key, _)| *key != "nodeName"));
+        !new_fields.eq(old_fields)
     }
     /// Returns the requested grace period, or else the grace period in the spec. Pods that are unscheduled or have
     /// finished are deleted immediately.
