@@ -75,7 +75,7 @@ pub fn fill_system_fields(tree: &mut Value, uid: String, now: jiff::Timestamp, t
 /// deletion timestamp or a different grace period is left in place, so that validation rejects it.
 pub fn keep_system_fields(tree: &mut Value, old: &Value) {
     let is_deleting = is_deleting(old);
-    let meta = fields_mut(tree);
+    let (meta, old_meta) = (fields_mut(tree), &old["metadata"]);
     let has_grace = meta.get("deletionGracePeriodSeconds").is_some_and(|grace| !grace.is_null());
     let restored_keys = SYSTEM_FIELDS.into_iter().filter(|key| match *key {
         "deletionTimestamp" => is_deleting,
@@ -83,10 +83,11 @@ pub fn keep_system_fields(tree: &mut Value, old: &Value) {
         _ => true,
     });
     for key in restored_keys.chain(["name", "namespace", "generation"]) {
-        match old["metadata"].get(key) {
-            Some(v) => meta.insert(key.into(), v.clone()),
-            None => meta.remove(key),
-        };
+        match old_meta.get(key) {
+            Some(value) if meta.get(key) == Some(value) => {}
+            Some(value) => drop(meta.insert(key.into(), value.clone())),
+            None => drop(meta.remove(key)),
+        }
     }
 }
 
@@ -149,7 +150,7 @@ fn set_namespace(tree: &mut Value, namespace: &str) {
     let meta = fields_mut(tree);
     if namespace.is_empty() {
         meta.remove("namespace");
-    } else {
+    } else if meta.get("namespace").and_then(Value::as_str) != Some(namespace) {
         meta.insert("namespace".into(), namespace.into());
     }
 }
