@@ -7,7 +7,6 @@ use kybern_api::schema::{ANY, ListType, SchemaNode, Type};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 
 /// Metadata fields that have no owner.
 const UNTRACKED_METADATA: &[&str] = &[
@@ -52,14 +51,14 @@ pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Owner
     let empty = Map::new();
     let (old, new) =
         (members(Some(old.unwrap_or(&empty_object))).unwrap_or(&empty), members(Some(new)).unwrap_or(&empty));
-    for key in all_keys(old.keys(), new.keys()).filter(|key| scope.covers(key)) {
+    for (key, a, b) in paired_entries(old.iter(), new.iter()).filter(|(key, ..)| scope.covers(key)) {
         let (node, always_present) = member(node, key);
-        let (a, b) = (old.get(key), new.get(key));
         if key == "metadata" {
             let (a, b) = (members(a).unwrap_or(&empty), members(b).unwrap_or(&empty));
             let metadata = walk.begin(Element::Field(key));
-            for key in all_keys(a.keys(), b.keys()).filter(|k| !UNTRACKED_METADATA.contains(k)) {
-                walk.child(Element::Field(key), node.member(key).unwrap_or(&ANY), a.get(key), b.get(key), false);
+            for (key, a, b) in paired_entries(a.iter(), b.iter()).filter(|(key, ..)| !UNTRACKED_METADATA.contains(key))
+            {
+                walk.child(Element::Field(key), node.member(key).unwrap_or(&ANY), a, b, false);
             }
             walk.end(metadata);
         } else {
@@ -89,20 +88,21 @@ fn members(tree: Option<&Value>) -> Option<&Map<String, Value>> {
     tree.and_then(Value::as_object)
 }
 
-/// Returns the keys of two maps in order, each once.
-fn all_keys<'a>(
-    a: impl Iterator<Item = &'a String>,
-    b: impl Iterator<Item = &'a String>,
-) -> impl Iterator<Item = &'a str> {
+/// Returns the keys of two sorted maps in order, each once, with its value in each map.
+fn paired_entries<'a>(
+    a: impl Iterator<Item = (&'a String, &'a Value)>,
+    b: impl Iterator<Item = (&'a String, &'a Value)>,
+) -> impl Iterator<Item = (&'a str, Option<&'a Value>, Option<&'a Value>)> {
     let (mut a, mut b) = (a.peekable(), b.peekable());
     std::iter::from_fn(move || {
         let order = match (a.peek(), b.peek()) {
-            (Some(a), Some(b)) => a.cmp(b),
+            (Some(a), Some(b)) => a.0.cmp(b.0),
             (Some(_), None) => Ordering::Less,
             (None, _) => Ordering::Greater,
         };
         let (a, b) = (a.next_if(|_| order.is_le()), b.next_if(|_| order.is_ge()));
-        a.or(b).map(String::as_str)
+        let (key, _) = a.or(b)?;
+        Some((key.as_str(), a.map(|(_, value)| value), b.map(|(_, value)| value)))
     })
 }
 
@@ -166,17 +166,17 @@ impl Walk {
         }
         match (old, new) {
             (Value::Object(old), Value::Object(new)) => {
-                for key in all_keys(old.keys(), new.keys()) {
+                for (key, a, b) in paired_entries(old.iter(), new.iter()) {
                     let (inner, always_present) = member(node, key);
-                    self.child(Element::Field(key), inner, old.get(key), new.get(key), always_present);
+                    self.child(Element::Field(key), inner, a, b, always_present);
                 }
                 true
             }
             (Value::Array(old), Value::Array(new)) => {
                 let item = node.element().unwrap_or(&ANY);
                 let (old, new) = (items_by_key(node, old), items_by_key(node, new));
-                for key in all_keys(old.keys(), new.keys()) {
-                    let (a, b) = (old.get(key).copied(), new.get(key).copied());
+                let [old_items, new_items] = [&old, &new].map(|items| items.iter().map(|(key, value)| (key, *value)));
+                for (key, a, b) in paired_entries(old_items, new_items) {
                     self.child(Element::Item(key), item, a, b, false);
                 }
                 true
@@ -194,8 +194,18 @@ fn member<'a>(node: &'a SchemaNode, key: &str) -> (&'a SchemaNode, bool) {
     }
 }
 
-fn items_by_key<'a>(node: &SchemaNode, items: &'a [Value]) -> BTreeMap<String, &'a Value> {
-    items.iter().map(|item| (item_key(node, item), item)).collect()
+/// Returns the items of a list, sorted by their keys. If several items have the same key, the last one wins.
+fn items_by_key<'a>(node: &SchemaNode, items: &'a [Value]) -> Vec<(String, &'a Value)> {
+    let mut keyed: Vec<(String, &Value)> = items.iter().map(|item| (item_key(node, item), item)).collect();
+    keyed.sort_by(|a, b| a.0.cmp(&b.0));
+    keyed.dedup_by(|later, earlier| {
+        let is_duplicate = later.0 == earlier.0;
+        if is_duplicate {
+            earlier.1 = later.1;
+        }
+        is_duplicate
+    });
+    keyed
 }
 
 /// Returns the path element of an item of a set or keyed list.
@@ -207,11 +217,15 @@ pub fn item_key(list: &SchemaNode, item: &Value) -> String {
                 let default = || node.member(key)?.rules().default.as_deref().map(|d| Cow::Owned(d.into()));
                 item.get(key).map(Cow::Borrowed).or_else(default)
             };
-            let mut parts: Vec<(&str, Cow<'_, Value>)> = keys.iter().filter_map(|k| Some((&**k, value(k)?))).collect();
-            parts.sort_unstable_by_key(|(name, _)| *name);
+            // Most lists have a single key, so the names rarely need to be copied and sorted.
+            let mut names = Cow::Borrowed(&keys[..]);
+            if !names.is_sorted() {
+                names.to_mut().sort_unstable();
+            }
+            let parts = names.iter().filter_map(|name| Some((name.as_str(), value(name.as_str())?)));
             let mut key = String::with_capacity(KEY_CAPACITY);
             key.push_str("k:{");
-            for (i, (name, value)) in parts.into_iter().enumerate() {
+            for (i, (name, value)) in parts.enumerate() {
                 key.push_str(if i > 0 { ",\"" } else { "\"" });
                 key.push_str(name);
                 key.push_str("\":");

@@ -213,14 +213,16 @@ fn push_name(out: &mut String, child: &Member<'_>) {
 
 /// Appends `prefix` and `text` as one JSON string. The prefix needs no escapes.
 pub(super) fn push_string(out: &mut String, prefix: &str, text: &str) {
-    if text.bytes().any(|byte| byte < b' ') {
+    // Most strings need no escapes. This loop has no branches, so the compiler can compare many bytes at once.
+    let has_escapes = text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'));
+    if has_escapes && text.bytes().any(|byte| byte < b' ') {
         out.push_str(&Value::from([prefix, text].concat()).to_string());
         return;
     }
     out.push('"');
     out.push_str(prefix);
     let mut rest = text;
-    while let Some(at) = rest.find(['"', '\\']) {
+    while has_escapes && let Some(at) = rest.bytes().position(|byte| matches!(byte, b'"' | b'\\')) {
         out.push_str(&rest[..at]);
         out.push('\\');
         out.push_str(&rest[at..=at]);
