@@ -1,7 +1,7 @@
 //! Handles PUT requests for objects and their subresources.
 
 use crate::registry::kinds::Resource;
-use crate::registry::writer::{WriteOutcome, WrittenObject};
+use crate::registry::writer::{StoredObject, WriteOutcome, WrittenObject};
 use crate::registry::{metadata, ownership};
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::body::RequestBody;
@@ -9,6 +9,7 @@ use crate::request::write_options::WriteOptions;
 use crate::response::VerbOutput;
 use crate::state::ServerState;
 use crate::verbs::create::{decode, object_writer};
+use kybern_api::codec::{self, FieldValidation};
 use kybern_api::error::{Cause, Status};
 use serde_json::{Value, json};
 
@@ -20,14 +21,12 @@ pub async fn run(
     payload: RequestBody,
 ) -> Result<VerbOutput, Status> {
     let options = WriteOptions::parse(&auth.query, &auth.user_agent, "UpdateOptions")?;
-    let mut obj = decode(resource, &auth, &payload, &options)?;
-    if ownership::is_reset(&payload.bytes) {
-        metadata::fields_mut(&mut obj).insert("managedFields".into(), json!([{}]));
-    }
-    metadata::match_object(&mut obj, auth.namespace(), auth.name())?;
+    let obj = complete_body(decode(resource, &auth, &payload, &options)?, &auth, &payload)?;
     let def = resource.def();
     let lacks_resource_version = matches!(kybern_api::tree::text(&obj, "metadata.resourceVersion"), "" | "0");
-    let mut change = |stored: Option<&crate::registry::writer::StoredObject>| -> Result<Value, Status> {
+    let mut first_attempt = Some(obj);
+    let mut change = |stored: Option<&StoredObject>| -> Result<Value, Status> {
+        let obj = first_attempt.take().map_or_else(|| decode_again(resource, &auth, &payload), Ok)?;
         if stored.is_none() {
             metadata::check_new_uid(def, &obj, auth.name())?;
         }
@@ -39,10 +38,27 @@ pub async fn run(
             let cause = Cause { reason: "FieldValueInvalid".into(), message, field: "metadata.resourceVersion".into() };
             return Err(Status::invalid(&def.group, &def.kind, auth.name(), vec![cause]));
         }
-        Ok(obj.clone())
+        Ok(obj)
     };
     let written = object_writer(server, &auth, resource, &options).update(auth.name(), &mut change).await?;
     Ok(output(written))
+}
+
+/// Checks a decoded body against the URL, and restores an empty list of managed fields that the codec has dropped.
+fn complete_body(mut obj: Value, auth: &AuthorizedRequest, payload: &RequestBody) -> Result<Value, Status> {
+    if ownership::is_reset(&payload.bytes) {
+        metadata::fields_mut(&mut obj).insert("managedFields".into(), json!([{}]));
+    }
+    metadata::match_object(&mut obj, auth.namespace(), auth.name())?;
+    Ok(obj)
+}
+
+/// Decodes the body for a retry, without repeating its warnings. Retries are rare, so this is cheaper than keeping a
+/// copy of every tree.
+fn decode_again(resource: &Resource, auth: &AuthorizedRequest, payload: &RequestBody) -> Result<Value, Status> {
+    let (def, media) = (resource.def(), payload.body_type()?);
+    let decoded = codec::decode_body(media, &payload.bytes, def, resource.served(), FieldValidation::Ignore)?;
+    complete_body(decoded.tree, auth, payload)
 }
 
 /// Returns the output of a write that may have created the object.
