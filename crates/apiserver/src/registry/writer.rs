@@ -148,7 +148,7 @@ impl ObjectWriter<'_> {
         Err(names::no_unique_name(def, metadata::text(obj, "name")))
     }
 
-    /// Proposes a new object. Returns `None` if the name is already in use.
+    /// Proposes a new object. Returns `None` if the name is already in use. After a commit, `obj` may be null.
     async fn propose_new(&self, obj: &mut Value) -> Result<Option<WrittenObject>, Status> {
         let name = metadata::text(obj, "name").to_owned();
         let key = self.key(&name);
@@ -167,6 +167,13 @@ impl ObjectWriter<'_> {
             let (first_quota_index, ops) = append_charges(&charges, &guards, ops);
             let (encoded, unconverted) = (self.encode_within_limit(obj).await?, self.encode_unconverted(obj));
             let meta = encoded.head.clone();
+            // A tree is much cheaper to free now than after the commit, when it has left the CPU cache. If the commit
+            // fails, the tree is rebuilt from its bytes. Those of a custom resource may be in another version.
+            let can_drop_tree = allocations.allocates_nothing() && !self.resource.def().is_custom();
+            let tree_bytes = can_drop_tree.then(|| encoded.bytes.clone());
+            if can_drop_tree {
+                *obj = Value::Null;
+            }
             let proposal = Proposal {
                 key: key.clone(),
                 expect: Expect::Absent,
@@ -175,7 +182,11 @@ impl ObjectWriter<'_> {
                 ops,
                 term: self.auth.term,
             };
-            match commit(&self.server.storage, self.resource, proposal).await? {
+            let outcome = commit(&self.server.storage, self.resource, proposal).await;
+            if let Some(bytes) = tree_bytes.filter(|_| !matches!(outcome, Ok(CommitOutcome::Applied { .. }))) {
+                *obj = rebuild_tree(&bytes)?;
+            }
+            match outcome? {
                 CommitOutcome::Applied { entry: Some(entry), .. } => {
                     let object = self.written_object(self.object_of(&entry, Arc::new(meta))?, unconverted).await;
                     return Ok(Some(WrittenObject { object, outcome: WriteOutcome::Created }));
@@ -554,6 +565,14 @@ impl ObjectWriter<'_> {
     }
 }
 
+/// Rebuilds the tree of a new object from its encoded bytes. Unlike the codec, this sets no defaults.
+fn rebuild_tree(bytes: &[u8]) -> Result<Value, Status> {
+    let mut tree: Value = serde_json::from_slice(bytes).map_err(|error| Status::internal(error.to_string()))?;
+    metadata::fields_mut(&mut tree).remove("resourceVersion");
+    codec::pack_managed_fields(&mut tree);
+    Ok(tree)
+}
+
 /// Appends the quota operations to the allocation operations. Also returns the lowest `GuardFailed` index that refers
 /// to a quota operation: the guards, the object's operation and the allocations come before it.
 fn append_charges(charges: &quota::QuotaDelta, guards: &[Guard], mut ops: Vec<Op>) -> (usize, Vec<Op>) {
@@ -573,5 +592,23 @@ pub(crate) enum WriteAttempt {
 impl WriteAttempt {
     pub(super) fn done(object: Object, outcome: WriteOutcome) -> Self {
         Self::Done(Box::new(WrittenObject { object, outcome }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn rebuilt_tree_equals_the_tree_that_was_encoded() {
+        let def = kybern_api::kinds::find("", "pods").expect("pods are in the table");
+        let entry = json!({"manager": "m", "operation": "Update", "fieldsV1": {"f:spec": {"k:{\"name\":\"c\"}": {}}}});
+        let mut tree = json!({
+            "metadata": {"name": "a-x", "generateName": "a-", "managedFields": [entry]},
+            "spec": {"containers": [{"name": "c", "tty": false}], "priority": 0},
+        });
+        codec::pack_managed_fields(&mut tree);
+        assert_eq!(rebuild_tree(&codec::encode(def, &tree).bytes).expect("a tree"), tree);
     }
 }
