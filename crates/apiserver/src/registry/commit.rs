@@ -22,7 +22,7 @@ pub enum Expect {
 /// The change of the object.
 #[derive(Debug)]
 pub enum Mutation {
-    /// Its new state.
+    /// Its new state. The parsed metadata is not used.
     Put(Box<Encoded>),
     /// The object is deleted.
     Delete,

@@ -165,8 +165,8 @@ impl ObjectWriter<'_> {
         loop {
             let (guards, ops) = allocations.assign_values(self.server, obj).await?;
             let (first_quota_index, ops) = append_charges(&charges, &guards, ops);
-            let (encoded, unconverted) = (self.encode_within_limit(obj).await?, self.encode_unconverted(obj));
-            let meta = encoded.head.clone();
+            let (mut encoded, unconverted) = (self.encode_within_limit(obj).await?, self.encode_unconverted(obj));
+            let meta = std::mem::take(&mut encoded.head);
             // A tree is much cheaper to free now than after the commit, when it has left the CPU cache. If the commit
             // fails, the tree is rebuilt from its bytes. Those of a custom resource may be in another version.
             let can_drop_tree = allocations.allocates_nothing() && !self.resource.def().is_custom();
@@ -330,11 +330,11 @@ impl ObjectWriter<'_> {
         loop {
             let (guards, ops) = allocations.assign_values(self.server, &mut obj).await?;
             let (first_quota_index, ops) = append_charges(&charges, &guards, ops);
-            let (encoded, unconverted) = (self.encode_within_limit(&mut obj).await?, self.encode_unconverted(&obj));
+            let (mut encoded, unconverted) = (self.encode_within_limit(&mut obj).await?, self.encode_unconverted(&obj));
             if allocations.allocates_nothing() {
                 obj = Value::Null;
             }
-            let meta = Arc::new(encoded.head.clone());
+            let meta = Arc::new(std::mem::take(&mut encoded.head));
             match self.propose(&old, Mutation::Put(Box::new(encoded)), guards, ops).await? {
                 CommitOutcome::Applied { entry: Some(entry), .. } => {
                     let object = self.written_object(self.object_of(&entry, meta)?, unconverted).await;
