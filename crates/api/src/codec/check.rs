@@ -22,22 +22,29 @@ pub(super) fn read_changed(
         }
         (_, _, new) => return Seed { node, findings }.deserialize(new),
     };
-    let changed: Vec<String> = map.iter().filter(|(k, v)| old.get(*k) != Some(*v)).map(|(k, _)| k.clone()).collect();
-    for key in changed {
-        let Some(value) = map.remove(&key) else { continue };
-        let Some(field) = definition.field(&key) else {
-            findings.unknown_field(&key);
+    let mut dropped_keys = Vec::new();
+    for (key, value) in &mut map {
+        let old_value = old.get(key);
+        if old_value == Some(&*value) {
+            continue;
+        }
+        let Some(field) = definition.field(key) else {
+            findings.unknown_field(key);
+            dropped_keys.push(key.clone());
             continue;
         };
         let first_problem = findings.problems.len();
-        let result = match old.get(&key) {
-            Some(old) => read_changed(&field.node, old, value, findings),
-            None => Seed { node: &field.node, findings }.deserialize(value),
+        let result = match old_value {
+            Some(old_value) => read_changed(&field.node, old_value, value.take(), findings),
+            None => Seed { node: &field.node, findings }.deserialize(value.take()),
         };
-        let value = findings.located(first_problem, definition, field, result)?;
-        if findings.keeps(definition, field, &value) {
-            map.insert(key, value);
+        *value = findings.located(first_problem, definition, field, result)?;
+        if !findings.keeps(definition, field, value) {
+            dropped_keys.push(key.clone());
         }
+    }
+    for key in &dropped_keys {
+        map.remove(key);
     }
     Ok(Value::Object(map))
 }
