@@ -17,6 +17,11 @@ use tokio::time::Instant;
 /// Rows are merged into database writes of about this many bytes.
 const MERGE_LIMIT: usize = 8 << 20;
 
+/// The size of a write batch's header, and the most that a row adds to its key and value: a tag, the family and two
+/// lengths.
+const BATCH_HEADER_BYTES: usize = 12;
+const ROW_OVERHEAD_BYTES: usize = 12;
+
 /// One change to the database.
 #[derive(Debug, Clone)]
 pub(crate) enum RowChange {
@@ -30,12 +35,14 @@ pub(crate) enum RowChange {
 }
 
 impl RowChange {
+    /// Returns an upper bound of the row's size in a write batch.
     fn size(&self) -> usize {
-        match self {
+        let content_bytes = match self {
             RowChange::Put(_, key, value) => key.len() + value.len(),
             RowChange::Delete(_, key) | RowChange::DropUpTo(_, key) => key.len(),
             RowChange::DeleteRange(_, from, to) => from.len() + to.len(),
-        }
+        };
+        content_bytes + ROW_OVERHEAD_BYTES
     }
 }
 
@@ -208,21 +215,21 @@ pub(crate) struct Writer {
 impl Writer {
     /// Writes a job together with the jobs queued behind it, and runs their callbacks.
     pub(crate) fn write(&mut self, first: WriteJob, mut next_job: impl FnMut() -> Option<WriteJob>) {
-        let (mut logged, mut applied) = (WriteBatch::default(), WriteBatch::default());
+        let (mut logged, mut applied) = (MergedRows::default(), MergedRows::default());
         let mut sync = false;
         let mut callbacks = Vec::new();
         let mut next = Some(first);
-        let mut size = 0;
         while let Some(job) = next.take() {
             sync |= job.durability == Durability::Synced;
-            size += job.rows.iter().map(RowChange::size).sum::<usize>();
-            let batch = if job.durability == Durability::Applied { &mut applied } else { &mut logged };
-            job.rows.into_iter().for_each(|row| add_to_batch(&self.db, batch, &mut self.pending_drops, row));
+            let merged = if job.durability == Durability::Applied { &mut applied } else { &mut logged };
+            merged.add(job.rows);
             callbacks.extend(job.done);
-            if size < MERGE_LIMIT {
+            if logged.bytes + applied.bytes < MERGE_LIMIT {
                 next = next_job();
             }
         }
+        let logged = logged.into_batch(&self.db, &mut self.pending_drops);
+        let applied = applied.into_batch(&self.db, &mut self.pending_drops);
         if sync || !logged.is_empty() {
             let started = Instant::now();
             let mut options = WriteOptions::default();
@@ -240,6 +247,28 @@ impl Writer {
             write(&self.db, applied, &options);
         }
         callbacks.into_iter().for_each(|callback| callback());
+    }
+}
+
+/// The rows of several jobs, in order. They are collected first, so that their write batch is allocated only once.
+#[derive(Default)]
+struct MergedRows {
+    rows_by_job: Vec<Vec<RowChange>>,
+    bytes: usize,
+}
+
+impl MergedRows {
+    fn add(&mut self, rows: Vec<RowChange>) {
+        self.bytes += rows.iter().map(RowChange::size).sum::<usize>();
+        self.rows_by_job.push(rows);
+    }
+
+    fn into_batch(self, db: &DB, pending_drops: &mut PendingDrops) -> WriteBatch {
+        let mut batch = WriteBatch::with_capacity_bytes(BATCH_HEADER_BYTES + self.bytes);
+        for row in self.rows_by_job.into_iter().flatten() {
+            add_to_batch(db, &mut batch, pending_drops, row);
+        }
+        batch
     }
 }
 
