@@ -202,18 +202,42 @@ struct ValueHeader {
     ttl: u64,
 }
 
-pub(crate) fn encode_value(kv: &KeyValue) -> Bytes {
-    let header = ValueHeader {
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        version: kv.version,
-        lease: kv.lease,
-        stamp: kv.revision_offset,
-        ttl: kv.ttl,
-    };
-    let mut row = Vec::with_capacity(kv.value.len() + 32);
-    row = postcard::to_extend(&header, row).unwrap_or_default();
+impl From<&KeyValue> for ValueHeader {
+    fn from(kv: &KeyValue) -> Self {
+        Self {
+            create_revision: kv.create_revision,
+            mod_revision: kv.mod_revision,
+            version: kv.version,
+            lease: kv.lease,
+            stamp: kv.revision_offset,
+            ttl: kv.ttl,
+        }
+    }
+}
+
+/// Returns the length of a record's encoding.
+fn encoded_length<T: Serialize>(record: &T) -> usize {
+    postcard::experimental::serialized_size(record).unwrap_or_default()
+}
+
+/// Appends a record's encoding to a row.
+fn append<T: Serialize>(row: &mut Vec<u8>, record: &T) {
+    *row = postcard::to_extend(record, std::mem::take(row)).unwrap_or_default();
+}
+
+fn value_row_length(kv: &KeyValue) -> usize {
+    encoded_length(&ValueHeader::from(kv)) + kv.value.len()
+}
+
+fn append_value_row(row: &mut Vec<u8>, kv: &KeyValue) {
+    append(row, &ValueHeader::from(kv));
     row.extend_from_slice(&kv.value);
+}
+
+pub(crate) fn encode_value(kv: &KeyValue) -> Bytes {
+    // A vector without spare capacity becomes `Bytes` without another allocation.
+    let mut row = Vec::with_capacity(value_row_length(kv));
+    append_value_row(&mut row, kv);
     row.into()
 }
 
@@ -239,11 +263,24 @@ struct Change {
     previous: Option<Bytes>,
 }
 
+/// Returns the part of a [`Change`] that precedes the bytes of the previous value row: the key and the row's length.
+fn change_header(event: &Event) -> (&Bytes, Option<usize>) {
+    (&event.key, event.previous.as_ref().map(value_row_length))
+}
+
+/// Encodes events like a `Vec<Change>`, but copies each previous value only once.
 pub(crate) fn encode_events(events: &[Event]) -> Bytes {
-    let changes = events
-        .iter()
-        .map(|event| Change { key: event.key.clone(), previous: event.previous.as_ref().map(encode_value) });
-    encode(&changes.collect::<Vec<_>>()).into()
+    let change_length = |header: (&Bytes, Option<usize>)| encoded_length(&header) + header.1.unwrap_or(0);
+    let changes_length: usize = events.iter().map(change_header).map(change_length).sum();
+    let mut row = Vec::with_capacity(encoded_length(&events.len()) + changes_length);
+    append(&mut row, &events.len());
+    for event in events {
+        append(&mut row, &change_header(event));
+        if let Some(previous) = &event.previous {
+            append_value_row(&mut row, previous);
+        }
+    }
+    row.into()
 }
 
 /// A key and its previous value.
@@ -292,4 +329,37 @@ pub(crate) fn decode_entry(index: u64, row: &[u8]) -> Result<Entry, CorruptRow> 
 /// Returns the index or revision that a key of the log or events family encodes.
 pub(crate) fn parse_index(key: &[u8]) -> Result<u64, CorruptRow> {
     key.try_into().map(u64::from_be_bytes).map_err(|_| CorruptRow("key"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(previous_length: Option<usize>) -> Event {
+        let key = Bytes::from_static(b"/registry/key");
+        let previous = previous_length.map(|length| KeyValue {
+            key: key.clone(),
+            value: vec![7; length].into(),
+            create_revision: 2,
+            mod_revision: 1 << 40,
+            version: 300,
+            lease: -1,
+            revision_offset: Some(5),
+            ttl: 60,
+        });
+        Event { key, current: None, previous, revision: 1 << 41 }
+    }
+
+    #[test]
+    fn an_event_row_is_the_encoding_of_its_changes() {
+        let lengths = std::iter::once(None).chain((0..200).chain([20_000]).map(Some));
+        let events: Vec<Event> = lengths.map(event).collect();
+        let changes: Vec<Change> = events
+            .iter()
+            .map(|event| Change { key: event.key.clone(), previous: event.previous.as_ref().map(encode_value) })
+            .collect();
+        for count in [0, 1, 2, events.len()] {
+            assert_eq!(encode_events(&events[..count]), encode(&&changes[..count]), "{count} events");
+        }
+    }
 }
