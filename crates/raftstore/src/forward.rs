@@ -4,34 +4,63 @@ use crate::context::{Leader, MemberContext};
 use crate::known_bugs::{KnownBug, is_on};
 use crate::net::peers::ChannelKind;
 use crate::propose::ProposalGroup;
+use crate::store::Leadership;
 use kybern_wire::raft as wire;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-/// Maximum number of groups in flight to the leader. Proposals that arrive in the meantime form the next group.
-const IN_FLIGHT: usize = 4;
+/// Maximum number of groups in flight to the leader. The leader writes one entry at a time, so one group can be in that
+/// entry while the other waits for the next. Proposals that arrive in the meantime form the next group.
+const IN_FLIGHT: usize = 2;
 
-/// Forwards groups of proposals.
+/// Limits the groups in flight. Each term has its own slots, so requests to an unresponsive former leader do not delay
+/// requests to its successor.
+pub(crate) struct Slots {
+    term: u64,
+    semaphore: Arc<Semaphore>,
+}
+
+impl Slots {
+    pub(crate) fn new(term: u64) -> Self {
+        Self { term, semaphore: Arc::new(Semaphore::new(IN_FLIGHT)) }
+    }
+
+    /// Waits for a free slot in a term. Returns `None` if the term ends first.
+    pub(crate) async fn acquire(
+        &mut self,
+        term: u64,
+        mut leadership: watch::Receiver<Leadership>,
+    ) -> Option<OwnedSemaphorePermit> {
+        if self.term != term {
+            *self = Self::new(term);
+        }
+        let term_ended = async move { leadership.wait_for(|current| current.term != term).await.is_ok() };
+        tokio::select! {
+            biased;
+            slot = self.semaphore.clone().acquire_owned() => slot.ok(),
+            true = term_ended => None,
+        }
+    }
+}
+
+/// Forwards a group of proposals.
 pub(crate) struct Forwarder {
     context: Arc<MemberContext>,
-    slots: Arc<Semaphore>,
 }
 
 impl Forwarder {
     pub(crate) fn new(context: Arc<MemberContext>) -> Self {
-        Self { context, slots: Arc::new(Semaphore::new(IN_FLIGHT)) }
+        Self { context }
     }
 
-    /// Forwards a group as soon as a slot is free. Does not wait for its outcome.
-    pub(crate) async fn forward(self: &Arc<Self>, group: ProposalGroup, leader: Leader) {
-        let Ok(slot) = self.slots.clone().acquire_owned().await else { return };
-        let forwarder = self.clone();
+    /// Forwards a group, and frees the slot when the leader has responded. Does not wait for the outcome.
+    pub(crate) fn forward(self, group: ProposalGroup, leader: Leader, slot: OwnedSemaphorePermit) {
         tokio::spawn(async move {
-            let refused_group = forwarder.send(group, &leader).await;
+            let refused_group = self.send(group, &leader).await;
             drop(slot);
-            if let Some(group) = refused_group.and_then(|group| group.fail_overdue(&forwarder.context.pending)) {
-                forwarder.context.wait_for_leadership_change().await;
-                forwarder.context.queue.requeue(group).await;
+            if let Some(group) = refused_group.and_then(|group| group.fail_overdue(&self.context.pending)) {
+                self.context.wait_for_leadership_change().await;
+                self.context.queue.requeue(group).await;
             }
         });
     }
@@ -76,5 +105,26 @@ impl Forwarder {
             }
         }
         Some(group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[tokio::test]
+    async fn requests_to_a_former_leader_do_not_occupy_the_slots_of_the_next_term() {
+        let leadership = watch::Sender::new(Leadership { term: 1, ..Leadership::default() });
+        let mut slots = Slots::new(1);
+        let mut occupied = Vec::new();
+        for _ in 0..IN_FLIGHT {
+            occupied.push(slots.acquire(1, leadership.subscribe()).await.unwrap());
+        }
+        assert!(slots.acquire(1, leadership.subscribe()).now_or_never().is_none(), "all slots are occupied");
+        leadership.send_modify(|current| current.term = 2);
+        assert!(slots.acquire(1, leadership.subscribe()).await.is_none(), "the term has ended");
+        assert!(slots.acquire(2, leadership.subscribe()).await.is_some());
+        drop(occupied);
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::batch::{Batch, encode};
 use crate::context::{LEADER_TIMEOUT, MemberContext, Route};
-use crate::forward;
+use crate::forward::{Forwarder, Slots};
 use crate::known_bugs::{KnownBug, is_on};
 use crate::model::{MAX_TXN_BYTES, Txn, TxnOutcome};
 use crate::net::codec::leader_of;
@@ -131,17 +131,21 @@ pub(crate) struct ProposalGroup {
 impl ProposalGroup {
     /// Returns the next group: the first proposal that arrives and those queued behind it, up to the limits.
     async fn next(queue: &mut mpsc::Receiver<Proposal>) -> Option<Self> {
-        let first = queue.recv().await?;
-        let mut bytes = first.batch.len();
-        let mut items = vec![first];
-        while items.len() < MAX_GROUP_PROPOSALS
+        let mut group = Self { items: vec![queue.recv().await?] };
+        group.fill(queue);
+        Some(group)
+    }
+
+    /// Adds queued proposals, up to the limits.
+    fn fill(&mut self, queue: &mut mpsc::Receiver<Proposal>) {
+        let mut bytes: usize = self.items.iter().map(|item| item.batch.len()).sum();
+        while self.items.len() < MAX_GROUP_PROPOSALS
             && bytes < MAX_GROUP_BYTES
             && let Ok(item) = queue.try_recv()
         {
             bytes += item.batch.len();
-            items.push(item);
+            self.items.push(item);
         }
-        Some(Self { items })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -258,22 +262,33 @@ impl Proposal {
 
 /// Proposes groups until every [`ProposalQueue`] is dropped or the member stops.
 pub(crate) async fn run(context: Arc<MemberContext>, mut queue: mpsc::Receiver<Proposal>) {
-    let forwarder = Arc::new(forward::Forwarder::new(context.clone()));
+    let mut slots = Slots::new(0);
     while let Some(group) = ProposalGroup::next(&mut queue).await {
-        propose_group(&context, &forwarder, group).await;
+        propose_group(&context, &mut slots, &mut queue, group).await;
     }
 }
 
 /// Proposes a group in the local log, forwards it to the leader, or fails it.
-async fn propose_group(context: &Arc<MemberContext>, forwarder: &Arc<forward::Forwarder>, group: ProposalGroup) {
+async fn propose_group(
+    context: &Arc<MemberContext>,
+    slots: &mut Slots,
+    queue: &mut mpsc::Receiver<Proposal>,
+    group: ProposalGroup,
+) {
     let deadline = group.deadline();
     let mut group = Some(group);
-    while let Some(next) = group.take() {
+    while let Some(mut next) = group.take() {
         match context.leader(deadline).await {
             Ok(Route::Local(term)) => group = propose_here(context, next, term).await,
             Ok(Route::Remote(leader)) => {
+                let Some(slot) = slots.acquire(leader.term, context.leadership.subscribe()).await else {
+                    group = Some(next);
+                    continue;
+                };
+                // Proposals that arrived while all slots were occupied share this request.
+                next.fill(queue);
                 let Some(callers) = next.retain_local() else { return };
-                return forwarder.forward(callers, leader).await;
+                return Forwarder::new(context.clone()).forward(callers, leader, slot);
             }
             Err(error) => return next.fail(&context.pending, &error),
         }
@@ -329,6 +344,19 @@ mod tests {
         assert_eq!(remaining.numbers().collect::<Vec<_>>(), [waiting.number]);
         assert!(!pending.cancel(waiting), "it was definitely not proposed");
         assert!(remaining.retain_waiting(&pending, 1).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_waiting_group_takes_later_proposals_up_to_its_limit() {
+        let (queue, mut receiver) = queue();
+        queue.push(item(Origin::Caller(0))).await.unwrap();
+        let mut group = ProposalGroup::next(&mut receiver).await.unwrap();
+        for number in 1..=MAX_GROUP_PROPOSALS as u64 {
+            queue.push(item(Origin::Caller(number))).await.unwrap();
+        }
+        group.fill(&mut receiver);
+        assert!(group.numbers().eq(0..MAX_GROUP_PROPOSALS as u64));
+        assert_eq!(receiver.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
