@@ -4,6 +4,9 @@
 //! (`propose`), read barriers (`barrier`), leadership (`leadership`), interrupted voter changes (`membership`), free
 //! disk space (`disk_space`), damaged data (`data_health`), log purging (`purge`) and expiry (`expire`). openraft has
 //! its own tasks.
+//!
+//! The public functions that reach Raft or the peer protocol return boxed futures. The body of an `async fn` would be
+//! compiled again in each crate that awaits it, with that crate's optimisation level.
 
 mod status;
 
@@ -40,6 +43,7 @@ use crate::types::{FIRST_MEMBER, Member, MemberId, MemberInfo, Raft};
 use crate::witness;
 use bytes::Bytes;
 use futures::Stream;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
@@ -101,16 +105,18 @@ impl RaftStore {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn start(config: Config, registry: &mut Registry) -> Result<Arc<Self>, StartError> {
-        let listen_error = |source| StartError::Listen { address: config.listen.clone(), source };
-        let listener = TcpListener::bind(&config.listen).await.map_err(listen_error)?;
-        let address = listener.local_addr().map_err(listen_error)?;
-        let metrics = Metrics::new(registry);
-        let disk = open_disk(&config, &metrics)?;
-        let connector = Arc::new(TlsConnections::new(&config.tls_client));
-        let tls = config.tls_server.clone();
-        let accept = move || accept(listener, &tls);
-        Self::start_on(Platform { disk, metrics, connector, address, accept }, config).await
+    pub fn start(config: Config, registry: &mut Registry) -> BoxFuture<'_, Result<Arc<Self>, StartError>> {
+        Box::pin(async move {
+            let listen_error = |source| StartError::Listen { address: config.listen.clone(), source };
+            let listener = TcpListener::bind(&config.listen).await.map_err(listen_error)?;
+            let address = listener.local_addr().map_err(listen_error)?;
+            let metrics = Metrics::new(registry);
+            let disk = open_disk(&config, &metrics)?;
+            let connector = Arc::new(TlsConnections::new(&config.tls_client));
+            let tls = config.tls_server.clone();
+            let accept = move || accept(listener, &tls);
+            Self::start_on(Platform { disk, metrics, connector, address, accept }, config).await
+        })
     }
 
     /// Starts a member with the given disk and network.
@@ -163,17 +169,19 @@ impl RaftStore {
     ///
     /// # Errors
     /// `NoLeader` if it could not elect itself, or is a witness.
-    pub async fn init_cluster(&self) -> Result<(), Error> {
-        if self.context.is_witness {
-            return Err(Error::NoLeader("a witness cannot create a cluster".into()));
-        }
-        if !self.is_initialized().await? {
-            let initial_members = BTreeMap::from([(self.context.id, self.advertise.clone())]);
-            let result = self.context.raft.initialize(initial_members).await;
-            result.map_err(|error| Error::NoLeader(error.to_string()))?;
-            self.context.raft.trigger().elect(false).await.map_err(|_| Error::Stopped)?;
-        }
-        self.catch_up().await
+    pub fn init_cluster(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            if self.context.is_witness {
+                return Err(Error::NoLeader("a witness cannot create a cluster".into()));
+            }
+            if !self.is_initialized().await? {
+                let initial_members = BTreeMap::from([(self.context.id, self.advertise.clone())]);
+                let result = self.context.raft.initialize(initial_members).await;
+                result.map_err(|error| Error::NoLeader(error.to_string()))?;
+                self.context.raft.trigger().elect(false).await.map_err(|_| Error::Stopped)?;
+            }
+            self.catch_up().await
+        })
     }
 
     /// Sends a join request to the members at `addresses` (peer addresses; any member will do) and to the known
@@ -182,9 +190,11 @@ impl RaftStore {
     ///
     /// # Errors
     /// `NoLeader` with the reason if no leader admitted it in time.
-    pub async fn join(&self, addresses: &[String]) -> Result<(), Error> {
-        self.request_join(addresses, membership::RPC_TIMEOUT).await?;
-        self.catch_up().await
+    pub fn join<'a>(&'a self, addresses: &'a [String]) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.request_join(addresses, membership::RPC_TIMEOUT).await?;
+            self.catch_up().await
+        })
     }
 
     async fn request_join(&self, addresses: &[String], timeout: Duration) -> Result<(), Error> {
@@ -205,27 +215,29 @@ impl RaftStore {
     ///
     /// # Errors
     /// The errors of [`Self::init_cluster`] and [`Self::join`].
-    pub async fn ensure_member(&self, peers: Option<&[String]>) -> Result<(), Error> {
-        // This also waits until Raft has loaded the membership.
-        if !self.is_initialized().await? && peers.is_none() {
-            return self.init_cluster().await;
-        }
-        // The only voter elects itself even if its recorded address is stale, and can then update its own record.
-        if self.context.voters() == [self.context.id] {
-            self.catch_up().await?;
-        }
-        let peers = peers.unwrap_or_default();
-        let is_current_record = |m: &MemberInfo| m.id == self.context.id && m.voter && m.member == self.advertise;
-        if !self.members().iter().any(is_current_record) {
-            return self.join(peers).await;
-        }
-        match self.catch_up().await {
-            // The others may have removed this member while it was stopped.
-            Err(Error::NoLeader(_)) if self.context.voters() != [self.context.id] => {}
-            result => return result,
-        }
-        self.request_join(peers, REMOVAL_CHECK_TIMEOUT).await?;
-        self.catch_up().await
+    pub fn ensure_member<'a>(&'a self, peers: Option<&'a [String]>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            // This also waits until Raft has loaded the membership.
+            if !self.is_initialized().await? && peers.is_none() {
+                return self.init_cluster().await;
+            }
+            // The only voter elects itself even if its recorded address is stale, and can then update its own record.
+            if self.context.voters() == [self.context.id] {
+                self.catch_up().await?;
+            }
+            let peers = peers.unwrap_or_default();
+            let is_current_record = |m: &MemberInfo| m.id == self.context.id && m.voter && m.member == self.advertise;
+            if !self.members().iter().any(is_current_record) {
+                return self.join(peers).await;
+            }
+            match self.catch_up().await {
+                // The others may have removed this member while it was stopped.
+                Err(Error::NoLeader(_)) if self.context.voters() != [self.context.id] => {}
+                result => return result,
+            }
+            self.request_join(peers, REMOVAL_CHECK_TIMEOUT).await?;
+            self.catch_up().await
+        })
     }
 
     /// Returns true if the cluster has permanently refused to admit this member: it was removed, or another machine is
@@ -247,24 +259,26 @@ impl RaftStore {
     ///
     /// # Errors
     /// The errors of [`Store::txn`].
-    pub async fn allocate_id(&self) -> Result<MemberId, Error> {
-        membership::allocate_id(&self.context).await
+    pub fn allocate_id(&self) -> BoxFuture<'_, Result<MemberId, Error>> {
+        Box::pin(membership::allocate_id(&self.context))
     }
 
     /// Removes a member from the cluster permanently. Any member can handle the request.
     ///
     /// # Errors
     /// `NoLeader` with the reason if it failed.
-    pub async fn remove_member(&self, id: MemberId) -> Result<(), Error> {
-        // If the leader removed itself, all writes would wait for an election.
-        if id == self.context.id {
-            leadership::transfer_leadership(&self.context, |_| true).await;
-        }
-        if self.context.leads() {
-            return membership::remove_member(&self.context, id).await.map_err(Error::NoLeader);
-        }
-        let addresses: Vec<String> = self.members().iter().map(|m| m.member.peer.clone()).collect();
-        membership::leave(&self.context.peers, id, &addresses).await
+    pub fn remove_member(&self, id: MemberId) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            // If the leader removed itself, all writes would wait for an election.
+            if id == self.context.id {
+                leadership::transfer_leadership(&self.context, |_| true).await;
+            }
+            if self.context.leads() {
+                return membership::remove_member(&self.context, id).await.map_err(Error::NoLeader);
+            }
+            let addresses: Vec<String> = self.members().iter().map(|m| m.member.peer.clone()).collect();
+            membership::leave(&self.context.peers, id, &addresses).await
+        })
     }
 
     /// Returns all members, according to this member's copy of the membership.
@@ -309,8 +323,8 @@ impl RaftStore {
     ///
     /// # Errors
     /// `NoLeader` if this member is not the leader.
-    pub async fn compare_data(&self) -> Result<DataComparison, Error> {
-        data_health::compare(&self.context).await
+    pub fn compare_data(&self) -> BoxFuture<'_, Result<DataComparison, Error>> {
+        Box::pin(data_health::compare(&self.context))
     }
 
     /// Returns this member's ID.
@@ -341,19 +355,21 @@ impl RaftStore {
     }
 
     /// Stops the member: transfers leadership, fails all pending requests and closes the database.
-    pub async fn shutdown(&self) {
-        leadership::transfer_leadership(&self.context, |_| true).await;
-        self.stop.cancel();
-        self.context.pending.stop();
-        self.context.replica.stop();
-        if self.context.raft.shutdown().await.is_err() {
-            tracing::warn!("Raft ended before it was stopped");
-        }
-        let mut tasks = std::mem::take(&mut *self.tasks.lock());
-        tasks.shutdown().await;
-        self.context.leadership.send_replace(Leadership::default());
-        // Fails the requests that arrived during the shutdown.
-        self.context.pending.stop();
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            leadership::transfer_leadership(&self.context, |_| true).await;
+            self.stop.cancel();
+            self.context.pending.stop();
+            self.context.replica.stop();
+            if self.context.raft.shutdown().await.is_err() {
+                tracing::warn!("Raft ended before it was stopped");
+            }
+            let mut tasks = std::mem::take(&mut *self.tasks.lock());
+            tasks.shutdown().await;
+            self.context.leadership.send_replace(Leadership::default());
+            // Fails the requests that arrived during the shutdown.
+            self.context.pending.stop();
+        })
     }
 }
 

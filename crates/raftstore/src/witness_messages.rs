@@ -6,6 +6,7 @@ use crate::membership::members;
 use crate::net::peers::ChannelKind;
 use crate::node::RaftStore;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use kybern_wire::raft as wire;
 use std::sync::Arc;
 use tonic::{Code, Status};
@@ -48,22 +49,25 @@ impl RaftStore {
     ///
     /// # Errors
     /// See [`MessageError`].
-    pub async fn ask_witness(&self, content: Bytes) -> Result<Bytes, MessageError> {
-        let context = &self.context;
-        let witness = members(context).into_iter().find(|member| member.member.is_witness());
-        let witness = witness.ok_or(MessageError::NoWitness)?;
-        let call = async {
-            let mut client = context.peers.client(&witness.member.peer, ChannelKind::Bulk, Some(witness.id)).await?;
-            client.ask_witness(wire::WitnessMessage { content }).await
-        };
-        let response: Result<_, Status> = call.await;
-        response.map(|response| response.into_inner().content).map_err(|status| match status.code() {
-            Code::Unimplemented => MessageError::Unsupported,
-            Code::InvalidArgument => MessageError::Refused(status.message().to_owned()),
-            _ => {
-                context.peers.disconnect(&witness.member.peer, ChannelKind::Bulk);
-                MessageError::Unavailable(status.message().to_owned())
-            }
+    pub fn ask_witness(&self, content: Bytes) -> BoxFuture<'_, Result<Bytes, MessageError>> {
+        Box::pin(async move {
+            let context = &self.context;
+            let witness = members(context).into_iter().find(|member| member.member.is_witness());
+            let witness = witness.ok_or(MessageError::NoWitness)?;
+            let call = async {
+                let mut client =
+                    context.peers.client(&witness.member.peer, ChannelKind::Bulk, Some(witness.id)).await?;
+                client.ask_witness(wire::WitnessMessage { content }).await
+            };
+            let response: Result<_, Status> = call.await;
+            response.map(|response| response.into_inner().content).map_err(|status| match status.code() {
+                Code::Unimplemented => MessageError::Unsupported,
+                Code::InvalidArgument => MessageError::Refused(status.message().to_owned()),
+                _ => {
+                    context.peers.disconnect(&witness.member.peer, ChannelKind::Bulk);
+                    MessageError::Unavailable(status.message().to_owned())
+                }
+            })
         })
     }
 }

@@ -3,6 +3,7 @@
 use super::RaftStore;
 use crate::leadership::transfer_leadership;
 use crate::types::MemberId;
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 
 /// The progress of a member in the Raft log.
@@ -24,8 +25,10 @@ impl RaftStore {
 
     /// Transfers leadership to another voter, and waits for the transfer. Returns false if this member is still the
     /// leader.
-    pub async fn transfer_leadership(&self, to: MemberId) -> bool {
-        transfer_leadership(&self.context, |id| id == to).await;
-        !self.context.leadership.borrow().leading
+    pub fn transfer_leadership(&self, to: MemberId) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            transfer_leadership(&self.context, |id| id == to).await;
+            !self.context.leadership.borrow().leading
+        })
     }
 }
