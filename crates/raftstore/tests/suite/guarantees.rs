@@ -3,11 +3,11 @@
 //! A test's name begins with the number of its guarantee: K for keys, W for watches. Revisions are compared relative to
 //! a test's first write, because adding members to a cluster also uses up revisions.
 
-use crate::common::{TestStores, delete, delete_op, events_until, guarded, next, ops, put, put_op, revision};
+use crate::common::{Cluster, TestStores, delete, delete_op, events_until, guarded, next, ops, put, put_op, revision};
 use bytes::Bytes;
 use kybern_raftstore::Retention;
 use kybern_raftstore::model::{Guard, Op, TxnOutcome, WatchItem, prefix_end};
-use kybern_raftstore::store::Error;
+use kybern_raftstore::store::{Error, Store};
 use std::time::Duration;
 
 /// Runs each test with every kind of store.
@@ -57,7 +57,7 @@ guarantees! {
     k2_guards_are_evaluated_and_failures_are_reported;
     k2_counters_are_exact_under_concurrency;
     k2_an_exceeded_counter_fails_the_whole_transaction;
-    k2_a_past_term_is_refused;
+    a_transaction_of_the_current_term_is_applied;
     an_oversized_transaction_is_refused;
     w1_w2_w3_events_are_ordered_unique_and_complete;
     w4_a_transaction_is_one_item;
@@ -305,16 +305,25 @@ async fn k2_an_exceeded_counter_fails_the_whole_transaction(fixture: TestStores)
     assert_eq!(store.get(b"new"), None);
 }
 
-async fn k2_a_past_term_is_refused(fixture: TestStores) {
+async fn a_transaction_of_the_current_term_is_applied(fixture: TestStores) {
     let store = fixture.last();
-    let term = store.leadership().borrow().term;
     let mut txn = ops(vec![put_op("k", "1")]);
-    txn.term = term;
-    assert!(store.txn(txn.clone()).await.is_ok());
-    if term > 1 {
-        txn.term = term - 1;
-        assert_eq!(store.txn(txn).await, Err(Error::StaleTerm));
-    }
+    txn.term = store.leadership().borrow().term;
+    assert!(matches!(store.txn(txn).await, Ok(TxnOutcome::Applied { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_of_a_past_term_is_refused() {
+    let mut cluster = Cluster::new(1).await;
+    let mut txn = ops(vec![put_op("k", "1")]);
+    txn.term = cluster.nodes[0].store.leadership().borrow().term;
+    // A restarted leader is elected again, in a new term.
+    let (dir, port) = cluster.kill(0);
+    cluster.restart(dir, port).await;
+    let leader = cluster.leader().await;
+    let store = &cluster.nodes[leader].store;
+    assert_eq!(store.txn(txn).await, Err(Error::StaleTerm));
+    assert_eq!(store.get(b"k"), None);
 }
 
 async fn an_oversized_transaction_is_refused(fixture: TestStores) {
