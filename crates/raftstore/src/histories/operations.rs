@@ -55,7 +55,7 @@ fn applied_markers(log: &Log, violations: &mut Vec<String>) -> BTreeMap<Marker, 
         let written = commit.events.iter().filter_map(|event| event.current.as_ref());
         for kv in written.filter(|kv| kv.key.starts_with(MARKERS.as_bytes())) {
             if let Some(first) = applied.insert((kv.key.clone(), kv.value.clone()), revision) {
-                violations.push(format!("K10: a write was applied at revisions {first} and {revision}: {kv:?}"));
+                violations.push(format!("atomicity: a write was applied at revisions {first} and {revision}: {kv:?}"));
             }
         }
     }
@@ -79,7 +79,7 @@ fn check_log(history: &History, log: &Log, applied: &BTreeMap<Marker, Revision>,
         call_times.insert(*revision, operation.called.at);
         let before = log.keys_at(revision - 1);
         if before.and_then(|keys| apply(keys, txn, *revision).ok()).as_ref() != log.keys_at(*revision) {
-            violations.push(format!("K10: revision {revision} is not the effect of {txn:?}"));
+            violations.push(format!("atomicity: revision {revision} is not the effect of {txn:?}"));
         }
     }
     for (revision, commit) in log.after(0).filter(|(revision, _)| !call_times.contains_key(revision)) {
@@ -88,10 +88,10 @@ fn check_log(history: &History, log: &Log, applied: &BTreeMap<Marker, Revision>,
                 Some(kv) if event.current.is_none() && kv.ttl > 0 => {
                     let written_at = call_times.get(&kv.mod_revision).copied().unwrap_or_default();
                     if commit.delivered_at < written_at + Duration::from_secs(kv.ttl) {
-                        violations.push(format!("K8: revision {revision} deletes a key too early: {event:?}"));
+                        violations.push(format!("expiry: revision {revision} deletes a key too early: {event:?}"));
                     }
                 }
-                _ => violations.push(format!("K10: no client has written revision {revision}: {event:?}")),
+                _ => violations.push(format!("atomicity: no client has written revision {revision}: {event:?}")),
             }
         }
     }
@@ -108,12 +108,12 @@ fn check_response(
             let applied = marker(txn).and_then(|marker| applied.get(&marker)).copied();
             match response {
                 Some(Response::Written(response)) => check_write(txn, response, applied, log),
-                Some(Response::Keys(_)) => Err("K2: a write got the response of a read".to_owned()),
+                Some(Response::Keys(_)) => Err("linearizability: a write got the response of a read".to_owned()),
                 None => Ok(applied.map(Position::Write)),
             }
         }
         (_, None) => Ok(None),
-        (_, Some(Response::Written(_))) => Err("K2: a read got the response of a write".to_owned()),
+        (_, Some(Response::Written(_))) => Err("linearizability: a read got the response of a write".to_owned()),
         (request, Some(Response::Keys(response))) => check_read(request, response, log),
     }
 }
@@ -128,29 +128,31 @@ fn check_write(
     match response {
         Ok(TxnOutcome::Applied { revision, changed, previous }) => {
             if applied != Some(*revision) {
-                return Err(format!("K1: an acknowledged write is lost, it was applied at {applied:?}"));
+                return Err(format!("durability: an acknowledged write is lost, it was applied at {applied:?}"));
             }
             let states = |keys: Option<&Keys>| -> Vec<Option<KeyValue>> {
                 txn.ops.iter().map(|op| keys.and_then(|keys| keys.get(key(op))).cloned()).collect()
             };
             if *changed != states(log.keys_at(*revision)) || *previous != states(log.keys_at(revision - 1)) {
-                return Err("K2: the response differs from the effect".to_owned());
+                return Err("linearizability: the response differs from the effect".to_owned());
             }
             Ok(Some(Position::Write(*revision)))
         }
         Ok(TxnOutcome::GuardFailed { index, current, revision }) => {
-            let keys = log.keys_at(*revision).ok_or("K4: the revision does not exist")?;
-            let guard = txn.guards.get(*index).ok_or("K2: there is no such guard")?;
+            let keys = log.keys_at(*revision).ok_or("consecutive revisions: the revision does not exist")?;
+            let guard = txn.guards.get(*index).ok_or("linearizability: there is no such guard")?;
             if applied.is_some() {
-                return Err(format!("K10: a refused write was applied at {applied:?}"));
+                return Err(format!("atomicity: a refused write was applied at {applied:?}"));
             }
             if apply(keys, txn, revision + 1).err() != Some(*index) || current.as_ref() != keys.get(guard.key()) {
-                return Err("K2: the guard that was reported as failed holds".to_owned());
+                return Err("linearizability: the guard that was reported as failed holds".to_owned());
             }
             Ok(Some(Position::Read(*revision)))
         }
         Err(Error::Unknown(_)) => Ok(applied.map(Position::Write)),
-        Err(_) if applied.is_some() => Err(format!("K10: a write that definitely failed was applied at {applied:?}")),
+        Err(_) if applied.is_some() => {
+            Err(format!("atomicity: a write that definitely failed was applied at {applied:?}"))
+        }
         Err(_) => Ok(None),
     }
 }
@@ -170,20 +172,20 @@ fn check_read(request: &Request, response: &Result<Listing, Error>, log: &Log) -
     let listing = match (response, requested_revision) {
         (Ok(listing), _) => listing,
         (Err(Error::Compacted(oldest)), Some(requested_revision)) if *oldest <= requested_revision => {
-            return Err("K7: the revision was not compacted".to_owned());
+            return Err("compaction: the revision was not compacted".to_owned());
         }
         (Err(Error::Future(current)), Some(requested_revision)) if *current >= requested_revision => {
-            return Err("K7: the revision exists".to_owned());
+            return Err("compaction: the revision exists".to_owned());
         }
         (Err(_), _) => return Ok(None),
     };
     if requested_revision.is_some_and(|requested_revision| requested_revision != listing.revision) {
-        return Err("K7: the response is not from the requested revision".to_owned());
+        return Err("compaction: the response is not from the requested revision".to_owned());
     }
-    let keys = log.keys_at(listing.revision).ok_or("K4: the revision does not exist")?;
+    let keys = log.keys_at(listing.revision).ok_or("consecutive revisions: the revision does not exist")?;
     let expected: Vec<&KeyValue> = keys.values().filter(|kv| kv.key.starts_with(prefix)).collect();
     if !listing.keys.iter().eq(expected.iter().copied()) || listing.count != expected.len() {
-        return Err(format!("K6: wrong keys for the revision, expected {expected:?}"));
+        return Err(format!("consistent lists: wrong keys for the revision, expected {expected:?}"));
     }
     Ok(matches!(request, Request::Read(_)).then_some(Position::Read(listing.revision)))
 }
@@ -204,7 +206,8 @@ fn check_order(positions: &[(&Operation, Position)], violations: &mut Vec<String
         }
         if let Some((earlier, at)) = latest.filter(|(_, latest)| latest.rank() > position.rank()) {
             violations.push(format!(
-                "K2: {position:?} comes before {at:?}, which had ended: {operation:?} began after {earlier:?}"
+                "linearizability: {position:?} comes before {at:?}, which had ended: \
+                 {operation:?} began after {earlier:?}"
             ));
         }
     }
@@ -234,7 +237,8 @@ fn check_stale_reads(history: &History, violations: &mut Vec<String>) {
             let earlier = highest.partition_point(|(returned, _)| *returned < operation.called);
             let before = earlier.checked_sub(1).map_or(0, |last| highest[last].1);
             if member_revision < before {
-                violations.push(format!("K3: the member had already returned revision {before}: {operation:?}"));
+                violations
+                    .push(format!("monotonic reads: the member had already returned revision {before}: {operation:?}"));
             }
         }
     }

@@ -41,7 +41,9 @@ impl Log {
                 }
                 Entry::Occupied(mut existing) => {
                     if existing.get().events != *events {
-                        violations.push(format!("K9: the members have different events at revision {revision}"));
+                        violations.push(format!(
+                            "identical members: the members have different events at revision {revision}"
+                        ));
                     }
                     existing.get_mut().delivered_at = existing.get().delivered_at.min(moment.at);
                 }
@@ -63,7 +65,7 @@ impl Log {
         for event in commit.events.iter() {
             let before = keys.get(&event.key);
             if event.revision != revision || event.previous.as_ref() != before {
-                violations.push(format!("W8: revision {revision} has a wrong previous value: {event:?}"));
+                violations.push(format!("previous values: revision {revision} has a wrong previous value: {event:?}"));
             }
             match &event.current {
                 Some(kv) => {
@@ -71,7 +73,7 @@ impl Log {
                     let version = before.map_or(1, |kv| kv.version + 1);
                     let found = (&kv.key, kv.mod_revision, kv.create_revision, kv.version);
                     if found != (&event.key, revision, created, version) {
-                        violations.push(format!("K5: revision {revision} has wrong metadata: {event:?}"));
+                        violations.push(format!("key metadata: revision {revision} has wrong metadata: {event:?}"));
                     }
                     keys.insert(event.key.clone(), kv.clone());
                 }

@@ -73,7 +73,7 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
         let last = written.map_err(|_| "the cluster accepts no writes after the faults have ended")?;
         self.until.send_replace(last);
         let watched = tokio::time::timeout(RECOVERY_TIMEOUT, self.watches.join_all()).await;
-        watched.map_err(|_| format!("W12: a watch does not reach revision {last}"))?;
+        watched.map_err(|_| format!("watch progress: a watch does not reach revision {last}"))?;
         Ok((self.recorder.history(), last))
     }
 }

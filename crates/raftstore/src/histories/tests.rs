@@ -110,46 +110,50 @@ fn change(history: &mut History, watch: usize, item: usize, edit: impl Fn(&mut V
 fn every_kind_of_violation_is_found() {
     type Change = fn(&mut History);
     let changes: &[(&str, &str, Change)] = &[
-        ("K1", "an acknowledged write is lost", |h| drop(h.watches[0].items.pop())),
-        ("K2", "a read returns an old state", |h| h.operations[5].response = h.operations[2].response.clone()),
-        ("K2", "a failed guard holds", |h| h.operations[3].request = h.operations[0].request.clone()),
-        ("K3", "a stale read returns an older revision", |h| {
+        ("durability", "an acknowledged write is lost", |h| drop(h.watches[0].items.pop())),
+        ("linearizability", "a read returns an old state", |h| {
+            h.operations[5].response = h.operations[2].response.clone()
+        }),
+        ("linearizability", "a failed guard holds", |h| h.operations[3].request = h.operations[0].request.clone()),
+        ("monotonic reads", "a stale read returns an older revision", |h| {
             let (called, returned) = (h.operations[6].returned, h.operations[6].returned);
             let called = Moment { order: called.order + 1, ..called };
             let request = Request::ReadStale("k/".into());
             h.operations.push(Operation { called, returned, request, ..h.operations[2].clone() });
         }),
-        ("K5", "a version is wrong", |h| change(h, 0, 1, |e| e[0].current.as_mut().unwrap().version = 7)),
-        ("K6", "a key is missing in a list", |h| {
+        ("key metadata", "a version is wrong", |h| change(h, 0, 1, |e| e[0].current.as_mut().unwrap().version = 7)),
+        ("consistent lists", "a key is missing in a list", |h| {
             let Some(Response::Keys(Ok(listing))) = &mut h.operations[2].response else { panic!("no list") };
             listing.keys.pop();
         }),
-        ("K7", "an available revision is reported as compacted", |h| h.watches[1].error = Some(Error::Compacted(2))),
-        ("K8", "a key expires too early", |h| h.watches[0].items[2].0.at = Duration::ZERO),
-        ("K9", "two members have different events", |h| {
+        ("compaction", "an available revision is reported as compacted", |h| {
+            h.watches[1].error = Some(Error::Compacted(2))
+        }),
+        ("expiry", "a key expires too early", |h| h.watches[0].items[2].0.at = Duration::ZERO),
+        ("identical members", "two members have different events", |h| {
             h.watches.push(h.watches[0].clone());
             change(h, 2, 0, |e| drop(e.pop()));
         }),
-        ("K10", "a failed write was applied", |h| {
+        ("atomicity", "a failed write was applied", |h| {
             h.operations[0].response = Some(Response::Written(Err(Error::NoLeader(String::new()))));
         }),
-        ("K10", "half of a write was applied", |h| change(h, 0, 1, |e| drop(e.remove(0)))),
-        ("K10", "a revision belongs to no write", |h| drop(h.operations.remove(0))),
-        ("W2", "an event arrives twice", |h| {
+        ("atomicity", "half of a write was applied", |h| change(h, 0, 1, |e| drop(e.remove(0)))),
+        ("atomicity", "a revision belongs to no write", |h| drop(h.operations.remove(0))),
+        ("watch order", "an event arrives twice", |h| {
             let first = h.watches[1].items[0].clone();
             h.watches[1].items.push(first);
         }),
-        ("W3", "an event is missing", |h| drop(h.watches[1].items.remove(1))),
-        ("W4", "a revision is split", |h| change(h, 1, 1, |e| e.truncate(1))),
-        ("W3", "progress comes before its events", |h| {
+        ("watch completeness", "an event is missing", |h| drop(h.watches[1].items.remove(1))),
+        ("watch contents", "a revision is split", |h| change(h, 1, 1, |e| e.truncate(1))),
+        ("watch completeness", "progress comes before its events", |h| {
             let moment = h.watches[1].items[0].0;
             h.watches[1].items.insert(0, (moment, WatchItem::Progress(3)));
         }),
-        ("W6", "progress moves backwards", |h| {
+        ("watch progress", "progress moves backwards", |h| {
             let moment = h.watches[1].items[0].0;
             h.watches[1].items.push((moment, WatchItem::Progress(2)));
         }),
-        ("W10", "a watch begins too early", |h| h.watches[1].from = 4),
+        ("watch order", "a watch begins too early", |h| h.watches[1].from = 4),
     ];
     for (guarantee, description, change) in changes {
         let mut history = correct_history();

@@ -20,10 +20,10 @@ pub(super) fn check(history: &History, log: &Log, violations: &mut Vec<String>) 
 fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
     match &watch.error {
         Some(Error::Compacted(oldest)) if *oldest <= watch.from => {
-            return Err(format!("K7: {oldest} is the oldest revision"));
+            return Err(format!("compaction: {oldest} is the oldest revision"));
         }
         Some(Error::Future(current)) if *current + 1 >= watch.from => {
-            return Err(format!("K7: {current} is the current revision"));
+            return Err(format!("compaction: {current} is the current revision"));
         }
         _ => {}
     }
@@ -34,21 +34,19 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
             WatchItem::Events(revision, _) if *revision > log.last() => return Ok(()),
             WatchItem::Events(revision, events) => {
                 if *revision <= last_revision {
-                    return Err(format!(
-                        "W1, W2, W6, W10: events of revision {revision} follow revision {last_revision}"
-                    ));
+                    return Err(format!("watch order: events of revision {revision} follow revision {last_revision}"));
                 }
                 check_gap(watch, log, (last_revision, revision - 1))?;
                 let expected = log.after(revision - 1).next().filter(|(found, _)| found == revision);
                 let expected = expected.map(|(_, commit)| matching(commit, &watch.prefix)).unwrap_or_default();
                 if !events.iter().eq(expected) {
-                    return Err(format!("W4, W7, W8, W9: these are not the events of revision {revision}: {events:?}"));
+                    return Err(format!("watch contents: these are not the events of revision {revision}: {events:?}"));
                 }
                 *revision
             }
             WatchItem::Progress(revision) => {
                 if *revision < last_revision {
-                    return Err(format!("W6: progress {revision} follows revision {last_revision}"));
+                    return Err(format!("watch progress: progress {revision} follows revision {last_revision}"));
                 }
                 check_gap(watch, log, (last_revision, *revision))?;
                 *revision
@@ -62,7 +60,7 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
 fn check_gap(watch: &WatchRecord, log: &Log, (after, upto): (Revision, Revision)) -> Result<(), String> {
     let mut skipped = log.after(after).take_while(|(revision, _)| *revision <= upto);
     match skipped.find(|(_, commit)| !matching(commit, &watch.prefix).is_empty()) {
-        Some((missing, _)) => Err(format!("W3, W5, W11: the events of revision {missing} are missing")),
+        Some((missing, _)) => Err(format!("watch completeness: the events of revision {missing} are missing")),
         None => Ok(()),
     }
 }

@@ -291,6 +291,6 @@ async fn compare(cluster: &mut Cluster, last: Revision) -> Result<(), String> {
     let leader = servers.iter().find(|run| run.leads()).ok_or("the cluster has no leader after its recovery")?;
     match cluster.with_checks(leader.store.compare_data()).await {
         Ok(comparison) if comparison == DataComparison::default() => Ok(()),
-        other => Err(format!("K9: the data comparison failed: {other:?}")),
+        other => Err(format!("identical members: the data comparison failed: {other:?}")),
     }
 }

@@ -1,7 +1,6 @@
 //! The guarantees of the store, tested with the memory store, one member and three members.
 //!
-//! A test's name begins with the number of its guarantee: K for keys, W for watches. Revisions are compared relative to
-//! a test's first write, because adding members to a cluster also uses up revisions.
+//! Revisions are compared relative to a test's first write, because adding members to a cluster also uses up revisions.
 
 use crate::common::{Cluster, TestStores, delete, delete_op, events_until, guarded, next, ops, put, put_op, revision};
 use bytes::Bytes;
@@ -44,33 +43,33 @@ fn short_retention() -> Retention {
 }
 
 guarantees! {
-    k2_compare_and_swap_loses_no_update;
-    k2_a_read_after_the_barrier_sees_acknowledged_writes;
-    k3_views_never_move_backwards;
-    k4_revision_plus_one_per_write;
-    k4_revision_is_inserted_at_the_revision_offset;
-    k5_create_mod_revision_and_version;
-    k6_count_and_pages_agree_at_one_revision;
-    #[retention(super::short_retention())] k7_compacted_readable_and_future_revisions;
-    k8_ttl_is_never_early;
-    k8_a_renewed_key_outlives_its_first_ttl;
-    k2_guards_are_evaluated_and_failures_are_reported;
-    k2_counters_are_exact_under_concurrency;
-    k2_an_exceeded_counter_fails_the_whole_transaction;
+    compare_and_swap_loses_no_update;
+    a_read_after_the_barrier_sees_acknowledged_writes;
+    views_never_move_backwards;
+    each_write_increases_the_revision_by_one;
+    revision_is_inserted_at_the_revision_offset;
+    a_key_records_its_revisions_and_its_version;
+    count_and_pages_agree_at_one_revision;
+    #[retention(super::short_retention())] only_revisions_within_the_window_are_readable;
+    a_key_never_expires_early;
+    a_renewed_key_outlives_its_first_ttl;
+    guards_are_evaluated_and_failures_are_reported;
+    counters_are_exact_under_concurrency;
+    an_exceeded_counter_fails_the_whole_transaction;
     a_transaction_of_the_current_term_is_applied;
     an_oversized_transaction_is_refused;
-    w1_w2_w3_events_are_ordered_unique_and_complete;
-    w4_a_transaction_is_one_item;
-    w5_a_watch_resumes_where_it_ended;
-    w6_w12_progress_reaches_idle_prefixes;
-    w7_only_events_under_the_prefix_are_delivered;
-    w8_w9_previous_values_and_creations;
-    w10_no_event_precedes_the_start_revision;
-    w11_a_slow_watcher_gets_a_lagged_error;
+    events_are_ordered_unique_and_complete;
+    a_transaction_is_one_item;
+    a_watch_resumes_where_it_ended;
+    progress_reaches_idle_prefixes;
+    only_events_under_the_prefix_are_delivered;
+    events_carry_previous_values_except_for_creations;
+    no_event_precedes_the_start_revision;
+    a_slow_watcher_gets_a_lagged_error;
 }
 
 #[tokio::test]
-async fn k4_the_first_write_of_an_empty_store_is_revision_2() {
+async fn the_first_write_of_an_empty_store_is_revision_2() {
     let fixture = TestStores::members(1, Retention::default()).await;
     assert_eq!(fixture.first().view().revision(), 1);
     assert_eq!(put(fixture.first(), "a", "1").await, 2);
@@ -78,7 +77,7 @@ async fn k4_the_first_write_of_an_empty_store_is_revision_2() {
     assert_eq!(put(fixture.first(), "a", "1").await, 2);
 }
 
-async fn k2_compare_and_swap_loses_no_update(fixture: TestStores) {
+async fn compare_and_swap_loses_no_update(fixture: TestStores) {
     const CLIENTS: usize = 6;
     const ROUNDS: usize = 10;
     put(fixture.first(), "n", "0").await;
@@ -106,7 +105,7 @@ async fn k2_compare_and_swap_loses_no_update(fixture: TestStores) {
     assert_eq!(kv.version as usize, CLIENTS * ROUNDS + 1);
 }
 
-async fn k2_a_read_after_the_barrier_sees_acknowledged_writes(fixture: TestStores) {
+async fn a_read_after_the_barrier_sees_acknowledged_writes(fixture: TestStores) {
     for n in 0..10 {
         let (writer, reader) =
             (&fixture.stores[n % fixture.stores.len()], &fixture.stores[(n + 1) % fixture.stores.len()]);
@@ -116,7 +115,7 @@ async fn k2_a_read_after_the_barrier_sees_acknowledged_writes(fixture: TestStore
     }
 }
 
-async fn k3_views_never_move_backwards(fixture: TestStores) {
+async fn views_never_move_backwards(fixture: TestStores) {
     let store = fixture.last().clone();
     let writer = fixture.first().clone();
     let writer_task = tokio::spawn(async move {
@@ -135,7 +134,7 @@ async fn k3_views_never_move_backwards(fixture: TestStores) {
     writer_task.await.unwrap();
 }
 
-async fn k4_revision_plus_one_per_write(fixture: TestStores) {
+async fn each_write_increases_the_revision_by_one(fixture: TestStores) {
     let store = fixture.last();
     let first = put(store, "a", "1").await;
     assert_eq!(put(store, "a", "1").await, first + 1, "an equal value is a write");
@@ -148,7 +147,7 @@ async fn k4_revision_plus_one_per_write(fixture: TestStores) {
     assert_eq!(store.view().revision(), first + 2);
 }
 
-async fn k4_revision_is_inserted_at_the_revision_offset(fixture: TestStores) {
+async fn revision_is_inserted_at_the_revision_offset(fixture: TestStores) {
     let value = Bytes::from_static(b"{\"rv\":\"\",\"x\":1}");
     let put = Op::Put { key: "k".into(), value: value.clone(), revision_offset: Some(7), lease: 0, ttl: None };
     let outcome = fixture.last().txn(ops(vec![put])).await.unwrap();
@@ -160,7 +159,7 @@ async fn k4_revision_is_inserted_at_the_revision_offset(fixture: TestStores) {
     assert_eq!(fixture.last().get(b"o").unwrap().revision_offset, None);
 }
 
-async fn k5_create_mod_revision_and_version(fixture: TestStores) {
+async fn a_key_records_its_revisions_and_its_version(fixture: TestStores) {
     let store = fixture.last();
     let created = put(store, "k", "1").await;
     let changed = put(store, "k", "2").await;
@@ -173,7 +172,7 @@ async fn k5_create_mod_revision_and_version(fixture: TestStores) {
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (recreated, recreated, 1));
 }
 
-async fn k6_count_and_pages_agree_at_one_revision(fixture: TestStores) {
+async fn count_and_pages_agree_at_one_revision(fixture: TestStores) {
     let store = fixture.last();
     let mut list_revision = 0;
     for n in 0..25 {
@@ -201,7 +200,7 @@ async fn k6_count_and_pages_agree_at_one_revision(fixture: TestStores) {
     assert_eq!(store.view().count(b"/a/", &end), 0);
 }
 
-async fn k7_compacted_readable_and_future_revisions(fixture: TestStores) {
+async fn only_revisions_within_the_window_are_readable(fixture: TestStores) {
     let store = fixture.last();
     let first = put(store, "k", "0").await;
     for n in 1..40 {
@@ -226,7 +225,7 @@ fn expiring(key: &'static str, seconds: u64) -> Op {
     Op::Put { key: key.into(), value: "v".into(), revision_offset: None, lease: 0, ttl: Some(seconds) }
 }
 
-async fn k8_ttl_is_never_early(fixture: TestStores) {
+async fn a_key_never_expires_early(fixture: TestStores) {
     let store = fixture.last();
     let start = tokio::time::Instant::now();
     let at = revision(&store.txn(ops(vec![expiring("k", 1), put_op("stays", "1")])).await.unwrap());
@@ -241,7 +240,7 @@ async fn k8_ttl_is_never_early(fixture: TestStores) {
     assert!(store.get(b"k").is_none() && store.get(b"stays").is_some());
 }
 
-async fn k8_a_renewed_key_outlives_its_first_ttl(fixture: TestStores) {
+async fn a_renewed_key_outlives_its_first_ttl(fixture: TestStores) {
     let store = fixture.last();
     store.txn(ops(vec![expiring("k", 1)])).await.unwrap();
     let renewed = revision(&store.txn(ops(vec![expiring("k", 3_600), expiring("end", 2)])).await.unwrap());
@@ -250,7 +249,7 @@ async fn k8_a_renewed_key_outlives_its_first_ttl(fixture: TestStores) {
     assert_eq!(store.get(b"k").unwrap().mod_revision, renewed);
 }
 
-async fn k2_guards_are_evaluated_and_failures_are_reported(fixture: TestStores) {
+async fn guards_are_evaluated_and_failures_are_reported(fixture: TestStores) {
     let store = fixture.last();
     let at = put(store, "k", "1").await;
     let cases = [
@@ -281,7 +280,7 @@ fn add(delta: i64, max: i64) -> Op {
     Op::Add { key: "count".into(), delta, max }
 }
 
-async fn k2_counters_are_exact_under_concurrency(fixture: TestStores) {
+async fn counters_are_exact_under_concurrency(fixture: TestStores) {
     let increments = (0..12).map(|n| {
         let store = fixture.stores[n % fixture.stores.len()].clone();
         async move { matches!(store.txn(ops(vec![add(1, 7)])).await.unwrap(), TxnOutcome::Applied { .. }) }
@@ -295,7 +294,7 @@ async fn k2_counters_are_exact_under_concurrency(fixture: TestStores) {
     assert_eq!(store.get(b"count").unwrap().value, "0", "never below 0");
 }
 
-async fn k2_an_exceeded_counter_fails_the_whole_transaction(fixture: TestStores) {
+async fn an_exceeded_counter_fails_the_whole_transaction(fixture: TestStores) {
     let store = fixture.last();
     let before = put(store, "k", "1").await;
     let txn = guarded(vec![Guard::Present("k".into())], vec![put_op("k", "2"), put_op("new", "1"), add(2, 1)]);
@@ -333,7 +332,7 @@ async fn an_oversized_transaction_is_refused(fixture: TestStores) {
     assert!(fixture.last().txn(ops(vec![put_op("k", fits)])).await.is_ok());
 }
 
-async fn w1_w2_w3_events_are_ordered_unique_and_complete(fixture: TestStores) {
+async fn events_are_ordered_unique_and_complete(fixture: TestStores) {
     let start = put(fixture.first(), "/k", "start").await;
     for store in &fixture.stores {
         store.wait_for(start, crate::common::TIMEOUT).await.unwrap();
@@ -357,7 +356,7 @@ async fn w1_w2_w3_events_are_ordered_unique_and_complete(fixture: TestStores) {
     assert!(all.iter().all(|events| *events == all[0]), "the members delivered different events");
 }
 
-async fn w4_a_transaction_is_one_item(fixture: TestStores) {
+async fn a_transaction_is_one_item(fixture: TestStores) {
     let store = fixture.last();
     let mut watch = store.watch("/".into(), 0).unwrap();
     let outcome = store.txn(ops(vec![put_op("/a", "1"), put_op("/b", "1"), put_op("x", "1")])).await.unwrap();
@@ -370,7 +369,7 @@ async fn w4_a_transaction_is_one_item(fixture: TestStores) {
     }
 }
 
-async fn w5_a_watch_resumes_where_it_ended(fixture: TestStores) {
+async fn a_watch_resumes_where_it_ended(fixture: TestStores) {
     let store = fixture.last();
     let start = put(store, "k", "0").await;
     for n in 1..10 {
@@ -385,7 +384,7 @@ async fn w5_a_watch_resumes_where_it_ended(fixture: TestStores) {
     assert_eq!(events_until(&mut tail, start + 9).await, all_events[1..]);
 }
 
-async fn w6_w12_progress_reaches_idle_prefixes(fixture: TestStores) {
+async fn progress_reaches_idle_prefixes(fixture: TestStores) {
     let store = fixture.last();
     let mut quiet = store.watch("/quiet/".into(), 0).unwrap();
     let at = put(store, "/busy/1", "1").await;
@@ -398,7 +397,7 @@ async fn w6_w12_progress_reaches_idle_prefixes(fixture: TestStores) {
     assert_eq!(events_until(&mut quiet, quiet_write).await, [(quiet_write, "/quiet/1".to_owned(), "1".to_owned())]);
 }
 
-async fn w7_only_events_under_the_prefix_are_delivered(fixture: TestStores) {
+async fn only_events_under_the_prefix_are_delivered(fixture: TestStores) {
     let store = fixture.last();
     let prefixes = ["", "/a", "/a/", "/a/b", "/b/", "/c"];
     let mut watches: Vec<_> = prefixes.iter().map(|p| store.watch((*p).into(), 0).unwrap()).collect();
@@ -414,7 +413,7 @@ async fn w7_only_events_under_the_prefix_are_delivered(fixture: TestStores) {
     }
 }
 
-async fn w8_w9_previous_values_and_creations(fixture: TestStores) {
+async fn events_carry_previous_values_except_for_creations(fixture: TestStores) {
     let store = fixture.last();
     let start = put(store, "k", "1").await;
     put(store, "k", "2").await;
@@ -434,7 +433,7 @@ async fn w8_w9_previous_values_and_creations(fixture: TestStores) {
     assert!(last.is_some_and(|kv| kv.create_revision == kv.mod_revision), "the event is a creation");
 }
 
-async fn w10_no_event_precedes_the_start_revision(fixture: TestStores) {
+async fn no_event_precedes_the_start_revision(fixture: TestStores) {
     let store = fixture.last();
     put(store, "k", "1").await;
     let second = put(store, "k", "2").await;
@@ -446,7 +445,7 @@ async fn w10_no_event_precedes_the_start_revision(fixture: TestStores) {
     assert_eq!(events_until(&mut live_watch, fourth).await.iter().map(|e| e.0).collect::<Vec<_>>(), [fourth]);
 }
 
-async fn w11_a_slow_watcher_gets_a_lagged_error(fixture: TestStores) {
+async fn a_slow_watcher_gets_a_lagged_error(fixture: TestStores) {
     let store = fixture.last();
     let mut slow = store.watch("".into(), 0).unwrap();
     let start = store.view().revision();
@@ -473,7 +472,7 @@ async fn w11_a_slow_watcher_gets_a_lagged_error(fixture: TestStores) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn k7_old_events_are_evicted_from_the_window() {
+async fn old_events_are_evicted_from_the_window() {
     let fixture = TestStores::memory(Retention::default()).await;
     let store = fixture.first();
     let old = put(store, "k", "1").await;

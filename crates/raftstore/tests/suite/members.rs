@@ -28,11 +28,11 @@ async fn assert_equal(cluster: &Cluster) {
         node.store.wait_for(revision, TIMEOUT).await.unwrap();
         sums.push(node.store.checksum());
     }
-    assert!(sums.iter().all(|sum| *sum == sums[0]), "K9: {sums:?}");
+    assert!(sums.iter().all(|sum| *sum == sums[0]), "the members have different data: {sums:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn k1_k4_k5_acknowledged_writes_survive_a_kill() {
+async fn acknowledged_writes_survive_a_kill() {
     let mut cluster = Cluster::new(1).await;
     let before = {
         let member = store(&cluster.nodes[0]);
@@ -52,12 +52,12 @@ async fn k1_k4_k5_acknowledged_writes_survive_a_kill() {
     assert_eq!(member.view().count(b"k", b"l"), 50);
     let mut replay = member.watch("k0".into(), 2).unwrap();
     let values: Vec<String> = events_until(&mut replay, before.0).await.into_iter().map(|event| event.2).collect();
-    assert_eq!(values, ["1", "2"], "W5: the window is restored");
+    assert_eq!(values, ["1", "2"], "the window is restored");
     assert_eq!(put(&member, "k0", "3").await, before.0 + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn w5_a_window_released_from_memory_is_reloaded_after_a_restart() {
+async fn a_window_released_from_memory_is_reloaded_after_a_restart() {
     let mut cluster = Cluster::new(1).await;
     let (large, writes) = ("x".repeat(1 << 20), 12);
     let last = {
@@ -85,7 +85,7 @@ async fn w5_a_window_released_from_memory_is_reloaded_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn k1_k9_k10_a_killed_leader_loses_nothing() {
+async fn a_killed_leader_loses_nothing() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let writers: Vec<_> = cluster
@@ -139,7 +139,7 @@ async fn k1_k9_k10_a_killed_leader_loses_nothing() {
     }
 }
 
-/// The child process that [`k1_acknowledged_writes_survive_the_kill_of_the_process`] kills, not a real test.
+/// The child process that [`acknowledged_writes_survive_the_kill_of_the_process`] kills, not a real test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by another test as a child process"]
 async fn writer_process() {
@@ -166,7 +166,7 @@ fn config_of(dir: &Path) -> kybern_raftstore::node::Config {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn k1_acknowledged_writes_survive_the_kill_of_the_process() {
+async fn acknowledged_writes_survive_the_kill_of_the_process() {
     let dir = Arc::new(TempDir::new().unwrap());
     let mut child = tokio::process::Command::new(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", "members::writer_process", "--nocapture"])
@@ -194,7 +194,7 @@ async fn k1_acknowledged_writes_survive_the_kill_of_the_process() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn k8_a_key_expires_after_a_leader_change_and_never_early() {
+async fn a_key_expires_after_a_leader_change_and_never_early() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let start = Instant::now();
@@ -210,7 +210,7 @@ async fn k8_a_key_expires_after_a_leader_change_and_never_early() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn w1_w5_a_member_far_behind_gets_a_snapshot() {
+async fn a_member_far_behind_gets_a_snapshot() {
     let mut cluster = Cluster::with(3, |config| config.log = SHORT_LOG).await;
     let leader = cluster.leader().await;
     let lagging_node = cluster.nodes.remove(if leader == 2 { 0 } else { 2 });

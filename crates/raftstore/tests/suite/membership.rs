@@ -142,7 +142,7 @@ async fn write_with_retries(store: &Arc<dyn Store>, key: &str) -> Revision {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn k1_k4_a_cluster_grows_to_five_members_and_shrinks_to_one_under_load() {
+async fn a_cluster_grows_to_five_members_and_shrinks_to_one_under_load() {
     let mut cluster = Cluster::new(1).await;
     let stop = Arc::new(AtomicBool::new(false));
     let writers = (0..4).map(|writer| {

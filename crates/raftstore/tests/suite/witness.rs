@@ -67,7 +67,7 @@ fn is_witness(node: &Node) -> bool {
 /// One server is down while the other server accepts many writes. Then the other server is lost, and the first
 /// restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn k1_the_witness_replicates_writes_that_only_it_has() {
+async fn the_witness_replicates_writes_that_only_it_has() {
     for first_lost in 0..2 {
         let mut cluster = cluster().await;
         write(&cluster.nodes[0], "before").await;

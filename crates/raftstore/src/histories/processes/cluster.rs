@@ -266,7 +266,7 @@ impl Cluster {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                return Err(format!("K9: the members have different data: {states:?}"));
+                return Err(format!("identical members: the members have different data: {states:?}"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
