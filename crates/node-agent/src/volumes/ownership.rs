@@ -1,10 +1,14 @@
 //! The ownership and permissions of volumes' directories and files, including the pod's fsGroup.
 
 use crate::error::{Error, Result};
+use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, open, openat2};
+use nix::sys::stat::Mode;
+use nix::unistd::{Gid, fchownat};
 use std::ffi::OsString;
-use std::fs::{Metadata, Permissions, set_permissions, symlink_metadata};
+use std::fs::{File, Permissions, set_permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown, symlink};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use tokio_util::sync::CancellationToken;
 
@@ -72,7 +76,7 @@ pub(super) async fn change_group(root: &Path, group: FsGroup) {
     // There may be many files, and a file server may not respond. Neither may block other pods.
     let task = tokio::task::spawn_blocking(move || {
         if !(group.on_root_mismatch && belongs_to_group(&root, group.id)) {
-            chgrp_recursive(&root, group.id, &stop);
+            chgrp_recursive(&root, group.id, &stop).unwrap_or_else(|error| log_unchanged(&root, &error));
         }
     });
     // A panic in the task has already been logged.
@@ -92,33 +96,61 @@ fn is_used(volume: &Path, pods: &Path) -> bool {
 }
 
 /// Changes the group of a directory tree. The root is changed last, so its group shows that the whole tree is done.
-fn chgrp_recursive(root: &Path, group: u32, stop: &CancellationToken) {
-    let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
-    let change = |path: &Path| {
-        let changed = chgrp(path, group);
-        changed.inspect_err(|error| tracing::debug!(path = %path.display(), %error, "cannot change a file's group"))
-    };
-    let mut todo: Vec<PathBuf> = entries(root).collect();
+///
+/// A running pod may replace any entry with a symbolic link to a file of the host. Each entry is therefore opened
+/// without following links, and is then only accessed through its file descriptor.
+fn chgrp_recursive(root: &Path, group: u32, stop: &CancellationToken) -> io::Result<()> {
+    let root_dir = File::from(open(root, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?);
+    let mut todo = entries(&root_dir, Path::new(""));
     while let Some(path) = todo.pop() {
         if stop.is_cancelled() {
-            return;
+            return Ok(());
         }
-        if change(&path).is_ok_and(|meta| meta.is_dir()) {
-            todo.extend(entries(&path));
+        let changed = open_entry(&root_dir, &path).and_then(|file| chgrp(&file, group).map(|()| file));
+        match changed {
+            Ok(file) => todo.extend(entries(&file, &path)),
+            Err(error) => log_unchanged(&root.join(&path), &error),
         }
     }
-    change(root).ok();
+    chgrp(&root_dir, group)
 }
 
-fn chgrp(path: &Path, group: u32) -> io::Result<Metadata> {
-    let meta = symlink_metadata(path)?;
-    lchown(path, None, Some(group))?;
-    // Changing the mode of a symbolic link would affect its target, which may be outside.
-    if !meta.is_symlink() {
-        let needed = if meta.is_dir() { DIRECTORY_MODE } else { FILE_MODE };
-        set_permissions(path, Permissions::from_mode((meta.mode() & 0o7777) | needed))?;
+fn log_unchanged(path: &Path, error: &io::Error) {
+    tracing::debug!(path = %path.display(), %error, "cannot change a file's group");
+}
+
+/// Opens an entry below `root`. If the entry is a symbolic link, the link itself is opened. Fails if one of its parent
+/// directories is a symbolic link.
+fn open_entry(root: &File, path: &Path) -> io::Result<File> {
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
+    Ok(File::from(openat2(root, path, how)?))
+}
+
+/// Returns the names in an open directory, each appended to `path`. Other types of files have no entries.
+fn entries(file: &File, path: &Path) -> Vec<PathBuf> {
+    if !file.metadata().is_ok_and(|meta| meta.is_dir()) {
+        return Vec::new();
     }
-    Ok(meta)
+    std::fs::read_dir(proc_path(file)).into_iter().flatten().flatten().map(|e| path.join(e.file_name())).collect()
+}
+
+/// Returns a path that always refers to an open file, for the system calls that reject `O_PATH` descriptors.
+fn proc_path(file: &File) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+/// Changes the group of an open file, and gives the group access to it.
+fn chgrp(file: &File, group: u32) -> io::Result<()> {
+    let meta = file.metadata()?;
+    fchownat(file, "", None, Some(Gid::from_raw(group)), AtFlags::AT_EMPTY_PATH)?;
+    // Symbolic links have no permissions of their own.
+    if meta.is_symlink() {
+        return Ok(());
+    }
+    let needed = if meta.is_dir() { DIRECTORY_MODE } else { FILE_MODE };
+    set_permissions(proc_path(file), Permissions::from_mode((meta.mode() & 0o7777) | needed))
 }
 
 #[cfg(test)]
@@ -175,9 +207,9 @@ mod tests {
         let (dir, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
         std::fs::write(dir.path().join("file"), "").unwrap();
         stop.cancel();
-        chgrp_recursive(dir.path(), 2000, &stop);
+        chgrp_recursive(dir.path(), 2000, &stop).unwrap();
         assert!(!belongs_to_group(dir.path(), 2000));
-        chgrp_recursive(dir.path(), 2000, &CancellationToken::new());
+        chgrp_recursive(dir.path(), 2000, &CancellationToken::new()).unwrap();
         assert!(belongs_to_group(dir.path(), 2000) && gid_and_mode(&dir.path().join("file")).0 == 2000);
     }
 
@@ -192,5 +224,27 @@ mod tests {
         set_permissions(&shared_dir, Permissions::from_mode(0o700)).unwrap();
         create_shared_dir(&shared_dir, Some(2000)).unwrap();
         assert_eq!(gid_and_mode(&shared_dir), (2000, 0o700), "a complete directory is not changed");
+    }
+
+    #[test]
+    fn an_entry_that_is_replaced_with_a_link_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (volume, outside) = (dir.path().join("v"), dir.path().join("outside"));
+        for parent in [volume.join("sub"), outside.clone()] {
+            std::fs::create_dir_all(&parent).unwrap();
+            std::fs::write(parent.join("file"), "").unwrap();
+            set_permissions(parent.join("file"), Permissions::from_mode(0o600)).unwrap();
+        }
+        let outside_state = || (gid_and_mode(&outside), gid_and_mode(&outside.join("file")));
+        let (root, before) = (File::open(&volume).unwrap(), outside_state());
+        let file = open_entry(&root, Path::new("sub/file")).unwrap();
+        std::fs::rename(volume.join("sub"), volume.join("moved")).unwrap();
+        symlink(&outside, volume.join("sub")).unwrap();
+
+        chgrp(&file, 2000).unwrap();
+        assert_eq!(gid_and_mode(&volume.join("moved/file")), (2000, 0o660));
+        assert!(open_entry(&root, Path::new("sub/file")).is_err(), "the parent directory is now a link");
+        chgrp_recursive(&volume, 2000, &CancellationToken::new()).unwrap();
+        assert_eq!(outside_state(), before);
     }
 }
