@@ -236,6 +236,13 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Returns cgroups that never change the machine.
+    #[cfg(test)]
+    pub(crate) fn without_hierarchies(mut self) -> Self {
+        self.hierarchies.clear();
+        self
+    }
+
     /// Returns a cgroup's CPU and memory limits.
     pub fn limits(&self, cgroup: &str) -> Limits {
         Limits { quota: self.cpu_quota(cgroup), memory: self.memory_limit(cgroup), ..Limits::default() }

@@ -77,32 +77,32 @@ impl Housekeeper {
         let mut ticks = tokio::time::interval(PERIOD);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
-            if let Err(e) = self.run_once(&mut state).await {
-                tracing::warn!(error = %e, "the node's maintenance failed");
-            }
+            self.run_once(&mut state).await;
         }
     }
 
-    async fn run_once(&self, state: &mut HousekeepingState) -> Result<()> {
+    /// Runs all steps. A step that fails does not stop the others, because a node that is low on resources is the most
+    /// likely to see failures.
+    async fn run_once(&self, state: &mut HousekeepingState) {
         let now = self.clock.now();
         containerd::truncate_log(&self.paths);
-        log_rotation::rotate_logs(&*self.runtime, &self.paths, &now.strftime("%Y%m%d-%H%M%S").to_string()).await?;
-        self.set_qos_shares()?;
-        self.remove_unused_images(state, false).await?;
+        let timestamp = now.strftime("%Y%m%d-%H%M%S").to_string();
+        log_failure("rotate container logs", log_rotation::rotate_logs(&*self.runtime, &self.paths, &timestamp).await);
+        log_failure("set the CPU shares of the QoS classes", self.set_qos_shares());
+        log_failure("remove unused images", self.remove_unused_images(state, false).await);
         let mut shortages = self.find_shortages();
         if shortages.iter().any(|s| s.signal.pressure() == Pressure::Disk) {
-            self.remove_ended_pods().await?;
-            self.remove_unused_images(state, true).await?;
+            log_failure("remove the containers of ended pods", self.remove_ended_pods().await);
+            log_failure("remove unused images", self.remove_unused_images(state, true).await);
             shortages = self.find_shortages();
         }
         state.pressure_history.record(&shortages, now);
         let active = state.pressure_history.active_pressures(now);
         self.pressures.send_if_modified(|p| std::mem::replace(p, active.clone()) != active);
-        self.check_disk_limits().await?;
+        log_failure("check the limits of ephemeral storage", self.check_disk_limits().await);
         if let Some(shortage) = shortages.first() {
-            self.evict_pod(shortage).await?;
+            log_failure("evict a pod", self.evict_pod(shortage).await);
         }
-        Ok(())
     }
 
     /// Sets the CPU shares of the QoS classes, so that pods with requests take precedence over those without.
@@ -218,6 +218,12 @@ impl Housekeeper {
             }
         }
         Ok(())
+    }
+}
+
+fn log_failure(action: &str, result: Result<()>) {
+    if let Err(error) = result {
+        tracing::warn!(%error, "cannot {action}");
     }
 }
 
@@ -383,9 +389,13 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::images::pull_records::VerificationPolicy;
     use crate::mounts::unmount_below;
     use crate::runtime::fake::FakeRuntime;
     use crate::volumes::sub_path;
+    use kybern_api::environment::FixedClock;
+    use kybern_client::memory::MemoryApi;
+    use kybern_client::transport::{Resource, Selection};
     use nix::mount::{MsFlags, mount};
     use serde_json::json;
 
@@ -492,5 +502,28 @@ mod tests {
         let observations = observe_signals(Path::new("/"));
         assert!(observations[&Signal::Memory].available > 0 && observations[&Signal::Pids].capacity > 0);
         assert!(observations[&Signal::NodeFs].capacity > 0);
+    }
+
+    #[tokio::test]
+    async fn pressure_is_detected_although_other_steps_fail() {
+        let (dir, runtime) = (tempfile::tempdir().unwrap(), Arc::new(FakeRuntime::default()));
+        runtime.state.lock().is_unavailable = true;
+        let clock = Arc::new(FixedClock::new(jiff::Timestamp::UNIX_EPOCH));
+        let (api, pods) = (Arc::new(MemoryApi::default()), Resource::new("", "v1", "pods"));
+        let housekeeper = Housekeeper {
+            paths: Paths::new(dir.path(), dir.path()),
+            runtime: runtime.clone(),
+            cgroups: Cgroups::new("/kybern-test/none").without_hierarchies(),
+            stats: Arc::new(StatsProvider::new("n1", runtime, clock.clone(), dir.path().to_owned())),
+            clock,
+            pods: Informer::start(api, pods, Selection::default(), None, CancellationToken::new()),
+            commands: mpsc::channel(1).0,
+            thresholds: Thresholds::parse(&["memory.available<1Pi".into()]).unwrap(),
+            image_gc_thresholds: (85, 80),
+            pull_records: Arc::new(PullRecords::new(&dir.path().join("pulls"), VerificationPolicy::default())),
+            pressures: watch::Sender::default(),
+        };
+        housekeeper.run_once(&mut HousekeepingState::default()).await;
+        assert_eq!(*housekeeper.pressures.borrow(), [Pressure::Memory]);
     }
 }
