@@ -4,7 +4,7 @@ use super::admitted_pods::PodRequests;
 use super::hugepages;
 use super::spec::{self, ContainerType};
 use crate::cgroup::{self, Limits, MemoryControl, QosClass, SwapControl};
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use kybern_api::meta::quantity::Quantity;
 use kybern_wire::cri as pb;
 use std::collections::BTreeMap;
@@ -47,16 +47,8 @@ pub fn pod_requests(pod: &Pod) -> (i64, i64) {
     let total_request = |name: &str| -> Quantity {
         let pod_level =
             spec.resources.as_ref().and_then(|r| r.requests.as_ref()?.get(name)).and_then(|q| q.0.parse().ok());
-        let container_request = |c: &Container| request(c, name).unwrap_or(Quantity::ZERO);
-        let mut running = Quantity::ZERO;
-        let mut init_peak = Quantity::ZERO;
-        for (c, role) in spec::declared(spec) {
-            match role {
-                ContainerType::Init => init_peak = init_peak.max(running + container_request(c)),
-                _ => running = running + container_request(c),
-            }
-        }
-        pod_level.unwrap_or_else(|| running.max(init_peak)) + overhead(name).unwrap_or(Quantity::ZERO)
+        let from_containers = || peak_amount(spec, |c| request(c, name).or(Some(Quantity::ZERO)));
+        pod_level.or_else(from_containers).unwrap_or(Quantity::ZERO) + overhead(name).unwrap_or(Quantity::ZERO)
     };
     (total_request("cpu").milli(), total_request("memory").value())
 }
@@ -88,7 +80,7 @@ pub fn qos_class(pod: &Pod) -> QosClass {
     }
 }
 
-/// Returns the limits of the pod's cgroup: the pod-level limits, or the sum of the containers' limits if all of them
+/// Returns the limits of the pod's cgroup: the pod-level limits, or the peak of the containers' limits if all of them
 /// have one. The overhead is added. Huge pages of each size in `huge_page_sizes` are limited to the requests.
 pub fn pod_limits(pod: &Pod, huge_page_sizes: &[i64]) -> Limits {
     let Some(spec) = &pod.spec else { return Limits::default() };
@@ -96,17 +88,9 @@ pub fn pod_limits(pod: &Pod, huge_page_sizes: &[i64]) -> Limits {
         let q = spec.overhead.as_ref().and_then(|o| o.get(name)).and_then(|q| Quantity::from_str(&q.0).ok());
         q.unwrap_or(Quantity::ZERO)
     };
-    let from_containers = |name: &str| -> Option<Quantity> {
-        let limits_by_type = |container_type: ContainerType| {
-            spec::declared(spec).filter(move |(_, role)| *role == container_type).map(|(c, _)| limit(c, name))
-        };
-        let sum =
-            limits_by_type(ContainerType::Main).chain(limits_by_type(ContainerType::Sidecar)).sum::<OptionalSum>().0?;
-        let init_max = limits_by_type(ContainerType::Init).collect::<Option<Vec<_>>>()?.into_iter().max();
-        Some(init_max.map_or(sum, |m| sum.max(m)))
+    let limit_of = |name: &str| {
+        pod_level_limit(pod, name).or_else(|| peak_amount(spec, |c| limit(c, name))).map(|q| q + overhead(name))
     };
-    let limit_of =
-        |name: &str| pod_level_limit(pod, name).or_else(|| from_containers(name)).map(|q| q + overhead(name));
     Limits {
         shares: Some(cgroup::cpu_shares(pod_requests(pod).0)),
         quota: limit_of("cpu").map(|q| cgroup::cpu_quota(q.milli())),
@@ -121,13 +105,18 @@ fn huge_page_limits(sizes: &[i64], requested: impl Fn(&str) -> i64) -> BTreeMap<
     sizes.iter().map(|size| (hugepages::kernel_name(*size), requested(&hugepages::resource_name(*size)))).collect()
 }
 
-/// A sum that is None if one of its parts is.
-struct OptionalSum(Option<Quantity>);
-
-impl std::iter::Sum<Option<Quantity>> for OptionalSum {
-    fn sum<I: Iterator<Item = Option<Quantity>>>(parts: I) -> Self {
-        Self(parts.into_iter().try_fold(Quantity::ZERO, |sum, part| part.map(|p| sum + p)))
+/// Returns the largest sum of `amount` over containers that run at the same time. An init container runs alongside the
+/// sidecars that are declared before it. None if a container has no amount.
+fn peak_amount(spec: &PodSpec, amount: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
+    let (mut running, mut init_peak) = (Quantity::ZERO, Quantity::ZERO);
+    for (container, container_type) in spec::declared(spec) {
+        let total = running + amount(container)?;
+        match container_type {
+            ContainerType::Init => init_peak = init_peak.max(total),
+            _ => running = total,
+        }
     }
+    Some(running.max(init_peak))
 }
 
 /// The node's properties that affect a container's resources.
@@ -293,5 +282,18 @@ mod tests {
         assert_eq!(oom_score_adj(c, QosClass::Burstable, 4 << 30), 750);
         assert_eq!(oom_score_adj(c, QosClass::Burstable, 1 << 30), 3);
         assert_eq!(oom_score_adj(c, QosClass::Guaranteed, 1 << 30), -997);
+    }
+
+    #[test]
+    fn a_pods_limits_include_the_sidecars_that_run_alongside_an_init_container() {
+        let memory = |amount: &str| json!({"limits": {"memory": amount}});
+        let sidecar = json!({"name": "s", "restartPolicy": "Always", "resources": memory("2Mi")});
+        let init = json!({"name": "i", "resources": memory("8Mi")});
+        for (init_containers, expected) in [([&sidecar, &init], 10 << 20), ([&init, &sidecar], 8 << 20)] {
+            let containers = json!([{"name": "a", "resources": memory("1Mi")}]);
+            let spec = json!({"containers": containers, "initContainers": init_containers});
+            let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+            assert_eq!(pod_limits(&pod, &[]).memory, Some(expected));
+        }
     }
 }
