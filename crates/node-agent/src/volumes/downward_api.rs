@@ -2,7 +2,7 @@
 
 use super::content::write_files;
 use super::context::VolumeContext;
-use super::payload::{DEFAULT_MODE, Payload, VolumeFile, check_relative_path};
+use super::payload::{DEFAULT_MODE, Payload, VolumeFile, clean_relative_path};
 use super::volume_type::{PodVolume, VolumeType};
 use crate::error::{Error, Result};
 use crate::pods::{fields, spec};
@@ -55,7 +55,7 @@ pub(super) fn files(
             continue;
         };
         let file = VolumeFile::new(text, item.mode.or(mode).unwrap_or(DEFAULT_MODE));
-        payload.insert(check_relative_path(&item.path)?.to_owned(), file);
+        payload.insert(clean_relative_path(&item.path)?, file);
     }
     Ok(payload)
 }

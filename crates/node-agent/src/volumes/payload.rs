@@ -48,7 +48,7 @@ pub fn project_keys(
         match data.get(&item.key) {
             Some(content) => {
                 payload.insert(
-                    check_relative_path(&item.path)?.to_owned(),
+                    clean_relative_path(&item.path)?,
                     VolumeFile::new(content.clone(), item.mode.unwrap_or(mode)),
                 );
             }
@@ -59,13 +59,17 @@ pub fn project_keys(
     Ok(payload)
 }
 
-/// Checks that a path stays inside the volume.
+/// Returns a path inside the volume without its empty and `.` components.
 ///
 /// # Errors
-/// When the path is absolute, empty or contains `..`.
-pub fn check_relative_path(path: &str) -> Result<&str> {
-    let bad = path.is_empty() || path.starts_with('/') || path.split('/').any(|p| p.is_empty() || p.starts_with(".."));
-    if bad { Err(Error::Pod(format!("invalid path {path:?}: must be relative and without \"..\""))) } else { Ok(path) }
+/// When the path is absolute or empty, has a `..` component, or starts with `..` like the volume's internal names.
+pub fn clean_relative_path(path: &str) -> Result<String> {
+    let components: Vec<&str> = path.split('/').filter(|component| !matches!(*component, "" | ".")).collect();
+    let has_valid_start = !path.starts_with('/') && components.first().is_some_and(|first| !first.starts_with(".."));
+    if !has_valid_start || components.contains(&"..") {
+        return Err(Error::Pod(format!("invalid path {path:?}: must be relative and without \"..\"")));
+    }
+    Ok(components.join("/"))
 }
 
 #[cfg(test)]
@@ -86,9 +90,15 @@ mod tests {
 
     #[test]
     fn paths_stay_inside() {
-        for bad in ["", "/etc/passwd", "../x", "a/../b", "..data"] {
-            assert!(check_relative_path(bad).is_err(), "{bad}");
+        for bad in ["", "/etc/passwd", "../x", "a/../b", "..data", "./..data", "."] {
+            assert!(clean_relative_path(bad).is_err(), "{bad}");
         }
-        assert!(check_relative_path("a/b.c").is_ok());
+    }
+
+    #[test]
+    fn paths_are_cleaned() {
+        for (path, cleaned) in [("a/b.c", "a/b.c"), ("a/..b", "a/..b"), ("a//b", "a/b"), ("a/", "a"), ("./a", "a")] {
+            assert_eq!(clean_relative_path(path).unwrap(), cleaned);
+        }
     }
 }

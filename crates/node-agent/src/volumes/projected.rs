@@ -2,7 +2,7 @@
 
 use super::content::write_files;
 use super::context::VolumeContext;
-use super::payload::{DEFAULT_MODE, Payload, VolumeFile, check_relative_path};
+use super::payload::{DEFAULT_MODE, Payload, VolumeFile, clean_relative_path};
 use super::volume_type::{PodVolume, VolumeType};
 use super::{config_map, downward_api, secret};
 use crate::error::{Error, Result};
@@ -59,13 +59,13 @@ async fn token(
     mode: Option<i32>,
     dir: &Path,
 ) -> Result<Payload> {
-    let path = check_relative_path(&projection.path)?;
+    let path = clean_relative_path(&projection.path)?;
     let owner = context.common_user();
     // If the pod has a single user or an fsGroup, make the token unreadable for everyone else.
     let is_private = owner.or(context.fs_group()).is_some();
     let mode = if is_private { 0o600 } else { mode.unwrap_or(DEFAULT_MODE) };
-    let file = |text: String| Payload::from([(path.to_owned(), VolumeFile { owner, ..VolumeFile::new(text, mode) })]);
-    let last = std::fs::read_to_string(dir.join(path)).ok();
+    let file = |text: String| Payload::from([(path.clone(), VolumeFile { owner, ..VolumeFile::new(text, mode) })]);
+    let last = std::fs::read_to_string(dir.join(&path)).ok();
     if context.lookup.is_restored(context.pod) {
         // No server is reachable to issue tokens. Until one is, the pod keeps its last token, or has none after a
         // reboot.
