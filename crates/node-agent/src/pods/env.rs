@@ -4,6 +4,7 @@
 use super::env_file;
 use super::expand::expand;
 use super::fields::{self, FieldContext};
+use super::handlers::join_host_port;
 use crate::error::{Error, Result};
 use crate::references::ObjectLookup;
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, FileKeySelector, Pod, Service};
@@ -185,7 +186,7 @@ fn add_service_variables(service: &Service, name: &str, vars: &mut Vec<(String, 
     }
     for (i, port) in ports.iter().enumerate() {
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
-        let url = format!("{}://{ip}:{}", protocol.to_lowercase(), port.port);
+        let url = format!("{}://{}", protocol.to_lowercase(), join_host_port(ip, port.port));
         if i == 0 {
             set_var(vars, format!("{base}_PORT"), url.clone());
         }
@@ -263,5 +264,14 @@ mod tests {
         };
         let missing = "environment variable key \"k\" not found in file \"env\"";
         assert_eq!((from_file(false).unwrap_err().to_string().as_str(), from_file(true).is_ok()), (missing, true));
+    }
+
+    #[test]
+    fn service_urls_have_brackets_around_ipv6_addresses() {
+        let service = json!({"metadata": {}, "spec": {"clusterIP": "fd43::7", "ports": [{"port": 80}]}});
+        let (service, mut vars): (Service, _) = (serde_json::from_value(service).unwrap(), Vec::new());
+        add_service_variables(&service, "web", &mut vars);
+        assert_eq!(find_var(&vars, "WEB_PORT").as_deref(), Some("tcp://[fd43::7]:80"));
+        assert_eq!(find_var(&vars, "WEB_SERVICE_HOST").as_deref(), Some("fd43::7"));
     }
 }

@@ -148,8 +148,13 @@ pub async fn grpc(target: &HandlerTarget, action: &GRPCAction, timeout: Duration
 pub async fn tcp(target: &HandlerTarget, action: &TCPSocketAction, timeout: Duration) -> Result<(), HandlerError> {
     let port = target.port(&action.port)?;
     let host = action.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(&target.ip);
-    let timeout_message = format!("dial tcp {host}:{port}: i/o timeout");
+    let timeout_message = format!("dial tcp {}: i/o timeout", join_host_port(host, port));
     Ok(tokio::time::timeout(timeout, dial(host, port)).await.unwrap_or(Err(timeout_message)).map(drop)?)
+}
+
+/// Returns `host:port`, with brackets around an IPv6 address.
+pub(super) fn join_host_port(host: &str, port: impl std::fmt::Display) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Opens a TCP connection. Errors contain the address and have the format of Go's errors, as in Kubernetes.
@@ -157,6 +162,6 @@ pub(super) async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
     TcpStream::connect((host, port)).await.map_err(|e| {
         let text = e.to_string();
         let reason = text.split(" (os error").next().unwrap_or_default().to_lowercase();
-        format!("dial tcp {host}:{port}: connect: {reason}")
+        format!("dial tcp {}: connect: {reason}", join_host_port(host, port))
     })
 }

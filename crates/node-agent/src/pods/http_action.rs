@@ -1,6 +1,6 @@
 //! HTTP requests of probes and lifecycle hooks. Certificates are not verified, as in Kubernetes.
 
-use super::handlers::{HandlerError, HandlerTarget, dial};
+use super::handlers::{HandlerError, HandlerTarget, dial, join_host_port};
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::HTTPGetAction;
@@ -29,7 +29,7 @@ struct ProbeUrl {
 impl fmt::Display for ProbeUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { tls, host, port, path } = self;
-        write!(f, "{}://{host}:{port}{path}", if *tls { "https" } else { "http" })
+        write!(f, "{}://{}{path}", if *tls { "https" } else { "http" }, join_host_port(host, *port))
     }
 }
 
@@ -86,7 +86,7 @@ fn request(url: &ProbeUrl, action: &HTTPGetAction) -> Result<http::Request<Empty
     }
     let has_header = |name: &str| headers().any(|h| h.name.eq_ignore_ascii_case(name));
     if !has_header("host") {
-        request = request.header("Host", format!("{}:{}", url.host, url.port));
+        request = request.header("Host", join_host_port(&url.host, url.port));
     }
     if !has_header("user-agent") {
         request = request.header("User-Agent", USER_AGENT);
@@ -144,7 +144,7 @@ fn resolve_location(location: &str, from: &ProbeUrl) -> Option<ProbeUrl> {
     let Some(authority) = uri.authority() else { return Some(ProbeUrl { path, ..from.clone() }) };
     let tls = uri.scheme_str() == Some("https");
     let port = authority.port_u16().unwrap_or(if tls { 443 } else { 80 });
-    Some(ProbeUrl { tls, host: authority.host().to_owned(), port, path })
+    Some(ProbeUrl { tls, host: authority.host().trim_matches(['[', ']']).to_owned(), port, path })
 }
 
 /// Probes only check that the server responds; they do not verify its identity.
@@ -236,5 +236,13 @@ mod tests {
             connect_error.to_string(),
             format!("{prefix}: dial tcp 127.0.0.1:{port}: connect: connection refused")
         );
+    }
+
+    #[test]
+    fn ipv6_addresses_have_brackets_in_urls_and_headers() {
+        let url = ProbeUrl { host: "fd42::5".into(), ..probe_url() };
+        assert_eq!(url.to_string(), "http://[fd42::5]:80/");
+        assert_eq!(request(&url, &HTTPGetAction::default()).unwrap().headers()["host"], "[fd42::5]:80");
+        assert_eq!(resolve_location("http://[fd42::5]/", &url), Some(url));
     }
 }
