@@ -116,7 +116,6 @@ impl Agent {
         let transport: Arc<dyn Transport> = Arc::new(components.api.clone());
         let informers = SharedInformerFactory::new(transport.clone(), HashMap::new(), cancel.clone());
         let capacity = Capacity::probe(&self.config.data_dir);
-        let memory_reserve = self.config.eviction_thresholds.memory_reserve();
         let network = self.start_network(&components, &informers, cancel)?;
         let cgroups = self.cgroups(&*components.runtime).await;
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_SIZE);
@@ -124,7 +123,7 @@ impl Agent {
         let node = NodeState {
             informers,
             writer: Writer::new(transport, "kubelet", 0),
-            allocatable: capacity.allocatable(&self.config.system_reserved, memory_reserve),
+            allocatable: capacity.allocatable(&self.config.system_reserved, &self.config.eviction_thresholds),
             capacity,
             network_ready: network.ready(),
             managers: self.start_managers(&components, &cgroups, commands, tasks),

@@ -10,6 +10,7 @@ use crate::devices::registration::DevicePluginHandler;
 use crate::devices::state_file::StateFile;
 use crate::error::Result;
 use crate::node::capacity::Capacity;
+use crate::node::pressure::Signal;
 use crate::plugins::PluginHandler;
 use crate::pods::Command;
 use crate::resource_managers::ResourceManagers;
@@ -32,9 +33,10 @@ impl Agent {
     pub(super) fn resource_policies(&self) -> Result<ResourcePolicies> {
         let capacity = Capacity::probe(&self.config.data_dir);
         let reserved = |resource: &str| self.config.system_reserved.get(resource).copied().unwrap_or(Quantity::ZERO);
+        let eviction_threshold = self.config.eviction_thresholds.reservation(Signal::Memory, capacity.memory);
         let reservation = NodeReservation {
             cpu_milli: reserved("cpu").milli(),
-            memory: reserved("memory").value().saturating_add(self.config.eviction_thresholds.memory_reserve()),
+            memory: reserved("memory").value().saturating_add(eviction_threshold),
         };
         let machine = Machine::read(Path::new(SYSTEM_DIR), u64::try_from(capacity.memory).unwrap_or(0));
         ResourcePolicies::new(self.config.resource_managers.clone(), machine, reservation)

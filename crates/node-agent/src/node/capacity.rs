@@ -1,5 +1,6 @@
 //! The machine's resources.
 
+use super::pressure::{Signal, Thresholds};
 use crate::pods::hugepages;
 use kybern_api::meta::quantity::Quantity;
 use nix::sys::statvfs::statvfs;
@@ -24,17 +25,20 @@ pub struct Capacity {
 
 impl Capacity {
     /// Returns the resources available to pods: the capacity minus the system's `reserved` resources and the memory for
-    /// huge pages. Also subtracts `eviction_reserve` bytes of memory, because pods are evicted before they can use it.
-    pub fn allocatable(&self, reserved: &BTreeMap<String, Quantity>, eviction_reserve: i64) -> Self {
+    /// huge pages. Also subtracts the eviction thresholds, because pods are evicted before they can use that part.
+    pub fn allocatable(&self, reserved: &BTreeMap<String, Quantity>, thresholds: &Thresholds) -> Self {
         let reservation = |name: &str| reserved.get(name).copied().unwrap_or(Quantity::ZERO);
         Self {
             cpu_milli: (self.cpu_milli - reservation("cpu").milli()).max(0),
             memory: (self.memory
                 - reservation("memory").value()
-                - eviction_reserve
+                - thresholds.reservation(Signal::Memory, self.memory)
                 - self.huge_pages.values().sum::<i64>())
             .max(0),
-            disk: (self.disk - reservation("ephemeral-storage").value()).max(0),
+            disk: (self.disk
+                - reservation("ephemeral-storage").value()
+                - thresholds.reservation(Signal::NodeFs, self.disk))
+            .max(0),
             huge_pages: self.huge_pages.clone(),
         }
     }
@@ -112,12 +116,16 @@ mod tests {
     fn allocatable_excludes_reserved_resources() {
         let all = Capacity { cpu_milli: 4000, memory: 1 << 30, disk: 100, huge_pages: BTreeMap::new() };
         let reserved = BTreeMap::from([("cpu".to_owned(), "500m".parse().unwrap())]);
-        let allocatable = all.allocatable(&reserved, 100 << 20);
-        assert_eq!((allocatable.cpu_milli, allocatable.memory, allocatable.disk), (3500, (1 << 30) - (100 << 20), 100));
-        let overreserved = all.allocatable(&BTreeMap::from([("memory".to_owned(), "2Gi".parse().unwrap())]), 0);
+        let allocatable = all.allocatable(&reserved, &Thresholds::default());
+        assert_eq!((allocatable.cpu_milli, allocatable.memory, allocatable.disk), (3500, (1 << 30) - (100 << 20), 90));
+        let percentage = Thresholds::parse(&["memory.available<25%".into()]).unwrap();
+        assert_eq!(all.allocatable(&reserved, &percentage).memory, 768 << 20);
+        let no_thresholds = Thresholds::parse(&[]).unwrap();
+        let overreserved =
+            all.allocatable(&BTreeMap::from([("memory".to_owned(), "2Gi".parse().unwrap())]), &no_thresholds);
         assert_eq!(overreserved.memory, 0);
         let with_huge_pages = Capacity { huge_pages: [(2 << 20, 256 << 20)].into(), ..all };
-        let allocatable = with_huge_pages.allocatable(&BTreeMap::new(), 0);
+        let allocatable = with_huge_pages.allocatable(&BTreeMap::new(), &no_thresholds);
         assert_eq!((allocatable.memory, allocatable.resource_list(9)["hugepages-2Mi"]), (768 << 20, 256 << 20));
     }
 

@@ -110,6 +110,8 @@ impl Thresholds {
             let entry = SIGNALS.iter().find(|(_, n)| *n == name);
             let (signal, _) = entry.ok_or_else(|| format!("{text}: unsupported eviction signal {name}"))?;
             let threshold = match value.strip_suffix('%') {
+                // As in the kubelet, this value disables the threshold.
+                Some("100") => continue,
                 Some(p) => ThresholdValue::Percent(p.parse().map_err(|e| format!("{text}: {e}"))?),
                 None => ThresholdValue::Amount(value.parse().map_err(|e| format!("{text}: {e}"))?),
             };
@@ -118,12 +120,9 @@ impl Thresholds {
         Ok(Self(all))
     }
 
-    /// Returns the memory that pods cannot use, because they would be evicted first.
-    pub fn memory_reserve(&self) -> i64 {
-        match self.0.get(&Signal::Memory) {
-            Some(ThresholdValue::Amount(q)) => q.value(),
-            _ => 0,
-        }
+    /// Returns the part of `capacity` that pods cannot use, because they would be evicted first.
+    pub fn reservation(&self, signal: Signal, capacity: i64) -> i64 {
+        self.threshold(signal, capacity).map_or(0, Quantity::value)
     }
 
     fn threshold(&self, signal: Signal, capacity: i64) -> Option<Quantity> {
@@ -330,5 +329,10 @@ mod tests {
         assert!(admits_pod(&[Pressure::Memory], QosClass::BestEffort, false, true));
         assert!(!admits_pod(&[Pressure::Disk], QosClass::Guaranteed, false, false));
         assert!(admits_pod(&[Pressure::Disk, Pressure::Memory], QosClass::BestEffort, true, false));
+    }
+
+    #[test]
+    fn a_threshold_of_100_percent_is_disabled() {
+        assert_eq!(Thresholds::parse(&["nodefs.available<100%".into()]), Thresholds::parse(&[]));
     }
 }
