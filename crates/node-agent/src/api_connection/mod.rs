@@ -134,11 +134,24 @@ impl ApiConnection {
     /// Records whether this node can reach the server at `address` (`host:port`).
     pub(crate) fn set_reachable(&self, address: &str, reachable: bool) {
         // Endpoints are IP addresses, so a host name cannot match one.
-        let Ok(address) = address.parse::<SocketAddr>() else { return };
-        let ip = address.ip();
-        self.state
-            .unreachable
-            .send_if_modified(|unreachable| if reachable { unreachable.remove(&ip) } else { unreachable.insert(ip) });
+        let Some(ip) = server_ip(address) else { return };
+        self.state.unreachable.send_if_modified(|unreachable| {
+            // The stream to a removed server may still report its failure.
+            if reachable { unreachable.remove(&ip) } else { self.is_server(ip) && unreachable.insert(ip) }
+        });
+    }
+    /// Drops the servers that have left the cluster from the unreachable servers. Their addresses may be reused.
+    pub(crate) fn forget_removed_servers(&self) {
+        self.state.unreachable.send_if_modified(|unreachable| {
+            let count = unreachable.len();
+            unreachable.retain(|ip| self.is_server(*ip));
+            unreachable.len() != count
+        });
+    }
+
+    fn is_server(&self, ip: IpAddr) -> bool {
+        let servers = self.servers().borrow().clone();
+        servers.iter().any(|address| server_ip(address) == Some(ip))
     }
     /// Sends an API request. If the server does not respond in time, it may have lost quorum, so the connection moves
     /// to another server. Without this failover, the cluster would consider this node dead.
@@ -195,6 +208,11 @@ impl ConnectionState {
     async fn call(&self, channel: Channel, request: CallRequest) -> Result<CallResponse, tonic::Status> {
         self.client(channel).call(self.request(request)).await.map(tonic::Response::into_inner)
     }
+}
+
+/// Returns the IP address in `host:port`. None for a host name.
+fn server_ip(address: &str) -> Option<IpAddr> {
+    address.parse::<SocketAddr>().ok().map(|address| address.ip())
 }
 
 /// Waits until a server is connected.

@@ -241,3 +241,21 @@ async fn calls_send_the_token_and_return_the_status() {
     let status = connection.call("GET", "/denied", "", Bytes::new()).await.expect_err("denied");
     assert_eq!((status.reason, status.code), (Reason::Forbidden, 403));
 }
+
+#[test]
+fn a_removed_server_is_no_longer_unreachable() {
+    let (dir, kept, removed) = (tempfile::tempdir().unwrap(), "192.0.2.1:6443", "192.0.2.2:6443");
+    let config = ApiConnectionConfig {
+        servers: vec![kept.into(), removed.into()],
+        known_servers_file: dir.path().join("servers"),
+        connect: Arc::new(|_: &str| None),
+        bearer_token: None,
+    };
+    let api = ApiConnection::new(config).unwrap();
+    api.set_reachable(kept, false);
+    api.set_reachable(removed, false);
+    api.state.servers.update(vec![kept.into()]);
+    api.forget_removed_servers();
+    api.set_reachable(removed, false);
+    assert_eq!(*api.state.unreachable.borrow(), BTreeSet::from([IpAddr::from([192, 0, 2, 1])]));
+}

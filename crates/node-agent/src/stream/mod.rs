@@ -97,6 +97,7 @@ impl ReverseStreams {
         loop {
             let live = servers.borrow_and_update().clone();
             tasks.retain(|address, _| live.contains(address));
+            api.forget_removed_servers();
             for address in live {
                 tasks.entry(address.clone()).or_insert_with(|| {
                     let (streams, api) = (self.clone(), api.clone());
