@@ -75,6 +75,12 @@ impl Durations {
         histogram.errors += u64::from(!is_ok);
     }
 
+    /// Returns the number of failed operations of a type.
+    #[cfg(test)]
+    pub(crate) fn errors(&self, operation: &str) -> u64 {
+        self.operations.lock().get(operation).map_or(0, |histogram| histogram.errors)
+    }
+
     /// Writes the histogram of the durations.
     fn write_histogram(&self, text: &mut String, name: &str, help: &str) {
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} histogram");

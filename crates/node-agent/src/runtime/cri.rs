@@ -310,11 +310,16 @@ impl Runtime for CriClient {
         let response = tokio::select! {
             response = images.pull_image(with_lease(request, lease.as_deref())) => response,
             // The lease remains until it expires, so that the next pull can resume the downloads.
-            () = self.pulls.wait_for_stall(lease.as_deref()) => return Err(Error::Runtime {
-                call: "PullImage",
-                code: tonic::Code::DeadlineExceeded,
-                message: format!("failed to pull image {reference:?}: the registry has sent no data for 10 minutes"),
-            }),
+            () = self.pulls.wait_for_stall(lease.as_deref()) => {
+                RUNTIME_OPERATIONS.observe(operation_type("PullImage"), start.elapsed(), false);
+                let message =
+                    format!("failed to pull image {reference:?}: the registry has sent no data for 10 minutes");
+                return Err(Error::Runtime {
+                    call: "PullImage",
+                    code: tonic::Code::DeadlineExceeded,
+                    message,
+                });
+            }
         };
         RUNTIME_OPERATIONS.observe(operation_type("PullImage"), start.elapsed(), response.is_ok());
         if let Some(lease) = lease {

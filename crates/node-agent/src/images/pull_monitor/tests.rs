@@ -3,6 +3,7 @@ use crate::images::credentials::Keyring;
 use crate::images::pull::{ImagePuller, ImageReadiness, PullPolicy, PullRequest};
 use crate::images::pull_records::{PullRecords, VerificationPolicy};
 use crate::images::registries::Registries;
+use crate::node::operation_metrics::RUNTIME_OPERATIONS;
 use crate::runtime::cri::CriClient;
 use crate::runtime::stub::{StubResponse, serve};
 use jiff::{SignedDuration, Timestamp};
@@ -65,9 +66,11 @@ async fn pull_fails_if_the_registry_never_responds() {
         PullRequest { pod: "u", image: "a.b/c:1", policy: PullPolicy::Always, notify: &notify, keyring: &keyring };
     let expected = "failed to pull image \"a.b/c:1\": the registry has sent no data for 10 minutes";
     for (attempt, backoff) in [(1, 10), (2, 20)] {
+        let errors = RUNTIME_OPERATIONS.errors("pull_image");
         assert_eq!(puller.ensure(request).await, ImageReadiness::Pulling { started: true });
         notify.notified().await;
         assert_eq!(pulls.load(SeqCst), attempt, "the other credential is not tried");
+        assert!(RUNTIME_OPERATIONS.errors("pull_image") > errors, "the metrics count the failure");
         let retry_at = Some(clock.now() + SignedDuration::from_secs(backoff));
         let failed = ImageReadiness::Waiting { reason: "ErrImagePull", message: expected.into(), retry_at };
         assert_eq!(puller.ensure(request).await, failed);
