@@ -351,6 +351,19 @@ fn images(mut images: Vec<pb::Image>) -> Value {
     reported.collect()
 }
 
+/// Returns the UUID from the machine's firmware, or the machine ID if there is none. `read` returns a file's text.
+fn system_uuid(read: impl Fn(&str) -> String) -> String {
+    const FILES: [&str; 4] = [
+        "/sys/class/dmi/id/product_uuid",
+        "/proc/device-tree/system-id",
+        "/proc/device-tree/vm,uuid",
+        "/etc/machine-id",
+    ];
+    // Strings in the device tree end with a NUL byte.
+    let mut ids = FILES.into_iter().map(|file| read(file).trim_end_matches('\0').to_owned());
+    ids.find(|id| !id.is_empty()).unwrap_or_default()
+}
+
 fn node_info(runtime: &str) -> Value {
     let read = |p: &str| std::fs::read_to_string(p).unwrap_or_default().trim().to_owned();
     let os = read("/etc/os-release");
@@ -361,7 +374,7 @@ fn node_info(runtime: &str) -> Value {
         "osImage": pretty.unwrap_or_else(|| "Linux".into()),
         "kernelVersion": read("/proc/sys/kernel/osrelease"),
         "machineID": read("/etc/machine-id"),
-        "systemUUID": read("/etc/machine-id"),
+        "systemUUID": system_uuid(read),
         "bootID": read("/proc/sys/kernel/random/boot_id"),
         "containerRuntimeVersion": runtime,
         "kubeletVersion": KUBELET_VERSION,
@@ -556,5 +569,13 @@ mod tests {
         assert_eq!(ready(&no_network)["status"], "False");
         let message = ready(&no_network)["message"].as_str().unwrap();
         assert!(message.starts_with("container runtime network not ready: NetworkReady=false"), "{message}");
+    }
+
+    #[test]
+    fn the_system_uuid_is_the_machine_id_only_if_the_firmware_has_none() {
+        for (dmi_uuid, expected) in [("dmi", "dmi"), ("", "machine")] {
+            let files = BTreeMap::from([("/sys/class/dmi/id/product_uuid", dmi_uuid), ("/etc/machine-id", "machine")]);
+            assert_eq!(system_uuid(|file| files.get(file).copied().unwrap_or_default().to_owned()), expected);
+        }
     }
 }
