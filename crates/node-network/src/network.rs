@@ -366,6 +366,7 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
         }
         let servers = unreachable.borrow_and_update().clone();
         proxy.model().set_unreachable_servers(servers);
+        proxy.set_own_pod_cidrs(own_node.borrow_and_update().map(|node| node.pods));
         config.proxy_health.begin_update();
         match proxy.sync().await {
             Ok(changed) => {
@@ -385,6 +386,7 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
                 None => return,
             },
             () = proxy.wait_for_external_change() => proxy.invalidate(),
+            Ok(()) = own_node.changed() => {}
             // The connection keeps the sender alive, so an error needs no handling.
             Ok(()) = unreachable.changed() => {}
         }

@@ -41,12 +41,15 @@ impl NetworkTasks<'_> {
                 if ready.wait_for(|ready| *ready).await.is_err() {
                     return;
                 }
-                let addresses = super::wait_for_own_node(&mut own_node)
-                    .await
-                    .into_iter()
-                    .flat_map(|node| node.pods.addresses_at(1));
                 let serve = |address| serve_dns(dns.clone(), address, false, (synced.clone(), cancel.clone()));
-                join_all(addresses.map(serve)).await;
+                while let Some(node) = super::wait_for_own_node(&mut own_node).await {
+                    let servers = join_all(node.pods.addresses_at(1).map(serve));
+                    tokio::select! {
+                        _ = servers => return,
+                        // The addresses are in the node's podCIDRs.
+                        Ok(()) = own_node.changed() => {}
+                    }
+                }
             }
         });
     }

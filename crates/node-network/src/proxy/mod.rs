@@ -21,6 +21,7 @@ pub use rules::NetworkCidrs;
 pub(crate) use model::replace_entry;
 
 use crate::nft::{NftError, NftTable};
+use kybern_api::net::ClusterCidrs;
 use model::ServicePort;
 use port_owners::{PortOwners, owner};
 use rules::PortChange;
@@ -94,6 +95,14 @@ impl Proxy {
             };
         }
         Ok(std::mem::take(&mut self.dirty))
+    }
+
+    /// Sets the node's podCIDRs. If they have changed, the next [`Proxy::sync`] writes the whole table again.
+    pub fn set_own_pod_cidrs(&mut self, cidrs: Option<ClusterCidrs>) {
+        if self.network.own_pod_cidrs != cidrs {
+            self.network.own_pod_cidrs = cidrs;
+            self.invalidate();
+        }
     }
 
     /// Waits until another program has changed the table. The caller must then call [`Proxy::invalidate`].

@@ -252,3 +252,14 @@ fn a_host_port_53_does_not_affect_cluster_dns() {
     assert!(test_network.reaches("c", SocketAddr::from(([10, 43, 0, 10], 53))), "the cluster's DNS");
     assert!(dns.accept().is_ok());
 }
+
+#[test]
+fn masquerading_follows_the_nodes_pod_cidr() {
+    let listings = run_scenario("pod-cidr", |mut recorder| async move {
+        recorder.step().await?;
+        recorder.proxy.set_own_pod_cidrs(Some("10.42.7.0/24".parse().unwrap()));
+        recorder.step().await?;
+        Ok(recorder.listings)
+    });
+    assert!(listings[1].contains("10.42.7.0/24") && !listings[1].contains("10.42.1.0/24"), "{}", listings[1]);
+}
