@@ -352,7 +352,7 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
     };
     let table = open_table().await;
     let mut proxy = Proxy::new(&config.node, network, table);
-    let mut checks = HealthChecks::default();
+    let mut checks = HealthChecks::new(config.proxy_health.clone());
     let mut unreachable = config.api.unreachable_servers();
     for (informer, _) in &sources {
         informer.wait_for_sync().await;

@@ -2,6 +2,7 @@
 
 use super::health_server::{self, Reply};
 use super::model::HealthCheck;
+use super::proxy_health::ProxyHealth;
 use http::header::{HeaderName, HeaderValue};
 use kybern_node_support::supervise;
 use std::collections::BTreeMap;
@@ -13,9 +14,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 const WEIGHT: HeaderName = HeaderName::from_static("x-load-balancing-endpoint-weight");
 
 /// The health checks on this node, by Service.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct HealthChecks {
     served: BTreeMap<String, HealthServer>,
+    proxy_health: Arc<ProxyHealth>,
 }
 
 /// The server on a Service's health check port. The port is closed on drop.
@@ -27,6 +29,11 @@ struct HealthServer {
 }
 
 impl HealthChecks {
+    /// Creates an empty set of health checks. All of them fail while the service proxy is unhealthy.
+    pub fn new(proxy_health: Arc<ProxyHealth>) -> Self {
+        Self { served: BTreeMap::new(), proxy_health }
+    }
+
     /// Sets the health check of the Service `key`. None closes its port.
     pub fn set(&mut self, key: &str, check: Option<HealthCheck>) {
         let Some(check) = check else {
@@ -38,31 +45,33 @@ impl HealthChecks {
             _ => {
                 // The old port is closed before the new one is opened.
                 self.served.remove(key);
-                self.served.insert(key.to_owned(), serve(key, &check));
+                self.served.insert(key.to_owned(), serve(key, &check, Arc::clone(&self.proxy_health)));
             }
         }
     }
 }
 
-fn serve(key: &str, check: &HealthCheck) -> HealthServer {
+fn serve(key: &str, check: &HealthCheck, proxy_health: Arc<ProxyHealth>) -> HealthServer {
     let (stop, local) = (CancellationToken::new(), Arc::new(AtomicUsize::new(check.local_endpoints)));
     let (count, port, key) = (Arc::clone(&local), check.port, key.to_owned());
     supervise::spawn(&stop, "health checks", move || {
-        let (key, count) = (key.clone(), Arc::clone(&count));
+        let (key, count, proxy_health) = (key.clone(), Arc::clone(&count), Arc::clone(&proxy_health));
         let address = (Ipv4Addr::UNSPECIFIED, port).into();
-        health_server::serve(address, move |_| health_response(&key, count.load(Ordering::Relaxed)))
+        health_server::serve(address, move |_| {
+            health_response(&key, count.load(Ordering::Relaxed), proxy_health.is_healthy())
+        })
     });
     HealthServer { port, local, _stop_guard: stop.drop_guard() }
 }
 
 /// Returns the same response as kube-proxy.
-fn health_response(key: &str, local: usize) -> Reply {
+fn health_response(key: &str, local: usize, is_proxy_healthy: bool) -> Reply {
     let (namespace, name) = key.split_once('/').unwrap_or(("", key));
     let text = format!(
         "{{\n\t\"service\": {{\n\t\t\"namespace\": \"{namespace}\",\n\t\t\"name\": \"{name}\"\n\t}},\n\t\
-         \"localEndpoints\": {local},\n\t\"serviceProxyHealthy\": true\n}}"
+         \"localEndpoints\": {local},\n\t\"serviceProxyHealthy\": {is_proxy_healthy}\n}}"
     );
-    let mut reply = health_server::json_reply(local > 0, text);
+    let mut reply = health_server::json_reply(local > 0 && is_proxy_healthy, text);
     reply.headers_mut().insert(WEIGHT, HeaderValue::from(local));
     reply
 }
@@ -70,6 +79,8 @@ fn health_response(key: &str, local: usize) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_api::environment::FixedClock;
+    use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
@@ -82,10 +93,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn health_follows_the_endpoints_and_the_service() {
+    async fn health_follows_the_endpoints_the_proxy_and_the_service() {
         // A port in the range of node ports, which the kernel never assigns by itself.
         let port = 31_799;
-        let mut checks = HealthChecks::default();
+        let clock = Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap()));
+        let proxy_health = ProxyHealth::new(None, false, clock.clone());
+        let mut checks = HealthChecks::new(proxy_health.clone());
         checks.set("d/web", Some(HealthCheck { port, local_endpoints: 2 }));
         let first = loop {
             match get_healthz(port).await {
@@ -98,6 +111,11 @@ mod tests {
         let expected = serde_json::json!({"service": {"namespace": "d", "name": "web"}, "localEndpoints": 2,
             "serviceProxyHealthy": true});
         assert_eq!(body, expected);
+        proxy_health.begin_update();
+        clock.advance(Duration::from_secs(3600));
+        let overdue = get_healthz(port).await.unwrap();
+        assert!(overdue.starts_with("HTTP/1.1 503") && overdue.contains("\"serviceProxyHealthy\": false"), "{overdue}");
+        proxy_health.finish_update();
         checks.set("d/web", Some(HealthCheck { port, local_endpoints: 0 }));
         assert!(get_healthz(port).await.unwrap().starts_with("HTTP/1.1 503"));
         checks.set("d/web", None);

@@ -64,6 +64,12 @@ impl ProxyHealth {
         *self.updates.lock() = Updates { finished: Some(self.clock.now().to_string()), pending_since: None };
     }
 
+    /// Returns false if an update of the rules is overdue.
+    pub(super) fn is_healthy(&self) -> bool {
+        let pending_since = self.updates.lock().pending_since;
+        pending_since.is_none_or(|since| self.clock.monotonic().duration_since(since) < UPDATE_TIMEOUT)
+    }
+
     /// Serves the health check of this node.
     pub(crate) async fn serve(self: Arc<Self>, node: String, nodes: Arc<Informer>) {
         let Some(address) = self.address else { return };
@@ -82,9 +88,8 @@ impl ProxyHealth {
             "/livez" => None,
             _ => return not_found(),
         };
+        let is_updated = self.is_healthy();
         let (now, updates) = (self.clock.now().to_string(), self.updates.lock());
-        let elapsed = updates.pending_since.map(|since| self.clock.monotonic().duration_since(since));
-        let is_updated = elapsed.is_none_or(|elapsed| elapsed < UPDATE_TIMEOUT);
         let healthy = is_updated && is_eligible != Some(false);
         let finished = updates.finished.as_deref();
         let mut body = json!({
