@@ -183,6 +183,10 @@ impl Zone {
         if spec.kind == "ExternalName" {
             return Answer::Cname(spec.external_name.trim_end_matches('.').to_owned());
         }
+        // Section 2.4.1 of the specification: a headless Service without ready endpoints has no name.
+        if spec.is_headless() && self.endpoints(key, spec).next().is_none() {
+            return Answer::NxDomain;
+        }
         match query_type {
             QueryType::Address(family) if spec.addresses().next().is_some() => address_answer(family, spec.addresses()),
             QueryType::Address(family) => address_answer(family, self.endpoints(key, spec).map(|(ip, _, _)| ip)),
@@ -385,6 +389,6 @@ pub(super) mod tests {
         }
         assert_eq!(z.lookup("web.d.svc.cluster.local", QueryType::Address(IpFamily::V4)), Answer::NxDomain);
         assert_eq!(z.lookup("7.0.43.10.in-addr.arpa", QueryType::Ptr), Answer::OutOfZone);
-        assert_eq!(z.lookup("db.d.svc.cluster.local", QueryType::Address(IpFamily::V4)), Answer::NoData);
+        assert_eq!(z.lookup("db.d.svc.cluster.local", QueryType::Address(IpFamily::V4)), Answer::NxDomain);
     }
 }
