@@ -33,6 +33,7 @@ use kybern_client::write::Writer;
 use kybern_node_network::cni::Backend;
 use kybern_node_network::kernel;
 use kybern_node_network::netcheck::{NetCheck, NetCheckConfig};
+use kybern_node_support::supervise;
 use kybern_wire::cri::VersionResponse;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -238,11 +239,13 @@ impl Agent {
         let api = self.new_api_connection(move || node_tls.client_config(), bearer)?;
         let stop = cancel.child_token();
         let _stop_on_return = stop.clone().drop_guard();
-        tokio::spawn({
-            let api = api.clone();
-            async move { api.run(stop).await }
-        });
-        let credential = certificate::request_certificate(Arc::new(api), &self.config.name, &*self.ids).await?;
+        let request = certificate::request_certificate(Arc::new(api.clone()), &self.config.name, &*self.ids);
+        let credential = tokio::select! {
+            credential = request => credential?,
+            None = supervise::catch_panic("api-connection", api.run(stop)) => {
+                return Err(Error::TaskPanicked("api-connection"));
+            }
+        };
         store.save(&credential)?;
         Ok(credential)
     }

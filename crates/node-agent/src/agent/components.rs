@@ -142,9 +142,12 @@ impl Agent {
         let context = self.pod_context(components, &node, object, cancel);
         let sources = StaticPodSource::new(&self.config.static_pod_path, &self.config.name, self.clock.clone());
         let static_pods = sources.start(cancel.clone());
-        PodWorkers::new(Arc::new(context))
-            .run(static_pods, container_event_receiver, command_receiver, cancel.clone())
-            .await;
+        let workers = PodWorkers::new(Arc::new(context));
+        tasks.spawn_once(
+            "pod-workers",
+            workers.run(static_pods, container_event_receiver, command_receiver, cancel.clone()),
+        );
+        cancel.cancelled().await;
         Ok(())
     }
 

@@ -4,6 +4,7 @@ use super::manager::DeviceManager;
 use crate::error::{Error, Result};
 use crate::plugins::{Plugin, call};
 use crate::runtime::cri::channel;
+use kybern_node_support::supervise::restart_on_panic;
 use kybern_wire::device_plugin as pb;
 use pb::device_plugin_client::DevicePluginClient;
 use std::path::{Path, PathBuf};
@@ -145,7 +146,8 @@ struct PluginWatch {
 impl PluginWatch {
     async fn run(self, client: DevicePluginClient<Channel>, deregistered: CancellationToken) {
         let resource = &self.resource;
-        deregistered.run_until_cancelled(self.watch_devices(client)).await;
+        let watch = restart_on_panic("device-plugin-watch", || self.watch_devices(client.clone()));
+        deregistered.run_until_cancelled(watch).await;
         tracing::warn!(resource, "a device plugin is gone");
         self.mark_unhealthy();
         tokio::time::sleep(GRACE_PERIOD).await;

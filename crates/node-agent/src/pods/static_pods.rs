@@ -9,6 +9,7 @@ use kybern_api::kind::Context;
 use kybern_api::meta::time;
 use kybern_api::object::Object;
 use kybern_node_support::inotify::FileEvents;
+use kybern_node_support::supervise;
 use nix::sys::inotify::AddWatchFlags;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -42,9 +43,13 @@ impl StaticPodSource {
     /// Reads the directory now, and again at every change until cancelled.
     pub fn start(self, cancel: CancellationToken) -> watch::Receiver<Vec<Object>> {
         let (sender, pods) = watch::channel(self.read_manifests());
-        tokio::spawn(async move {
-            if let Some(Err(e)) = cancel.run_until_cancelled(self.watch_manifests(&sender)).await {
-                tracing::error!(dir = %self.dir.display(), error = %e, "cannot watch the static pod manifests");
+        let source = Arc::new(self);
+        supervise::spawn(&cancel, "static-pods", move || {
+            let (source, sender) = (source.clone(), sender.clone());
+            async move {
+                if let Err(e) = source.watch_manifests(&sender).await {
+                    tracing::error!(dir = %source.dir.display(), error = %e, "cannot watch the static pod manifests");
+                }
             }
         });
         pods

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kybern_api::meta::names;
 use kybern_client::transport::{Resource, Target, Transport, Write};
 use kybern_client::write::DeleteOptions;
+use kybern_node_support::supervise::restart_on_panic;
 use kybern_wire::dra_health as pb;
 use parking_lot::Mutex;
 use pb::dra_resource_health_client::DraResourceHealthClient;
@@ -88,7 +89,11 @@ impl Drivers {
         {
             // Holding the lock keeps the tasks from reporting before the driver is in the map.
             let mut state = self.state.lock();
-            let tasks = [tokio::spawn(watch.clone().monitor_connection()), tokio::spawn(watch.monitor_health())];
+            let health_watch = watch.clone();
+            let tasks = [
+                tokio::spawn(restart_on_panic("dra-connection", move || watch.clone().monitor_connection())),
+                tokio::spawn(restart_on_panic("dra-health", move || health_watch.clone().monitor_health())),
+            ];
             let tasks = tasks.map(AbortOnDropHandle::new);
             let driver = Driver { socket: plugin.socket.clone(), client, is_connected: false, _tasks: tasks };
             state.drivers.entry(name.clone()).or_default().push(driver);
