@@ -18,6 +18,7 @@ use smol_str::SmolStr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -120,6 +121,8 @@ struct Controller {
 struct Active {
     services: UnboundedReceiver<Delta>,
     slices: UnboundedReceiver<Delta>,
+    /// The task that accepts connections. None once it has ended.
+    accept_task: Option<JoinHandle<()>>,
     /// Closes the listeners when it is dropped.
     _listening: tokio_util::sync::DropGuard,
 }
@@ -231,8 +234,12 @@ impl Controller {
     fn start_listening(&self) -> Active {
         let cancel = CancellationToken::new();
         let listening = listen(self.config, self.proxy.clone(), self.tls.clone(), cancel.clone());
-        self.tracker.spawn(listening);
-        Active { services: self.services.subscribe(), slices: self.slices.subscribe(), _listening: cancel.drop_guard() }
+        Active {
+            services: self.services.subscribe(),
+            slices: self.slices.subscribe(),
+            accept_task: Some(self.tracker.spawn(listening)),
+            _listening: cancel.drop_guard(),
+        }
     }
 
     fn update_certificates(&mut self) {
@@ -278,8 +285,19 @@ async fn next_endpoints_update(active: &mut Option<Active>) -> PendingUpdate {
     let service = tokio::select! {
         delta = active.services.recv() => delta.and_then(|d| service_name(&d)),
         delta = active.slices.recv() => delta.and_then(|d| slice_service_name(&d)),
+        () = propagate_panic(&mut active.accept_task) => None,
     };
     service.map_or(PendingUpdate::Nothing, PendingUpdate::Endpoints)
+}
+
+/// Waits until a task ends. If it panicked, the panic continues in the caller, so that the agent restarts the proxy.
+async fn propagate_panic(task: &mut Option<JoinHandle<()>>) {
+    let Some(handle) = task.as_mut() else { return std::future::pending().await };
+    let result = handle.await;
+    *task = None;
+    if let Some(panic) = result.err().and_then(|error| error.try_into_panic().ok()) {
+        std::panic::resume_unwind(panic);
+    }
 }
 
 /// Listens and serves. If a port is in use, waits until it is free.
@@ -296,4 +314,20 @@ async fn listen(config: Config, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cance
     let Some(listeners) = cancel.run_until_cancelled(bound).await else { return };
     tracing::info!(http = %config.http, https = %config.https, "serving Ingresses");
     listeners.serve(proxy, tls, cancel).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::sync::mpsc::unbounded_channel;
+
+    #[tokio::test]
+    #[should_panic(expected = "injected")]
+    async fn a_panic_while_accepting_connections_reaches_the_controller() {
+        let ((_service_sender, services), (_slice_sender, slices)) = (unbounded_channel(), unbounded_channel());
+        let accept_task: JoinHandle<()> = tokio::spawn(async { panic!("injected") });
+        let guard = CancellationToken::new().drop_guard();
+        let active = Active { services, slices, accept_task: Some(accept_task), _listening: guard };
+        next_endpoints_update(&mut Some(active)).await;
+    }
 }
