@@ -18,7 +18,7 @@ impl PodWorker {
         {
             // The lock prevents two pods from getting the same free resources.
             let mut admitted = self.context.admitted_pods.lock();
-            self.pending_resize = resize::allocate_resources(&mut self.resources, pod, || {
+            self.resize.pending = resize::allocate_resources(&mut self.resources, pod, || {
                 self.context.available_resources(&admitted, &self.involved_object.uid)
             });
             if self.resources != before {

@@ -27,7 +27,7 @@ impl PodWorker {
         for (name, seconds) in &plan.backing_off {
             self.report_backoff(pod, name, *seconds, plan.requeue_at);
         }
-        self.resize_error = None;
+        self.resize.error = None;
         for action in &plan.actions {
             acted |= self.run_action(pod, observed, action).await?;
             if let Action::Remove(id) = action
@@ -95,7 +95,7 @@ impl PodWorker {
     /// Records a failed resize and schedules a retry. Returns true if the resize succeeded.
     fn record_resize(&mut self, result: Result<()>) -> bool {
         let Err(e) = result else { return true };
-        self.resize_error = Some(e.to_string());
+        self.resize.error = Some(e.to_string());
         self.refresh_at = Some(self.context.clock.now() + RETRY_DELAY * 5);
         false
     }

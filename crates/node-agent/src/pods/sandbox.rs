@@ -93,7 +93,7 @@ async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<
 /// Sets up the volumes while the sandbox is being created. Creating a container repeats this and reports errors.
 async fn set_up_volumes_early(worker: &PodWorker, pod: &Pod) {
     let context = &worker.context;
-    wait_for_sync(worker.unsynced_references.clone()).await;
+    wait_for_sync(worker.references.unsynced.clone()).await;
     let (fields, csi, now) = (field_context(context, pod, &ObservedPod::default()), worker.csi(), context.clock.now());
     let result = volumes::set_up(&context.paths, pod, &fields, &context.references, &context.tokens, &csi, now).await;
     if let Err(e) = result {

@@ -53,7 +53,7 @@ pub(super) async fn set_up_volumes(
     observed: &ObservedPod,
 ) -> Result<MountedVolumes> {
     let context = worker.context.clone();
-    wait_for_sync(std::mem::take(&mut worker.unsynced_references)).await;
+    wait_for_sync(std::mem::take(&mut worker.references.unsynced)).await;
     let field_context = field_context(&context, pod, observed);
     let (csi, now) = (worker.csi(), context.clock.now());
     let mounted =
@@ -186,7 +186,7 @@ impl ContainerStart<'_> {
     async fn run(&self, worker: &mut PodWorker) -> std::result::Result<String, StartError> {
         let (pod, c) = (self.pod, self.container);
         // The referenced objects include the image pull Secrets.
-        wait_for_sync(std::mem::take(&mut worker.unsynced_references)).await;
+        wait_for_sync(std::mem::take(&mut worker.references.unsynced)).await;
         let reference = c.image.as_deref().unwrap_or_default();
         let event_object = worker.container_object(pod, &c.name);
         let (image, pulled) =

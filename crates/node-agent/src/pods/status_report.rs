@@ -43,7 +43,7 @@ impl PodWorker {
         }
         let status = encode_status(&status)?;
         if self.is_static {
-            self.last_status = Some(status.clone());
+            self.last_report.status = Some(status.clone());
             return self.sync_mirror_pod(status).await;
         }
         self.write_status(pod, status).await
@@ -65,8 +65,8 @@ impl PodWorker {
             termination: self.state.termination(),
             finished,
             resources: &self.resources,
-            pending_resize: self.pending_resize.as_ref(),
-            resize_error: self.resize_error.as_deref(),
+            pending_resize: self.resize.pending.as_ref(),
+            resize_error: self.resize.error.as_deref(),
             host_ips: &self.context.config.node_ips(),
             host_network: config::host_network(pod),
             runtime: &self.context.runtime_name,
@@ -89,11 +89,11 @@ impl PodWorker {
     async fn write_status(&mut self, pod: &Pod, status: Value) -> Result<()> {
         let pod_revision = pod.metadata.resource_version.as_deref().and_then(|r| r.parse::<u64>().ok());
         // This copy of the pod may be older than the last report.
-        let (revision, old) = match &self.last_status {
-            Some(reported) if self.last_revision > pod_revision => (self.last_revision, reported.clone()),
+        let (revision, old) = match &self.last_report.status {
+            Some(reported) if self.last_report.revision > pod_revision => (self.last_report.revision, reported.clone()),
             _ => (pod_revision, encode_status(&pod.status.clone().unwrap_or_default())?),
         };
-        let Some(diff) = merge_diff(&old, &status).filter(|_| self.last_status.as_ref() != Some(&status)) else {
+        let Some(diff) = merge_diff(&old, &status).filter(|_| self.last_report.status.as_ref() != Some(&status)) else {
             return Ok(());
         };
         // The patch replaces whole lists, so the resource version is needed to protect conditions that others have set
@@ -109,7 +109,7 @@ impl PodWorker {
             subresource: "status",
         };
         match self.context.status_writer.patch(path, MERGE_PATCH, &patch).await {
-            Ok(response) => (self.last_status, self.last_revision) = (Some(status), response.revision),
+            Ok(response) => (self.last_report.status, self.last_report.revision) = (Some(status), response.revision),
             Err(e) => ignore_if_gone(e, self.latest.clone()).await?,
         }
         Ok(())

@@ -75,10 +75,7 @@ pub(super) struct PodWorker {
     pub(super) manifest: Option<Object>,
     /// The allocated and applied resources of the pod's containers.
     pub(super) resources: PodResourceState,
-    /// The reason why the resources in the spec are not allocated.
-    pub(super) pending_resize: Option<PendingResize>,
-    /// The error that prevents the allocated resources from being applied.
-    pub(super) resize_error: Option<String>,
+    pub(super) resize: ResizeState,
     /// True if the `NetworkNotReady` event has been recorded.
     pub(super) network_wait_reported: bool,
     /// The last reported failure to set up volumes.
@@ -89,17 +86,43 @@ pub(super) struct PodWorker {
     last_observed: ObservedPod,
     /// Held while the pod is starting.
     start_permit: Option<OwnedSemaphorePermit>,
-    /// The informers of referenced objects whose initial sync has not been awaited yet.
-    pub(super) unsynced_references: Vec<Arc<Informer>>,
+    pub(super) references: ReferenceWatches,
     /// The grace period in seconds with which each container is being stopped, by container ID.
     pub(super) stop_grace_periods: HashMap<String, i64>,
     /// The number of consecutive failures.
     failures: u32,
-    pub(super) last_status: Option<serde_json::Value>,
-    /// The pod's revision after the last report.
-    pub(super) last_revision: Option<u64>,
+    pub(super) last_report: StatusReport,
+    startup: Startup,
+}
+
+/// The obstacles to an in-place resize.
+#[derive(Default)]
+pub(super) struct ResizeState {
+    /// The reason why the resources in the spec are not allocated.
+    pub(super) pending: Option<PendingResize>,
+    /// The error that prevents the allocated resources from being applied.
+    pub(super) error: Option<String>,
+}
+
+/// The watches of the objects that a pod refers to.
+#[derive(Default)]
+pub(super) struct ReferenceWatches {
     /// The generation of the pod whose referenced objects are being watched.
-    registered_generation: Option<i64>,
+    generation: Option<i64>,
+    /// The informers whose initial sync has not been awaited yet.
+    pub(super) unsynced: Vec<Arc<Informer>>,
+}
+
+/// A status that the worker has reported.
+#[derive(Default)]
+pub(super) struct StatusReport {
+    pub(super) status: Option<serde_json::Value>,
+    /// The pod's revision after the report.
+    pub(super) revision: Option<u64>,
+}
+
+/// The state for measuring how long a pod takes to start.
+struct Startup {
     /// The time at which the pod arrived on the node, or the agent started.
     first_seen: Instant,
     /// True once the pod has been running.
@@ -120,14 +143,13 @@ impl PodWorker {
             is_static,
             manifest: None,
             resources,
-            pending_resize: None,
-            resize_error: None,
+            resize: ResizeState::default(),
             network_wait_reported: false,
             mount_failure: None,
             termination_request,
             last_observed: ObservedPod::default(),
             start_permit: None,
-            unsynced_references: Vec::new(),
+            references: ReferenceWatches::default(),
             context,
             involved_object,
             state: WorkerState::default(),
@@ -140,11 +162,8 @@ impl PodWorker {
             running_ids: watch::Sender::default(),
             stop_grace_periods: HashMap::new(),
             failures: 0,
-            last_status: None,
-            last_revision: None,
-            registered_generation: None,
-            first_seen: Instant::now(),
-            was_running: false,
+            last_report: StatusReport::default(),
+            startup: Startup { first_seen: Instant::now(), was_running: false },
         }
     }
 
@@ -152,8 +171,8 @@ impl PodWorker {
     async fn sync_object(&mut self, object: &Object, vanished: bool) -> Result<SyncResult> {
         let start_time = Instant::now();
         let pod = self.decode(object, vanished)?;
-        let is_new = self.registered_generation.is_none();
-        self.was_running |= is_new && context::was_started(&pod);
+        let is_new = self.references.generation.is_none();
+        self.startup.was_running |= is_new && context::was_started(&pod);
         let result = self.sync_pod(&pod, vanished).await;
         self.save_checkpoint(object, &pod);
         let operation = match pod.metadata.deletion_timestamp {
@@ -162,9 +181,9 @@ impl PodWorker {
             None => "sync",
         };
         POD_SYNCS.observe(operation, start_time.elapsed(), result.is_ok());
-        let is_running = self.last_status.as_ref().is_some_and(|status| status["phase"] == "Running");
-        if is_running && !std::mem::replace(&mut self.was_running, true) {
-            POD_STARTS.observe("", self.first_seen.elapsed(), true);
+        let is_running = self.last_report.status.as_ref().is_some_and(|status| status["phase"] == "Running");
+        if is_running && !std::mem::replace(&mut self.startup.was_running, true) {
+            POD_STARTS.observe("", self.startup.first_seen.elapsed(), true);
         }
         result
     }
@@ -235,7 +254,7 @@ impl PodWorker {
             };
             tokio::select! {
                 () = self.wait_for_change(&mut pod, wake_at) => {}
-                () = pod_released, if self.pending_resize.is_some() => {}
+                () = pod_released, if self.resize.pending.is_some() => {}
             }
         }
         self.context.release_pod(&self.involved_object.uid);
@@ -267,7 +286,8 @@ impl PodWorker {
         loop {
             tokio::select! {
                 changed = pod.changed() => {
-                    let is_own_report = pod.borrow().as_ref().is_some_and(|p| Some(p.revision) == self.last_revision);
+                    let is_own_report =
+                        pod.borrow().as_ref().is_some_and(|p| Some(p.revision) == self.last_report.revision);
                     if changed.is_err() || !is_own_report || self.context.checkpoints.is_some() {
                         return;
                     }
@@ -313,8 +333,8 @@ impl PodWorker {
         let mut pod: Pod = object.deserialize().map_err(|source| Error::Decode { target: "Pod", source })?;
         // Only this worker updates the status of a static pod. For other pods, the object may be older than the last
         // report.
-        let has_old_status = self.is_static || self.last_revision > Some(object.revision);
-        if let Some(status) = self.last_status.clone().filter(|_| has_old_status) {
+        let has_old_status = self.is_static || self.last_report.revision > Some(object.revision);
+        if let Some(status) = self.last_report.status.clone().filter(|_| has_old_status) {
             pod.status =
                 Some(serde_json::from_value(status).map_err(|source| Error::Decode { target: "PodStatus", source })?);
         }
@@ -438,13 +458,13 @@ impl PodWorker {
     fn register_references(&mut self, pod: &Pod) {
         let generation = Some(pod.metadata.generation.unwrap_or(0));
         let is_terminated = matches!(self.state, WorkerState::Terminated { .. } | WorkerState::Removing);
-        if self.registered_generation == generation || is_terminated {
+        if self.references.generation == generation || is_terminated {
             return;
         }
         if !self.is_static {
-            self.unsynced_references = self.context.references.register_pod(pod, &self.notify);
+            self.references.unsynced = self.context.references.register_pod(pod, &self.notify);
         }
-        self.registered_generation = generation;
+        self.references.generation = generation;
     }
 
     /// Returns the time at which the pod's activeDeadlineSeconds expires.
@@ -452,7 +472,7 @@ impl PodWorker {
         let seconds = pod.spec.as_ref()?.active_deadline_seconds.filter(|_| self.state.can_be_stopped())?;
         let start_time = pod.status.as_ref().and_then(|s| Some(s.start_time.as_ref()?.0));
         // The pod may have been read before the first report set its start time.
-        let start = start_time.or_else(|| self.last_status.as_ref()?["startTime"].as_str()?.parse().ok())?;
+        let start = start_time.or_else(|| self.last_report.status.as_ref()?["startTime"].as_str()?.parse().ok())?;
         Some(start + SignedDuration::from_secs(seconds))
     }
 
