@@ -359,7 +359,7 @@ async fn stages() {
     let bytes = stages.store(&pod).await;
     stages.patch(&bytes);
     let request = http::Request::new(http_body_util::Empty::<Bytes>::new());
-    println!("the future of a request has {} bytes", size_of_val(&test_server.server.handle(request)));
+    println!("the future of a request has {} bytes", size_of_val(&*test_server.server.handle(request)));
 
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("audit.log");

@@ -6,6 +6,7 @@ use crate::listeners::grpc;
 use crate::listeners::http::handle;
 use crate::listeners::peer::{CertificateExpiry, PeerAddress, PeerCertificates};
 use crate::request::bearer;
+use crate::response::body::Body;
 use crate::state::ServerState;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -107,7 +108,7 @@ where
             expiry.and_then(|e| request.extensions_mut().insert(e));
             let response = match grpc::serve(&server, request).await {
                 Ok(response) => response,
-                Err(request) => handle(&server, request).await,
+                Err(request) => handle(&server, request.map(Body::from_body)).await,
             };
             client_state.record_response(&response, is_anonymous, is_http2);
             Ok::<_, Infallible>(response)

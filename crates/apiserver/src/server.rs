@@ -26,6 +26,7 @@ use crate::storage::Storage;
 use crate::tasks::Tasks;
 use crate::webhook_client::WebhookClient;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{Request, Response};
 use kybern_admission::Chain;
 use kybern_api::attributes::UserInfo;
@@ -82,6 +83,9 @@ impl std::fmt::Debug for Dependencies {
 }
 
 /// A running API server. Clones are handles to the same server.
+///
+/// Its methods return boxed futures, because the body of an `async fn` would be compiled in each crate that awaits it,
+/// at that crate's optimisation level.
 #[derive(Clone)]
 pub struct ApiServer(Arc<ServerState>);
 
@@ -135,29 +139,37 @@ impl ApiServer {
     }
 
     /// Serves one request. Every failure becomes a response with a Status.
-    pub async fn handle<B>(&self, request: Request<B>) -> Response<Body>
+    pub fn handle<B>(&self, request: Request<B>) -> BoxFuture<'_, Response<Body>>
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
-        handle(&self.0, request).await
+        self.handle_boxed(request.map(Body::from_body))
+    }
+
+    // Inlining would compile the request pipeline in the caller's crate.
+    #[inline(never)]
+    fn handle_boxed(&self, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(handle(&self.0, request))
     }
 
     /// Serves until `shutdown`, then lets open requests end within the drain timeout. Without `tls` it serves plain
     /// HTTP, for tests on loopback.
-    pub async fn serve(
+    pub fn serve(
         &self,
         listener: TcpListener,
         tls: Option<Arc<rustls::ServerConfig>>,
         shutdown: CancellationToken,
-    ) {
-        let state = &self.0;
-        let client: Arc<dyn Transport> = Arc::new(self.own_transport());
-        state.tasks.spawn(kubernetes_service::run(state.clone(), client.clone()));
-        state.tasks.spawn_until_stop(repair::run(state.clone(), client.clone()));
-        state.tasks.spawn_until_stop(aggregation::tasks::run(state.clone(), client));
-        accept_connections(state, listener, tls, shutdown).await;
-        self.stop().await;
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let state = &self.0;
+            let client: Arc<dyn Transport> = Arc::new(self.own_transport());
+            state.tasks.spawn(kubernetes_service::run(state.clone(), client.clone()));
+            state.tasks.spawn_until_stop(repair::run(state.clone(), client.clone()));
+            state.tasks.spawn_until_stop(aggregation::tasks::run(state.clone(), client));
+            accept_connections(state, listener, tls, shutdown).await;
+            self.stop().await;
+        })
     }
 
     /// Returns a transport for a component of this process. `agent` is its user agent and the field manager of its
@@ -175,8 +187,8 @@ impl ApiServer {
     ///
     /// # Errors
     /// When the store cannot be written.
-    pub async fn bootstrap(&self) -> Result<(), Error> {
-        create_system_objects(&self.own_transport()).await
+    pub fn bootstrap(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { create_system_objects(&self.own_transport()).await })
     }
 
     /// Returns a receiver for one version of each custom resource: the storage version if it is served, else the
@@ -222,9 +234,11 @@ impl ApiServer {
     }
 
     /// Ends open streams, and waits for the server's tasks up to the drain timeout.
-    pub async fn stop(&self) {
-        if !self.0.tasks.end(self.0.config.drain_timeout).await {
-            tracing::warn!("some requests did not end in time");
-        }
+    pub fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if !self.0.tasks.end(self.0.config.drain_timeout).await {
+                tracing::warn!("some requests did not end in time");
+            }
+        })
     }
 }

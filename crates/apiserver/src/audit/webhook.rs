@@ -3,6 +3,7 @@
 
 use super::Sink;
 use super::event::Event;
+use futures::future::BoxFuture;
 use kybern_api::external::HttpClient;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -74,12 +75,14 @@ impl Webhook {
     }
 
     /// Sends events until `cancel` is cancelled, then makes one attempt to send the remaining events.
-    pub async fn run(self: Arc<Self>, cancel: CancellationToken) {
-        while cancel.run_until_cancelled(self.not_empty.notified()).await.is_some() {
-            cancel.run_until_cancelled(tokio::time::sleep(BATCH_MAX_WAIT)).await;
-            while self.send_batch(MAX_ATTEMPTS, &cancel).await {}
-        }
-        while self.send_batch(1, &cancel).await {}
+    pub fn run(self: Arc<Self>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while cancel.run_until_cancelled(self.not_empty.notified()).await.is_some() {
+                cancel.run_until_cancelled(tokio::time::sleep(BATCH_MAX_WAIT)).await;
+                while self.send_batch(MAX_ATTEMPTS, &cancel).await {}
+            }
+            while self.send_batch(1, &cancel).await {}
+        })
     }
 
     /// Sends one batch. Returns false if the queue is empty.

@@ -93,7 +93,7 @@ impl Drop for DetachGuard {
 }
 
 /// Converts a call into the equivalent HTTP request, with its credentials.
-fn http_request(call: Request<CallRequest>) -> Result<http::Request<Full<Bytes>>, tonic::Status> {
+fn http_request(call: Request<CallRequest>) -> Result<http::Request<Body>, tonic::Status> {
     let (metadata, extensions, call) = call.into_parts();
     let mut builder = http::Request::builder().method(call.method.as_str()).uri(call.path);
     if !call.content_type.is_empty() {
@@ -111,7 +111,7 @@ fn http_request(call: Request<CallRequest>) -> Result<http::Request<Full<Bytes>>
     if let Some(expiry) = extensions.get::<CertificateExpiry>() {
         builder = builder.extension(*expiry);
     }
-    let request = builder.header(http::header::USER_AGENT, AGENT).body(Full::new(call.body));
+    let request = builder.header(http::header::USER_AGENT, AGENT).body(Body::from_body(Full::new(call.body)));
     request.map_err(|e| tonic::Status::invalid_argument(e.to_string()))
 }
 

@@ -5,12 +5,11 @@ use crate::error::deadline_exceeded;
 use crate::metrics::RequestLabels;
 use crate::request::pipeline::http_steps::{RequestContext, add_warnings};
 use crate::request::pipeline::run_http;
-use crate::response::body::{Body, BoxError};
+use crate::response::body::Body;
 use crate::response::negotiate::Negotiated;
 use crate::response::respond;
 use crate::state::ServerState;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
-use bytes::Bytes;
 use futures::FutureExt;
 use kybern_api::error::Status;
 use std::panic::AssertUnwindSafe;
@@ -23,11 +22,7 @@ static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 const MAX_AUDIT_ID: usize = 64;
 
 /// Serves one request. Every failure becomes a response with a Status.
-pub(crate) async fn handle<B>(server: &ServerState, request: Request<B>) -> Response<Body>
-where
-    B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
+pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Response<Body> {
     let started = Instant::now();
     let in_flight = server.metrics.start_request();
     let (method, head_only) = (request.method().clone(), request.method() == Method::HEAD);
@@ -62,15 +57,11 @@ fn request_id(server: &ServerState, headers: &HeaderMap) -> String {
 
 /// Returns the response, its metric labels, and the time that the request spent waiting in a queue or for admission
 /// webhooks.
-async fn build_response<B>(
+async fn build_response(
     server: &ServerState,
-    request: Request<B>,
+    request: Request<Body>,
     id: String,
-) -> (Response<Body>, Option<(RequestLabels, Duration)>)
-where
-    B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
+) -> (Response<Body>, Option<(RequestLabels, Duration)>) {
     let mut context = RequestContext { id, ..RequestContext::default() };
     let mut response = match run_http(server, request, &mut context).await {
         Ok(response) => response,

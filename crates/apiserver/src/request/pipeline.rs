@@ -29,13 +29,12 @@ use crate::request::body::RequestBody;
 use crate::request::info::{RequestInfo, Verb, is_connection};
 use crate::request::route::{Route, route};
 use crate::resource_metrics;
-use crate::response::body::{Body, BoxError};
+use crate::response::body::Body;
 use crate::response::negotiate::{MediaType, Offer, negotiate};
 use crate::response::{VerbOutput, respond, websocket};
 use crate::state::ServerState;
 use crate::subresource;
 use crate::verbs::{create, delete, delete_collection, get, history, list, patch, update, watch};
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, Request, Response};
@@ -53,15 +52,11 @@ use std::pin::pin;
 ///
 /// # Errors
 /// The Status to return to the client.
-pub(crate) async fn run_http<B>(
+pub(crate) async fn run_http(
     server: &ServerState,
-    request: Request<B>,
+    request: Request<Body>,
     context: &mut RequestContext,
-) -> Result<Response<Body>, Status>
-where
-    B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
+) -> Result<Response<Body>, Status> {
     let (mut parts, body) = request.into_parts();
     if let Some(file) = console::serve(server, &parts) {
         return Ok(file);
@@ -89,7 +84,7 @@ where
         let route = route(server, &auth).await?;
         match route {
             Route::Extension(api) => {
-                let request = Request::from_parts(parts, Body::from_body(body));
+                let request = Request::from_parts(parts, body);
                 let response = Box::pin(forward(server, &api, &auth, &context.id, request)).await;
                 // Only resources in the extension's discovery document become metric labels, to bound their
                 // cardinality.
@@ -140,24 +135,20 @@ pub(crate) async fn run_in_process(
 }
 
 /// Serves an authorised request for a resource.
-async fn serve_resource<B>(
+async fn serve_resource(
     server: &ServerState,
     parts: Parts,
-    body: B,
+    body: Body,
     resource: &Resource,
     auth: AuthorizedRequest,
     context: &mut RequestContext,
-) -> Result<Response<Body>, Status>
-where
-    B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
+) -> Result<Response<Body>, Status> {
     // Only a proxy accepts HEAD. Resources are read with GET.
     if parts.method == Method::HEAD && auth.attributes.subresource != "proxy" {
         return Err(not_allowed(&resource.def().group, &resource.def().plural, Verb::Other));
     }
     if is_connection(&auth.attributes.subresource) {
-        let request = Request::from_parts(parts, Body::from_body(body));
+        let request = Request::from_parts(parts, body);
         return Box::pin(subresource::connect(server, resource, auth, request)).await;
     }
     let negotiated = negotiate_response(&parts, &auth.query, codec::has_protobuf(&resource.served().schema))?;

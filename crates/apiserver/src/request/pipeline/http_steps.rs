@@ -12,11 +12,10 @@ use crate::request::body::{RequestBody, read_body};
 use crate::request::cross_site::trusted_chain;
 use crate::request::info::RequestInfo;
 use crate::request::query::Query;
-use crate::response::body::{Body, BoxError};
+use crate::response::body::Body;
 use crate::response::negotiate::{Negotiated, Offer, negotiate};
 use crate::response::respond;
 use crate::state::ServerState;
-use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use kybern_api::attributes::UserInfo;
@@ -68,16 +67,12 @@ pub(super) fn path_handler(server: &ServerState, parts: &Parts) -> Option<Arc<dy
     registered.map(|(_, handler)| Arc::clone(handler))
 }
 
-pub(super) async fn call_path_handler<B>(
+pub(super) async fn call_path_handler(
     server: &ServerState,
     handler: &dyn PathHandler,
     auth: &AuthorizedRequest,
-    body: B,
-) -> Result<Response<Body>, Status>
-where
-    B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
+    body: Body,
+) -> Result<Response<Body>, Status> {
     let body = read_body(body, server.config.max_body).await?;
     match handler.post(&auth.attributes.user, body).await? {
         PathResponse::Json(json) => respond::document_response(StatusCode::OK, json, &Negotiated::default()),
@@ -160,16 +155,12 @@ pub(super) async fn authenticate_caller(
     Ok(Caller { user, user_agent: agent.to_owned(), audit: details, ..Caller::default() })
 }
 
-pub(super) async fn read_payload<B>(
+pub(super) async fn read_payload(
     server: &ServerState,
     headers: &HeaderMap,
     auth: &AuthorizedRequest,
-    body: B,
-) -> Result<RequestBody, Status>
-where
-    B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
+    body: Body,
+) -> Result<RequestBody, Status> {
     if !auth.verb.is_mutating() {
         return Ok(RequestBody::default());
     }
