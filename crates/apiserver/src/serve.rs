@@ -8,6 +8,10 @@ use crate::listeners::peer::{CertificateExpiry, PeerAddress, PeerCertificates};
 use crate::request::bearer;
 use crate::response::body::Body;
 use crate::state::ServerState;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -15,6 +19,7 @@ use kybern_authn::pki::validity;
 use socket2::{SockRef, TcpKeepalive};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -77,43 +82,68 @@ async fn serve_connection(
     let address = stream.peer_addr().ok().map(|a| a.ip().to_canonical());
     let address = address.map(|ip| PeerAddress { ip, is_local: ip.is_loopback() || local_ip == Some(ip) });
     let Some((config, handshakes)) = tls else {
-        return serve_http(server, stream, PeerCertificates::default(), address).await;
+        return serve_http(stream, ConnectionState::new(server, PeerCertificates::default(), address)).await;
     };
     match handshakes.accept(stream, config, server.config.handshake_timeout).await {
         Ok(tls) => {
             let certificates = tls.get_ref().1.peer_certificates().unwrap_or_default();
             let chain = PeerCertificates(Arc::new(certificates.iter().map(|c| c.as_ref().to_vec()).collect()));
-            serve_http(server, tls, chain, address).await;
+            serve_http(tls, ConnectionState::new(server, chain, address)).await;
         }
         Err(error) => tracing::debug!(%error, "TLS handshake failed"),
     }
 }
 
-async fn serve_http<S>(server: &Arc<ServerState>, stream: S, chain: PeerCertificates, address: Option<PeerAddress>)
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (service_server, client) = (Arc::clone(server), ClientState::default());
-    let expiry = chain.0.first().and_then(|leaf| validity(leaf).ok()).map(|(_, end)| CertificateExpiry(end));
-    let client_state = client.clone();
-    let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
-        let (server, chain, client_state) = (Arc::clone(&service_server), chain.clone(), client_state.clone());
-        client_state.has_requested.cancel();
-        // Boxed, because a connection would otherwise hold the memory of this large future for its whole lifetime.
+/// The state that the requests of one connection share.
+struct ConnectionState {
+    server: Arc<ServerState>,
+    chain: PeerCertificates,
+    expiry: Option<CertificateExpiry>,
+    address: Option<PeerAddress>,
+    client: ClientState,
+}
+
+impl ConnectionState {
+    fn new(server: &Arc<ServerState>, chain: PeerCertificates, address: Option<PeerAddress>) -> Arc<Self> {
+        let expiry = chain.0.first().and_then(|leaf| validity(leaf).ok()).map(|(_, end)| CertificateExpiry(end));
+        Arc::new(Self { server: Arc::clone(server), chain, expiry, address, client: ClientState::default() })
+    }
+
+    /// Serves one request. The future is boxed, because a connection would otherwise hold the memory of this large
+    /// future for its whole lifetime.
+    fn serve_request(
+        self: Arc<Self>,
+        mut request: Request<Incoming>,
+    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+        self.client.has_requested.store(true, Ordering::Relaxed);
+        let is_http2 = request.version() == http::Version::HTTP_2;
+        let is_anonymous = self.chain.0.is_empty() && !bearer::has_credentials(request.headers());
+        let extensions = request.extensions_mut();
+        extensions.insert(self.chain.clone());
+        if let Some(address) = self.address {
+            extensions.insert(address);
+        }
+        if let Some(expiry) = self.expiry {
+            extensions.insert(expiry);
+        }
         Box::pin(async move {
-            let is_http2 = request.version() == http::Version::HTTP_2;
-            let is_anonymous = chain.0.is_empty() && !bearer::has_credentials(request.headers());
-            request.extensions_mut().insert(chain);
-            address.and_then(|a| request.extensions_mut().insert(a));
-            expiry.and_then(|e| request.extensions_mut().insert(e));
-            let response = match grpc::serve(&server, request).await {
+            let response = match grpc::serve(&self.server, request).await {
                 Ok(response) => response,
-                Err(request) => handle(&server, request.map(Body::from_body)).await,
+                Err(request) => handle(&self.server, request.map(wrap_body)).await,
             };
-            client_state.record_response(&response, is_anonymous, is_http2);
-            Ok::<_, Infallible>(response)
+            self.client.record_response(&response, is_anonymous, is_http2);
+            Ok(response)
         })
-    });
+    }
+}
+
+/// Converts the body of a request, without an allocation if it is empty.
+fn wrap_body(body: Incoming) -> Body {
+    if http_body::Body::is_end_stream(&body) { Body::empty() } else { Body::from_body(body) }
+}
+
+/// Returns the settings for HTTP/1.1 and HTTP/2 connections.
+fn connection_builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // `pipeline_flush` stays off: with it, hyper buffers whole bodies, however slowly the client reads. The header
     // timeout includes the idle time between requests. `ClientState::wait_for_last_request` limits the wait for the
@@ -129,18 +159,33 @@ where
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)
         .max_send_buf_size(WINDOW as usize);
+    builder
+}
+
+async fn serve_http<S>(stream: S, state: Arc<ConnectionState>)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let service_state = Arc::clone(&state);
+    let service =
+        hyper::service::service_fn(move |request: Request<Incoming>| Arc::clone(&service_state).serve_request(request));
+    let builder = connection_builder();
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
+    let (server, client) = (&state.server, &state.client);
     let header_timeout = server.config.header_timeout;
-    let last_request = async {
+    // `FuturesUnordered` polls a future only after it was woken. Otherwise, every read and write on the connection
+    // would lock all of these tokens, one of which all connections share.
+    let mut last_request = FuturesUnordered::new();
+    last_request.push(async move {
         tokio::select! {
             () = server.tasks.drain.cancelled() => {}
             () = client.wait_for_last_request(header_timeout) => {}
         }
-    };
+    });
     let result = tokio::select! {
         result = connection.as_mut() => result,
-        () = last_request => {
+        _ = last_request.next() => {
             connection.as_mut().graceful_shutdown();
             tokio::select! {
                 result = connection => result,
@@ -155,12 +200,12 @@ where
 
 /// The events on a connection that determine how long it stays open. Each token is cancelled when its event happens. An
 /// unauthenticated client cannot hold a connection open, neither by staying silent nor by never closing its end.
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct ClientState {
     /// The client has sent a request.
-    has_requested: CancellationToken,
+    has_requested: AtomicBool,
     /// One of its requests was authenticated.
-    authenticated: CancellationToken,
+    authenticated: AtomicBool,
     /// The client is not authenticated, and has sent the only request that it is allowed.
     limit_reached: CancellationToken,
     /// A call of the node protocol was rejected as unauthenticated. A joining node retries for a short time, because
@@ -171,7 +216,7 @@ struct ClientState {
 }
 
 impl ClientState {
-    fn record_response<B>(&self, response: &http::Response<B>, is_anonymous: bool, is_http2: bool) {
+    fn record_response(&self, response: &Response<Body>, is_anonymous: bool, is_http2: bool) {
         if response.extensions().get::<ConsoleResponse>().is_some() {
             self.reads_console.cancel();
         } else if is_anonymous || response.status() == http::StatusCode::UNAUTHORIZED {
@@ -182,28 +227,33 @@ impl ClientState {
         } else if response.headers().get("grpc-status").is_some_and(|code| code == UNAUTHENTICATED) {
             self.grpc_rejected.cancel();
         } else {
-            self.authenticated.cancel();
+            self.authenticated.store(true, Ordering::Relaxed);
         }
     }
 
     /// Waits until the connection should accept no further requests.
     async fn wait_for_last_request(&self, header_timeout: Duration) {
-        let silent_or_rejected = async {
-            if tokio::time::timeout(header_timeout, self.has_requested.cancelled()).await.is_ok() {
-                self.grpc_rejected.cancelled().await;
-                tokio::time::sleep(header_timeout).await;
+        let silent = async {
+            tokio::time::sleep(header_timeout).await;
+            if self.has_requested.load(Ordering::Relaxed) {
+                std::future::pending::<()>().await;
             }
+        };
+        let rejected = async {
+            self.grpc_rejected.cancelled().await;
+            tokio::time::sleep(header_timeout).await;
         };
         let console_only = async {
             self.reads_console.cancelled().await;
             tokio::time::sleep(header_timeout).await;
-            if self.authenticated.is_cancelled() {
+            if self.authenticated.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
             () = self.limit_reached.cancelled() => {}
-            () = silent_or_rejected => {}
+            () = silent => {}
+            () = rejected => {}
             () = console_only => {}
         }
     }
@@ -211,7 +261,7 @@ impl ClientState {
     /// Waits until a client has had time to finish its request. Does not return if the client is authenticated by then.
     async fn wait_for_grace_period(&self, header_timeout: Duration) {
         tokio::time::sleep(header_timeout).await;
-        if self.authenticated.is_cancelled() {
+        if self.authenticated.load(Ordering::Relaxed) {
             std::future::pending::<()>().await;
         }
     }

@@ -93,8 +93,8 @@ pub(crate) async fn run_http(
                 Ok(response)
             }
             Route::Path => match path_handler(server, &parts) {
-                Some(handler) => call_path_handler(server, handler.as_ref(), &auth, body).await,
-                None => non_resource::serve(server, auth, &parts).await,
+                Some(handler) => Box::pin(call_path_handler(server, handler.as_ref(), &auth, body)).await,
+                None => Box::pin(non_resource::serve(server, auth, &parts)).await,
             },
             Route::Resource(resource) => {
                 // Set only after routing: unknown resource names would make the labels' cardinality unbounded.
