@@ -8,6 +8,7 @@ use crate::listeners::peer::{CertificateExpiry, PeerAddress, PeerCertificates};
 use crate::request::bearer;
 use crate::response::body::Body;
 use crate::state::ServerState;
+use crate::tasks::catch_panic;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -29,6 +30,8 @@ use tokio_util::sync::CancellationToken;
 const MAX_STREAMS: u32 = 250;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+/// Pause before the accept loop is restarted after a panic.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum size of a request's headers, in bytes.
 const MAX_HEADERS: u32 = 1 << 20;
 /// Size of the HTTP/2 flow-control windows, in bytes.
@@ -51,6 +54,17 @@ pub(crate) async fn accept_connections(
     shutdown: CancellationToken,
 ) {
     let tls = tls.map(|config| (config, Arc::new(HandshakeLimiter::default())));
+    while catch_panic("accept loop", accept_loop(server, &listener, tls.clone(), &shutdown)).await.is_none() {
+        tokio::time::sleep(RESTART_PAUSE).await;
+    }
+}
+
+async fn accept_loop(
+    server: &Arc<ServerState>,
+    listener: &TcpListener,
+    tls: Option<(Arc<rustls::ServerConfig>, Arc<HandshakeLimiter>)>,
+    shutdown: &CancellationToken,
+) {
     loop {
         let stream = tokio::select! {
             accepted = listener.accept() => match accepted {

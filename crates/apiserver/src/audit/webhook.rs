@@ -3,6 +3,7 @@
 
 use super::Sink;
 use super::event::Event;
+use crate::tasks::catch_panic;
 use futures::future::BoxFuture;
 use kybern_api::external::HttpClient;
 use parking_lot::Mutex;
@@ -91,14 +92,20 @@ impl Webhook {
         if batch.is_empty() {
             return false;
         }
-        let body = event_list(&batch);
+        // A panic drops this batch, and later batches are still sent.
+        let is_accepted = catch_panic("audit webhook", self.post(&batch, max_attempts, cancel)).await.unwrap_or(false);
+        let counter = if is_accepted { &self.sent } else { &self.dropped };
+        counter.inc_by(batch.len() as u64);
+        true
+    }
+
+    /// Posts a batch, with retries. Returns true if the webhook has accepted it.
+    async fn post(&self, batch: &[Event], max_attempts: u32, cancel: &CancellationToken) -> bool {
+        let body = event_list(batch);
         let mut backoff = INITIAL_BACKOFF;
         for attempt in 1..=max_attempts {
             match self.client.post(&self.url, body.clone()).await {
-                Ok(_) => {
-                    self.sent.inc_by(batch.len() as u64);
-                    return true;
-                }
+                Ok(_) => return true,
                 Err(error) => {
                     tracing::warn!(url = self.url, error, attempt, "cannot send a batch to the audit webhook")
                 }
@@ -108,8 +115,7 @@ impl Webhook {
             }
             backoff *= 2;
         }
-        self.dropped.inc_by(batch.len() as u64);
-        true
+        false
     }
 }
 
@@ -158,10 +164,12 @@ mod tests {
     use kybern_api::external::HttpFuture;
     use serde_json::{Value, json};
 
-    /// Records the number of events in each batch. Fails the first `failures` requests.
+    /// Records the number of events in each batch. Fails the first `failures` requests, and panics once if
+    /// `must_panic` is set.
     #[derive(Default)]
     struct FakeEndpoint {
         failures: Mutex<u32>,
+        must_panic: Mutex<bool>,
         batches: Mutex<Vec<usize>>,
     }
 
@@ -170,6 +178,7 @@ mod tests {
             unreachable!("a webhook receives POST requests")
         }
         fn post<'a>(&'a self, _: &'a str, body: Vec<u8>) -> HttpFuture<'a> {
+            assert!(!std::mem::take(&mut *self.must_panic.lock()), "the test has requested a panic");
             let mut failures = self.failures.lock();
             if *failures > 0 {
                 *failures -= 1;
@@ -219,6 +228,16 @@ mod tests {
         assert_eq!(webhook.sent.get(), 2, "later events are not delayed");
         cancel.cancel();
         task.await.expect("ended");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn later_batches_are_sent_after_a_panic() {
+        let (endpoint, webhook, cancel, task) = start(0);
+        *endpoint.must_panic.lock() = true;
+        (0..=BATCH_MAX_EVENTS).for_each(|_| webhook.push(Event::default()));
+        cancel.cancel();
+        task.await.expect("ended");
+        assert_eq!((webhook.sent.get(), webhook.dropped.get()), (1, BATCH_MAX_EVENTS as u64));
     }
 
     #[tokio::test(start_paused = true)]
