@@ -89,7 +89,9 @@ impl QueueSet {
         let hand = deal(flow, queuing.queues, queuing.hand_size);
         let shortest = hand.into_iter().min_by_key(|&q| self.queues[q].requests.len())?;
         let queue = &mut self.queues[shortest];
+        let previous_length = queue.requests.len();
         queue.requests.retain(|r| !r.is_closed());
+        self.waiting -= previous_length - queue.requests.len();
         if queue.requests.len() >= queuing.queue_length_limit {
             return None;
         }
@@ -353,6 +355,19 @@ mod tests {
         drop(last.try_recv().expect("cancelled requests are skipped"));
         drop(run(seats.request_seat("a", ("s", "x"))));
         assert_eq!(seats.counts(), [("a".into(), 1, 0, 0)]);
+    }
+
+    #[test]
+    fn cancelled_requests_that_leave_a_queue_no_longer_count_as_waiting() {
+        let seats = Seats::new(1);
+        let queuing = Some(Queuing { queues: 1, hand_size: 1, queue_length_limit: 9 });
+        seats.configure_levels(&[PriorityLevel { queuing, ..level("a", 1, 1, 0) }]);
+        let _running = run(seats.request_seat("a", ("s", "x")));
+        for _ in 0..5 {
+            drop(wait(seats.request_seat("a", ("s", "x"))));
+        }
+        let _waiting = wait(seats.request_seat("a", ("s", "x")));
+        assert_eq!(seats.counts(), [("a".into(), 1, 1, 1)]);
     }
 
     #[test]
