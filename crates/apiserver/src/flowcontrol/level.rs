@@ -1,13 +1,15 @@
 //! Priority levels: how many requests each level may run concurrently. See PriorityLevelConfiguration v1 in the API
 //! reference.
 
+use http::HeaderValue;
 use k8s_openapi::api::flowcontrol::v1::PriorityLevelConfiguration;
 
 /// A PriorityLevelConfiguration, converted to this server's seats.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct PriorityLevel {
     pub(super) name: String,
-    pub(super) uid: String,
+    /// Its UID, for the response header.
+    pub(super) uid: Option<HeaderValue>,
     /// True if its requests are neither counted nor delayed.
     pub(super) exempt: bool,
     /// Its nominal number of seats.
@@ -30,6 +32,11 @@ pub(super) struct Queuing {
     pub(super) queue_length_limit: usize,
 }
 
+/// Converts an object's UID into a header value. Built-in objects have no UID before they are stored.
+pub(super) fn uid_header(uid: Option<&str>) -> Option<HeaderValue> {
+    HeaderValue::from_str(uid?).ok().filter(|value| !value.is_empty())
+}
+
 /// The shares of a priority level, before their conversion to seats.
 struct Shares {
     level: PriorityLevel,
@@ -44,7 +51,7 @@ impl Shares {
         let number = |n: Option<i32>, default: usize| n.and_then(|n| usize::try_from(n).ok()).unwrap_or(default);
         let mut level = PriorityLevel {
             name: configuration.metadata.name.unwrap_or_default(),
-            uid: configuration.metadata.uid.unwrap_or_default(),
+            uid: uid_header(configuration.metadata.uid.as_deref()),
             exempt: spec.type_ == "Exempt",
             ..PriorityLevel::default()
         };

@@ -92,17 +92,17 @@ fn list_all<T: DeserializeOwned>(lister: &dyn Lister, resource: &str) -> Vec<T> 
 /// The flow schema and priority level of a request, which are reported in the response headers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Classification {
-    flow_schema_uid: String,
-    priority_level_uid: String,
+    flow_schema_uid: Option<HeaderValue>,
+    priority_level_uid: Option<HeaderValue>,
     /// How long the request waited for a seat.
     pub(crate) queue_time: Duration,
 }
 
 impl Classification {
-    pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
-        for (name, uid) in [(&SCHEMA_UID, &self.flow_schema_uid), (&LEVEL_UID, &self.priority_level_uid)] {
-            // Built-in objects have no uid before they are stored.
-            if let Some(uid) = HeaderValue::from_str(uid).ok().filter(|u| !u.is_empty()) {
+    /// Moves the UIDs into the headers of the response.
+    pub(crate) fn add_headers(&mut self, headers: &mut HeaderMap) {
+        for (name, uid) in [(&SCHEMA_UID, self.flow_schema_uid.take()), (&LEVEL_UID, self.priority_level_uid.take())] {
+            if let Some(uid) = uid {
                 headers.insert(name, uid);
             }
         }

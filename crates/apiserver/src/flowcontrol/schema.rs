@@ -1,5 +1,7 @@
 //! Flow schemas: classify requests into flows (API reference, FlowSchema v1).
 
+use super::level::uid_header;
+use http::HeaderValue;
 use k8s_openapi::api::flowcontrol::v1::{
     FlowSchema, NonResourcePolicyRule, PolicyRulesWithSubjects, ResourcePolicyRule, Subject,
 };
@@ -20,7 +22,8 @@ pub(super) struct SortKey {
 #[derive(Debug)]
 pub(super) struct Schema {
     pub(super) sort_key: SortKey,
-    pub(super) uid: String,
+    /// Its UID, for the response header.
+    pub(super) uid: Option<HeaderValue>,
     /// Name of its priority level.
     pub(super) level: String,
     distinguisher: Option<String>,
@@ -36,7 +39,7 @@ impl Schema {
                 precedence: spec.matching_precedence.unwrap_or(1000),
                 name: schema.metadata.name.unwrap_or_default(),
             },
-            uid: schema.metadata.uid.unwrap_or_default(),
+            uid: uid_header(schema.metadata.uid.as_deref()),
             level: spec.priority_level_configuration.name,
             distinguisher: spec.distinguisher_method.map(|d| d.type_),
             rules: spec.rules.unwrap_or_default(),

@@ -6,6 +6,7 @@
 
 use super::level::{PriorityLevel, Queuing};
 use parking_lot::Mutex;
+use smol_str::SmolStr;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tokio::sync::oneshot;
 #[derive(Debug)]
 pub(crate) struct Seat {
     seats: Arc<Seats>,
-    level: String,
+    level: SmolStr,
 }
 
 impl Drop for Seat {
@@ -188,7 +189,7 @@ impl Seats {
         let Some(queue_set) = state.levels.get(level) else { return SeatDecision::Reject("concurrency-limit") };
         if queue_set.waiting == 0 && state.can_take(queue_set, self.capacity) {
             state.take(level);
-            return SeatDecision::Run(Seat { seats: self.clone(), level: level.to_owned() });
+            return SeatDecision::Run(Seat { seats: self.clone(), level: level.into() });
         }
         let Some(queuing) = queue_set.level.queuing else { return SeatDecision::Reject("concurrency-limit") };
         let queued = state.levels.get_mut(level).and_then(|queue_set| queue_set.enqueue(queuing, hash(flow)));
@@ -214,7 +215,7 @@ impl Seats {
     fn dispatch(self: &Arc<Self>) {
         loop {
             let Some((level, request)) = self.state.lock().next_request(self.capacity) else { return };
-            let seat = Seat { seats: self.clone(), level };
+            let seat = Seat { seats: self.clone(), level: level.into() };
             if request.send(seat).is_err() {
                 // Dropping the seat has already called this function.
                 return;
