@@ -8,14 +8,14 @@ use crate::response::respond;
 use api_services::ApiServiceMetrics;
 use http::{Response, StatusCode};
 use jiff::SignedDuration;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use prometheus_client::encoding::{EncodeLabelSet, text::encode};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// The labels of a request. Their values come from fixed sets or are names of served resources, so that clients cannot
@@ -101,12 +101,29 @@ fn histogram() -> Histogram {
     Histogram::new(BUCKETS)
 }
 
+/// The time series in which a completed request is recorded.
+struct RequestSeries {
+    count: Counter,
+    duration: Histogram,
+    sli_duration: Histogram,
+}
+
+impl RequestSeries {
+    fn observe(&self, duration: Duration, wait_time: Duration) {
+        self.duration.observe(duration.as_secs_f64());
+        self.sli_duration.observe(duration.saturating_sub(wait_time).as_secs_f64());
+        self.count.inc();
+    }
+}
+
 /// The server's metrics.
 pub struct Metrics {
     registry: Registry,
     requests: Family<ResponseLabels, Counter>,
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     sli_durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
+    /// The series of the three families above by labels and response code, so that a request needs only one lookup.
+    request_series: RwLock<HashMap<(RequestLabels, u16), RequestSeries>>,
     terminations: Family<ResponseLabels, Counter>,
     certificates: Histogram,
     api_services: ApiServiceMetrics,
@@ -238,6 +255,7 @@ impl Metrics {
             requests,
             durations,
             sli_durations,
+            request_series: RwLock::default(),
             terminations,
             certificates,
             api_services,
@@ -255,9 +273,19 @@ impl Metrics {
 
     /// Records a completed request. `wait_time` is the time that it spent in queues and admission webhooks.
     pub fn observe_request(&self, labels: RequestLabels, code: u16, duration: Duration, wait_time: Duration) {
-        self.durations.get_or_create(&labels).observe(duration.as_secs_f64());
-        self.sli_durations.get_or_create(&labels).observe(duration.saturating_sub(wait_time).as_secs_f64());
-        self.requests.get_or_create(&ResponseLabels::new(labels, code)).inc();
+        let key = (labels, code);
+        if let Some(series) = self.request_series.read().get(&key) {
+            series.observe(duration, wait_time);
+            return;
+        }
+        let labels = &key.0;
+        let series = RequestSeries {
+            count: self.requests.get_or_create_owned(&ResponseLabels::new(labels.clone(), code)),
+            duration: self.durations.get_or_create_owned(labels),
+            sli_duration: self.sli_durations.get_or_create_owned(labels),
+        };
+        series.observe(duration, wait_time);
+        self.request_series.write().insert(key, series);
     }
 
     /// Counts a request that the server ended early, with its response code.
@@ -307,4 +335,28 @@ fn render_registry(registry: &Registry) -> Response<Body> {
         return respond::text_response(StatusCode::INTERNAL_SERVER_ERROR, "cannot render metrics");
     }
     respond::response(StatusCode::OK, "application/openmetrics-text; version=1.0.0; charset=utf-8", Body::full(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_and_later_requests_are_recorded_in_the_same_series() {
+        let metrics = Metrics::new(Registry::default());
+        for code in [200, 200, 404] {
+            metrics.observe_request(RequestLabels::default(), code, Duration::from_secs(2), Duration::from_secs(1));
+        }
+        let count =
+            |code| metrics.requests.get_or_create_owned(&ResponseLabels::new(RequestLabels::default(), code)).get();
+        assert_eq!((count(200), count(404)), (2, 1));
+        let mut text = String::new();
+        encode(&mut text, &metrics.registry).expect("the metrics are encoded");
+        let value = |name: &str| {
+            let line = text.lines().find(|line| line.starts_with(name))?;
+            line.rsplit(' ').next()?.parse::<f64>().ok()
+        };
+        assert_eq!(value("apiserver_request_duration_seconds_sum"), Some(6.0));
+        assert_eq!(value("apiserver_request_sli_duration_seconds_sum"), Some(3.0));
+    }
 }
