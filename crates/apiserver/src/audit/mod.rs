@@ -103,12 +103,13 @@ impl Auditor {
         user: &UserInfo,
     ) -> Option<AuditRecord> {
         let audit = self.audit.as_ref()?;
-        let attributes = Attributes { user: user.clone(), ..attributes.clone() };
-        let config = audit.policy.evaluate(&attributes);
+        let config = audit.policy.evaluate_for(user, attributes);
         if config.level == Level::None {
             return None;
         }
-        let level = if self.has_credentials(&attributes) { Level::Metadata } else { config.level };
+        let must_omit_bodies = config.level > Level::Metadata && self.has_credentials(attributes);
+        let level = if must_omit_bodies { Level::Metadata } else { config.level };
+        let attributes = Attributes { user: user.clone(), ..attributes.clone() };
         let now = self.clock.now();
         let event = Event {
             level,

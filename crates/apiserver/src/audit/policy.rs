@@ -1,6 +1,6 @@
 //! The audit policy (`audit.k8s.io/v1` Policy): selects the requests to log, and the level of detail.
 
-use kybern_api::attributes::Attributes;
+use kybern_api::attributes::{Attributes, UserInfo};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -172,8 +172,13 @@ impl Policy {
 
     /// Returns the settings of the first matching rule. If no rule matches, the request is not logged.
     pub fn evaluate(&self, a: &Attributes) -> RequestAuditConfig {
+        self.evaluate_for(&a.user, a)
+    }
+
+    /// Like [`Self::evaluate`], for attributes that do not contain their user yet.
+    pub(super) fn evaluate_for(&self, user: &UserInfo, a: &Attributes) -> RequestAuditConfig {
         let none = RequestAuditConfig { level: Level::None, omit_stages: self.omit_stages, omit_managed_fields: false };
-        self.rules.iter().find(|rule| rule.matches(a)).map_or(none, |rule| rule.config)
+        self.rules.iter().find(|rule| rule.matches(user, a)).map_or(none, |rule| rule.config)
     }
 }
 
@@ -259,11 +264,11 @@ fn is_empty_or_contains(list: &[String], value: &str) -> bool {
 }
 
 impl Rule {
-    fn matches(&self, a: &Attributes) -> bool {
-        if !is_empty_or_contains(&self.users, &a.user.name) || !is_empty_or_contains(&self.verbs, &a.verb) {
+    fn matches(&self, user: &UserInfo, a: &Attributes) -> bool {
+        if !is_empty_or_contains(&self.users, &user.name) || !is_empty_or_contains(&self.verbs, &a.verb) {
             return false;
         }
-        if !self.groups.is_empty() && !self.groups.iter().any(|g| a.user.is_in(g)) {
+        if !self.groups.is_empty() && !self.groups.iter().any(|g| user.is_in(g)) {
             return false;
         }
         if !self.namespaces.is_empty() || !self.resources.is_empty() {
