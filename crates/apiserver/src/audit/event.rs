@@ -1,13 +1,13 @@
 //! An audit event and its encoding as a JSON line (`audit.k8s.io/v1` Event).
 
-use super::details::{AuditDetails, ObjectIdentity};
+use super::details::AuditDetails;
+use super::json_writer::{ObjectWriter, write_string, write_strings, write_value};
 use super::policy::{Level, Stage};
 use bytes::Bytes;
 use jiff::Timestamp;
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::error::Status;
 use kybern_api::meta::time::rfc3339_micro;
-use serde::{Serialize, Serializer};
 use serde_json::Value;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -62,20 +62,75 @@ impl Event {
 
     /// Returns the event as JSON.
     pub fn to_json(&self) -> Value {
-        serde_json::to_value(self).unwrap_or_default()
+        let mut text = Vec::new();
+        self.write_json(&mut text);
+        serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// Returns the annotations of admission and authorization.
-    fn annotations(&self) -> BTreeMap<String, String> {
-        let mut annotations = self.details.annotations_at(self.level);
-        for value in annotations.values_mut() {
-            value.truncate(value.floor_char_boundary(MAX_ANNOTATION));
+    /// Appends the event as JSON. All fields are in alphabetical order, like a `Value`'s keys.
+    pub(super) fn write_json(&self, out: &mut Vec<u8>) {
+        let mut is_truncated = false;
+        let [request_object, response_object] = [&self.request_object, &self.response_object].map(|bytes| {
+            let object = self.object(bytes.as_ref()?);
+            is_truncated |= object.is_none();
+            object
+        });
+        let mut event = ObjectWriter::new(out);
+        self.write_annotations(&mut event, is_truncated);
+        event.string("apiVersion", "audit.k8s.io/v1");
+        event.string("auditID", &self.id);
+        if let Some(user) = &self.impersonated_user {
+            write_user(event.field("impersonatedUser"), user);
+        }
+        event.string("kind", "Event");
+        event.string("level", self.level.as_str());
+        if self.attributes.is_resource() && !self.attributes.resource.is_empty() {
+            self.write_object_reference(event.field("objectRef"));
+        }
+        if let Some(object) = &request_object {
+            write_value(event.field("requestObject"), object);
+        }
+        event.string("requestReceivedTimestamp", &rfc3339_micro(self.received));
+        event.string("requestURI", &self.request_uri());
+        if let Some(object) = &response_object {
+            write_value(event.field("responseObject"), object);
+        }
+        if self.code != 0 {
+            self.write_status(event.field("responseStatus"));
+        }
+        if !self.source_ips.is_empty() {
+            write_value(event.field("sourceIPs"), &self.source_ips);
+        }
+        event.string("stage", self.stage.as_str());
+        event.string("stageTimestamp", &rfc3339_micro(self.stage_timestamp));
+        write_user(event.field("user"), &self.attributes.user);
+        event.optional_string("userAgent", truncate(&self.user_agent));
+        event.string("verb", &self.attributes.verb);
+        event.finish();
+    }
+
+    /// Writes the annotations of admission and authorization, if there are any.
+    fn write_annotations(&self, event: &mut ObjectWriter<'_>, is_truncated: bool) {
+        let from_admission = self.details.annotations_at(self.level);
+        let mut annotations: BTreeMap<&str, &str> = BTreeMap::new();
+        for (key, value) in &from_admission {
+            annotations.insert(key.as_str(), &value[..value.floor_char_boundary(MAX_ANNOTATION)]);
         }
         if let Some((decision, reason)) = &self.decision {
-            annotations.insert("authorization.k8s.io/decision".into(), (*decision).into());
-            annotations.insert("authorization.k8s.io/reason".into(), truncate(reason).into());
+            annotations.insert("authorization.k8s.io/decision", decision);
+            annotations.insert("authorization.k8s.io/reason", truncate(reason));
         }
-        annotations
+        if is_truncated {
+            annotations.insert("audit.k8s.io/truncated", "true");
+        }
+        if annotations.is_empty() {
+            return;
+        }
+        let mut object = ObjectWriter::new(event.field("annotations"));
+        for (key, value) in annotations {
+            write_string(object.entry(key), value);
+        }
+        object.finish();
     }
 
     fn request_uri(&self) -> Cow<'_, str> {
@@ -94,23 +149,27 @@ impl Event {
         uri.into()
     }
 
-    fn object_ref<'a>(&'a self, object: &'a ObjectIdentity) -> Option<ObjectReference<'a>> {
-        let a = &self.attributes;
-        (a.is_resource() && !a.resource.is_empty()).then(|| ObjectReference {
-            api_group: &a.group,
-            api_version: &a.version,
-            name: if a.name.is_empty() { &object.name } else { &a.name },
-            namespace: &a.namespace,
-            resource: &a.resource,
-            resource_version: &object.resource_version,
-            subresource: &a.subresource,
-            uid: &object.uid,
-        })
+    fn write_object_reference(&self, out: &mut Vec<u8>) {
+        let (attributes, identity) = (&self.attributes, self.details.object());
+        let mut reference = ObjectWriter::new(out);
+        reference.optional_string("apiGroup", &attributes.group);
+        reference.string("apiVersion", &attributes.version);
+        reference.optional_string("name", if attributes.name.is_empty() { &identity.name } else { &attributes.name });
+        reference.optional_string("namespace", &attributes.namespace);
+        reference.string("resource", &attributes.resource);
+        reference.optional_string("resourceVersion", &identity.resource_version);
+        reference.optional_string("subresource", &attributes.subresource);
+        reference.optional_string("uid", &identity.uid);
+        reference.finish();
     }
 
-    fn status(&self) -> ResponseStatus {
+    fn write_status(&self, out: &mut Vec<u8>) {
         let Some(failure) = &self.failure else {
-            return ResponseStatus::Success { code: self.code, metadata: NoMetadata {} };
+            let mut status = ObjectWriter::new(out);
+            write_value(status.field("code"), &self.code);
+            status.field("metadata").extend_from_slice(b"{}");
+            status.finish();
+            return;
         };
         let mut status: Value = serde_json::from_slice(&failure.to_json()).unwrap_or_default();
         if let Some(fields) = status.as_object_mut() {
@@ -118,7 +177,7 @@ impl Event {
             fields.remove("apiVersion");
         }
         status["message"] = truncate(&failure.message).into();
-        ResponseStatus::Failure(status)
+        write_value(out, &status);
     }
 
     fn object(&self, bytes: &[u8]) -> Option<Value> {
@@ -134,123 +193,22 @@ impl Event {
     }
 }
 
-/// Serializes the event directly, without building a `Value`, because nearly every request produces an event.
-impl Serialize for Event {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (object, mut annotations) = (self.details.object(), self.annotations());
-        let [request_object, response_object] = [&self.request_object, &self.response_object].map(|bytes| {
-            let object = self.object(bytes.as_ref()?);
-            if object.is_none() {
-                annotations.insert("audit.k8s.io/truncated".into(), "true".into());
-            }
-            object
-        });
-        let fields = EventFields {
-            annotations,
-            api_version: "audit.k8s.io/v1",
-            audit_id: &self.id,
-            impersonated_user: self.impersonated_user.as_ref().map(User::new),
-            kind: "Event",
-            level: self.level.as_str(),
-            object_ref: self.object_ref(&object),
-            request_object,
-            request_received_timestamp: rfc3339_micro(self.received),
-            request_uri: self.request_uri(),
-            response_object,
-            response_status: (self.code != 0).then(|| self.status()),
-            source_ips: &self.source_ips,
-            stage: self.stage.as_str(),
-            stage_timestamp: rfc3339_micro(self.stage_timestamp),
-            user: User::new(&self.attributes.user),
-            user_agent: truncate(&self.user_agent),
-            verb: &self.attributes.verb,
-        };
-        fields.serialize(serializer)
+fn write_user(out: &mut Vec<u8>, user: &UserInfo) {
+    let mut object = ObjectWriter::new(out);
+    if !user.extra.is_empty() {
+        let mut extra = ObjectWriter::new(object.field("extra"));
+        for (key, values) in &user.extra {
+            write_strings(extra.entry(key), values);
+        }
+        extra.finish();
     }
-}
-
-/// The fields of an event. The fields of this and the following types are in alphabetical order, like a `Value`'s keys.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct EventFields<'a> {
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    annotations: BTreeMap<String, String>,
-    api_version: &'static str,
-    #[serde(rename = "auditID")]
-    audit_id: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    impersonated_user: Option<User<'a>>,
-    kind: &'static str,
-    level: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    object_ref: Option<ObjectReference<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    request_object: Option<Value>,
-    request_received_timestamp: String,
-    #[serde(rename = "requestURI")]
-    request_uri: Cow<'a, str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    response_object: Option<Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    response_status: Option<ResponseStatus>,
-    #[serde(rename = "sourceIPs", skip_serializing_if = "<[_]>::is_empty")]
-    source_ips: &'a [IpAddr],
-    stage: &'static str,
-    stage_timestamp: String,
-    user: User<'a>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    user_agent: &'a str,
-    verb: &'a str,
-}
-
-/// The fields of a [`UserInfo`].
-#[derive(Serialize)]
-struct User<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    extra: Option<&'a BTreeMap<String, Vec<String>>>,
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    groups: &'a [String],
-    #[serde(skip_serializing_if = "str::is_empty")]
-    uid: &'a str,
-    username: &'a str,
-}
-
-impl<'a> User<'a> {
-    fn new(user: &'a UserInfo) -> Self {
-        let extra = Some(&user.extra).filter(|extra| !extra.is_empty());
-        Self { extra, groups: &user.groups, uid: &user.uid, username: &user.name }
+    if !user.groups.is_empty() {
+        write_strings(object.field("groups"), &user.groups);
     }
+    object.optional_string("uid", &user.uid);
+    object.string("username", &user.name);
+    object.finish();
 }
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct ObjectReference<'a> {
-    #[serde(skip_serializing_if = "str::is_empty")]
-    api_group: &'a str,
-    api_version: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    name: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    namespace: &'a str,
-    resource: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    resource_version: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    subresource: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    uid: &'a str,
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum ResponseStatus {
-    Success { code: u16, metadata: NoMetadata },
-    Failure(Value),
-}
-
-/// An empty object.
-#[derive(Serialize)]
-struct NoMetadata {}
 
 /// Truncates client-supplied text to `MAX_TEXT` characters.
 fn truncate(text: &str) -> &str {
@@ -328,7 +286,9 @@ mod tests {
         let failure = Status::forbidden("apps", "deployments", "web", &"x".repeat(MAX_TEXT + 1));
         let forbidden = Event { code: 403, failure: Some(Box::new(failure)), ..complete_event() };
         for event in [complete_event(), forbidden, Event::default()] {
-            assert_eq!(serde_json::to_string(&event).expect("JSON"), event.to_json().to_string());
+            let mut text = Vec::new();
+            event.write_json(&mut text);
+            assert_eq!(String::from_utf8_lossy(&text), event.to_json().to_string());
         }
     }
 }

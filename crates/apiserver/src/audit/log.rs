@@ -115,9 +115,7 @@ impl Sink for Log {
     fn push(&self, event: Event) {
         // Encode on the calling thread, because memory is freed faster by the thread that allocated it.
         let mut line = Vec::with_capacity(LINE_CAPACITY);
-        // Serialising an event into memory cannot fail.
-        let result = serde_json::to_writer(&mut line, &event);
-        debug_assert!(result.is_ok());
+        event.write_json(&mut line);
         line.push(b'\n');
         let mut queue = self.shared.queue.lock();
         if queue.closed || queue.lines.len() + line.len() > QUEUE_BYTES {

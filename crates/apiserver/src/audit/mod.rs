@@ -7,6 +7,7 @@
 
 mod details;
 mod event;
+mod json_writer;
 mod log;
 mod policy;
 mod rotating_file;

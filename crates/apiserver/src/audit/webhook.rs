@@ -121,11 +121,14 @@ impl Webhook {
 
 /// Returns an `audit.k8s.io/v1` EventList.
 fn event_list(events: &[Event]) -> Vec<u8> {
-    let mut list = br#"{"apiVersion":"audit.k8s.io/v1","items":"#.to_vec();
-    // Serialising an event into memory cannot fail.
-    let result = serde_json::to_writer(&mut list, events);
-    debug_assert!(result.is_ok());
-    list.extend_from_slice(br#","kind":"EventList","metadata":{}}"#);
+    let mut list = br#"{"apiVersion":"audit.k8s.io/v1","items":["#.to_vec();
+    for (index, event) in events.iter().enumerate() {
+        if index > 0 {
+            list.push(b',');
+        }
+        event.write_json(&mut list);
+    }
+    list.extend_from_slice(br#"],"kind":"EventList","metadata":{}}"#);
     list
 }
 

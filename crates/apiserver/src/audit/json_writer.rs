@@ -1,0 +1,109 @@
+//! Writes the JSON of audit events. Nearly every request produces an event, and serde would scan every field name and
+//! every value byte by byte for characters to escape.
+
+use serde::Serialize;
+
+/// Appends the members of a JSON object to a buffer.
+pub(super) struct ObjectWriter<'a> {
+    out: &'a mut Vec<u8>,
+    is_empty: bool,
+}
+
+impl<'a> ObjectWriter<'a> {
+    /// Starts an object. [`Self::finish`] must be called after its last member.
+    pub(super) fn new(out: &'a mut Vec<u8>) -> Self {
+        out.push(b'{');
+        Self { out, is_empty: true }
+    }
+
+    /// Ends the object.
+    pub(super) fn finish(self) {
+        self.out.push(b'}');
+    }
+
+    /// Starts a member whose name needs no escaping, and returns the buffer for its value.
+    pub(super) fn field(&mut self, name: &'static str) -> &mut Vec<u8> {
+        self.write_separator();
+        self.out.push(b'"');
+        self.out.extend_from_slice(name.as_bytes());
+        self.out.extend_from_slice(b"\":");
+        self.out
+    }
+
+    /// Starts a member with an arbitrary key, and returns the buffer for its value.
+    pub(super) fn entry(&mut self, key: &str) -> &mut Vec<u8> {
+        self.write_separator();
+        write_string(self.out, key);
+        self.out.push(b':');
+        self.out
+    }
+
+    /// Writes a string field.
+    pub(super) fn string(&mut self, name: &'static str, value: &str) {
+        write_string(self.field(name), value);
+    }
+
+    /// Writes a string field unless it is empty.
+    pub(super) fn optional_string(&mut self, name: &'static str, value: &str) {
+        if !value.is_empty() {
+            self.string(name, value);
+        }
+    }
+
+    fn write_separator(&mut self) {
+        if !std::mem::take(&mut self.is_empty) {
+            self.out.push(b',');
+        }
+    }
+}
+
+/// Appends a string.
+pub(super) fn write_string(out: &mut Vec<u8>, text: &str) {
+    // Without an early exit, the compiler checks many bytes at once.
+    let needs_escaping =
+        text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'));
+    if needs_escaping {
+        write_value(out, text);
+    } else {
+        out.push(b'"');
+        out.extend_from_slice(text.as_bytes());
+        out.push(b'"');
+    }
+}
+
+/// Appends an array of strings.
+pub(super) fn write_strings(out: &mut Vec<u8>, texts: &[String]) {
+    out.push(b'[');
+    for (index, text) in texts.iter().enumerate() {
+        if index > 0 {
+            out.push(b',');
+        }
+        write_string(out, text);
+    }
+    out.push(b']');
+}
+
+/// Appends any value through serde.
+pub(super) fn write_value<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
+    // Serialising the parts of an event into memory cannot fail.
+    let result = serde_json::to_writer(out, value);
+    debug_assert!(result.is_ok());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn keys_and_strings_are_escaped_as_serde_escapes_them() {
+        for character in ('\0'..='\u{100}').chain(['\u{2028}', '\u{1f600}']) {
+            let text = format!("a{character}b");
+            let mut out = Vec::new();
+            let mut object = ObjectWriter::new(&mut out);
+            write_strings(object.entry(&text), &[text.clone(), String::new()]);
+            object.finish();
+            assert_eq!(String::from_utf8_lossy(&out), json!({text.as_str(): [text.as_str(), ""]}).to_string());
+        }
+    }
+}
