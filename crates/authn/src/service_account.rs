@@ -220,7 +220,7 @@ fn check_claims(
     }
     let bound = &claims.kubernetes;
     let namespace = bound.namespace.as_str();
-    if claims.sub != format!("system:serviceaccount:{namespace}:{}", bound.serviceaccount.name) {
+    if claims.sub != ["system:serviceaccount:", namespace, ":", bound.serviceaccount.name.as_str()].concat() {
         return Err(TokenError::Invalid("the subject is not the bound service account".into()));
     }
     check_bound_object(objects, "serviceaccounts", namespace, &bound.serviceaccount, now)?;
@@ -261,11 +261,11 @@ fn user(claims: &Claims) -> UserInfo {
     let mut extra = BTreeMap::new();
     let mut add = |key: &str, value: &str| {
         if !value.is_empty() {
-            extra.insert(format!("{EXTRA_PREFIX}{key}"), vec![value.to_owned()]);
+            extra.insert([EXTRA_PREFIX, key].concat(), vec![value.to_owned()]);
         }
     };
     if !claims.jti.is_empty() {
-        add("credential-id", &format!("JTI={}", claims.jti));
+        add("credential-id", &["JTI=", claims.jti.as_str()].concat());
     }
     if let Some(pod) = &bound.pod {
         add("pod-name", &pod.name);

@@ -33,7 +33,8 @@ impl Grant {
             true => ("ClusterRoleBinding", b.name.clone()),
             false => ("RoleBinding", format_smolstr!("{}/{}", b.name, b.namespace)),
         };
-        format!("RBAC: allowed by {kind} \"{name}\" of {} \"{}\"", b.role.kind, b.role.name)
+        let (role_kind, role_name) = (b.role.kind.as_str(), b.role.name.as_str());
+        ["RBAC: allowed by ", kind, " \"", name.as_str(), "\" of ", role_kind, " \"", role_name, "\""].concat()
     }
 }
 
