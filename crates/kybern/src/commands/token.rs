@@ -14,6 +14,9 @@ use kybern_client::transport::{Resource, Selection, Target, Write};
 use serde_json::Value;
 use std::path::Path;
 
+/// The expiry that is shown for a token that does not expire.
+const NEVER: &str = "never";
+
 /// Runs a `kybern token` command.
 ///
 /// # Errors
@@ -23,26 +26,38 @@ pub fn run(command: TokenCommand) -> Result<()> {
         TokenCommand::Create { role, ttl, data_dir, kubeconfig } => create(&role, &ttl, &data_dir, &kubeconfig),
         TokenCommand::List { kubeconfig } => {
             println!("{:<8} {:<8} {:<26} DESCRIPTION", "ID", "ROLE", "EXPIRES");
-            let (namespace, fields) = (NAMESPACE.to_owned(), format!("type={SECRET_TYPE}"));
-            let selection = Selection { namespace, fields, ..Selection::default() };
-            for secret in list_selected(&kubeconfig, &secrets(), &selection)? {
-                if let Some(TokenInfo { id, role, expires, description }) = TokenInfo::from_secret(&secret) {
-                    println!("{id:<8} {role:<8} {expires:<26} {description}");
-                }
+            for TokenInfo { id, role, expires, description } in list(&kubeconfig)? {
+                println!("{id:<8} {role:<8} {expires:<26} {description}");
             }
             Ok(())
         }
-        TokenCommand::Delete { tokens, kubeconfig } => {
-            for token in tokens {
-                let id = token_id(&token);
-                let name = format!("{SECRET_PREFIX}{id}");
-                let deleted = send(&kubeconfig, &target(name), Write::Delete(Bytes::new()));
-                deleted.with_context(|| format!("cannot delete the token {id}; see `kybern token list`"))?;
-                println!("token {id} is deleted");
-            }
-            Ok(())
+        TokenCommand::Delete { tokens, kubeconfig } => delete(&tokens, &kubeconfig),
+    }
+}
+
+fn list(kubeconfig: &KubeconfigPaths) -> Result<Vec<TokenInfo>> {
+    let (namespace, fields) = (NAMESPACE.to_owned(), format!("type={SECRET_TYPE}"));
+    let selection = Selection { namespace, fields, ..Selection::default() };
+    Ok(list_selected(kubeconfig, &secrets(), &selection)?.iter().filter_map(TokenInfo::from_secret).collect())
+}
+
+fn delete(tokens: &[String], kubeconfig: &KubeconfigPaths) -> Result<()> {
+    // The list is only needed for a warning, and a user may be allowed to delete Secrets but not to list them.
+    let existing = list(kubeconfig).unwrap_or_default();
+    for token in tokens {
+        let id = token_id(token);
+        let name = format!("{SECRET_PREFIX}{id}");
+        let deleted = send(kubeconfig, &target(name), Write::Delete(Bytes::new()));
+        deleted.with_context(|| format!("cannot delete the token {id}; see `kybern token list`"))?;
+        println!("token {id} is deleted");
+        if let Some(flag) = existing.iter().find(|info| info.id == id).and_then(TokenInfo::server_flag) {
+            eprintln!(
+                "warning: the first server recreates token {id} as long as its {flag} is set to this token; to revoke \
+                 it permanently, remove the setting, restart that server, and check `kybern token list`"
+            );
         }
     }
+    Ok(())
 }
 
 fn create(role: &str, ttl: &str, data_dir: &Path, kubeconfig: &KubeconfigPaths) -> Result<()> {
@@ -106,9 +121,19 @@ impl TokenInfo {
             Some(expiration) => {
                 expiration.split_once('.').map_or(expiration.clone(), |(seconds, _)| format!("{seconds}Z"))
             }
-            None => "never".to_owned(),
+            None => NEVER.to_owned(),
         };
         Some(Self { id: text("token-id")?, role, expires, description: text("description").unwrap_or_default() })
+    }
+
+    /// Returns the flag of the first server that configures a token like this one. Tokens from `kybern token create`
+    /// always expire, and configured tokens never do.
+    fn server_flag(&self) -> Option<&'static str> {
+        match (self.role, self.expires.as_str()) {
+            ("server", NEVER) => Some("--token"),
+            ("agent", NEVER) => Some("--agent-token"),
+            _ => None,
+        }
     }
 }
 
@@ -145,5 +170,14 @@ mod tests {
         assert_eq!(expiry(now, "7d").unwrap().as_second(), 1_000 + 7 * 86_400);
         assert!(expiry(now, "tomorrow").is_err());
         assert!(expiry(now, "-1h").is_err());
+    }
+
+    #[test]
+    fn configured_tokens_are_distinguished_from_created_ones() {
+        let token = JoinToken::generate(b"a CA").unwrap();
+        let flag = |role, expires| TokenInfo::from_secret(&token.to_secret(role, expires, "")).unwrap().server_flag();
+        assert_eq!(flag(Role::Server, None), Some("--token"));
+        assert_eq!(flag(Role::Agent, None), Some("--agent-token"));
+        assert_eq!(flag(Role::Agent, Some(Timestamp::UNIX_EPOCH)), None);
     }
 }
