@@ -12,8 +12,8 @@ use std::time::Duration;
 /// Maximum number of attempts to kill all processes, with a short pause after each.
 const MAX_ATTEMPTS: u32 = 50;
 
-/// Kills all processes of the cluster: those in its network namespaces and cgroups, and those with its directories in
-/// their arguments (containerd and its shims).
+/// Kills all processes of the cluster: those in its network namespaces and cgroups, and those that are recognised by
+/// their command line, because the namespaces may already have been deleted.
 ///
 /// # Errors
 /// Fails if a process survives SIGKILL.
@@ -69,7 +69,6 @@ fn find_processes(cluster: &Cluster) -> Vec<Pid> {
         .chain([cluster.bridge_netns()])
         .filter_map(|n| Some(std::fs::metadata(kybern_node_network::net::netns::path(&n)).ok()?.ino()))
         .collect();
-    let directories = [format!("{}/", cluster.run_dir().display()), format!("{}/", cluster.dir().display())];
     let cgroup = format!("/kybern/{}/", cluster.name);
     let own_pid = std::process::id();
     let Ok(dir) = std::fs::read_dir("/proc") else { return Vec::new() };
@@ -79,11 +78,29 @@ fn find_processes(cluster: &Cluster) -> Vec<Pid> {
             let proc = PathBuf::from(format!("/proc/{pid}"));
             let read = |f: &str| std::fs::read(proc.join(f)).map(|b| String::from_utf8_lossy(&b).into_owned());
             std::fs::metadata(proc.join("ns/net")).is_ok_and(|m| namespaces.contains(&m.ino()))
-                || read("cmdline").is_ok_and(|c| directories.iter().any(|m| c.contains(m.as_str())))
+                || read("cmdline").is_ok_and(|c| is_cluster_command(cluster, &c))
                 || read("cgroup").is_ok_and(|c| c.contains(&cgroup))
         })
         .filter_map(|pid| i32::try_from(pid).ok().map(Pid::from_raw))
         .collect()
+}
+
+/// Returns true if a command line (as in /proc) runs the cluster's daemon, one of its servers or agents, or the
+/// container runtime of one of its nodes. Other programs, such as kubectl or an editor, may name its files too.
+fn is_cluster_command(cluster: &Cluster, command: &str) -> bool {
+    let directories = [cluster.run_dir(), cluster.dir()];
+    let is_cluster_path = |argument: &str| directories.iter().any(|dir| Path::new(argument).starts_with(dir));
+    let words: Vec<&str> = command.split_terminator('\0').collect();
+    match words.as_slice() {
+        [_, "dev", "daemon", "--name", name] => *name == cluster.name,
+        [_, "server" | "agent", "--data-dir", data_dir, ..] => is_cluster_path(data_dir),
+        [program, arguments @ ..] => {
+            let name = program.rsplit('/').next().unwrap_or_default();
+            let is_runtime = matches!(name, "containerd" | "runc") || name.starts_with("containerd-shim");
+            is_runtime && arguments.iter().copied().any(is_cluster_path)
+        }
+        [] => false,
+    }
 }
 
 /// Removes the cluster's cgroups in all hierarchies (cgroup v1) or in the only one (v2).
@@ -119,4 +136,32 @@ pub fn remove_files(cluster: &Cluster) -> Result<()> {
     }
     let _ = std::fs::remove_dir(RUN_DIR);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dev::host;
+
+    #[test]
+    fn programs_that_only_name_the_files_of_a_cluster_do_not_belong_to_it() {
+        let cluster = Cluster::plan("dev", 1, 1, &[]).unwrap();
+        let belongs = |command: &str| is_cluster_command(&cluster, &format!("{command} ").replace(' ', "\0"));
+        for host in &cluster.hosts {
+            assert!(belongs(&format!("/opt/kybern-1.0 {}", host::arguments(&cluster, host).join(" "))), "{host:?}");
+        }
+        for (command, expected) in [
+            ("kybern dev daemon --name dev", true),
+            ("/usr/bin/containerd --config /run/kybern/dev/node-1/containerd.toml", true),
+            ("/usr/bin/containerd-shim-runc-v2 -id 1 -address /run/kybern/dev/node-1/containerd.sock", true),
+            ("kybern dev daemon --name dev2", false),
+            ("kybern server --data-dir /var/lib/kybern/dev/dev2/server-1", false),
+            ("containerd --config /run/kybern/dev2/node-1/containerd.toml", false),
+            ("kybern status --kubeconfig /var/lib/kybern/dev/dev/kubeconfig", false),
+            ("kubectl --kubeconfig /var/lib/kybern/dev/dev/kubeconfig get pods --watch", false),
+            ("vi /var/lib/kybern/dev/dev/node-1/containerd.log", false),
+        ] {
+            assert_eq!(belongs(command), expected, "{command}");
+        }
+    }
 }

@@ -154,6 +154,8 @@ fn on_path(program: &str) -> bool {
 fn start_daemon(cluster: &Cluster) -> Result<()> {
     use std::os::unix::process::CommandExt;
     std::fs::create_dir_all(cluster.run_dir())?;
+    // A daemon that was killed has left its socket behind.
+    let _ = std::fs::remove_file(cluster.daemon_socket());
     let log = std::fs::File::options().create(true).append(true).open(cluster.dir().join("daemon.log"))?;
     let mut child = Command::new(std::env::current_exe()?)
         .args(["dev", "daemon", "--name", &cluster.name])
