@@ -16,6 +16,9 @@ use cluster::{Cluster, Role};
 use daemon::Op;
 use kybern_node_agent::config::Paths;
 use kybern_node_agent::teardown::{teardown, unmount_below};
+use std::io::Read;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -86,11 +89,16 @@ fn send_op(op: Op, h: &DevHostArgs) -> Result<()> {
 fn stop(name: &str) -> Result<()> {
     let cluster = Cluster::existing(name)?;
     runtime()?.block_on(daemon::send_request(&cluster, Op::Stop, None))?;
-    while cluster.daemon_socket().exists() {
-        // Poll, as `start_daemon` does: there is no event for the exit of the daemon, which is not a child process.
-        std::thread::sleep(Duration::from_millis(5));
+    wait_for_daemon_exit(&cluster.daemon_socket());
+    // A daemon removes its socket last. If the socket is still there, the daemon died before it had stopped all hosts.
+    if cluster.daemon_socket().exists() { cleanup::kill_orphans(&cluster) } else { Ok(()) }
+}
+
+/// Waits until no daemon listens on a socket. A connection without a request stays open until the daemon exits.
+fn wait_for_daemon_exit(socket: &Path) {
+    if let Ok(mut connection) = UnixStream::connect(socket) {
+        let _ = connection.read_to_end(&mut Vec::new());
     }
-    Ok(())
 }
 
 fn create(name: &str, (servers, nodes): (usize, usize), extra: DevExtraArgs, wait: bool) -> Result<()> {
@@ -232,4 +240,22 @@ fn list() -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::net::UnixListener;
+
+    #[test]
+    fn waiting_ends_when_the_daemon_dies_without_removing_its_socket() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("daemon.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let daemon = std::thread::spawn(move || listener.accept().map(drop));
+        wait_for_daemon_exit(&socket);
+        daemon.join().unwrap().unwrap();
+        assert!(socket.exists());
+        wait_for_daemon_exit(&socket);
+    }
 }
