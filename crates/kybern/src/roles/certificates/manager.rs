@@ -142,10 +142,10 @@ impl CertificateManager {
         &self.config.name
     }
 
-    /// Returns true if this name or address is among the initial names of this server's API.
+    /// Returns true if this name or address is among the current names of this server's API.
     pub(in crate::roles) fn serves(&self, host: &str) -> bool {
         let requested = San::host(host);
-        self.config.sans.iter().any(|san| match (san, &requested) {
+        self.sans.lock().iter().any(|san| match (san, &requested) {
             (San::Dns(name), San::Dns(requested)) => name.eq_ignore_ascii_case(requested),
             (san, requested) => san == requested,
         })
@@ -290,6 +290,7 @@ mod tests {
     use super::*;
     use crate::keys;
     use kybern_api::environment::FixedClock;
+    use std::path::Path;
     use std::time::Instant;
 
     /// A clock that can be set back.
@@ -308,10 +309,8 @@ mod tests {
         Timestamp::from_second(1_900_000_000 + hour * 3_600).unwrap()
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn certificates_are_reissued_when_the_clock_is_set_back() {
-        let home = tempfile::tempdir().unwrap();
-        keys::load_or_create(home.path(), at(0)).unwrap();
+    fn new_manager(home: &Path, clock: Arc<dyn Clock>) -> Arc<CertificateManager> {
+        keys::load_or_create(home, at(0)).unwrap();
         let config = CertificateConfig {
             name: "a".into(),
             address: "10.0.0.1".into(),
@@ -322,9 +321,23 @@ mod tests {
             kubeconfig: None,
             kubeconfig_mode: None,
         };
+        CertificateManager::new(Arc::new(KeyStore::load(home).unwrap()), config, clock.clone(), clock).unwrap()
+    }
+
+    #[test]
+    fn names_that_a_reload_adds_are_served() {
+        let home = tempfile::tempdir().unwrap();
+        let manager = new_manager(home.path(), Arc::new(FixedClock::new(at(0))));
+        assert!(manager.serves("a") && !manager.serves("api.example.org"));
+        manager.set_api_names(vec![San::host("a"), San::host("api.example.org")]).unwrap();
+        assert!(manager.serves("API.example.org"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn certificates_are_reissued_when_the_clock_is_set_back() {
+        let home = tempfile::tempdir().unwrap();
         let clock = Arc::new(AdjustableClock(Mutex::new(at(10))));
-        let key_store = Arc::new(KeyStore::load(home.path()).unwrap());
-        let manager = CertificateManager::new(key_store, config, clock.clone(), clock.clone()).unwrap();
+        let manager = new_manager(home.path(), clock.clone());
         let (mut renewed, cancel) = (manager.watch_generation(), CancellationToken::new());
         let renewing = tokio::spawn(manager.clone().run_renewal(cancel.clone()));
         let unchanged = tokio::time::timeout(10 * CHECK_INTERVAL, renewed.changed()).await;
