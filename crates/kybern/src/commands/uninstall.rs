@@ -4,7 +4,7 @@ use super::ask_to_continue;
 use super::service::{self, ROLES, RoleArgs};
 use crate::cli::{AgentArgs, UninstallArgs};
 use crate::config::AgentConfig;
-use crate::config::data_dir::{ROLE_ENTRIES, own_entries};
+use crate::config::data_dir::{ROLE_ENTRIES, RUN_ENTRIES, own_entries};
 use crate::dev;
 use anyhow::{Context, Result, bail};
 use kybern_api::dns::SERVICE_IP_INDEX;
@@ -25,18 +25,6 @@ const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", 
 const FILE_LIST: &str = "share/kybern/files";
 /// A directory with this name is assumed to contain only Kybern's files.
 const OWN_DIR: &str = "kybern";
-/// Everything that agents create in their `--run-dir`, which may contain other files.
-const RUN_ENTRIES: [&str; 9] = [
-    "certs.d",
-    "cni",
-    "containerd",
-    "containerd.pid",
-    "containerd.sock",
-    "containerd.sock.ttrpc",
-    "containerd.toml",
-    "kubelet-mount",
-    "nri.sock",
-];
 /// The subdirectory of the default data and run directories that holds the dev clusters.
 const DEV_DIR: &str = "dev";
 
@@ -182,10 +170,13 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
         bail!("{} is still mounted; unmount it, then run this again", mount.display());
     }
     let is_own = directory.file_name().is_some_and(|name| name == OWN_DIR);
-    let role_entries: Vec<&str> = ROLE_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
+    let mut role_entries: Vec<&str> = ROLE_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
     let mut names = own_entries(directory);
     if is_run_dir {
-        names.extend(RUN_ENTRIES.map(PathBuf::from));
+        role_entries.extend(RUN_ENTRIES.names);
+        role_entries.sort_unstable();
+        role_entries.dedup();
+        names.extend(RUN_ENTRIES.own_entries(directory));
     }
     if is_own {
         let others: Vec<PathBuf> =
@@ -304,6 +295,23 @@ mod tests {
         record_own_entries("server", &data).unwrap();
         create(&data, &["server/store/log", "storage/backup"]);
         assert_eq!(remove_and_list(&data), "images logs snapshots storage", "only agents create storage");
+    }
+
+    #[test]
+    fn foreign_entries_in_a_shared_run_directory_are_kept() {
+        let home = tempfile::tempdir().unwrap();
+        let run_dir = home.path().join("run");
+        let foreign = ["containerd/containerd.sock", "cni/dhcp.sock"];
+        create(&run_dir, &foreign);
+        for has_agent_run in [false, true] {
+            if has_agent_run {
+                RUN_ENTRIES.record(&run_dir).unwrap();
+                create(&run_dir, &["containerd.toml", "certs.d/docker.io/hosts.toml"]);
+            }
+            remove_directory(&run_dir, true).unwrap();
+            assert!(foreign.iter().all(|file| run_dir.join(file).exists()));
+            assert_eq!(fs::read_dir(&run_dir).unwrap().count(), foreign.len());
+        }
     }
 
     #[test]

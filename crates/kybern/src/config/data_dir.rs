@@ -1,12 +1,12 @@
-//! Tracks which entries of a data directory belong to Kybern. A directory chosen with `--data-dir` may also contain
-//! other programs' files, even with the same names, and `kybern uninstall` must keep them.
+//! Tracks which entries of a directory belong to Kybern. A directory chosen with `--data-dir` or `--run-dir` may also
+//! contain other programs' files, even with the same names, and `kybern uninstall` must keep them.
 
 use anyhow::Result;
 use kybern_authn::pki::write_private;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The entries that one role creates in its data directory.
+/// The entries that one role creates in a directory.
 pub struct RoleEntries {
     role: &'static str,
     /// A path whose existence shows that the role has used a directory. Needed because older releases wrote no record.
@@ -16,7 +16,7 @@ pub struct RoleEntries {
     pub names: &'static [&'static str],
 }
 
-/// The entries of all roles.
+/// The entries of all roles in their data directory.
 pub const ROLE_ENTRIES: [RoleEntries; 2] = [
     RoleEntries { role: "server", marker: "server/store", names: &["snapshots", "server"] },
     RoleEntries {
@@ -48,50 +48,76 @@ pub const ROLE_ENTRIES: [RoleEntries; 2] = [
     },
 ];
 
+/// The entries of an agent in its `--run-dir`.
+pub const RUN_ENTRIES: RoleEntries = RoleEntries {
+    role: "agent-run",
+    marker: "containerd.toml",
+    names: &[
+        "certs.d",
+        "cni",
+        "containerd",
+        "containerd.pid",
+        "containerd.sock",
+        "containerd.sock.ttrpc",
+        "kubelet-mount",
+        "nri.sock",
+        "containerd.toml",
+    ],
+};
+
 impl RoleEntries {
     /// Returns the name of the record file, which lists the entries that belong to the role.
     fn record_name(&self) -> String {
         format!(".kybern-{}", self.role)
     }
 
-    fn has_used(&self, data_dir: &Path) -> bool {
-        data_dir.join(self.marker).exists()
+    fn has_used(&self, directory: &Path) -> bool {
+        directory.join(self.marker).exists()
     }
 
-    fn own_names(&self, data_dir: &Path) -> Vec<&'static str> {
+    fn own_names(&self, directory: &Path) -> Vec<&'static str> {
         let names = self.names.iter().copied();
-        match fs::read_to_string(data_dir.join(self.record_name())) {
+        match fs::read_to_string(directory.join(self.record_name())) {
             Ok(record) => names.filter(|name| record.lines().any(|line| line == *name)).collect(),
-            Err(_) if self.has_used(data_dir) => names.collect(),
+            Err(_) if self.has_used(directory) => names.collect(),
             Err(_) => Vec::new(),
         }
     }
+
+    /// Returns the role's entries in a directory, including the record, in the order in which they must be removed.
+    pub fn own_entries(&self, directory: &Path) -> Vec<PathBuf> {
+        let names = self.own_names(directory).into_iter().map(PathBuf::from);
+        names.chain([PathBuf::from(self.record_name())]).collect()
+    }
+
+    /// When the role first uses a directory, records which of its entries do not exist yet and will therefore belong to
+    /// Kybern.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be written.
+    pub fn record(&self, directory: &Path) -> Result<()> {
+        let record = directory.join(self.record_name());
+        if record.exists() || self.has_used(directory) {
+            return Ok(());
+        }
+        // Users may create `server/manifests` before the first start. `server` must still be removed, since it will
+        // hold keys.
+        let is_prepared = |name: &str| name == "server" && crate::manifests::directory(directory).exists();
+        let is_own = |name: &&str| fs::symlink_metadata(directory.join(name)).is_err() || is_prepared(name);
+        let own: Vec<&str> = self.names.iter().copied().filter(is_own).collect();
+        Ok(write_private(&record, own.join("\n").as_bytes(), false)?)
+    }
 }
 
-/// At a role's first start, records which of its entries do not exist yet and will therefore belong to Kybern.
+/// Records which entries of a data directory belong to a role; see [`RoleEntries::record`].
 ///
 /// # Errors
 /// Fails if the record cannot be written.
 pub fn record_own_entries(role: &str, data_dir: &Path) -> Result<()> {
-    let Some(entries) = ROLE_ENTRIES.into_iter().find(|entries| entries.role == role) else { return Ok(()) };
-    let record = data_dir.join(entries.record_name());
-    if record.exists() || entries.has_used(data_dir) {
-        return Ok(());
-    }
-    // Users may create `server/manifests` before the first start. `server` must still be removed, since it will hold
-    // keys.
-    let is_prepared = |name: &str| name == "server" && crate::manifests::directory(data_dir).exists();
-    let is_own = |name: &&str| fs::symlink_metadata(data_dir.join(name)).is_err() || is_prepared(name);
-    let own: Vec<&str> = entries.names.iter().copied().filter(is_own).collect();
-    Ok(write_private(&record, own.join("\n").as_bytes(), false)?)
+    ROLE_ENTRIES.into_iter().find(|entries| entries.role == role).map_or(Ok(()), |entries| entries.record(data_dir))
 }
 
 /// Returns the names of Kybern's entries in a data directory, in the order in which they must be removed.
 pub fn own_entries(data_dir: &Path) -> Vec<PathBuf> {
-    let mut own = Vec::new();
-    for entries in &ROLE_ENTRIES {
-        own.extend(entries.own_names(data_dir).into_iter().map(PathBuf::from));
-        own.push(PathBuf::from(entries.record_name()));
-    }
-    own
+    ROLE_ENTRIES.into_iter().flat_map(|entries| entries.own_entries(data_dir)).collect()
 }

@@ -2,6 +2,7 @@
 
 use super::reload::Reloader;
 use crate::cli::AgentArgs;
+use crate::config::data_dir::RUN_ENTRIES;
 use crate::config::{AgentConfig as Settings, Component};
 use crate::telemetry::LogLevel;
 use crate::upgrade::HostProgram;
@@ -52,6 +53,9 @@ pub fn run(args: AgentArgs) -> Result<()> {
         let stop = super::shutdown_token()?;
         reclaim::start_reclaim(stop.clone());
         tokio::spawn(update_settings(args, Reloader::start()?, telemetry.log_level.clone(), stop.clone()));
+        if let Err(error) = RUN_ENTRIES.record(&settings.run_dir) {
+            tracing::warn!("cannot record which files in --run-dir belong to Kybern: {error:#}");
+        }
         let program = HostProgram::start("agent", &settings.data_dir, stop.clone())?;
         let result = run_agent(settings, program.clone(), stop).await;
         program.record_end(&result);
