@@ -2,11 +2,12 @@
 
 use super::ask_to_continue;
 use super::service::{self, ROLES, RoleArgs};
-use crate::cli::{AgentArgs, UninstallArgs};
+use crate::cli::{self, AgentArgs, Cli, UninstallArgs};
 use crate::config::AgentConfig;
 use crate::config::data_dir::{ROLE_ENTRIES, RUN_ENTRIES, own_entries};
 use crate::dev;
 use anyhow::{Context, Result, bail};
+use clap::Parser;
 use kybern_api::dns::SERVICE_IP_INDEX;
 use kybern_node_agent::config::Paths;
 use kybern_node_agent::plugins;
@@ -141,7 +142,14 @@ fn find_role(command: &[u8]) -> Option<&'static str> {
     let mut words = command.split(|byte| *byte == 0);
     let program = words.next()?.rsplit(|byte| *byte == b'/').next()?;
     let word = words.next().filter(|_| program == b"kybern")?;
-    ROLES.into_iter().find(|role| role.as_bytes() == word)
+    ROLES.into_iter().find(|role| role.as_bytes() == word).filter(|_| !is_server_subcommand(command))
+}
+
+/// Returns true for a command line such as `kybern server list`, which does not run a server.
+fn is_server_subcommand(command: &[u8]) -> bool {
+    let command = String::from_utf8_lossy(command);
+    let parsed = Cli::try_parse_from(command.split_terminator('\0')).map(|parsed| parsed.command);
+    matches!(parsed, Ok(cli::Command::Server(server)) if server.subcommand.is_some())
 }
 
 /// Removes the containers, mounts, cgroups and network of a node.
@@ -333,6 +341,8 @@ mod tests {
     fn servers_and_agents_are_recognised_by_their_command_line() {
         assert_eq!(find_role(b"/usr/bin/kybern\0server\0--debug\0"), Some("server"));
         assert_eq!(find_role(b"kybern\0agent\0"), Some("agent"));
+        assert_eq!(find_role(b"kybern\0server\0--node-name\0list\0"), Some("server"));
+        assert_eq!(find_role(b"kybern\0server\0list\0"), None);
         for other in [&b""[..], b"kybern\0uninstall\0", b"/usr/bin/vi\0server\0", b"kybern-test\0server\0"] {
             assert_eq!(find_role(other), None, "{}", String::from_utf8_lossy(other));
         }
