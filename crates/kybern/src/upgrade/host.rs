@@ -9,6 +9,7 @@ use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::Status;
 use kybern_node_agent::stream::HostHandler;
 use nix::sys::signal::{Signal, raise};
+use parking_lot::Mutex;
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -45,6 +46,8 @@ struct Inner {
     /// Start time of this process, as Unix time in seconds.
     started: i64,
     is_installing: AtomicBool,
+    /// True once the trial has timed out. The lock keeps a confirmation and a rollback from overlapping.
+    is_rolled_back: Mutex<bool>,
     /// Cancelled when the new version is confirmed.
     confirmed: CancellationToken,
     /// Cancelled to shut down this process.
@@ -65,6 +68,7 @@ impl HostProgram {
             // Use the same clock as the timestamps of node conditions.
             started: crate::clock::cluster_clock()?.now().as_second(),
             is_installing: AtomicBool::new(false),
+            is_rolled_back: Mutex::new(false),
             confirmed: CancellationToken::new(),
             stop,
         }));
@@ -76,19 +80,43 @@ impl HostProgram {
 
     /// Rolls back to the old program unless this one is confirmed in time.
     async fn roll_back_unless_confirmed(self) {
-        let Inner { files, confirmed, stop, .. } = &*self.0;
+        let Inner { confirmed, stop, .. } = &*self.0;
         if tokio::time::timeout(TRIAL_TIMEOUT, confirmed.cancelled()).await.is_ok() {
             return;
         }
         let minutes = TRIAL_TIMEOUT.as_secs() / 60;
         let reason = format!("`kybern upgrade` has not confirmed the new version within {minutes} minutes");
-        if let Err(error) = files.roll_back(&reason) {
-            return tracing::error!("cannot return to the old version: {error:#}");
+        match self.roll_back(&reason) {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(error) => return tracing::error!("cannot return to the old version: {error:#}"),
         }
         tracing::error!("{reason}; returning to the old version");
         stop.cancel();
         tokio::time::sleep(STOP_TIMEOUT).await;
         let _ = raise(Signal::SIGKILL);
+    }
+
+    /// Restores the old program. Returns false if the trial has already ended.
+    fn roll_back(&self, reason: &str) -> Result<bool> {
+        let mut is_rolled_back = self.0.is_rolled_back.lock();
+        if !self.0.files.is_on_trial() {
+            return Ok(false);
+        }
+        self.0.files.roll_back(reason)?;
+        *is_rolled_back = true;
+        Ok(true)
+    }
+
+    /// Ends the trial and keeps this program, unless the old program has already been restored.
+    fn confirm(&self) -> Result<()> {
+        let is_rolled_back = self.0.is_rolled_back.lock();
+        if *is_rolled_back {
+            bail!("cannot confirm the new version: its trial has timed out; run `kybern upgrade` again");
+        }
+        self.0.files.confirm()?;
+        self.0.confirmed.cancel();
+        Ok(())
     }
 
     /// Records the error with which this program exits, to explain a failed trial.
@@ -119,10 +147,7 @@ impl HostProgram {
             }
             HostAction::Status => {}
             HostAction::Install(version) => self.start_installation(version)?,
-            HostAction::Confirm => {
-                files.confirm()?;
-                self.0.confirmed.cancel();
-            }
+            HostAction::Confirm => self.confirm()?,
         }
         Ok(HostStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -311,5 +336,36 @@ mod tests {
         let hash = FileHash::of_file(Path::new(SELF_EXE)).unwrap();
         let is_running = |program: &Path| is_running(program, hash.as_str()).unwrap();
         assert!(is_running(Path::new(SELF_EXE)) && is_running(&copy) && !is_running(&other));
+    }
+
+    /// Returns a host whose program has just been replaced.
+    fn host_on_trial(directory: &Path) -> HostProgram {
+        let files = ProgramFiles { directory: directory.join("upgrade"), program: directory.join("kybern") };
+        std::fs::write(&files.program, "old").unwrap();
+        files.begin_trial(&files.program).unwrap();
+        std::fs::write(&files.program, "new").unwrap();
+        HostProgram(Arc::new(Inner {
+            files,
+            sha256: OnceLock::new(),
+            started: 0,
+            is_installing: AtomicBool::new(false),
+            is_rolled_back: Mutex::new(false),
+            confirmed: CancellationToken::new(),
+            stop: CancellationToken::new(),
+        }))
+    }
+
+    #[test]
+    fn a_trial_is_either_confirmed_or_rolled_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let installed = || std::fs::read_to_string(dir.path().join("kybern")).unwrap();
+        let host = host_on_trial(dir.path());
+        host.confirm().unwrap();
+        assert!(!host.roll_back("timed out").unwrap());
+        assert_eq!(installed(), "new");
+        let host = host_on_trial(dir.path());
+        assert!(host.roll_back("timed out").unwrap());
+        assert!(host.confirm().is_err());
+        assert_eq!(installed(), "old");
     }
 }
