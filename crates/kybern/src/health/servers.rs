@@ -9,8 +9,9 @@ pub(super) const MAX_CLOCK_OFFSET: i64 = 2_000;
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !state.has_quorum {
-        let failed = state.servers.iter().filter(|server| !server.problem.is_empty()).count();
-        let voters = state.servers.iter().filter(|server| server.entry.role != "joins").count();
+        // A server that is still joining has no vote, so it does not count towards the quorum.
+        let voting = || state.servers.iter().filter(|server| server.entry.role != "joins");
+        let (voters, failed) = (voting().count(), voting().filter(|server| !server.problem.is_empty()).count());
         let majority = voters / 2 + 1;
         problems.push(Problem::new(
             "the cluster",
@@ -133,7 +134,8 @@ mod tests {
     #[test]
     fn lost_quorum_is_reported_first() {
         let lost = ServerState { problem: "does not respond".into(), ..server("b", "votes") };
-        let servers = vec![server("a", "votes"), lost.clone(), lost];
+        let joining = ServerState { problem: lost.problem.clone(), ..server("d", "joins") };
+        let servers = vec![server("a", "votes"), lost.clone(), lost, joining];
         let found = find_problems(&ClusterState { servers, ..ClusterState::default() });
         let expected = "the cluster is not available: 2 of its 3 servers are not working; start at least 2 of them";
         assert!(found[0].to_string().starts_with(expected), "{}", found[0]);
