@@ -106,8 +106,7 @@ impl Cluster {
     /// Returns the process ID of a host's program.
     pub(super) fn process_id(&self, host: &str) -> Result<u32> {
         let clusters = run(Command::new(&self.program).args(["dev", "list"]), &["dev", "list"])?;
-        let mut hosts = clusters.lines().skip_while(|l| l.split(' ').next() != Some(self.name)).skip(1);
-        let line = hosts.find(|l| l.split_whitespace().next() == Some(host)).with_context(|| format!("no {host}"))?;
+        let line = find_host_line(&clusters, self.name, host).with_context(|| format!("no {host}"))?;
         let pid = line.split_whitespace().last().unwrap_or_default();
         pid.parse().with_context(|| format!("{host} does not run: {line}"))
     }
@@ -163,10 +162,28 @@ impl Drop for Cluster {
     }
 }
 
+/// Returns the line of a host in the output of `kybern dev list`, where hosts are indented below their cluster.
+fn find_host_line<'a>(list: &'a str, cluster: &str, host: &str) -> Option<&'a str> {
+    let following = list.lines().skip_while(|line| line.split(' ').next() != Some(cluster)).skip(1);
+    following.take_while(|line| line.starts_with(' ')).find(|line| line.split_whitespace().next() == Some(host))
+}
+
 fn run(command: &mut Command, args: &[&str]) -> Result<String> {
     let out = command.output().with_context(|| format!("cannot run {:?}", command.get_program()))?;
     if !out.status.success() {
         bail!("{}: {}", args.join(" "), String::from_utf8_lossy(&out.stderr).trim());
     }
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_of_other_clusters_are_not_found() {
+        let list = "soak  api\n  server-1 pid 1\ntest  api\n  server-1 pid 2\n  node-1 pid 3\n";
+        assert_eq!(find_host_line(list, "test", "server-1"), Some("  server-1 pid 2"));
+        assert_eq!(find_host_line(list, "soak", "node-1"), None);
+    }
 }
