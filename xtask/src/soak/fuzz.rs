@@ -1,8 +1,8 @@
 //! Tests decoders and requests with malformed input, for `KYBERN_FUZZ_SECONDS` per fuzzer (one minute by
 //! default); `KYBERN_FUZZ_SEED` selects another run.
 
+use super::cargo_test;
 use anyhow::{Result, ensure};
-use std::process::Command;
 
 /// Packages with fuzzers, and the tests that contain them.
 const SUITES: [&[&str]; 3] =
@@ -13,10 +13,8 @@ pub(super) fn run() -> Result<()> {
     let (seconds, seed) = (env_or("KYBERN_FUZZ_SECONDS", "60"), env_or("KYBERN_FUZZ_SEED", "2"));
     println!("    {seconds} s for each, seed {seed}");
     for suite in SUITES {
-        let status = Command::new("cargo")
-            .args(["test", "--release", "--locked", "--package"])
-            .args(suite)
-            .args(["fuzz::", "--", "--nocapture", "--test-threads", "1"])
+        let status = cargo_test::command(suite, &["fuzz::"])?
+            .args(["--test-threads", "1"])
             .env("KYBERN_FUZZ_SECONDS", &seconds)
             .env("KYBERN_FUZZ_SEED", &seed)
             .status()?;

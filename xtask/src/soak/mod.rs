@@ -2,6 +2,7 @@
 
 mod addresses;
 mod broken;
+mod cargo_test;
 mod chaos;
 mod clock;
 mod cluster;

@@ -1,10 +1,9 @@
 //! Runs the store's fault injection tests for longer than the regular test suite does. Reports of failures are kept in
 //! `$KYBERN_CACHE/reports`.
 
-use super::SoakOptions;
+use super::{SoakOptions, cargo_test};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
-use std::process::Command;
 
 pub(super) fn histories(options: SoakOptions) -> Result<()> {
     run_test("histories::processes::tests::many_histories", options)
@@ -24,9 +23,7 @@ pub(super) fn known_bugs(options: SoakOptions) -> Result<()> {
 
 fn run_test(name: &str, options: SoakOptions) -> Result<()> {
     let cache = std::env::var("KYBERN_CACHE").context("KYBERN_CACHE is not set: run through deploy/env.sh")?;
-    let status = Command::new("cargo")
-        .args(["test", "--release", "--locked", "--package", "kybern-raftstore", "--lib", "--"])
-        .args(["--ignored", "--exact", "--nocapture", name])
+    let status = cargo_test::command(&["kybern-raftstore", "--lib"], &["--ignored", "--exact", name])?
         .env("KYBERN_SOAK_MINUTES", options.minutes.to_string())
         .env("KYBERN_SOAK_SEED", options.seed().to_string())
         .env("KYBERN_REPORTS", Path::new(&cache).join("reports"))

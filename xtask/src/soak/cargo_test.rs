@@ -1,0 +1,39 @@
+//! Runs tests that are selected by name.
+
+use anyhow::{Context, Result, ensure};
+use std::process::{Command, Stdio};
+
+/// Returns a `cargo test` command for the tests of `target` that `filter` selects.
+///
+/// # Errors
+/// Fails if the filter selects no test, for example after a rename, because cargo would report success.
+pub(super) fn command(target: &[&str], filter: &[&str]) -> Result<Command> {
+    let new_command = || {
+        let mut command = Command::new("cargo");
+        command.args(["test", "--release", "--locked", "--package"]).args(target).arg("--").args(filter);
+        command
+    };
+    let listed = new_command().arg("--list").stderr(Stdio::inherit()).output().context("cannot run cargo")?;
+    ensure!(listed.status.success(), "cannot list the tests of {}", target.join(" "));
+    let has_tests = contains_test(&String::from_utf8_lossy(&listed.stdout));
+    ensure!(has_tests, "no test of {} matches {}", target.join(" "), filter.join(" "));
+    let mut command = new_command();
+    command.arg("--nocapture");
+    Ok(command)
+}
+
+/// Returns true if the output of `cargo test -- --list` names a test.
+fn contains_test(list: &str) -> bool {
+    list.lines().any(|line| line.ends_with(": test"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_without_tests_is_recognised() {
+        assert!(contains_test("simulation::tests::many_seeds: test\n\n1 test, 0 benchmarks\n"));
+        assert!(!contains_test("0 tests, 0 benchmarks\n"));
+    }
+}
