@@ -49,6 +49,9 @@ enum Task {
         /// The benchmark to run
         #[arg(value_enum, default_value_t = bench::Case::Api)]
         case: bench::Case,
+        /// Kybern program to measure, such as an earlier release [default: the one that cargo has built]
+        #[arg(long, value_name = "PATH")]
+        program: Option<PathBuf>,
         /// Duration of each load in seconds
         #[arg(long, default_value_t = 5)]
         seconds: u64,
@@ -91,7 +94,12 @@ enum Task {
 }
 
 fn main() -> anyhow::Result<()> {
-    match Cli::parse().task {
+    let task = Cli::parse().task;
+    if let Task::Bench { case, program: Some(program), .. } = &task {
+        anyhow::ensure!(*case != bench::Case::Identity, "--program: the identity benchmark does not run a program");
+        bench::use_program(program)?;
+    }
+    match task {
         Task::Verify { no_tests } => verify::run(!no_tests),
         Task::Fix => verify::fix(),
         Task::Deps => deps::check(),

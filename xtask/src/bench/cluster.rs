@@ -4,10 +4,24 @@ use super::print_row;
 use crate::programs::program_path;
 use anyhow::{Context, Result, bail};
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 
 const NAME: &str = "bench";
+
+/// The program from `--program`, which is measured instead of the one that cargo has built.
+static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes all clusters of this run use another Kybern program.
+///
+/// # Errors
+/// Fails if the program does not exist.
+pub(crate) fn use_program(path: &Path) -> Result<()> {
+    let program = path.canonicalize().with_context(|| format!("--program {}", path.display()))?;
+    PROGRAM.get_or_init(|| program);
+    Ok(())
+}
 
 /// A running dev cluster.
 pub(crate) struct Cluster {
@@ -26,7 +40,7 @@ impl Cluster {
 
     /// Like `create`, with additional arguments for `kybern dev create`.
     pub(crate) fn create_with(servers: usize, nodes: usize, extra_args: &[&str]) -> Result<Self> {
-        let program = program_path("kybern")?;
+        let program = PROGRAM.get().cloned().map_or_else(|| program_path("kybern"), Ok)?;
         let kybern = |args: &[&str]| -> Result<String> {
             let out = Command::new(&program).args(args).args(["--name", NAME]).output().context("kybern")?;
             if !out.status.success() {

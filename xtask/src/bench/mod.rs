@@ -24,6 +24,7 @@ use crate::csi_driver;
 use anyhow::{Context, Result};
 use client::ApiClient;
 use cluster::Cluster;
+pub(crate) use cluster::use_program;
 use std::path::PathBuf;
 use std::time::Duration;
 
