@@ -29,7 +29,7 @@ systemctl enable --now kybern-server
 wait_for kybern token create --role agent
 token=$(kybern token create --role agent)
 expect 'has the same time' kybern check agent --server https://10.0.0.2:6443 --token "$token"
-expect_failure 'does not know this token' kybern check agent --server https://10.0.0.2:6443 \
+expect_failure 'rejected the token' kybern check agent --server https://10.0.0.2:6443 \
   --token "${token%.*}.0123456789abcdef"
 expect 'TCP 6443 for the API: used by Kybern itself' kybern check
 first=$(main_process kybern-server)

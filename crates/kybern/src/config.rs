@@ -304,13 +304,13 @@ impl AgentConfig {
 /// Checks the flags with which a server creates or joins a cluster.
 fn check_join_flags(args: &ServerArgs) -> Result<()> {
     if args.witness && args.cluster_init {
-        bail!("--cluster-init and --witness exclude each other: a witness joins a cluster of two servers");
+        bail!("--cluster-init and --witness cannot be used together: a witness joins a cluster of two servers");
     }
     if args.server.is_none() {
         return Ok(());
     }
     if args.cluster_init {
-        bail!("--cluster-init and --server exclude each other: a server either creates a cluster or joins one");
+        bail!("--cluster-init and --server cannot be used together: a server either creates a cluster or joins one");
     }
     if args.token.is_none() {
         bail!("--server needs --token; create one on a running server with `kybern token create --role server`");

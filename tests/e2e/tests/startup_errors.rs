@@ -103,7 +103,7 @@ fn a_server_reports_why_it_cannot_start() {
     let mut wrong = token(&program, "server");
     wrong.replace_range(wrong.len() - 6.., "zzzzzz");
     let error = server.expect_error(&["--server", &address(), "--token", &wrong]);
-    assert!(error.contains("does not know this token") && error.contains("kybern token create"), "{error}");
+    assert!(error.contains("rejected the token") && error.contains("kybern token create"), "{error}");
 
     drop(server.start_and_wait());
     let error = server.expect_error(&["--server", &address(), "--token", &token(&program, "server")]);
@@ -144,7 +144,7 @@ fn an_agent_reports_why_it_cannot_start() {
     std::fs::create_dir_all(dir.path("b/agent")).expect("a directory");
     std::fs::write(dir.path("b/agent/server-ca.crt"), pem).expect("written");
     let error = agent(&["env"], &address(), &valid_token, "b");
-    assert!(error.contains("holds the data of another cluster") && error.contains("--data-dir"), "{error}");
+    assert!(error.contains("belongs to a different cluster") && error.contains("--data-dir"), "{error}");
 
     // A machine without containerd. The agent runs in separate network and mount namespaces, so that it changes nothing
     // if it starts unexpectedly.

@@ -74,7 +74,7 @@ fn errors_have_the_flag_and_the_remedy() {
         (ServerArgs { witness: true, cluster_init: true, ..Default::default() }, "a witness joins"),
         (
             ServerArgs { server: Some("x".into()), token: Some("t".into()), cluster_init: true, ..Default::default() },
-            "exclude each other",
+            "cannot be used together",
         ),
         (ServerArgs { cluster_cidr: Some("10.42.0.0".into()), ..Default::default() }, "--cluster-cidr"),
         (ServerArgs { service_cidr: Some("10.43.0.0/16,fd43::/126".into()), ..Default::default() }, "too small"),

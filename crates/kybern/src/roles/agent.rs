@@ -218,7 +218,7 @@ async fn check_same_cluster(data_dir: &Path, stored_ca: &str, address: &str, tok
         return Ok(());
     }
     bail!(
-        "{} holds the data of another cluster than {address} and the token; choose another --data-dir, or remove the directory",
+        "{} belongs to a different cluster from the one at {address}; choose another --data-dir, or remove the directory",
         data_dir.display()
     )
 }

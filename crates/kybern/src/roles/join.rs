@@ -107,7 +107,7 @@ pub(super) async fn request_join(config: &ServerConfig, url: &str) -> Result<Joi
                         "the token is not known yet".to_owned()
                     }
                     401 => bail!(
-                        "{url} does not know this token: it is wrong or has expired; create a new one with `kybern token create --role server`"
+                        "{url} rejected the token: it is invalid or has expired; create a new one with `kybern token create --role server`"
                     ),
                     403 => bail!(
                         "this token is for nodes, not for servers; create one with `kybern token create --role server`"

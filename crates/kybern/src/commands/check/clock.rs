@@ -53,7 +53,7 @@ fn evaluate(address: &str, response: &str, has_joined: bool, now: Timestamp) -> 
     // A machine that has already joined no longer needs its token, so the token may have expired.
     if is_rejected && !has_joined {
         let text = format!(
-            "{address} does not know this token: it is wrong or has expired; create a new one with `kybern token create`"
+            "{address} rejected the token: it is invalid or has expired; create a new one with `kybern token create`"
         );
         return Finding::new("server", Outcome::Failed, text);
     }

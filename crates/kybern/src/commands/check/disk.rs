@@ -35,7 +35,7 @@ fn evaluate_speed(time: Duration) -> Finding {
     if time <= SLOW_WRITE {
         return Finding::new(SUBJECT, Outcome::Passed, measured);
     }
-    let text = format!("{measured}, and so does every change of the cluster; put --data-dir on a faster disk");
+    let text = format!("{measured}, which delays every write to the cluster; put --data-dir on a faster disk");
     Finding::new(SUBJECT, Outcome::Warning, text)
 }
 
