@@ -53,7 +53,7 @@ pub fn run(args: AgentArgs) -> Result<()> {
         let stop = super::shutdown_token()?;
         reclaim::start_reclaim(stop.clone());
         tokio::spawn(update_settings(args, Reloader::start()?, telemetry.log_level.clone(), stop.clone()));
-        if let Err(error) = RUN_ENTRIES.record(&settings.run_dir) {
+        if let Err(error) = record_run_entries(&settings.run_dir) {
             tracing::warn!("cannot record which files in --run-dir belong to Kybern: {error:#}");
         }
         let program = HostProgram::start("agent", &settings.data_dir, stop.clone())?;
@@ -63,6 +63,13 @@ pub fn run(args: AgentArgs) -> Result<()> {
     });
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     result
+}
+
+/// Records which entries of the run directory belong to Kybern. Creates the directory first, because writing the record
+/// would create it with mode 700.
+fn record_run_entries(run_dir: &Path) -> Result<()> {
+    std::fs::create_dir_all(run_dir)?;
+    RUN_ENTRIES.record(run_dir)
 }
 
 /// Reloads the configuration on request, until `stop` is cancelled.
