@@ -4,6 +4,7 @@
 //! most of this program's code, so afterwards two thirds of the resident memory is code that will not run again. Once
 //! these pages are released, the kernel maps only the code that is still used, from the page cache.
 
+use kybern_node_support::supervise;
 use nix::sys::mman::{MmapAdvise, madvise};
 use std::ffi::c_void;
 use std::ptr::NonNull;
@@ -19,14 +20,14 @@ const MAX_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Spawns a task that releases the startup code, and afterwards periodically releases code that is no longer used.
 pub fn start_reclaim(stop: CancellationToken) {
-    tokio::spawn(async move {
-        for pause in intervals() {
-            if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
-                return;
-            }
-            tokio::task::spawn_blocking(reclaim_code).await.ok();
-        }
-    });
+    supervise::spawn(&stop, "reclaim", reclaim_periodically);
+}
+
+async fn reclaim_periodically() {
+    for pause in intervals() {
+        tokio::time::sleep(pause).await;
+        tokio::task::spawn_blocking(|| supervise::catch_unwind("reclaim", reclaim_code)).await.ok();
+    }
 }
 
 fn intervals() -> impl Iterator<Item = Duration> {

@@ -72,13 +72,11 @@ impl LeaderTasks {
         let mut leadership = store.leadership();
         while let Some(Ok(term)) = cancel.run_until_cancelled(wait_for_leadership(&mut leadership)).await {
             let term_cancel = cancel.child_token();
-            let work = tokio::spawn(self.clone().run_term(term, term_cancel.clone()));
+            let work = self.spawn("leader-term", &term_cancel, move |tasks, cancel| tasks.run_term(term, cancel));
             let is_same_leadership = |l: &Leadership| l.leading && l.term == term;
             cancel.run_until_cancelled(leadership.wait_for(|l| !is_same_leadership(l))).await;
             term_cancel.cancel();
-            if let Err(e) = work.await {
-                tracing::error!("a component of the leader failed: {e}");
-            }
+            work.await.ok();
         }
     }
 

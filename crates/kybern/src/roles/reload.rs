@@ -3,6 +3,7 @@
 use crate::config::data_dir::record_own_entries;
 use crate::config::settings::{RoleSettings, SettingsRecord, after_reload, compare};
 use anyhow::Result;
+use kybern_node_support::supervise::catch_unwind;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Receives reload requests, and tracks the settings in use.
@@ -37,10 +38,15 @@ impl Reloader {
     }
 
     /// Passes the configuration from `read` to `apply`, which applies the reloadable settings, and logs the changed
-    /// settings that need a restart. After an error, all settings stay as they are.
+    /// settings that need a restart. After an error, all settings stay as they are. A panic is logged and counted, and
+    /// the next request is handled as usual.
     pub(super) fn reload<T>(&mut self, read: impl FnOnce() -> Result<T>, apply: impl FnOnce(T) -> Result<()>) {
-        let applied = read().and_then(apply).and_then(|()| RoleSettings::for_this_process());
-        let configured = match applied {
+        catch_unwind("settings-reload", || self.record_outcome(read().and_then(apply)));
+    }
+
+    /// Logs the outcome of a reload, and records the settings that are now in use.
+    fn record_outcome(&mut self, applied: Result<()>) {
+        let configured = match applied.and_then(|()| RoleSettings::for_this_process()) {
             Ok(configured) => configured,
             Err(error) => return tracing::error!("cannot reload the configuration: {error:#}"),
         };
@@ -57,5 +63,19 @@ impl Reloader {
         }
         self.in_use = after_reload(role, &self.in_use, &record);
         configured.save_record(&self.in_use);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_node_support::supervise::panics;
+
+    #[tokio::test]
+    async fn a_panic_during_a_reload_is_counted_and_contained() {
+        let requests = signal(SignalKind::user_defined1()).unwrap();
+        let mut reloader = Reloader { requests, in_use: SettingsRecord::default() };
+        reloader.reload(|| Ok(()), |()| panic!("an injected panic"));
+        assert_eq!(panics()["settings-reload"], 1);
     }
 }

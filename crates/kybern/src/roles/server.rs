@@ -194,8 +194,9 @@ impl Server {
     /// Serves the API on the `clients` runtime.
     fn serve_api(&self, listener: TcpListener, clients: &Handle, stop: &CancellationToken) -> Result<JoinHandle<()>> {
         let tls = Arc::new(tls::api_server(self.cert_manager.serving.clone())?);
-        let (api, stop) = (self.api.clone(), stop.clone());
-        Ok(clients.spawn(async move { api.serve(listener, Some(tls), stop).await }))
+        let (api, shutdown) = (self.api.clone(), stop.clone());
+        let serve = async move { api.serve(listener, Some(tls), shutdown).await };
+        Ok(supervise::spawn_listener("api", clients, stop, Box::pin(serve)))
     }
 
     /// Serves the etcd API on the `clients` runtime.
@@ -215,7 +216,8 @@ impl Server {
     ) -> Result<Option<JoinHandle<()>>> {
         let Some(listener) = listener else { return Ok(None) };
         let server = KubeStateListener::new(self.api.clone(), self.cert_manager.serving.clone())?;
-        Ok(Some(clients.spawn(server.run(listener, stop.clone()))))
+        let serve = Box::pin(server.run(listener, stop.clone()));
+        Ok(Some(supervise::spawn_listener("kube-state-metrics", clients, stop, serve)))
     }
 
     /// Runs the controllers and the scheduler whenever this server is the leader. The server that creates the cluster
@@ -235,7 +237,8 @@ impl Server {
             disabled: config.disabled.clone(),
             metrics: self.leader_metrics.clone(),
         };
-        Ok(tokio::spawn(tasks.run(self.store.clone(), stop.clone())))
+        let store = self.store.clone();
+        Ok(supervise::spawn("leader-tasks", stop, move |stop| tasks.clone().run(store.clone(), stop)))
     }
 
     /// Returns the controller of this server's manifests directory.
@@ -270,8 +273,10 @@ impl Server {
     async fn run(self, started: impl IntoIterator<Item = JoinHandle<()>>, stop: CancellationToken) -> Result<()> {
         self.cert_manager.write_kubeconfig()?;
         let (api, last_snapshot_time) = (self.transport, self.last_snapshot);
-        let snapshot_task =
-            tokio::spawn(run_snapshots(self.snapshots, api, last_snapshot_time, self.live.snapshots, stop.clone()));
+        let (source, settings) = (self.snapshots, self.live.snapshots);
+        let snapshot_task = supervise::spawn("snapshot-settings", &stop, move |stop| {
+            run_snapshots(source.clone(), api.clone(), last_snapshot_time.clone(), settings.clone(), stop)
+        });
         let (manager, server, peers) = (self.cert_manager, self.api, self.peers);
         let key_receiver_task = supervise::spawn("key-receiver", &stop, move |stop| {
             follow_keys(manager.clone(), server.clone(), peers.clone(), stop)
@@ -286,7 +291,10 @@ impl Server {
                 vip::announce_vip(vip, node_ip, leadership.clone(), stop_vip)
             })
         });
-        let audit_webhook_task = self.audit.webhook.map(|webhook| tokio::spawn(webhook.run(stop.clone())));
+        let audit_webhook_task = self
+            .audit
+            .webhook
+            .map(|webhook| supervise::spawn("audit-webhook", &stop, move |stop| webhook.clone().run(stop)));
         reclaim::start_reclaim(stop.clone());
         tracing::info!(address = %self.config.address, port = self.config.api_port, "the server is up");
         let damage = stop.run_until_cancelled(self.store.wait_for_damage()).await;

@@ -1,11 +1,14 @@
 //! Restarts the background tasks of a server when they panic.
 
-use kybern_node_support::supervise::{panics, restart_until_cancelled};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use kybern_node_support::supervise::{catch_panic, panics, restart_until_cancelled};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -32,12 +35,36 @@ impl Collector for PanicCollector {
 pub(super) fn spawn<F>(
     task: &'static str,
     cancel: &CancellationToken,
-    start: impl FnMut(CancellationToken) -> F + Send + 'static,
+    mut start: impl FnMut(CancellationToken) -> F + Send + 'static,
 ) -> JoinHandle<()>
 where
     F: Future<Output = ()> + Send + 'static,
 {
+    spawn_boxed(task, cancel, Box::new(move |cancel| start(cancel).boxed()))
+}
+
+/// Starts one run of a task.
+type StartTask = Box<dyn FnMut(CancellationToken) -> BoxFuture<'static, ()> + Send>;
+
+/// The part of [`spawn`] that is not generic, so that it is compiled once for all tasks.
+fn spawn_boxed(task: &'static str, cancel: &CancellationToken, start: StartTask) -> JoinHandle<()> {
     tokio::spawn(restart_until_cancelled(cancel.clone(), task, start))
+}
+
+/// Spawns a task that cannot be restarted, because it owns its listening socket. A panic is logged and counted, and
+/// cancels `stop`, so that the server shuts down and its service manager restarts it.
+pub(super) fn spawn_listener(
+    task: &'static str,
+    runtime: &Handle,
+    stop: &CancellationToken,
+    serve: BoxFuture<'static, ()>,
+) -> JoinHandle<()> {
+    let stop = stop.clone();
+    runtime.spawn(catch_panic(task, serve).map(move |output| {
+        if output.is_none() {
+            stop.cancel();
+        }
+    }))
 }
 
 #[cfg(test)]
@@ -70,5 +97,16 @@ mod tests {
         cancel.cancel();
         task.await.unwrap();
         assert_eq!(panics()["test-cancel"], 1);
+    }
+
+    #[tokio::test]
+    async fn a_listener_that_panics_is_counted_and_stops_the_server() {
+        let stop = CancellationToken::new();
+        for panics_now in [false, true] {
+            let serve = async move { assert!(!panics_now, "an injected panic") };
+            spawn_listener("test-listener", &Handle::current(), &stop, Box::pin(serve)).await.unwrap();
+            assert_eq!(stop.is_cancelled(), panics_now);
+        }
+        assert_eq!(panics()["test-listener"], 1);
     }
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::Status;
 use kybern_node_agent::stream::HostHandler;
+use kybern_node_support::supervise::restart_on_panic;
 use nix::sys::signal::{Signal, raise};
 use parking_lot::Mutex;
 use std::ffi::OsString;
@@ -73,7 +74,9 @@ impl HostProgram {
             stop,
         }));
         if is_on_trial {
-            tokio::spawn(host.clone().roll_back_unless_confirmed());
+            let host = host.clone();
+            // The task must outlive `stop`, because it kills a process that does not shut down.
+            tokio::spawn(restart_on_panic("upgrade-trial", move || host.clone().roll_back_unless_confirmed()));
         }
         Ok(host)
     }

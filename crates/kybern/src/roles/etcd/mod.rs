@@ -5,6 +5,7 @@ mod cluster;
 mod objects;
 
 use super::certificates::CertificateManager;
+use super::supervise;
 use crate::config::ServerConfig;
 use access::ClusterAccess;
 use anyhow::{Context, Result};
@@ -77,15 +78,17 @@ impl EtcdServer {
             ids: Arc::new(SystemIdGenerator),
             progress_interval: Dependencies::PROGRESS_INTERVAL,
         };
-        Ok(clients.spawn(async move {
+        let shutdown = stop.clone();
+        let serve = async move {
             let connections = kybern_etcd::accept(listener, tls);
             tokio::select! {
-                served = kybern_etcd::serve(dependencies, connections, stop) => if let Err(error) = served {
+                served = kybern_etcd::serve(dependencies, connections, shutdown) => if let Err(error) = served {
                     tracing::error!(%error, "the etcd API has failed");
                 },
                 () = authorities.follow_rotations() => {}
             }
-        }))
+        };
+        Ok(supervise::spawn_listener("etcd-api", clients, &stop, Box::pin(serve)))
     }
 }
 
