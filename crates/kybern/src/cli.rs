@@ -14,6 +14,7 @@ use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 pub use cluster::{StatusArgs, SupportBundleArgs, UpgradeArgs};
 pub use history::{HistoryArgs, OutputFormat};
+use kybern_node_agent::config::KUBELET_DIR;
 pub use machine::{CheckArgs, ConfigCommand, RoleCommandArgs, UninstallArgs};
 pub use migration::{ExportArgs, ImportArgs};
 pub use server::{RecoverArgs, ServerArgs, ServerCommand, ServerSubcommand};
@@ -130,7 +131,7 @@ impl Command {
 #[serde(default, rename_all = "kebab-case")]
 pub struct AgentArgs {
     /// Configuration file; flags take precedence
-    #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = "/etc/kybern/config.yaml")]
+    #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = defaults::CONFIG_FILE)]
     #[serde(skip)]
     pub config: PathBuf,
     /// Server of the cluster to join, https://HOST:6443
@@ -145,9 +146,11 @@ pub struct AgentArgs {
     #[arg(long)]
     #[arg(help = defaults::help("Directory for sockets and mounts", defaults::RUN_DIR))]
     pub run_dir: Option<PathBuf>,
-    /// Directory that pods see as /var/lib/kubelet, with the sockets of plugins and the volumes of CSI drivers
-    /// [default: /var/lib/kubelet]
     #[arg(long)]
+    #[arg(help = defaults::help(
+        "Directory that pods see as /var/lib/kubelet, with the sockets of plugins and the volumes of CSI drivers",
+        KUBELET_DIR
+    ))]
     pub kubelet_root_dir: Option<PathBuf>,
     /// Name of this node [default: the hostname]
     #[arg(long, env = "KYBERN_NODE_NAME")]
@@ -182,8 +185,11 @@ pub struct AgentArgs {
     /// Sysctls that pods may set in addition to the safe ones, such as kernel.msg*
     #[arg(long, value_delimiter = ',')]
     pub allowed_unsafe_sysctls: Vec<String>,
-    /// Directory of static pod manifests [default: DATA-DIR/pod-manifests]
     #[arg(long)]
+    #[arg(help = defaults::help(
+        "Directory of static pod manifests",
+        format!("DATA-DIR/{}", defaults::POD_MANIFEST_PATH)
+    ))]
     pub pod_manifest_path: Option<PathBuf>,
     /// Resources reserved for the system, such as cpu=500m,memory=1Gi
     #[arg(long, value_delimiter = ',')]
@@ -191,24 +197,36 @@ pub struct AgentArgs {
     /// CPUs that are never assigned exclusively to a container, such as 0-1; overrides cpu in --system-reserved
     #[arg(long)]
     pub reserved_cpus: Option<String>,
-    /// `static` assigns exclusive CPUs to containers of Guaranteed pods that request whole CPUs [default: none]
     #[arg(long)]
+    #[arg(help = defaults::help(
+        "`static` assigns exclusive CPUs to containers of Guaranteed pods that request whole CPUs",
+        defaults::CPU_MANAGER_POLICY
+    ))]
     pub cpu_manager_policy: Option<String>,
     /// Options for the CPU manager policy: full-pcpus-only=true, strict-cpu-reservation=true
     #[arg(long, value_delimiter = ',')]
     pub cpu_manager_policy_options: Vec<String>,
-    /// `Static` allocates the memory of Guaranteed pods from as few NUMA nodes as possible [default: None]
     #[arg(long)]
+    #[arg(help = defaults::help(
+        "`Static` allocates the memory of Guaranteed pods from as few NUMA nodes as possible",
+        defaults::MEMORY_MANAGER_POLICY
+    ))]
     pub memory_manager_policy: Option<String>,
     /// Memory reserved for the system on each NUMA node, such as 0:memory=1Gi,hugepages-2Mi=4Mi
     #[arg(long, value_delimiter = ',')]
     pub reserved_memory: Vec<String>,
-    /// Whether pods get CPUs, memory and devices from the same NUMA node: none, best-effort, restricted or
-    /// single-numa-node [default: none]
     #[arg(long)]
+    #[arg(help = defaults::help(
+        "Whether pods get CPUs, memory and devices from the same NUMA node: none, best-effort, restricted or \
+         single-numa-node",
+        defaults::TOPOLOGY_MANAGER_POLICY
+    ))]
     pub topology_manager_policy: Option<String>,
-    /// Scope of the topology manager policy: container or pod [default: container]
     #[arg(long)]
+    #[arg(help = defaults::help(
+        "Scope of the topology manager policy: container or pod",
+        defaults::TOPOLOGY_MANAGER_SCOPE
+    ))]
     pub topology_manager_scope: Option<String>,
     /// Options for the topology manager policy: prefer-closest-numa-nodes=true, max-allowable-numa-nodes=16
     #[arg(long, value_delimiter = ',')]
@@ -225,10 +243,12 @@ pub struct AgentArgs {
     #[arg(long)]
     #[arg(help = defaults::help("Disk usage in percent at which the removal of images stops", defaults::IMAGE_GC_LOW))]
     pub image_gc_low_threshold: Option<u8>,
-    /// When a pod needs pull credentials for an image that is already on the node: NeverVerify,
-    /// NeverVerifyPreloadedImages (only if the node pulled it), NeverVerifyAllowlistedImages or AlwaysVerify
-    /// [default: NeverVerifyPreloadedImages]
     #[arg(long, value_name = "POLICY")]
+    #[arg(help = defaults::help(
+        "When a pod needs pull credentials for an image that is already on the node: NeverVerify, \
+         NeverVerifyPreloadedImages (only if the node pulled it), NeverVerifyAllowlistedImages or AlwaysVerify",
+        defaults::IMAGE_VERIFICATION_POLICY
+    ))]
     pub image_pull_credentials_verification_policy: Option<String>,
     /// Preloaded images that need no credentials under NeverVerifyAllowlistedImages. Names have no tag and may end with
     /// /*

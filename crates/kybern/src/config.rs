@@ -267,7 +267,7 @@ impl AgentConfig {
             upstream_dns: upstream_dns(&args.upstream_dns)?,
             registries: args.private_registry.unwrap_or_else(|| defaults::REGISTRIES_FILE.into()),
             unsafe_sysctls: args.allowed_unsafe_sysctls,
-            static_pod_path: args.pod_manifest_path.unwrap_or_else(|| data_dir.join("pod-manifests")),
+            static_pod_path: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(defaults::POD_MANIFEST_PATH)),
             system_reserved,
             resource_managers,
             eviction_hard: args.eviction_hard,

@@ -1,5 +1,6 @@
 //! `kybern server`: runs a server, or manages the servers of the cluster.
 
+use crate::snapshot::directory;
 use crate::{defaults, kubeconfig};
 use clap::{Args, Subcommand};
 use std::net::{IpAddr, SocketAddr};
@@ -57,7 +58,7 @@ pub struct RecoverArgs {
 #[serde(default, rename_all = "kebab-case")]
 pub struct ServerArgs {
     /// Configuration file; flags take precedence
-    #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = "/etc/kybern/config.yaml", value_name = "FILE")]
+    #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = defaults::CONFIG_FILE, value_name = "FILE")]
     #[serde(skip)]
     pub config: PathBuf,
     /// Create a new cluster. A server without --server does so anyway; this flag is accepted for scripts
@@ -132,11 +133,17 @@ pub struct ServerArgs {
     /// Kubeconfig of a webhook that authorizes requests that no role allows
     #[arg(long, value_name = "FILE")]
     pub authorization_webhook_config_file: Option<PathBuf>,
-    /// How long "allowed" responses of the authorization webhook are cached [default: 5m]
     #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "How long \"allowed\" responses of the authorization webhook are cached",
+        defaults::AUTHORIZED_TTL
+    ))]
     pub authorization_webhook_cache_authorized_ttl: Option<String>,
-    /// How long denials of the authorization webhook are cached [default: 30s]
     #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "How long denials of the authorization webhook are cached",
+        defaults::UNAUTHORIZED_TTL
+    ))]
     pub authorization_webhook_cache_unauthorized_ttl: Option<String>,
     /// EncryptionConfiguration file: the key management service (KMS v2) that encrypts the cluster's keys on this
     /// server's disk
@@ -146,8 +153,11 @@ pub struct ServerArgs {
     /// for all but health checks, discovery and routine requests]
     #[arg(long, value_name = "FILE")]
     pub audit_policy_file: Option<PathBuf>,
-    /// Path of the audit log; none turns it off [default: server/audit/audit.log in the data directory]
     #[arg(long, value_name = "FILE")]
+    #[arg(help = defaults::help(
+        "Path of the audit log; none turns it off",
+        format!("{} in the data directory", defaults::AUDIT_LOG_PATH)
+    ))]
     pub audit_log_path: Option<PathBuf>,
     #[arg(long, value_name = "NUMBER")]
     #[arg(help = defaults::help("Number of days to keep rotated audit logs", defaults::AUDIT_LOG_DAYS))]
@@ -158,15 +168,21 @@ pub struct ServerArgs {
     #[arg(long, value_name = "NUMBER")]
     #[arg(help = defaults::help("Size at which the audit log is rotated, in megabytes", defaults::AUDIT_LOG_MEGABYTES))]
     pub audit_log_maxsize: Option<u32>,
-    /// Cron schedule, in UTC, on which this server saves a snapshot of the cluster; none turns scheduled snapshots off
-    /// [default: every 12 hours]
     #[arg(long, value_name = "SCHEDULE")]
+    #[arg(help = defaults::help(
+        "Cron schedule, in UTC, on which this server saves a snapshot of the cluster; none turns scheduled snapshots \
+         off",
+        defaults::SNAPSHOT_SCHEDULE
+    ))]
     pub snapshot_schedule: Option<String>,
     #[arg(long, value_name = "NUMBER")]
     #[arg(help = defaults::help("Number of scheduled snapshots to keep", defaults::SNAPSHOT_RETENTION))]
     pub snapshot_retention: Option<u32>,
-    /// Directory of scheduled snapshots [default: snapshots in the data directory]
     #[arg(long, value_name = "DIRECTORY")]
+    #[arg(help = defaults::help(
+        "Directory of scheduled snapshots",
+        format!("{} in the data directory", directory::NAME)
+    ))]
     pub snapshot_dir: Option<PathBuf>,
     /// S3 configuration file: scheduled snapshots are copied to this bucket, with the same retention per server
     #[arg(long, value_name = "FILE")]

@@ -5,7 +5,7 @@ use super::service::{self, ROLES, RoleArgs};
 use crate::cli::{self, AgentArgs, Cli, UninstallArgs};
 use crate::config::AgentConfig;
 use crate::config::data_dir::{ROLE_ENTRIES, RUN_ENTRIES, own_entries};
-use crate::dev;
+use crate::{defaults, dev};
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use kybern_api::dns::SERVICE_IP_INDEX;
@@ -80,8 +80,7 @@ fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
         })
         .collect();
     if found.is_empty() {
-        let config = Path::new(service::CONFIG_DIR).join("config.yaml");
-        found.push(AgentArgs { config, ..AgentArgs::default() });
+        found.push(AgentArgs { config: defaults::CONFIG_FILE.into(), ..AgentArgs::default() });
     }
     let resolve = |mut node: AgentArgs| {
         node.data_dir = args.data_dir.clone().or(node.data_dir);

@@ -22,7 +22,7 @@ pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<(Poli
     let days = at_least_one("audit-log-maxage", args.audit_log_maxage, defaults::AUDIT_LOG_DAYS)?;
     let backups = at_least_one("audit-log-maxbackup", args.audit_log_maxbackup, defaults::AUDIT_LOG_BACKUPS)?;
     let megabytes = at_least_one("audit-log-maxsize", args.audit_log_maxsize, defaults::AUDIT_LOG_MEGABYTES)?;
-    let path = args.audit_log_path.clone().unwrap_or_else(|| data_dir.join("server/audit/audit.log"));
+    let path = args.audit_log_path.clone().unwrap_or_else(|| data_dir.join(defaults::AUDIT_LOG_PATH));
     let log = LogSettings {
         path,
         max_size: u64::from(megabytes) << 20,

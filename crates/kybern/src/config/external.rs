@@ -1,7 +1,7 @@
 //! External services: OpenID Connect issuers, and webhooks for authentication, authorization and auditing.
 
 use crate::cli::ServerArgs;
-use crate::defaults::{DOMAIN, TOKEN_CACHE_TTL};
+use crate::defaults::{AUTHORIZED_TTL, DOMAIN, TOKEN_CACHE_TTL, UNAUTHORIZED_TTL};
 use anyhow::{Context, Result, anyhow, bail};
 use kybern_authn::TokenConfig;
 use kybern_authn::oidc::AuthenticationConfiguration;
@@ -43,10 +43,6 @@ pub(super) fn resolve(args: &ServerArgs) -> Result<ExternalConfig> {
     })
 }
 
-fn duration_or(flag: &str, value: Option<&str>, default: Duration) -> Result<Duration> {
-    value.map_or(Ok(default), |text| parse_duration(flag, text))
-}
-
 fn parse_duration(flag: &str, text: &str) -> Result<Duration> {
     let parsed: jiff::SignedDuration =
         text.parse().with_context(|| format!("--{flag} {text}: must be a duration such as 2m"))?;
@@ -69,20 +65,12 @@ fn authorizers(args: &ServerArgs) -> Result<Vec<AuthorizerKind<WebhookSettings>>
             chain = config.authorizers().map_err(|reason| anyhow!("{}: {reason}", context()))?;
         }
         (None, Some(path)) => {
-            let default_settings = WebhookSettings::new("webhook", path);
-            let flag = |kind: &str| format!("authorization-webhook-cache-{kind}-ttl");
+            let authorized = args.authorization_webhook_cache_authorized_ttl.as_deref().unwrap_or(AUTHORIZED_TTL);
+            let unauthorized = args.authorization_webhook_cache_unauthorized_ttl.as_deref().unwrap_or(UNAUTHORIZED_TTL);
             chain.push(AuthorizerKind::Webhook(WebhookSettings {
-                authorized_ttl: duration_or(
-                    &flag("authorized"),
-                    args.authorization_webhook_cache_authorized_ttl.as_deref(),
-                    default_settings.authorized_ttl,
-                )?,
-                unauthorized_ttl: duration_or(
-                    &flag("unauthorized"),
-                    args.authorization_webhook_cache_unauthorized_ttl.as_deref(),
-                    default_settings.unauthorized_ttl,
-                )?,
-                ..default_settings
+                authorized_ttl: parse_duration("authorization-webhook-cache-authorized-ttl", authorized)?,
+                unauthorized_ttl: parse_duration("authorization-webhook-cache-unauthorized-ttl", unauthorized)?,
+                ..WebhookSettings::new("webhook", path)
             }));
         }
     }

@@ -8,8 +8,6 @@ use anyhow::{Context, Result, anyhow, bail};
 use kybern_api::cron::Schedule;
 use std::path::{Path, PathBuf};
 
-const DEFAULT_SCHEDULE: &str = "@every 12h";
-
 /// The configuration of scheduled snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotConfig {
@@ -25,7 +23,7 @@ pub struct SnapshotConfig {
 
 /// Returns the settings, or None if the schedule is `none`.
 pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<SnapshotConfig>> {
-    let schedule = args.snapshot_schedule.as_deref().unwrap_or(DEFAULT_SCHEDULE);
+    let schedule = args.snapshot_schedule.as_deref().unwrap_or(defaults::SNAPSHOT_SCHEDULE);
     let keep = match args.snapshot_retention.unwrap_or(defaults::SNAPSHOT_RETENTION) {
         0 => {
             bail!("--snapshot-retention 0: must be at least 1; --snapshot-schedule none turns scheduled snapshots off")

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// Directory of the clusters' data.
 pub const STATE_DIR: &str = "/var/lib/kybern/dev";
 /// Directory of the clusters' sockets, pid files and mounts.
-pub const RUN_DIR: &str = "/run/kybern";
+pub const RUN_DIR: &str = crate::defaults::RUN_DIR;
 
 /// The role of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use crate::config::data_dir::RUN_ENTRIES;
 use crate::config::{AgentConfig as Settings, Component};
 use crate::telemetry::LogLevel;
 use crate::upgrade::HostProgram;
-use crate::{reclaim, telemetry};
+use crate::{defaults, reclaim, telemetry};
 use anyhow::{Context, Result, bail};
 use kybern_api::environment::SystemIdGenerator;
 use kybern_api::meta::quantity::Quantity;
@@ -145,7 +145,7 @@ fn config(settings: &Settings) -> Result<Config> {
 }
 
 fn image_verification((policy, allowlist): &(Option<String>, Vec<String>)) -> Result<VerificationPolicy> {
-    let policy = policy.as_deref().unwrap_or("NeverVerifyPreloadedImages");
+    let policy = policy.as_deref().unwrap_or(defaults::IMAGE_VERIFICATION_POLICY);
     let parsed = VerificationPolicy::parse(policy, allowlist);
     parsed.map_err(|e| anyhow::anyhow!("--image-pull-credentials-verification-policy {e}"))
 }
