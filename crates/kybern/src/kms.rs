@@ -1,5 +1,6 @@
 //! A client for key management services (KMS v2), which encrypt the cluster's keys on a server's disk.
 
+use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_api::environment::{IdGenerator, SystemIdGenerator};
@@ -111,7 +112,7 @@ impl Kms {
 pub fn decrypt_data_key_blocking(wrapped: &WrappedKey) -> Result<Vec<u8>> {
     // Use a separate thread, because the current one may belong to a runtime, which must not be blocked.
     let decrypt = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = AsyncRuntime::current_thread()?;
         runtime.block_on(async { Kms::new(&wrapped.endpoint, TIMEOUT)?.decrypt_data_key(wrapped).await })
     };
     std::thread::scope(|scope| scope.spawn(decrypt).join())

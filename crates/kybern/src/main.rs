@@ -28,6 +28,7 @@ mod reference;
 #[cfg(test)]
 mod released;
 mod roles;
+mod runtime;
 mod snapshot;
 mod telemetry;
 mod upgrade;

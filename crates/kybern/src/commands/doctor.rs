@@ -5,6 +5,7 @@ use super::net::{FAIL, check_network};
 use crate::cli::DoctorArgs;
 use crate::health::{ClusterState, find_problems};
 use crate::keys;
+use crate::runtime::AsyncRuntime;
 use anyhow::{Result, bail};
 
 /// Runs `kybern doctor`.
@@ -27,7 +28,7 @@ pub fn run(args: DoctorArgs) -> Result<()> {
 /// Prints the problems with the cluster and its network, and returns how many there are.
 fn diagnose_cluster(args: &DoctorArgs) -> Result<usize> {
     let connection = args.kubeconfig.connection()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     let state = runtime.block_on(ClusterState::load(&connection))?;
     let problems = find_problems(&state);
     for problem in &problems {

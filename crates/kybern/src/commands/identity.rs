@@ -5,6 +5,7 @@ use crate::cli::{AuthCommand, CertificateCommand, KubeconfigCommand};
 use crate::keys;
 use crate::kubeconfig::KubeconfigPaths;
 use crate::roles::certificates::RotationKind;
+use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, bail};
 use jiff::{SignedDuration, Timestamp};
 use kybern_api::environment::{Clock, SystemClock};
@@ -271,7 +272,7 @@ pub(super) fn with_client<T>(
 }
 
 fn run<T>(connection: HttpConfig, work: impl AsyncFn(&HttpTransport) -> Result<T>) -> Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async { work(&HttpTransport::new(connection)?).await })
 }
 

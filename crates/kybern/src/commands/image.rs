@@ -3,6 +3,7 @@
 use crate::cli::{ImageCommand, ImageNodeArgs};
 use crate::dev::cluster::{Cluster, Host};
 use crate::dev::ready::last_error;
+use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, bail};
 use kybern_node_agent::config::Paths;
 use kybern_node_agent::images::archive;
@@ -28,7 +29,7 @@ struct Node {
 /// # Errors
 /// Returns an error with the cause and the remedy.
 pub fn run(command: ImageCommand) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
         match command {
             ImageCommand::Import { file, node_args } => import(&file, &nodes(node_args)?).await,

@@ -5,6 +5,7 @@ use super::identity::{load_keys, parse_lifetime};
 use crate::cli::{RotateArgs, SecretsEncryptCommand};
 use crate::kubeconfig;
 use crate::roles::certificates::{REQUEST_KEY, RotationKind, RotationRequest, RotationState};
+use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, bail};
 use jiff::SignedDuration;
 use kybern_api::certificates::{CONFIG_MAP, NAMESPACE};
@@ -35,7 +36,7 @@ pub(super) fn run(args: &RotateArgs, kind: RotationKind, pause: Option<&str>) ->
     // Check this first: without access to the keys, the kubeconfig could not be renewed later.
     load_keys(&args.data_dir)?;
     let request = RotationRequest { kind, id: SystemIdGenerator.uid(), pause }.to_string();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
         send_request(connect(args)?, &request).await?;
         let mut printed = PrintedStatus::default();

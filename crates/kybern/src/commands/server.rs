@@ -4,6 +4,7 @@ use super::recover;
 use crate::cli::ServerSubcommand;
 use crate::kubeconfig::KubeconfigPaths;
 use crate::roles::members::{PATH, ServerEntry, ServersRequest};
+use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, bail};
 use kybern_client::http::HttpTransport;
 
@@ -12,7 +13,7 @@ use kybern_client::http::HttpTransport;
 /// # Errors
 /// Returns an error with the cause and the remedy.
 pub fn run(command: ServerSubcommand) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     match command {
         ServerSubcommand::List { kubeconfig } => {
             let servers = runtime.block_on(send_request(&kubeconfig, &ServersRequest::default()))?;

@@ -6,6 +6,7 @@ use super::snapshot_diff;
 use crate::cli::{SnapshotCommand, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
 use crate::kubeconfig::KubeconfigPaths;
 use crate::roles::snapshots::PATH;
+use crate::runtime::AsyncRuntime;
 use crate::snapshot::directory::{self, Entry, UnfinishedSnapshot};
 use crate::snapshot::extract::extract;
 use crate::snapshot::format::{Header, SnapshotFile};
@@ -105,7 +106,7 @@ fn open_bucket(config: &Path) -> Result<Bucket> {
 }
 
 fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
+    AsyncRuntime::current_thread()?.block_on(work)
 }
 
 /// Saves a snapshot and returns its path.

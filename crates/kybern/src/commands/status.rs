@@ -3,6 +3,7 @@
 use super::identity::parse_lifetime;
 use crate::cli::StatusArgs;
 use crate::health::{ClusterState, PodCounts, Problem, count_pods, find_problems, is_ready};
+use crate::runtime::AsyncRuntime;
 use anyhow::{Result, bail};
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::informer::Informer;
@@ -28,7 +29,7 @@ const DEBOUNCE: Duration = Duration::from_millis(500);
 pub fn run(args: &StatusArgs) -> Result<()> {
     let connection = args.kubeconfig.connection()?;
     let timeout = Duration::try_from(parse_lifetime(&args.timeout)?)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
         let state = if args.wait { wait(&connection, timeout).await? } else { ClusterState::load(&connection).await? };
         let problems = find_problems(&state);

@@ -3,6 +3,7 @@
 use crate::cli::SupportBundleArgs;
 use crate::health::{ClusterState, ServerState};
 use crate::redact::{redact_object, redact_text};
+use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -84,7 +85,7 @@ pub fn run(args: &SupportBundleArgs) -> Result<()> {
     let file = File::options().create_new(true).write(true).mode(0o600).open(&path).with_context(context)?;
     let archive = Builder::new(GzEncoder::new(file, Compression::default()));
     let mut bundle = Bundle { name, time: now.as_second(), archive };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
         for (file, content) in collect_machine(args).await {
             bundle.add(&file, &content).with_context(context)?;

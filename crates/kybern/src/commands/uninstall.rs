@@ -5,6 +5,7 @@ use super::service::{self, ROLES, RoleArgs};
 use crate::cli::{self, AgentArgs, Cli, UninstallArgs};
 use crate::config::AgentConfig;
 use crate::config::data_dir::{ROLE_ENTRIES, RUN_ENTRIES, own_entries};
+use crate::runtime::AsyncRuntime;
 use crate::{defaults, dev};
 use anyhow::{Context, Result, bail};
 use clap::Parser;
@@ -48,7 +49,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
     stop_services();
     dev::remove_all(args.keep_files)?;
     check_stopped()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     for node in &nodes {
         runtime.block_on(remove_node(node))?;
     }

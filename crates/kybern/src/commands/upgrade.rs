@@ -6,6 +6,7 @@ use crate::cli::UpgradeArgs;
 use crate::health::is_ready;
 use crate::process;
 use crate::roles::members::{self, ServerEntry, ServersRequest};
+use crate::runtime::AsyncRuntime;
 use crate::upgrade::plan::{Host, HostRole, is_same_version, next_host, no_rollback_pending};
 use crate::upgrade::{
     FileHash, HostAction, HostRequest, HostStatus, INSTALL_TIMEOUT, NewVersion, PART_SIZE, PATH, TRIAL_TIMEOUT,
@@ -44,7 +45,7 @@ const MAX_CONCURRENT: usize = 16;
 /// # Errors
 /// Fails at the first host that cannot be upgraded. That host keeps its old version.
 pub fn run(args: &UpgradeArgs) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
         let upgrade = Upgrade::prepare(args).await?;
         if args.dry_run { upgrade.show().await } else { upgrade.run().await }

@@ -11,6 +11,7 @@ mod node_ports;
 pub(crate) mod ready;
 
 use crate::cli::{DevCommand, DevExtraArgs, DevHostArgs};
+use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, bail};
 use cluster::{Cluster, Role};
 use daemon::Op;
@@ -58,8 +59,8 @@ pub fn run(command: DevCommand) -> Result<()> {
     }
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
+fn runtime() -> Result<AsyncRuntime> {
+    Ok(AsyncRuntime::multi_thread(2)?)
 }
 
 fn with_host(h: &DevHostArgs, action: fn(&Cluster, &cluster::Host) -> Result<()>) -> Result<()> {

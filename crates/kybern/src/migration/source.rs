@@ -1,6 +1,7 @@
 //! Opens the snapshot to import: either a file, or a snapshot that is downloaded from a running etcd.
 
 use super::files::create_unnamed;
+use crate::runtime::AsyncRuntime;
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -51,7 +52,7 @@ pub fn open(source: &str, credentials: &Credentials, scratch: &Path) -> Result<S
     if !source.starts_with("http://") && !source.starts_with("https://") {
         return open_file(Path::new(source)).with_context(|| format!("cannot import {source}"));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     let error_context = || format!("cannot get a snapshot from {source}");
     let file = create_unnamed(scratch)?;
     let file = runtime.block_on(download(source, credentials, file, STALL_TIMEOUT)).with_context(error_context)?;

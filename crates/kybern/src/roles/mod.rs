@@ -22,6 +22,7 @@ mod upgrade_handler;
 mod vip;
 mod witness;
 
+use crate::runtime::AsyncRuntime;
 use anyhow::Result;
 use tokio_util::sync::CancellationToken;
 
@@ -46,7 +47,7 @@ pub(crate) fn shutdown_token() -> Result<CancellationToken> {
 }
 
 /// Returns the Tokio runtime for a role, with one worker thread per CPU, but at least 2 and at most 8.
-pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
+pub(crate) fn runtime() -> Result<AsyncRuntime> {
     let threads = std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 8);
-    Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?)
+    Ok(AsyncRuntime::multi_thread(threads)?)
 }

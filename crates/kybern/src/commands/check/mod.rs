@@ -9,6 +9,7 @@ use super::service::{self, RoleArgs};
 use crate::cli::{AgentArgs, CheckArgs, ServerArgs};
 use crate::config::{AgentConfig, Component, ServerConfig};
 use crate::keys;
+use crate::runtime::AsyncRuntime;
 use anyhow::{Result, bail};
 use kybern_api::dns::SERVICE_IP_INDEX;
 use kybern_node_agent::cgroup::{self, Cgroups};
@@ -29,7 +30,7 @@ pub fn run(args: CheckArgs) -> Result<()> {
     if roles.is_empty() {
         roles = service::ROLES.into_iter().map(|role| service::parse([role])).collect::<Result<_>>()?;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = AsyncRuntime::current_thread()?;
     let findings = runtime.block_on(check_machine(roles));
     for finding in &findings {
         println!("{finding}");
@@ -317,7 +318,7 @@ mod tests {
             service_cidr: Some("nowhere".into()),
             ..ServerArgs::default()
         };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = AsyncRuntime::current_thread().unwrap();
         let findings = runtime.block_on(check_server(args));
         assert!(findings.len() == 1 && findings[0].text.starts_with("--service-cidr nowhere: "), "{findings:?}");
     }

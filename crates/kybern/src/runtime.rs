@@ -1,0 +1,54 @@
+//! Tokio runtimes whose `block_on` is compiled only once. Tokio's own is instantiated for every type of future, each
+//! time with the loops of both of its schedulers.
+
+use futures::FutureExt;
+use std::io;
+use std::pin::{Pin, pin};
+use std::time::Duration;
+use tokio::runtime::{Builder, Handle};
+
+/// A Tokio runtime with I/O and timers.
+pub struct AsyncRuntime(tokio::runtime::Runtime);
+
+impl AsyncRuntime {
+    /// Creates a runtime that runs its tasks on the calling thread.
+    ///
+    /// # Errors
+    /// Fails if the process has run out of file descriptors.
+    pub fn current_thread() -> io::Result<Self> {
+        Builder::new_current_thread().enable_all().build().map(Self)
+    }
+
+    /// Creates a runtime with worker threads.
+    ///
+    /// # Errors
+    /// Fails if the process has run out of file descriptors.
+    pub fn multi_thread(workers: usize) -> io::Result<Self> {
+        Builder::new_multi_thread().worker_threads(workers).enable_all().build().map(Self)
+    }
+
+    /// Runs a future to completion, and returns its output.
+    pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        let mut output = None;
+        {
+            let future = pin!(future.map(|value| output = Some(value)));
+            self.block_on_dyn(future);
+        }
+        output.expect("the future has completed")
+    }
+
+    #[inline(never)]
+    fn block_on_dyn(&self, future: Pin<&mut dyn Future<Output = ()>>) {
+        self.0.block_on(future);
+    }
+
+    /// Returns the handle with which tasks are spawned.
+    pub fn handle(&self) -> &Handle {
+        self.0.handle()
+    }
+
+    /// Shuts the runtime down, and waits at most `timeout` for its blocking threads.
+    pub fn shutdown_timeout(self, timeout: Duration) {
+        self.0.shutdown_timeout(timeout);
+    }
+}
