@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,6 +21,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent handshakes. After a restart, all clients may connect at the same time.
 const MAX_HANDSHAKES: usize = 1_024;
 
+/// Maximum number of connections that have completed the handshake. Further ones are closed.
+const MAX_CONNECTIONS: usize = 1_024;
+
 /// Delay after a failed attempt to accept a connection. The usual cause is a lack of file descriptors.
 const ACCEPT_DELAY: Duration = Duration::from_millis(50);
 
@@ -29,6 +32,8 @@ const ACCEPT_DELAY: Duration = Duration::from_millis(50);
 pub struct TlsConnection {
     stream: TlsStream<TcpStream>,
     certificates: ClientCertificates,
+    /// Counts the connection towards [`MAX_CONNECTIONS`].
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Accepts connections until the receiver is dropped. `tls` must require client certificates, and support HTTP/2.
@@ -37,6 +42,7 @@ pub fn accept(listener: TcpListener, tls: Arc<ServerConfig>) -> ReceiverStream<s
     let (sender, receiver) = mpsc::channel(16);
     tokio::spawn(async move {
         let mut handshakes = PendingHandshakes::new(MAX_HANDSHAKES);
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -46,11 +52,11 @@ pub fn accept(listener: TcpListener, tls: Arc<ServerConfig>) -> ReceiverStream<s
                 tokio::time::sleep(ACCEPT_DELAY).await;
                 continue;
             };
-            let (acceptor, sender) = (acceptor.clone(), sender.clone());
+            let (acceptor, sender, permits) = (acceptor.clone(), sender.clone(), permits.clone());
             handshakes.spawn(async move {
-                match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream)).await {
+                match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream, permits)).await {
                     Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
-                    Ok(Err(error)) => tracing::debug!(%from, %error, "the TLS handshake of an etcd client failed"),
+                    Ok(Err(error)) => tracing::debug!(%from, %error, "cannot accept the connection of an etcd client"),
                     Err(_) => tracing::debug!(%from, "the TLS handshake of an etcd client timed out"),
                 }
             });
@@ -59,12 +65,18 @@ pub fn accept(listener: TcpListener, tls: Arc<ServerConfig>) -> ReceiverStream<s
     ReceiverStream::new(receiver)
 }
 
-async fn handshake(acceptor: &TlsAcceptor, stream: TcpStream) -> std::io::Result<TlsConnection> {
+async fn handshake(
+    acceptor: &TlsAcceptor,
+    stream: TcpStream,
+    permits: Arc<Semaphore>,
+) -> std::io::Result<TlsConnection> {
     stream.set_nodelay(true)?;
     let stream = acceptor.accept(stream).await?;
+    // The permit is taken after the handshake, so that clients without a certificate cannot use up the connections.
+    let permit = permits.try_acquire_owned().map_err(|_| std::io::Error::other("too many connections are open"))?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let certificates = ClientCertificates(Arc::new(chain.iter().map(|certificate| certificate.to_vec()).collect()));
-    Ok(TlsConnection { stream, certificates })
+    Ok(TlsConnection { stream, certificates, _permit: permit })
 }
 
 impl Connected for TlsConnection {

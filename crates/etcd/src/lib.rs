@@ -20,6 +20,7 @@ mod error;
 mod keys;
 mod kv;
 mod lease;
+mod limits;
 mod maintenance;
 mod range;
 mod server;

@@ -3,6 +3,7 @@
 use crate::access::ClientCertificates;
 use crate::api::{Api, Dependencies, MAX_REQUEST};
 use crate::lease::expiry;
+use crate::limits::CallLimits;
 use crate::txn::KvService;
 use futures::Stream;
 use kybern_wire::etcd::auth_server::AuthServer;
@@ -57,18 +58,19 @@ where
     let api = Arc::new(Api::new(dependencies, stop.clone()));
     let handler = Handler(api.clone());
     tokio::spawn(async move { expiry::run(&api).await });
+    let limits = CallLimits::default();
     let server = tonic::transport::Server::builder()
         .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20)
         .http2_keepalive_interval(Some(KEEP_ALIVE.0))
         .http2_keepalive_timeout(Some(KEEP_ALIVE.1))
-        .add_service(KvService::new(handler.clone()))
-        .add_service(WatchServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE))
-        .add_service(LeaseServer::new(handler.clone()))
-        .add_service(ClusterServer::new(handler.clone()).max_decoding_message_size(MAX_CLUSTER_MESSAGE))
-        .add_service(MaintenanceServer::new(handler.clone()))
-        .add_service(AuthServer::new(handler))
+        .add_service(limits.apply(KvService::new(handler.clone())))
+        .add_service(limits.apply(WatchServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE)))
+        .add_service(limits.apply(LeaseServer::new(handler.clone())))
+        .add_service(limits.apply(ClusterServer::new(handler.clone()).max_decoding_message_size(MAX_CLUSTER_MESSAGE)))
+        .add_service(limits.apply(MaintenanceServer::new(handler.clone())))
+        .add_service(limits.apply(AuthServer::new(handler)))
         .serve_with_incoming_shutdown(connections, stop.cancelled());
     let drain_timeout = async {
         stop.cancelled().await;
