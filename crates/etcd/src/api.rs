@@ -25,6 +25,9 @@ pub(crate) const MAX_REQUEST: usize = 3 << 19;
 /// Maximum number of long requests (for many keys) that run concurrently. Further requests wait.
 const MAX_LONG_REQUESTS: usize = 8;
 
+/// Maximum number of watches on all streams. A watch counts once more for each KiB of its key range.
+const MAX_WATCHES: usize = 50_000;
+
 /// Provides Kubernetes objects in the format that kube-apiserver stores in etcd.
 pub trait Objects: Send + Sync + 'static {
     /// Returns the key prefixes of the built-in resources.
@@ -69,6 +72,8 @@ pub(crate) struct Api {
     pub(crate) progress_interval: Duration,
     /// Held while a snapshot is sent, because it takes a thread and disk space.
     pub(crate) snapshot_permit: Arc<Semaphore>,
+    /// Limits the watches on all streams to [`MAX_WATCHES`].
+    pub(crate) watch_permits: Arc<Semaphore>,
     /// Cancelled to end all streams.
     pub(crate) stop: CancellationToken,
     objects: Arc<dyn Objects>,
@@ -87,6 +92,7 @@ impl Api {
             deadlines: Deadlines::default(),
             progress_interval: dependencies.progress_interval,
             snapshot_permit: Arc::new(Semaphore::new(1)),
+            watch_permits: Arc::new(Semaphore::new(MAX_WATCHES)),
             stop,
             objects: dependencies.objects,
             long_requests: Arc::new(Semaphore::new(MAX_LONG_REQUESTS)),

@@ -17,7 +17,7 @@ use kybern_wire::etcd::watch_request::Request as Command;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
@@ -29,6 +29,9 @@ const FIRST_CHANGE: Revision = 2;
 
 /// Interval after which the client's permissions are checked again before further events are sent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Maximum number of watches on one stream.
+const MAX_STREAM_WATCHES: usize = 10_000;
 
 /// A watch ID, its event source, and the result of reading one batch from that source.
 type Read = (i64, EventSource, Result<Batch, StoreError>);
@@ -104,13 +107,17 @@ impl Session {
     }
 
     async fn create(&mut self, request: wire::WatchCreateRequest) -> Result<(), Closed> {
-        let key = if request.key.is_empty() { Bytes::from_static(b"\0") } else { request.key.clone() };
-        let range = KeyRange::new(&key, &request.range_end);
+        // The keys are copied, because a slice would keep the buffer of the whole message alive.
+        let key = if request.key.is_empty() { Bytes::from_static(b"\0") } else { Bytes::copy_from_slice(&request.key) };
+        let range = KeyRange::new(&key, &Bytes::copy_from_slice(&request.range_end));
         let created = wire::WatchResponse { created: true, ..self.response() };
-        if let Err(reason) = self.check(&request, &range).await {
-            let (canceled, cancel_reason) = (true, reason);
-            return self.send(wire::WatchResponse { watch_id: NO_WATCH, canceled, cancel_reason, ..created }).await;
-        }
+        let permit = match self.admit(&request, &range).await {
+            Ok(permit) => permit,
+            Err(cancel_reason) => {
+                let rejection = wire::WatchResponse { watch_id: NO_WATCH, canceled: true, cancel_reason, ..created };
+                return self.send(rejection).await;
+            }
+        };
         let watch_id = if request.watch_id == 0 { self.unused_id() } else { request.watch_id };
         let view = self.api.store.view();
         let start = Revision::try_from(request.start_revision).ok().filter(|start| *start > 0);
@@ -137,6 +144,7 @@ impl Session {
                     is_active: false,
                     checked_at: Instant::now(),
                     pending_read,
+                    _permit: permit,
                 };
                 self.watchers.insert(watch_id, watcher);
                 Ok(())
@@ -145,11 +153,15 @@ impl Session {
         }
     }
 
-    /// Checks a request for a new watch.
+    /// Checks a request for a new watch, and counts the watch towards the limits.
     ///
     /// # Errors
     /// The cancel reason to send to the client.
-    async fn check(&mut self, request: &wire::WatchCreateRequest, range: &KeyRange) -> Result<(), String> {
+    async fn admit(
+        &mut self,
+        request: &wire::WatchCreateRequest,
+        range: &KeyRange,
+    ) -> Result<OwnedSemaphorePermit, String> {
         if range.is_empty() {
             return Err("mvcc: watcher range is empty".to_owned());
         }
@@ -158,7 +170,10 @@ impl Session {
         }
         let allowed = self.api.check_client(&self.client, self.api.keyspace.permissions_to_read(range)).await;
         // The format in which Go's gRPC library prints an error.
-        allowed.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
+        allowed.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))?;
+        let weight = 1 + (request.key.len() + request.range_end.len()) / 1024;
+        let permit = self.api.watch_permits.clone().try_acquire_many_owned(weight as u32).ok();
+        permit.filter(|_| self.watchers.len() < MAX_STREAM_WATCHES).ok_or_else(|| error::TOO_MANY_REQUESTS.to_string())
     }
 
     /// Checks, at most once per `CHECK_INTERVAL`, whether the client may still read the range of a watch.

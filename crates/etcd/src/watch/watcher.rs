@@ -10,6 +10,7 @@ use kybern_wire::etcd as wire;
 use kybern_wire::etcd::event::EventType;
 use kybern_wire::etcd::watch_create_request::FilterType;
 use prost::Message;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -31,6 +32,8 @@ pub(super) struct Watcher {
     pub(super) checked_at: Instant,
     /// Aborts the pending read from the store.
     pub(super) pending_read: AbortHandle,
+    /// Counts the watch towards the limit for all streams.
+    pub(super) _permit: OwnedSemaphorePermit,
 }
 
 impl Drop for Watcher {

@@ -259,6 +259,34 @@ async fn each_of_many_watches_gets_an_event_once() {
     assert_eq!(watches.events().await, "");
 }
 
+#[tokio::test]
+async fn the_watches_of_a_stream_are_limited() {
+    let server = TestServer::start().await;
+    let mut watches = Watches::open(&server).await;
+    let request = || WatchCreateRequest { start_revision: 0, ..watch("a", "") };
+    for _ in 0..10_000 {
+        assert!(!watches.create(request()).await.canceled);
+    }
+    let rejection = watches.create(request()).await;
+    assert_eq!((rejection.canceled, rejection.cancel_reason.as_str()), (true, "etcdserver: too many requests"));
+    assert!(!Watches::open(&server).await.create(request()).await.canceled, "other streams are not affected");
+}
+
+#[tokio::test]
+async fn the_watches_of_all_streams_are_limited() {
+    let server = TestServer::start().await;
+    // Each of these watches counts as 1,000 watches with short keys.
+    let request = || WatchCreateRequest { key: vec![b'k'; 999 << 10].into(), ..WatchCreateRequest::default() };
+    let (mut first, mut second) = (Watches::open(&server).await, Watches::open(&server).await);
+    for _ in 0..50 {
+        assert!(!first.create(request()).await.canceled);
+    }
+    assert_eq!(second.create(request()).await.cancel_reason, "etcdserver: too many requests");
+    first.send(Command::Cancel(WatchCancelRequest { watch_id: 0 })).await;
+    assert!(first.next().await.canceled);
+    assert!(!second.create(request()).await.canceled, "a cancelled watch no longer counts");
+}
+
 /// Returns the sorted watch IDs of the next `count` responses. Each response must have one event.
 async fn next_watch_ids(watches: &mut Watches, count: usize) -> Vec<i64> {
     let mut ids = Vec::new();
