@@ -90,7 +90,7 @@ fn format_kv(kv: &KeyValue) -> String {
     format!("{}={} {}/{}/{}", text(&kv.key), text(&kv.value), kv.create_revision, kv.mod_revision, kv.version)
 }
 
-/// K5
+/// Each key reports the revisions of its creation and its last change, and the number of writes since its creation.
 #[tokio::test]
 async fn keys_have_revisions_and_versions() {
     let server = TestServer::start().await;
@@ -117,7 +117,7 @@ async fn keys_have_revisions_and_versions() {
     assert_eq!(found.kvs.iter().map(format_kv).collect::<Vec<_>>(), ["a=4 7/7/1"]);
 }
 
-/// K7
+/// The compacted revision can still be read, but earlier revisions cannot.
 #[tokio::test]
 async fn compacted_revisions_are_not_available() {
     let server = TestServer::start().await;

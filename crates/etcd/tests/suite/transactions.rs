@@ -111,7 +111,7 @@ async fn increment(server: &TestServer) {
     }
 }
 
-/// K2
+/// Transactions are linearizable: the comparison and the write take effect as one step.
 #[tokio::test]
 async fn no_concurrent_increment_is_lost() {
     let server = TestServer::start().await;

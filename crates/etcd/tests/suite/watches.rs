@@ -52,8 +52,8 @@ impl Watches {
         self.next().await
     }
 
-    /// Returns all events up to the current revision. Checks that the events of a revision arrive in one response (W4),
-    /// and that no event arrives after the progress notification for its revision (W6).
+    /// Returns all events up to the current revision. Checks that the events of a revision arrive in one response,
+    /// and that no event arrives after the progress notification for its revision.
     async fn events(&mut self) -> String {
         self.send(Command::Progress(WatchProgressRequest {})).await;
         let (mut events, mut last) = (Vec::new(), 0);
@@ -90,7 +90,8 @@ fn watch(key: &'static str, range_end: &'static str) -> WatchCreateRequest {
     WatchCreateRequest { key, range_end, start_revision: 1, ..WatchCreateRequest::default() }
 }
 
-/// W1 to W10
+/// A watch returns each matching event from its start revision on exactly once, in order, and with the correct previous
+/// value.
 #[tokio::test]
 async fn watches_return_matching_events_in_order() {
     let server = TestServer::start().await;
@@ -126,7 +127,7 @@ async fn watches_return_matching_events_in_order() {
     assert_eq!(watches.events().await, "b=6@7");
 }
 
-/// W10
+/// A watch never returns an event from before its start revision.
 #[tokio::test]
 async fn a_watch_can_begin_in_the_future() {
     let server = TestServer::start().await;
@@ -137,7 +138,7 @@ async fn a_watch_can_begin_in_the_future() {
     assert_eq!(watches.events().await, "a=5@5, a=6@6");
 }
 
-/// K7
+/// A watch can start at the compacted revision, but not before it.
 #[tokio::test]
 async fn watch_from_a_compacted_revision_is_cancelled() {
     let server = TestServer::start().await;
@@ -196,7 +197,7 @@ async fn a_watch_ends_when_its_client_may_no_longer_read() {
     assert_eq!(cancellation.cancel_reason, "etcdserver: permission denied");
 }
 
-/// W12
+/// A watch without events still receives progress notifications.
 #[tokio::test]
 async fn an_idle_watch_reports_the_revision() {
     let server = TestServer::with_store(MemoryStore::new(), Duration::from_millis(20)).await;
@@ -231,7 +232,7 @@ async fn large_responses_are_fragmented_on_request() {
     }
 }
 
-/// W11: a client that stops reading receives all events when it resumes.
+/// A client that stops reading receives all events when it resumes.
 #[tokio::test]
 async fn a_slow_client_misses_no_event() {
     let server = TestServer::start().await;
@@ -241,7 +242,7 @@ async fn a_slow_client_misses_no_event() {
     assert_eq!(events.split(", ").count(), 500);
 }
 
-/// W2, W3: creating and cancelling many watches does not affect the others.
+/// Creating and cancelling many watches does not affect the others.
 #[tokio::test]
 async fn each_of_many_watches_gets_an_event_once() {
     let server = TestServer::start().await;
