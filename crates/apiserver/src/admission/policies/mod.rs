@@ -13,6 +13,7 @@ use kybern_api::codec;
 use kybern_api::environment::Lister;
 use kybern_api::object::Object;
 use kybern_extensions::policy::{Binding, ParamRef, Policy};
+use kybern_extensions::webhook::{MatchAttributes, MatchResources};
 use serde_json::Value;
 
 /// Resources whose objects are never stored.
@@ -63,6 +64,9 @@ impl AdmissionPipeline<'_> {
         for BoundPolicy { policy, bindings } in bound {
             let common = policy.common();
             let Some(matched) = self.match_resource(&common.matches, request, obj) else { continue };
+            if self.is_excluded(&common.matches, request) {
+                continue;
+            }
             let kind = match common.param_kind.as_ref().map(|kind| self.parameter_resource(kind)).transpose() {
                 Ok(kind) => kind,
                 Err(cause) => {
@@ -71,7 +75,7 @@ impl AdmissionPipeline<'_> {
                     continue;
                 }
             };
-            for binding in bindings.iter().filter(|binding| self.is_bound(binding, &matched, request, obj)) {
+            for binding in bindings.iter().filter(|binding| self.is_bound(binding, request, obj)) {
                 let parameters = match (&kind, &binding.param_ref) {
                     (Some(kind), Some(param_ref)) => self.parameters(kind, param_ref).await,
                     _ => Ok(vec![Value::Null]),
@@ -93,12 +97,30 @@ impl AdmissionPipeline<'_> {
         invocations
     }
 
-    /// Returns true if the binding applies the policy to the request.
-    fn is_bound(&self, binding: &Binding, matched: &Resource, request: &Request<'_>, obj: Option<&Value>) -> bool {
+    /// Returns true if the binding applies the policy to the request. The binding's rules may match another version of
+    /// the resource than the policy's rules.
+    fn is_bound(&self, binding: &Binding, request: &Request<'_>, obj: Option<&Value>) -> bool {
         let Some(matches) = &binding.matches else { return true };
-        let attributes = self.match_attributes(matched, request);
-        let covers = matches.has_no_rules() || matches.matches(&attributes);
-        covers && !matches.excludes(&attributes) && self.matches_selectors(matches, request, obj)
+        let is_covered = matches.has_no_rules() || self.matches_any_version(matches, request, MatchResources::matches);
+        is_covered && !self.is_excluded(matches, request) && self.matches_selectors(matches, request, obj)
+    }
+
+    /// Returns true if one of the `excludeResourceRules` matches the request.
+    fn is_excluded(&self, matches: &MatchResources, request: &Request<'_>) -> bool {
+        self.matches_any_version(matches, request, MatchResources::excludes)
+    }
+
+    /// Returns true if `predicate` holds for the requested version of the resource or, if the `matchPolicy` is
+    /// `Equivalent`, for any other version.
+    fn matches_any_version(
+        &self,
+        matches: &MatchResources,
+        request: &Request<'_>,
+        predicate: impl Fn(&MatchResources, &MatchAttributes<'_>) -> bool,
+    ) -> bool {
+        let holds = |resource: &Resource| predicate(matches, &self.match_attributes(resource, request));
+        holds(self.resource)
+            || (matches.matches_equivalent && self.server.storage.kinds.equivalents(self.resource).iter().any(holds))
     }
 
     /// Returns the namespace of the request, without managed fields and owners; null for cluster-scoped resources.

@@ -75,6 +75,37 @@ fn a_validating_policy_uses_variables() {
     });
 }
 
+#[test]
+fn a_binding_matches_equivalent_versions() {
+    run(async |cluster| {
+        const NAME: &str = "policy-equivalent";
+        create_namespace(cluster, NAME).await;
+        let autoscalers = |version: &str| {
+            json!({
+                "resourceRules": [{"operations": ["CREATE"], "apiGroups": ["autoscaling"], "apiVersions": [version],
+                    "resources": ["horizontalpodautoscalers"]}],
+                "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": NAME}},
+            })
+        };
+        let policy = json!({"matchConstraints": autoscalers("v2"), "validations": [{"expression": "false"}]});
+        let binding = json!({"policyName": NAME, "matchResources": autoscalers("v1"), "validationActions": ["Deny"]});
+        for (resource, spec) in [("policies", policy), ("policybindings", binding)] {
+            let object = json!({"metadata": {"name": NAME}, "spec": spec});
+            create(cluster, &format!("{CONFIGURATIONS}/validatingadmission{resource}"), &object).await;
+        }
+        let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
+        let autoscaler = json!({"metadata": {"name": "web"}, "spec": {"scaleTargetRef": target, "maxReplicas": 2}});
+        for version in ["v1", "v2"] {
+            let path = format!("/apis/autoscaling/{version}/namespaces/{NAME}/horizontalpodautoscalers?dryRun=All");
+            on_all_servers("the policy denies", async || {
+                let reply = cluster.post(&path, &autoscaler).await;
+                if reply.message().ends_with("failed expression: false") { Ok(()) } else { Err(reply.json) }
+            })
+            .await;
+        }
+    });
+}
+
 /// Creates Deployments until all servers mutate them.
 async fn check_changed(cluster: &TestCluster, name: &str, expression: &str, is_changed: impl Fn(&Value) -> bool) {
     let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
