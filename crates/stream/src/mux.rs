@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{Semaphore, mpsc};
 
 /// Maximum number of unread bytes for each channel and direction. Both sides must use the same value.
@@ -72,7 +72,9 @@ impl std::fmt::Debug for Link {
 
 #[derive(Debug)]
 struct Entry {
-    inbound: mpsc::Sender<Result<Data, ChannelError>>,
+    inbound: mpsc::Sender<Data>,
+    /// The reason why the channel was interrupted. It bypasses the queue, which may be full.
+    error: Arc<OnceLock<ChannelError>>,
     /// Number of bytes that the peer may still send.
     peer_credit: Arc<Mutex<i64>>,
     /// One permit for each byte that this side may still send.
@@ -113,7 +115,8 @@ pub struct Sender {
 #[derive(Debug)]
 pub struct Receiver {
     handle: Arc<ChannelHandle>,
-    inbound: mpsc::Receiver<Result<Data, ChannelError>>,
+    inbound: mpsc::Receiver<Data>,
+    error: Arc<OnceLock<ChannelError>>,
     peer_credit: Arc<Mutex<i64>>,
     /// Number of bytes read since the last credit was sent.
     consumed: u32,
@@ -136,13 +139,17 @@ impl Link {
         let (inbound, queue) = mpsc::channel(MAX_QUEUED);
         let credit = Arc::new(Semaphore::new(CREDIT as usize));
         let peer_credit = Arc::new(Mutex::new(i64::from(CREDIT)));
+        let error = Arc::new(OnceLock::new());
         {
             let mut channels = lock(&self.channels);
             let channels = channels.as_mut().filter(|c| c.len() < MAX_CHANNELS && !c.contains_key(&id))?;
-            channels.insert(id, Entry { inbound, peer_credit: peer_credit.clone(), credit: credit.clone() });
+            let entry =
+                Entry { inbound, error: error.clone(), peer_credit: peer_credit.clone(), credit: credit.clone() };
+            channels.insert(id, entry);
         }
         let handle = Arc::new(ChannelHandle { id, link: self.clone() });
-        let receiver = Receiver { handle: handle.clone(), inbound: queue, peer_credit, consumed: 0, finished: false };
+        let receiver =
+            Receiver { handle: handle.clone(), inbound: queue, error, peer_credit, consumed: 0, finished: false };
         Some(Channel { sender: Sender { handle, credit }, receiver })
     }
     /// Handles a frame from the peer without waiting. Frames for closed channels are dropped.
@@ -196,7 +203,7 @@ impl Entry {
                 return Err("more data than credit");
             }
         }
-        match self.inbound.try_send(Ok(data)) {
+        match self.inbound.try_send(data) {
             Err(mpsc::error::TrySendError::Full(_)) => Err("too many frames"),
             // The receiver was dropped: ignore the data, and let the peer's credit run out.
             _ => Ok(()),
@@ -210,11 +217,11 @@ impl Entry {
         self.credit.add_permits(more as usize);
         Ok(())
     }
-    /// Ends the channel with an optional error. If the queue is full, the receiver only sees the end.
+    /// Ends the channel with an optional error. The receiver gets the error after the queued data.
     fn finish(self, error: Option<ChannelError>) {
         self.credit.close();
         if let Some(error) = error {
-            self.inbound.try_send(Err(error)).ok();
+            self.error.get_or_init(|| error);
         }
     }
 }
@@ -271,17 +278,13 @@ impl Receiver {
             return Ok(None);
         }
         match self.inbound.recv().await {
-            Some(Ok(data)) => {
+            Some(data) => {
                 self.return_credit(data.bytes.len() as u32);
                 Ok(Some(data))
             }
-            Some(Err(error)) => {
-                self.finished = true;
-                Err(error)
-            }
             None => {
                 self.finished = true;
-                Ok(None)
+                self.error.get().cloned().map_or(Ok(None), Err)
             }
         }
     }
@@ -407,6 +410,21 @@ pub(crate) mod tests {
         b.close();
         assert_eq!(open.receiver.recv().await, Err(ChannelError::Lost));
         assert!(b.register(4).is_none());
+    }
+
+    #[tokio::test]
+    async fn an_error_is_returned_after_a_full_queue() {
+        let link = Link::new(Box::new(|_, _| true));
+        let mut channel = link.register(1).expect("channel");
+        for _ in 0..MAX_QUEUED {
+            link.deliver(1, FrameBody::Data(Data { stream: 0, bytes: Bytes::from_static(b"x"), end: false }));
+        }
+        link.close();
+        for _ in 0..MAX_QUEUED {
+            assert!(channel.receiver.recv().await.expect("queued data").is_some());
+        }
+        assert_eq!(channel.receiver.recv().await, Err(ChannelError::Lost));
+        assert_eq!(channel.receiver.recv().await, Ok(None));
     }
 
     #[tokio::test]
