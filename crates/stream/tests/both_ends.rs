@@ -38,24 +38,18 @@ async fn sessions(framing: Framing, options: StreamOptions) -> (Session, Session
 
 /// Simulates a process that copies its input to its output, then writes an error and a status.
 async fn echo(mut session: Session) {
-    let mut size = Bytes::new();
     while let Some(item) = session.receiver.next().await.expect("item") {
         match item {
             StreamEvent::Data(Channel::Stdin, bytes) if bytes.ends_with(b"exit\n") => break,
             StreamEvent::Data(Channel::Stdin, bytes) => {
                 session.sender.send(Channel::Stdout, bytes).await.expect("echo")
             }
-            StreamEvent::Data(Channel::Resize, bytes) => size = bytes,
             StreamEvent::End(Channel::Stdin) => break,
             other => panic!("{other:?}"),
         }
     }
     session.sender.send(Channel::Stderr, Bytes::from("bye")).await.expect("stderr");
-    session
-        .sender
-        .send(Channel::Error, Bytes::from(format!("done{}", String::from_utf8_lossy(&size))))
-        .await
-        .expect("status");
+    session.sender.send(Channel::Error, Bytes::from("done")).await.expect("status");
     session.close().await;
 }
 
@@ -94,15 +88,19 @@ async fn a_command_runs_over_every_framing() {
 #[tokio::test]
 async fn a_terminal_has_sizes_and_no_stderr() {
     for framing in [Framing::Spdy, Framing::Channels(Subprotocol::V5)] {
-        let (mut client, server) = sessions(framing, TTY).await;
+        let (mut client, mut server) = sessions(framing, TTY).await;
+        // Streams are independent of each other, so the size is read before any input can overtake it.
+        let (sent, received) =
+            tokio::join!(client.sender.send(Channel::Resize, Bytes::from("80x24")), server.receiver.next());
+        sent.expect("resize");
+        let Some(StreamEvent::Data(Channel::Resize, size)) = received.expect("item") else {
+            panic!("{framing:?}: the first event is not a size");
+        };
+        assert_eq!(size, "80x24", "{framing:?}");
         let server = tokio::spawn(echo(server));
-        client.sender.send(Channel::Resize, Bytes::from("80x24")).await.expect("resize");
-        // Streams are independent of each other, so the input could overtake the size. Yield to let the server read the
-        // size first.
-        tokio::task::yield_now().await;
         client.sender.send(Channel::Stdin, Bytes::from("exit\n")).await.expect("send");
         let outputs = collect(&mut client).await;
-        assert!(outputs[3].starts_with(b"done"), "{framing:?}");
+        assert_eq!(outputs[3], b"done", "{framing:?}");
         if framing == Framing::Spdy {
             assert!(outputs[2].is_empty(), "no stderr stream with a terminal");
         }
