@@ -115,6 +115,15 @@ fn page(dial: &pb::Dial, request: &[u8]) -> Bytes {
     format!("{head}\r\ncontent-length: {}\r\n\r\n{page}", page.len()).into()
 }
 
+/// Returns true if the fake node fails in the middle of its response.
+fn is_interrupted(target: &What) -> bool {
+    match target {
+        What::Logs(logs) => logs.limit_bytes == Some(999),
+        What::Http(request) => request.path == "/logs/unreadable",
+        _ => false,
+    }
+}
+
 fn handle_frame(
     out: &mpsc::UnboundedSender<FromNode>,
     open: &mut HashMap<u64, What>,
@@ -134,6 +143,10 @@ fn handle_frame(
             let is_directory = matches!(&target, What::Http(request) if request.path == "/logs");
             let location = is_directory.then(|| "logs/".to_owned());
             send(from_node::Frame::Opened(Opened { code: 200, length: 11, location, ..Opened::default() }));
+            if is_interrupted(&target) {
+                data(0, "the beginning".into());
+                return send(from_node::Frame::Close(pb::Close { error: "cannot read the file".into() }));
+            }
             if let What::Blob(blob) = &target {
                 let from = usize::try_from(blob.offset).expect("small");
                 data(0, Bytes::from_static(b"hello world").slice(from..));
@@ -329,6 +342,25 @@ async fn logs_are_plain_text_and_invalid_requests_get_a_status() {
     for (path, code, part) in cases {
         let (actual_code, text) = get(path.clone()).await.expect_err("no upgrade");
         assert!(actual_code == code && text.contains(part), "{path}: {actual_code} {text}");
+    }
+}
+
+#[tokio::test]
+async fn a_response_that_the_node_interrupts_ends_with_an_error() {
+    let served = serve().await;
+    let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": "n1" } });
+    let nodes = Target { resource: Resource::new("", "v1", "nodes"), namespace: String::new(), ..pod_target("") };
+    admin(&served.test_server).write(&nodes, Write::Create(node.to_string().into())).await.expect("a node");
+    connect_node(&served).await;
+    while served.test_server.server.nodes().connected().is_empty() {
+        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+    }
+    let log = "/api/v1/namespaces/default/pods/web/log?container=side&limitBytes=999";
+    for path in [log, "/api/v1/nodes/n1/proxy/logs/unreadable"] {
+        let request = http::Request::get(path).body(Empty::<Bytes>::new()).expect("a request");
+        let response = served.test_server.server.handle(request).await;
+        assert_eq!(response.status(), 200, "{path}");
+        assert!(BodyExt::collect(response.into_body()).await.is_err(), "{path}");
     }
 }
 

@@ -1,22 +1,16 @@
 //! Bodies of proxied requests and responses.
 
+use crate::nodes::NodeChannel;
 use crate::response::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
-use futures::stream::BoxStream;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
-use kybern_stream::mux::Channel;
 
-/// Returns the data of a channel as chunks of a body.
-pub(super) fn chunks(channel: Channel) -> BoxStream<'static, Bytes> {
-    // Keep the whole channel alive, because dropping its sender would close it.
-    let next = |mut channel: Channel| async move {
-        let data = channel.receiver.recv().await.ok()??;
-        Some((data.bytes, channel))
-    };
-    futures::stream::unfold(channel, next).boxed()
+/// Returns the data of a channel as a body, which fails if the channel is interrupted.
+pub(super) fn from_channel(channel: NodeChannel) -> Body {
+    Body::from_body(StreamBody::new(channel.bytes().map(|chunk| chunk.map(Frame::data))))
 }
 
 /// Reads a body to its end, or until it exceeds `limit` bytes. In the second case, also returns the unread rest.

@@ -78,10 +78,11 @@ async fn proxy_to_kubelet(
         return redirect(location);
     }
     let code = u16::try_from(opened.opened.code).ok().and_then(|c| StatusCode::from_u16(c).ok());
-    let mut response = Response::new(Body::frames(body::chunks(opened.channel)));
+    let content_type = HeaderValue::try_from(opened.opened.content_type.as_str());
+    let mut response = Response::new(body::from_channel(opened));
     *response.status_mut() = code.unwrap_or(StatusCode::BAD_GATEWAY);
-    if let Ok(kind) = HeaderValue::try_from(opened.opened.content_type) {
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    if let Ok(content_type) = content_type {
+        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     }
     Ok(response)
 }
