@@ -222,10 +222,16 @@ fn endpoints(addresses: &[SocketAddr]) -> Value {
     })
 }
 
+/// Returns the Service's EndpointSlice. The Service is IPv4 only, and all endpoints of a slice share their port, so the
+/// slice lists the IPv4 servers that use the most common port.
 fn endpoint_slice(addresses: &[SocketAddr]) -> Value {
-    let endpoints: Vec<Value> =
-        addresses.iter().map(|a| json!({"addresses": [a.ip().to_string()], "conditions": {"ready": true}})).collect();
-    let port = addresses.first().map_or(PORT, SocketAddr::port);
+    let mut by_port: BTreeMap<u16, Vec<Value>> = BTreeMap::new();
+    for address in addresses.iter().filter(|address| address.is_ipv4()) {
+        let endpoint = json!({"addresses": [address.ip().to_string()], "conditions": {"ready": true}});
+        by_port.entry(address.port()).or_default().push(endpoint);
+    }
+    let most_common = by_port.into_iter().max_by_key(|(_, endpoints)| endpoints.len());
+    let (port, endpoints) = most_common.unwrap_or((PORT, Vec::new()));
     json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {"name": NAME, "namespace": NAMESPACE, "labels": {"kubernetes.io/service-name": NAME}},
@@ -265,6 +271,14 @@ mod tests {
         let subsets = endpoints(&addresses)["subsets"].clone();
         assert_eq!(subsets[0]["addresses"], json!([{"ip": "10.0.0.1"}, {"ip": "10.0.0.2"}]));
         assert_eq!(subsets[1]["ports"][0]["port"], 7443);
-        assert_eq!(endpoint_slice(&addresses)["endpoints"][2]["addresses"], json!(["10.0.0.3"]));
+    }
+
+    #[test]
+    fn the_slice_lists_only_ipv4_servers_that_listen_on_its_port() {
+        let addresses = ["10.0.0.1:7443", "10.0.0.2:6443", "10.0.0.3:6443", "[fd00::4]:6443"];
+        let slice = endpoint_slice(&addresses.map(|address| address.parse().expect("an address")));
+        let endpoint = |ip: &str| json!({"addresses": [ip], "conditions": {"ready": true}});
+        assert_eq!(slice["endpoints"], json!([endpoint("10.0.0.2"), endpoint("10.0.0.3")]));
+        assert_eq!(slice["ports"][0]["port"], 6443);
     }
 }
