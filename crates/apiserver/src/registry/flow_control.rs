@@ -84,7 +84,7 @@ fn corrected(def: &KindDef, default: &Value, mut stored: Value) -> Result<Option
         return Ok(None);
     }
     if is_changed {
-        stored["spec"] = default["spec"].clone();
+        stored["spec"] = desired["spec"].take();
     }
     stored["metadata"]["annotations"][AUTO_UPDATE] = auto_update.to_string().into();
     Ok(Some(stored))
@@ -143,5 +143,16 @@ mod tests {
             assert_eq!(level.expect("an annotation")["metadata"]["annotations"][AUTO_UPDATE], expected);
         }
         assert_eq!(restored("exempt", |obj| obj["spec"]["exempt"]["lendablePercent"] = 50.into()), None);
+    }
+
+    #[test]
+    fn restoring_the_exempt_level_keeps_the_values_that_users_may_change() {
+        let level = restored("exempt", |obj| {
+            obj["spec"]["type"] = "Limited".into();
+            obj["spec"]["exempt"]["lendablePercent"] = 50.into();
+        });
+        let level = level.expect("the type is restored");
+        assert_eq!(level["spec"]["type"], "Exempt");
+        assert_eq!(level["spec"]["exempt"]["lendablePercent"], 50);
     }
 }
