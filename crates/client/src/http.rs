@@ -50,7 +50,7 @@ pub type TokenSource = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 /// The servers, and the client's credentials.
 #[derive(Clone)]
 pub struct HttpConfig {
-    /// `https://host:port` of each server. Requests start with the server that responded last.
+    /// `https://host:port` of each server. Requests go to the same server until it fails.
     pub servers: Vec<String>,
     /// The trusted CAs and an optional client certificate, see [`tls_config`].
     pub tls: Arc<rustls::ClientConfig>,
@@ -79,7 +79,7 @@ impl HttpConfig {
 pub struct HttpTransport {
     client: Client<tls::Connector, Full<Bytes>>,
     servers: Vec<Uri>,
-    /// Index of the server that responded last.
+    /// Index of the server that requests try first.
     current: AtomicUsize,
     token: Option<TokenSource>,
     user_agent: String,
@@ -158,7 +158,8 @@ impl HttpTransport {
             let body = response.into_body().collect().await.map_err(|e| connection_lost(&e))?.to_bytes();
             if code.is_success() { Ok(body) } else { Err(status_error(code, &body)) }
         };
-        tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(timed_out()))
+        let first = self.current.load(Ordering::Relaxed);
+        tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(self.handle_timeout(first)))
     }
 
     /// Sends the request and returns the response body as a stream. The timeout stops applying once a successful
@@ -173,27 +174,45 @@ impl HttpTransport {
             let body = response.into_body().collect().await.map_err(|e| connection_lost(&e))?.to_bytes();
             Err(status_error(code, &body))
         };
-        tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(timed_out()))
+        let first = self.current.load(Ordering::Relaxed);
+        tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(self.handle_timeout(first)))
     }
 
     /// Tries the servers in turn. A write is only retried on the next server if it certainly did not reach the previous
-    /// one.
+    /// one. A read is also retried after a lost connection or a 503 response.
     async fn send(&self, call: &Call<'_>) -> Result<Response<Incoming>, Status> {
         let first = self.current.load(Ordering::Relaxed);
-        let mut failure = None;
+        let is_read = call.method == Method::GET;
+        let (mut failure, mut unavailable) = (None, None);
         for step in 0..self.servers.len() {
             let index = (first + step) % self.servers.len();
-            match self.client.request(self.request(&self.servers[index], call)?).await {
-                Ok(response) => {
-                    self.current.store(index, Ordering::Relaxed);
-                    return Ok(response);
+            let result = self.client.request(self.request(&self.servers[index], call)?).await;
+            if !result.as_ref().is_ok_and(|response| response.status() != http::StatusCode::SERVICE_UNAVAILABLE) {
+                self.fail_over(index);
+            }
+            match result {
+                Ok(response) if is_read && response.status() == http::StatusCode::SERVICE_UNAVAILABLE => {
+                    unavailable = Some(response);
                 }
-                Err(e) if e.is_connect() || call.method == Method::GET => failure = Some(e),
+                Ok(response) => return Ok(response),
+                Err(e) if e.is_connect() || is_read => failure = Some(e),
                 Err(e) => return Err(connection_lost(&e)),
             }
         }
         let cause = failure.map_or_else(String::new, |e| error_chain(&e));
-        Err(Status::new(Reason::ServiceUnavailable, format!("cannot reach any server: {cause}")))
+        unavailable.ok_or_else(|| Status::new(Reason::ServiceUnavailable, format!("cannot reach any server: {cause}")))
+    }
+
+    /// Makes later requests start with the server after `failed`, unless another request has already switched servers.
+    fn fail_over(&self, failed: usize) {
+        let next = (failed + 1) % self.servers.len();
+        self.current.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed).ok();
+    }
+
+    /// Switches away from a server that did not respond in time, and returns the error for the request.
+    fn handle_timeout(&self, server: usize) -> Status {
+        self.fail_over(server);
+        Status::new(Reason::Timeout, "the server did not respond in time")
     }
 
     fn request(&self, server: &Uri, call: &Call<'_>) -> Result<Request<Full<Bytes>>, Status> {
@@ -351,10 +370,6 @@ fn status_error(code: http::StatusCode, body: &[u8]) -> Status {
 /// is then unknown.
 fn connection_lost(error: &(dyn std::error::Error + 'static)) -> Status {
     Status::new(Reason::Timeout, format!("the connection was lost: {}", error_chain(error)))
-}
-
-fn timed_out() -> Status {
-    Status::new(Reason::Timeout, "the server did not respond in time")
 }
 
 /// Formats an error and its sources on one line.
