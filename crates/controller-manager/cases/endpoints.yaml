@@ -14,6 +14,12 @@ cases:
             - addresses: [{ip: 10.42.0.5, nodeName: n1, targetRef: {kind: Pod, name: a, uid: a}}]
               notReadyAddresses: [{ip: 10.42.1.5}]
               ports: [{name: http, port: 8080, protocol: TCP}]
+  - name: addresses have the primary IP family of the service
+    key: shop/web
+    with:
+      Service web: {spec: {clusterIP: "fd00:43::9", ipFamilies: [IPv6, IPv4]}}
+      Pod a: {status: {podIPs: [{ip: 10.42.0.5}, {ip: "fd00:42::5"}]}}
+    want: [{create: endpoints shop, object: {subsets: [{addresses: [{ip: "fd00:42::5"}]}]}}]
   - name: terminating and ended pods are left out
     key: shop/web
     with:

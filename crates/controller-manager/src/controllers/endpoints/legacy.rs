@@ -1,6 +1,7 @@
 //! The Endpoints object of a Service.
 
 use super::backend::{Backend, Port, backends};
+use super::slices::families;
 use super::{is_managed, publishes_not_ready, service_labels};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -47,12 +48,16 @@ fn new_endpoints(key: &Key) -> Endpoints {
 
 fn with_backends(mut endpoints: Endpoints, service: &Service, backends: &[Backend]) -> Endpoints {
     let publish_not_ready = publishes_not_ready(service);
-    let mut usable: Vec<&Backend> = backends.iter().filter(|b| publish_not_ready || !b.terminating).collect();
+    // Endpoints only contain addresses of the Service's primary IP family.
+    let is_ipv6 = families(service)[0];
+    let is_usable =
+        |backend: &&Backend| (publish_not_ready || !backend.terminating) && backend.address(is_ipv6).is_some();
+    let mut usable: Vec<&Backend> = backends.iter().filter(is_usable).collect();
     if usable.len() > MAX_ADDRESSES {
         // Keep ready backends first.
         usable.sort_by_key(|b| !b.is_ready(publish_not_ready));
     }
-    let subsets = subsets(&usable[..usable.len().min(MAX_ADDRESSES)], publish_not_ready);
+    let subsets = subsets(&usable[..usable.len().min(MAX_ADDRESSES)], is_ipv6, publish_not_ready);
     endpoints.subsets = (!subsets.is_empty()).then_some(subsets);
     let mut labels = service_labels(service);
     labels.insert(MANAGED_BY.into(), CONTROLLER_NAME.into());
@@ -67,10 +72,10 @@ fn with_backends(mut endpoints: Endpoints, service: &Service, backends: &[Backen
 }
 
 /// Groups the backends by their ports, with separate lists of ready and not ready addresses, sorted by address.
-fn subsets(backends: &[&Backend], publish_not_ready: bool) -> Vec<EndpointSubset> {
+fn subsets(backends: &[&Backend], is_ipv6: bool, publish_not_ready: bool) -> Vec<EndpointSubset> {
     let mut groups: BTreeMap<&[Port], (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     for backend in backends {
-        let Some(ip) = backend.ips.first() else { continue };
+        let Some(ip) = backend.address(is_ipv6) else { continue };
         let address = EndpointAddress {
             ip: ip.to_string(),
             hostname: backend.hostname.clone(),

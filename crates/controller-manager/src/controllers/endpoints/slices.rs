@@ -247,7 +247,7 @@ fn group_of(slice: &EndpointSlice) -> SliceGroup {
 }
 
 /// Returns the Service's IP families; true for IPv6.
-fn families(service: &Service) -> Vec<bool> {
+pub(super) fn families(service: &Service) -> Vec<bool> {
     let families = service.spec.as_ref().and_then(|s| s.ip_families.clone()).filter(|f| !f.is_empty());
     families.map_or_else(|| vec![false], |f| f.iter().map(|f| f == "IPv6").collect())
 }
