@@ -102,6 +102,12 @@ cases:
     key: shop/web
     with: {Service web: {spec: {ports: [{port: 8472, protocol: UDP}]}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 8472/UDP is reserved for the nodes"}]
+  - name: the kubelet port of a node is reserved
+    key: shop/web
+    with:
+      Node b: {status: {daemonEndpoints: {kubeletEndpoint: {Port: 10250}}}}
+      Service web: {spec: {ports: [{port: 10250, protocol: TCP}]}}
+    want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 10250/TCP is reserved for the nodes"}]
   - name: nor the API, wherever it listens
     key: shop/web
     with: {Service web: {spec: {ports: [{port: 7443, protocol: TCP}]}}}

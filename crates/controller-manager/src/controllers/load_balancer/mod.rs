@@ -60,11 +60,14 @@ fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns all load balancers if a node's addresses or labels have changed. The labels determine which nodes serve
-/// Ingresses.
+/// Returns all load balancers if a node's addresses, kubelet port or labels have changed. The labels determine which
+/// nodes serve Ingresses.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
-    let addresses = |i: &Item| decode::<Node>(i).ok().and_then(|n| nodes::load_balancer_addresses(&n));
-    let node_state = |i: &Option<Item>| i.as_ref().map(|i| (addresses(i), i.object.metadata.labels.clone()));
+    let addresses_and_port = |item: &Item| {
+        let node = decode::<Node>(item).ok()?;
+        Some((nodes::load_balancer_addresses(&node), reserved_ports::kubelet_port(&node)))
+    };
+    let node_state = |i: &Option<Item>| i.as_ref().map(|i| (addresses_and_port(i), i.object.metadata.labels.clone()));
     if node_state(&delta.old) == node_state(&delta.new) { Vec::new() } else { managed_service_keys(view) }
 }
 

@@ -3,11 +3,11 @@
 
 use super::service_ports;
 use crate::controllers::ingress;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kybern_api::ingress::ServedClass;
 use kybern_reconcile::Error;
-use kybern_reconcile::view::View;
+use kybern_reconcile::view::{View, decode};
 
 /// Default ports of services that nodes and servers need: ssh, the store's peers, the pod network (VXLAN).
 const NODE_PORTS: [(i32, &str); 3] = [(22, "TCP"), (2380, "TCP"), (8472, "UDP")];
@@ -19,9 +19,18 @@ pub(super) const API_SERVER_SLICE: (&str, &str) = ("default", "kubernetes");
 /// Returns the first port of the Service that the nodes need themselves.
 pub(super) fn reserved_port(view: &View, service: &Service) -> Result<Option<String>, Error> {
     let slice: Option<EndpointSlice> = view.find(API_SERVER_SLICE.0, API_SERVER_SLICE.1)?;
-    let api: Vec<i32> = slice.and_then(|s| s.ports).into_iter().flatten().filter_map(|p| p.port).collect();
-    let is_reserved = |port: &(i32, &str)| NODE_PORTS.contains(port) || (port.1 == "TCP" && api.contains(&port.0));
+    let mut api_ports: Vec<i32> = slice.and_then(|s| s.ports).into_iter().flatten().filter_map(|p| p.port).collect();
+    for item in view.of::<Node>().iter() {
+        api_ports.extend(kubelet_port(&decode::<Node>(item)?));
+    }
+    let is_reserved =
+        |port: &(i32, &str)| NODE_PORTS.contains(port) || (port.1 == "TCP" && api_ports.contains(&port.0));
     Ok(service_ports(service).find(is_reserved).map(|(port, protocol)| format!("{port}/{protocol}")))
+}
+
+/// Returns the port of the node's kubelet API, if the node serves it.
+pub(super) fn kubelet_port(node: &Node) -> Option<i32> {
+    Some(node.status.as_ref()?.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port)
 }
 
 /// Returns the Ingress classes whose proxies use one of these ports on their nodes. The proxies only listen while there
