@@ -83,12 +83,12 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns the pods that may be waiting for a newly created template.
+/// Returns the pods that may be waiting for a newly created template. This includes pods that have a node, because a
+/// pod can be created with `spec.nodeName`.
 fn keys_for_template(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(template) = delta.new.as_ref().filter(|_| delta.old.is_none()) else { return Vec::new() };
     let namespace = &template.object.metadata.namespace;
-    let is_waiting =
-        |pod: &&Item| pod.extract::<PodExtract>().is_some_and(|e| e.has_resource_claims && e.node.is_empty());
+    let is_waiting = |pod: &&Item| pod.extract::<PodExtract>().is_some_and(|e| e.has_resource_claims) && !is_done(pod);
     let pods = view.of::<Pod>().in_namespace(namespace).filter(is_waiting);
     pods.map(|pod| pod_key(namespace, &pod.object.metadata.name)).collect()
 }
@@ -96,6 +96,9 @@ fn keys_for_template(delta: &Delta, view: &View) -> Vec<Key> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_client::store::Store;
+    use kybern_client::typed;
+    use kybern_reconcile::view::Source;
     use serde_json::json;
 
     #[test]
@@ -109,5 +112,21 @@ mod tests {
         };
         let ended = Delta { old: pod("Running"), new: pod("Succeeded") };
         assert_eq!(keys_for_pod(&ended, &View::new(Arc::new([]))), [Key::new("shop", "p-gpu")]);
+    }
+
+    #[test]
+    fn a_new_template_requeues_pods_that_already_have_a_node() {
+        let parse = |name: &str, spec: serde_json::Value| {
+            let tree = json!({"metadata": {"name": name, "namespace": "shop"}, "spec": spec});
+            kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("an object")
+        };
+        let claims = json!([{"name": "gpu", "resourceClaimTemplateName": "gpu"}]);
+        let object = parse("web", json!({"nodeName": "n1", "resourceClaims": claims}));
+        let extract = Arc::new(PodExtract::from_object(&object));
+        let mut pods = Store::default();
+        pods.insert(Item { object, extract: Some(extract) });
+        let view = View::new([Source::Fixed(typed::resource::<Pod>(), pods)].into());
+        let created = Delta { old: None, new: Some(Item { object: parse("gpu", json!({})), extract: None }) };
+        assert_eq!(keys_for_template(&created, &view), [pod_key("shop", "web")]);
     }
 }
