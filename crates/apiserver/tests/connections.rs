@@ -115,6 +115,12 @@ fn page(dial: &pb::Dial, request: &[u8]) -> Bytes {
     format!("{head}\r\ncontent-length: {}\r\n\r\n{page}", page.len()).into()
 }
 
+/// Returns the frame with which a node rejects a request for a blob that it does not have.
+fn not_found_frame() -> from_node::Frame {
+    let error = kybern_api::error::Status::new(kybern_api::error::Reason::NotFound, "no content").to_json();
+    from_node::Frame::Close(pb::Close { error: String::from_utf8(error).expect("text") })
+}
+
 /// Returns true if the fake node fails in the middle of its response.
 fn is_interrupted(target: &What) -> bool {
     match target {
@@ -136,9 +142,7 @@ fn handle_frame(
         Some(to_node::Frame::Open(o)) => {
             let target = o.what.expect("something to open");
             if matches!(&target, What::Blob(blob) if blob.digest != "sha256:abc") {
-                let error = kybern_api::error::Status::new(kybern_api::error::Reason::NotFound, "no content").to_json();
-                let error = String::from_utf8(error).expect("text");
-                return send(from_node::Frame::Close(pb::Close { error }));
+                return send(not_found_frame());
             }
             let is_directory = matches!(&target, What::Http(request) if request.path == "/logs");
             let location = is_directory.then(|| "logs/".to_owned());
