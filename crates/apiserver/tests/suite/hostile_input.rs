@@ -194,6 +194,29 @@ async fn hostile_bodies_are_rejected() {
 }
 
 #[tokio::test]
+async fn bodies_with_invalid_utf8_are_rejected() {
+    let server = TestServer::start().await;
+    create_config_maps(&server, &["here"]).await;
+    let served = serve(&server).await;
+    let (map_path, apply_path) = (format!("{MAPS}/here"), format!("{MAPS}/x?fieldManager=me"));
+    let cases: [(&str, &str, &str, &[u8]); 5] = [
+        ("POST", MAPS, JSON, b"{\"metadata\":{\"name\":\"x\"},\"data\":{\"a\":\"\xff\"}}"),
+        ("POST", MAPS, JSON, b"{\"metadata\":{\"name\":\"x\"},\"data\":{\"\xc3\":\"1\"}}"),
+        ("POST", MAPS, YAML, b"metadata: {name: x}\ndata: {a: \xff}"),
+        ("PATCH", &map_path, MERGE, b"{\"data\":{\"a\":\"\xff\"}}"),
+        ("PATCH", &apply_path, APPLY, b"apiVersion: v1\nkind: ConfigMap\nmetadata: {name: x}\ndata: {a: \xff}"),
+    ];
+    for (method, path, media, body) in cases {
+        let response = send(&served, method, path, media, body.to_vec()).await;
+        assert_eq!(code_and_reason(&response), "400 BadRequest", "{media}: {}", body.escape_ascii());
+    }
+    assert_eq!(server.call("GET", &format!("{MAPS}/x"), &no_body()).await.code, 404);
+    let stored = server.call("GET", &map_path, &no_body()).await.json();
+    assert_eq!(stored["data"], objects::config_map("here", "x")["data"]);
+    served.end().await;
+}
+
+#[tokio::test]
 async fn requests_with_invalid_parameters_are_rejected() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["here"]).await;
