@@ -58,7 +58,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
         return Ok(());
     }
     for directory in plugin_dirs {
-        plugins::directory::check_removal(directory)?;
+        plugins::directory::remove(directory)?;
     }
     for directory in directories {
         let is_run_dir = nodes.iter().any(|node| node.run_dir.as_path() == directory);
