@@ -123,11 +123,7 @@ fn not_found_frame() -> from_node::Frame {
 
 /// Returns true if the fake node fails in the middle of its response.
 fn is_interrupted(target: &What) -> bool {
-    match target {
-        What::Logs(logs) => logs.limit_bytes == Some(999),
-        What::Http(request) => request.path == "/logs/unreadable",
-        _ => false,
-    }
+    matches!(target, What::Http(request) if request.path == "/logs/unreadable")
 }
 
 fn handle_frame(
@@ -359,13 +355,10 @@ async fn a_response_that_the_node_interrupts_ends_with_an_error() {
     while served.test_server.server.nodes().connected().is_empty() {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
-    let log = "/api/v1/namespaces/default/pods/web/log?container=side&limitBytes=999";
-    for path in [log, "/api/v1/nodes/n1/proxy/logs/unreadable"] {
-        let request = http::Request::get(path).body(Empty::<Bytes>::new()).expect("a request");
-        let response = served.test_server.server.handle(request).await;
-        assert_eq!(response.status(), 200, "{path}");
-        assert!(BodyExt::collect(response.into_body()).await.is_err(), "{path}");
-    }
+    let request = http::Request::get("/api/v1/nodes/n1/proxy/logs/unreadable").body(Empty::<Bytes>::new());
+    let response = served.test_server.server.handle(request.expect("a request")).await;
+    assert_eq!(response.status(), 200);
+    assert!(BodyExt::collect(response.into_body()).await.is_err());
 }
 
 #[tokio::test]

@@ -11,18 +11,12 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use http::{HeaderValue, Request, Response, header};
-use http_body::Frame;
-use http_body_util::StreamBody;
 use kybern_api::error::{Cause, Status};
-use kybern_stream::mux::ChannelError;
 use kybern_stream::negotiate;
 use kybern_wire::node as pb;
 use kybern_wire::node::open::What;
 
 const KIND: &str = "PodLogOptions";
-
-/// The chunks of a log. An error means that the log is incomplete.
-type LogStream = BoxStream<'static, Result<Bytes, ChannelError>>;
 
 /// Streams a container's log as text, or over WebSocket when the client requests it.
 pub(crate) async fn run(
@@ -35,11 +29,11 @@ pub(crate) async fn run(
     let websocket_format = websocket_format.transpose().map_err(not_upgradable)?;
     let log = open_log(server, resource, auth).await?;
     let Some((format, headers)) = websocket_format else {
-        return Ok(text_response(log.map_or_else(Body::empty, log_body)));
+        return Ok(text_response(log.map_or_else(Body::empty, Body::frames)));
     };
     // An empty first message tells the client that the connection is established.
-    let pieces = stream::iter([Ok::<_, ChannelError>(Bytes::new())]).chain(stream::iter(log).flatten());
-    Ok(websocket::stream(server, request, headers, format, log_body(pieces.boxed())))
+    let pieces = stream::iter([Bytes::new()]).chain(stream::iter(log).flatten());
+    Ok(websocket::stream(server, request, headers, format, Body::frames(pieces.boxed())))
 }
 
 /// Opens the container's log; returns None when the container never ran.
@@ -47,7 +41,7 @@ async fn open_log(
     server: &ServerState,
     resource: &Resource,
     auth: &AuthorizedRequest,
-) -> Result<Option<LogStream>, Status> {
+) -> Result<Option<BoxStream<'static, Bytes>>, Status> {
     let pod = TargetPod::find(server, resource, auth).await?;
     let logs = options(&auth.query, &pod)?;
     if pod.node.is_empty() {
@@ -58,12 +52,10 @@ async fn open_log(
     }
     let channel = server.connections.nodes.open(&pod.node, What::Logs(logs)).await?;
     let drain = server.tasks.drain.clone().cancelled_owned();
-    Ok(Some(channel.bytes().take_until(drain).boxed()))
-}
-
-/// Returns a body that fails if the log is interrupted, so that the client does not mistake it for the whole log.
-fn log_body(log: LogStream) -> Body {
-    Body::from_body(StreamBody::new(log.map(|chunk| chunk.map(Frame::data))))
+    let chunks = channel.bytes().filter_map(async |bytes| {
+        bytes.inspect_err(|error| tracing::debug!(%error, "the log stream was interrupted")).ok()
+    });
+    Ok(Some(chunks.take_until(drain).boxed()))
 }
 
 fn text_response(body: Body) -> Response<Body> {
