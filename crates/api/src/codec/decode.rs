@@ -3,6 +3,7 @@
 use super::check::{Seed, read_changed};
 use super::findings::{FieldValidation, Findings, Mismatch, Problem, texts};
 use super::paths::Paths;
+use super::untyped;
 use super::{protobuf, zeros};
 use crate::custom::{self, CustomVersion};
 use crate::error::{Cause, Reason, Status};
@@ -273,7 +274,8 @@ fn stored_node(def: &KindDef) -> Option<SchemaNode> {
 }
 
 fn read_json(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result<Value, String> {
-    let mut parser = serde_json::Deserializer::from_slice(bytes);
+    let text = untyped::json_text(bytes);
+    let mut parser = serde_json::Deserializer::from_str(&text);
     let tree = Seed { node, findings }.deserialize(&mut parser).map_err(|e| e.to_string())?;
     parser.end().map_err(|e| e.to_string())?;
     Ok(tree)

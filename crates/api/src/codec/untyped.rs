@@ -3,6 +3,7 @@
 use super::findings::{Findings, texts};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
+use std::borrow::Cow;
 use std::fmt;
 
 /// Parsed JSON.
@@ -20,10 +21,17 @@ pub struct Parsed {
 /// The parser's error.
 pub fn parse(bytes: &[u8]) -> Result<Parsed, serde_json::Error> {
     let mut findings = Findings::default();
-    let mut parser = serde_json::Deserializer::from_slice(bytes);
+    let text = json_text(bytes);
+    let mut parser = serde_json::Deserializer::from_str(&text);
     let value = Untyped(&mut findings).deserialize(&mut parser)?;
     parser.end()?;
     Ok(Parsed { value, duplicates: texts(&findings.problems) })
+}
+
+/// Returns a JSON body as text. Like Kubernetes, it replaces invalid UTF-8 with U+FFFD.
+pub(super) fn json_text(bytes: &[u8]) -> Cow<'_, str> {
+    // For valid text, `from_utf8` is several times as fast as `from_utf8_lossy`.
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
 /// Reads any value.

@@ -194,25 +194,19 @@ async fn hostile_bodies_are_rejected() {
 }
 
 #[tokio::test]
-async fn bodies_with_invalid_utf8_are_rejected() {
+async fn invalid_utf8_is_replaced_in_json_and_rejected_in_yaml() {
     let server = TestServer::start().await;
-    create_config_maps(&server, &["here"]).await;
     let served = serve(&server).await;
-    let (map_path, apply_path) = (format!("{MAPS}/here"), format!("{MAPS}/x?fieldManager=me"));
-    let cases: [(&str, &str, &str, &[u8]); 5] = [
-        ("POST", MAPS, JSON, b"{\"metadata\":{\"name\":\"x\"},\"data\":{\"a\":\"\xff\"}}"),
-        ("POST", MAPS, JSON, b"{\"metadata\":{\"name\":\"x\"},\"data\":{\"\xc3\":\"1\"}}"),
-        ("POST", MAPS, YAML, b"metadata: {name: x}\ndata: {a: \xff}"),
-        ("PATCH", &map_path, MERGE, b"{\"data\":{\"a\":\"\xff\"}}"),
-        ("PATCH", &apply_path, APPLY, b"apiVersion: v1\nkind: ConfigMap\nmetadata: {name: x}\ndata: {a: \xff}"),
-    ];
-    for (method, path, media, body) in cases {
-        let response = send(&served, method, path, media, body.to_vec()).await;
-        assert_eq!(code_and_reason(&response), "400 BadRequest", "{media}: {}", body.escape_ascii());
+    let (path, apply_path) = (format!("{MAPS}/x"), format!("{MAPS}/x?fieldManager=me"));
+    let yaml = b"apiVersion: v1\nkind: ConfigMap\nmetadata: {name: x}\ndata: {a: \xff}";
+    for (method, path, media) in [("POST", MAPS, YAML), ("PATCH", apply_path.as_str(), APPLY)] {
+        let response = send(&served, method, path, media, yaml.to_vec()).await;
+        assert_eq!(code_and_reason(&response), "400 BadRequest", "{media}");
     }
-    assert_eq!(server.call("GET", &format!("{MAPS}/x"), &no_body()).await.code, 404);
-    let stored = server.call("GET", &map_path, &no_body()).await.json();
-    assert_eq!(stored["data"], objects::config_map("here", "x")["data"]);
+    send(&served, "POST", MAPS, JSON, b"{\"metadata\":{\"name\":\"x\"},\"data\":{\"a\":\"1\xff\"}}".to_vec()).await;
+    send(&served, "PATCH", &path, MERGE, b"{\"data\":{\"b\":\"2\xff\"}}".to_vec()).await;
+    let stored = server.call("GET", &path, &no_body()).await.json();
+    assert_eq!(stored["data"], json!({"a": "1\u{fffd}", "b": "2\u{fffd}"}));
     served.end().await;
 }
 
