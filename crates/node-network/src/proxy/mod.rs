@@ -115,7 +115,8 @@ impl Proxy {
         self.has_base_rules = false;
         self.committed.clear();
         (self.port_owners, self.shared_rules) = (PortOwners::default(), SharedRules::default());
-        self.dirty = self.model.keys();
+        // Deleted Services are not in the model, but must stay dirty so that their health-check ports get closed.
+        self.dirty.extend(self.model.keys());
     }
 
     /// Computes the changes. If two Services or pods request the same address and port, the current owner keeps it. The
