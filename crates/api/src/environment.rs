@@ -78,7 +78,9 @@ pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 impl IdGenerator for SystemIdGenerator {
     #[expect(clippy::disallowed_methods, reason = "the one place that generates UIDs")]
     fn uid(&self) -> String {
-        uuid::Uuid::new_v4().to_string()
+        use rand::Rng;
+        // `Uuid::new_v4` would make a system call for each UID.
+        uuid::Builder::from_random_bytes(rand::rng().random()).into_uuid().to_string()
     }
     #[expect(clippy::disallowed_methods, reason = "the one place that generates name suffixes")]
     fn name_suffix(&self) -> String {

@@ -30,12 +30,13 @@ impl Keys {
 
     /// Returns the key of one object.
     pub fn object(&self, namespace: &str, name: &str) -> Bytes {
-        Bytes::from([&self.prefix, self.suffix(namespace, name).as_bytes()].concat())
+        let (namespace, separator) = if self.namespaced { (namespace, "/") } else { ("", "") };
+        Bytes::from([&self.prefix, namespace.as_bytes(), separator.as_bytes(), name.as_bytes()].concat())
     }
 
     /// Returns the key without the resource's prefix: `namespace/name`, or `name` in cluster scope.
     pub fn suffix(&self, namespace: &str, name: &str) -> String {
-        if self.namespaced { format!("{namespace}/{name}") } else { name.to_owned() }
+        if self.namespaced { [namespace, "/", name].concat() } else { name.to_owned() }
     }
 
     /// Returns the part of a key after the resource's prefix, sharing its memory.
