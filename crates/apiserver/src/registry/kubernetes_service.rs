@@ -32,8 +32,8 @@ const SLICES: &str = "endpointslices";
 const PORT: u16 = 443;
 /// Seconds after which the lease of a dead server expires.
 const LEASE_TTL: u64 = 15;
-/// Interval between lease renewals. The lease survives two failed renewals.
-const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between lease renewals, as in Kubernetes. Each renewal is a synced write on every server.
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay before modified endpoints are restored, as in Kubernetes. It keeps two Kybern versions that disagree from
 /// overwriting each other continuously.
 const REPAIR_DELAY: Duration = Duration::from_secs(10);
