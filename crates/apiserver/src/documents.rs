@@ -8,6 +8,7 @@ use crate::openapi::{Document, OpenApi, ServedKind, wants_protobuf};
 use crate::registry::kinds::{Kind, Kinds};
 use crate::request::query::Query;
 use crate::response::body::Body;
+use crate::response::negotiate::accepts_gzip;
 use crate::response::negotiate::{MediaType, Negotiated, Offer, negotiate};
 use crate::response::respond::{encode, response};
 use crate::state::ServerState;
@@ -183,7 +184,7 @@ fn document_response(document: &Document, parts: &Parts) -> Response<Body> {
     if etag_matches(parts, &document.etag) {
         return with_etag(response(StatusCode::NOT_MODIFIED, document.content_type, Body::empty()), &document.etag);
     }
-    if !accepts_gzip(&header_text(parts, header::ACCEPT_ENCODING)) {
+    if !accepts_gzip(&parts.headers) {
         let response = response(StatusCode::OK, document.content_type, Body::full(document.plain()));
         return with_etag(response, &document.etag);
     }
@@ -191,15 +192,6 @@ fn document_response(document: &Document, parts: &Parts) -> Response<Body> {
         response(StatusCode::OK, document.content_type, Body::frames(stream::iter(document.gzip.clone()).boxed()));
     response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     with_etag(response, &document.etag)
-}
-
-/// Returns true if an Accept-Encoding header lists gzip. A weight of zero means "not acceptable" (RFC 9110, 12.4.2).
-fn accepts_gzip(accept_encoding: &str) -> bool {
-    let is_zero_weight = |parameter: &str| parameter.strip_prefix("q=").is_some_and(|q| q.parse::<f32>() == Ok(0.0));
-    accept_encoding.split(',').any(|coding| {
-        let mut parts = coding.split(';').map(str::trim);
-        parts.next() == Some("gzip") && !parts.any(is_zero_weight)
-    })
 }
 
 /// Returns the document with its ETag, or 304 if the client already has it.
@@ -289,15 +281,5 @@ mod tests {
         let location = redirect.headers()[header::LOCATION].to_str().unwrap().to_owned();
         assert_eq!(get(&location, "").await.status(), StatusCode::OK);
         assert!(v3(openapi(), "apis/none/v1".into(), &request("/x", "")).await.is_none());
-    }
-
-    #[test]
-    fn gzip_with_a_weight_of_zero_is_not_accepted() {
-        for header in ["gzip", "br, gzip;q=0.5", "br;q=0,gzip"] {
-            assert!(accepts_gzip(header), "{header}");
-        }
-        for header in ["", "br", "gzip;q=0", "br, gzip; q=0.0"] {
-            assert!(!accepts_gzip(header), "{header}");
-        }
     }
 }

@@ -155,7 +155,7 @@ pub fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Neg
         *include = self::include(query)?;
     }
     chosen.pretty |= pretty(headers, query);
-    chosen.gzip = gzip(headers);
+    chosen.gzip = accepts_gzip(headers);
     chosen.websocket = kybern_stream::negotiate::is_websocket(headers);
     Ok(chosen)
 }
@@ -256,11 +256,13 @@ fn pretty(headers: &HeaderMap, query: &Query) -> bool {
     ["curl", "Wget", "Mozilla/5.0"].iter().any(|a| agent.starts_with(a))
 }
 
-fn gzip(headers: &HeaderMap) -> bool {
-    let accepts = headers.get(header::ACCEPT_ENCODING).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    accepts.split(',').any(|e| {
-        let mut parts = e.split(';').map(str::trim);
-        parts.next() == Some("gzip") && !parts.any(|q| q == "q=0")
+/// Returns true if the Accept-Encoding header lists gzip. A weight of zero means "not acceptable" (RFC 9110, 12.4.2).
+pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let accept_encoding = headers.get(header::ACCEPT_ENCODING).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    let is_zero_weight = |parameter: &str| parameter.strip_prefix("q=").is_some_and(|q| q.parse::<f32>() == Ok(0.0));
+    accept_encoding.split(',').any(|coding| {
+        let mut parts = coding.split(';').map(str::trim);
+        parts.next() == Some("gzip") && !parts.any(is_zero_weight)
     })
 }
 
@@ -325,6 +327,17 @@ mod tests {
         ];
         for (accept, offer, expected) in cases {
             assert_eq!(chosen(accept, offer), expected, "{accept} {offer:?}");
+        }
+    }
+
+    #[test]
+    fn gzip_with_a_weight_of_zero_is_not_accepted() {
+        let headers = |value| HeaderMap::from_iter([(header::ACCEPT_ENCODING, http::HeaderValue::from_static(value))]);
+        for value in ["gzip", "br, gzip;q=0.5", "br;q=0,gzip"] {
+            assert!(accepts_gzip(&headers(value)), "{value}");
+        }
+        for value in ["", "br", "gzip;q=0", "br, gzip; q=0.0"] {
+            assert!(!accepts_gzip(&headers(value)), "{value}");
         }
     }
 }
