@@ -1,7 +1,7 @@
 //! The contents of an informer: a persistent (copy-on-write) map of objects. A snapshot is a pointer copy.
 
 use imbl::{OrdMap, OrdSet};
-use kybern_api::object::Object;
+use kybern_api::object::{Object, ObjectMeta};
 use smol_str::SmolStr;
 use std::any::Any;
 use std::sync::Arc;
@@ -124,19 +124,23 @@ impl Store {
     pub fn insert(&mut self, item: Item) -> Option<Item> {
         let name = NamespacedName::of(&item.object);
         self.revision = self.revision.max(item.object.revision);
-        for uid in index_uids(&item.object) {
-            self.owners.insert((uid, name.clone()));
-        }
+        let metadata = Arc::clone(&item.object.metadata);
         let old = self.items.insert(name.clone(), item);
-        if let Some(old) = &old {
-            self.remove_stale_owner_entries(&name, old);
+        if let Some(replaced) = &old {
+            if replaced.object.metadata.owner_references == metadata.owner_references {
+                return old;
+            }
+            self.remove_owner_entries(&name, replaced);
+        }
+        for uid in index_uids(&metadata) {
+            self.owners.insert((uid, name.clone()));
         }
         old
     }
     /// Removes an object.
     pub fn remove(&mut self, name: &NamespacedName) -> Option<Item> {
         let old = self.items.remove(name)?;
-        self.remove_stale_owner_entries(name, &old);
+        self.remove_owner_entries(name, &old);
         Some(old)
     }
     /// Records that the store is complete up to `revision`.
@@ -144,13 +148,9 @@ impl Store {
         self.revision = self.revision.max(revision);
     }
 
-    /// Removes the index entries of `old` that the object now stored under `name` does not have.
-    fn remove_stale_owner_entries(&mut self, name: &NamespacedName, old: &Item) {
-        let current_uids = self.items.get(name).map(|i| index_uids(&i.object)).unwrap_or_default();
-        for uid in index_uids(&old.object) {
-            if !current_uids.contains(&uid) {
-                self.owners.remove(&(uid, name.clone()));
-            }
+    fn remove_owner_entries(&mut self, name: &NamespacedName, item: &Item) {
+        for uid in index_uids(&item.object.metadata) {
+            self.owners.remove(&(uid, name.clone()));
         }
     }
 }
@@ -165,12 +165,9 @@ impl FromIterator<Item> for Store {
     }
 }
 
-fn index_uids(object: &Object) -> Vec<SmolStr> {
-    let mut uids: Vec<SmolStr> = object.metadata.owner_references.iter().map(|o| o.uid.clone()).collect();
-    if object.metadata.controller().is_none() {
-        uids.push(SmolStr::default());
-    }
-    uids
+fn index_uids(metadata: &ObjectMeta) -> impl Iterator<Item = SmolStr> {
+    let orphan_uid = metadata.controller().is_none().then(SmolStr::default);
+    metadata.owner_references.iter().map(|owner| owner.uid.clone()).chain(orphan_uid)
 }
 
 #[cfg(test)]
@@ -213,5 +210,15 @@ mod tests {
         s.remove(&NamespacedName::new("a", "p"));
         assert_eq!(names(snapshot.in_namespace("a")), ["a/p"]);
         assert_eq!(names(s.in_namespace("a")), Vec::<String>::new());
+    }
+
+    #[test]
+    fn the_owner_index_after_an_update_equals_a_new_index() {
+        let owners = [None, Some("u1"), Some("u2")];
+        for (before, after) in owners.into_iter().flat_map(|before| owners.map(|after| (before, after))) {
+            let updated: Store = [item("a", "p", 1, before), item("a", "p", 2, after)].into_iter().collect();
+            let created: Store = [item("a", "p", 2, after)].into_iter().collect();
+            assert!(updated.owners.iter().eq(created.owners.iter()), "from {before:?} to {after:?}");
+        }
     }
 }
