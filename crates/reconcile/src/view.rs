@@ -12,7 +12,8 @@ use std::sync::Arc;
 /// Read-only snapshots of several resources. The snapshot of a resource is taken when it is first accessed.
 pub struct View {
     sources: Arc<[Source]>,
-    snapshots: Box<[OnceCell<Store>]>,
+    /// Allocated on first access, because most key functions never read their view.
+    snapshots: OnceCell<Box<[OnceCell<Store>]>>,
 }
 
 /// The source of a resource's objects.
@@ -44,13 +45,17 @@ static EMPTY_STORE: std::sync::LazyLock<Store> = std::sync::LazyLock::new(Store:
 impl View {
     /// Creates a view of these sources.
     pub fn new(sources: Arc<[Source]>) -> Self {
-        let snapshots = sources.iter().map(|_| OnceCell::new()).collect();
-        Self { sources, snapshots }
+        Self { sources, snapshots: OnceCell::new() }
+    }
+    /// Returns the snapshot of the source at `index`.
+    fn snapshot(&self, index: usize) -> &Store {
+        let snapshots = self.snapshots.get_or_init(|| self.sources.iter().map(|_| OnceCell::new()).collect());
+        snapshots[index].get_or_init(|| self.sources[index].store())
     }
     /// Returns the store of a resource. It is empty if the controller does not watch the resource.
     pub fn store(&self, group: &str, plural: &str) -> &Store {
         let index = self.sources.iter().position(|s| s.resource().plural == plural && s.resource().group == group);
-        index.map_or(&EMPTY_STORE, |i| self.snapshots[i].get_or_init(|| self.sources[i].store()))
+        index.map_or(&EMPTY_STORE, |i| self.snapshot(i))
     }
     /// Returns the store of a typed kind.
     pub fn of<K: Kind>(&self) -> &Store {
@@ -58,7 +63,7 @@ impl View {
     }
     /// Returns every resource with its store.
     pub fn all(&self) -> impl Iterator<Item = (&Resource, &Store)> {
-        self.sources.iter().zip(&self.snapshots).map(|(s, t)| (s.resource(), t.get_or_init(|| s.store())))
+        self.sources.iter().enumerate().map(|(index, source)| (source.resource(), self.snapshot(index)))
     }
     /// Returns an object of a typed kind.
     pub fn get<K: Kind>(&self, namespace: &str, name: &str) -> Option<&Item> {
