@@ -76,7 +76,7 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.new.iter().filter(|i| deletion_reason(i, view).is_some()).map(Key::of).collect();
     let has_ended =
         |i: &Option<Item>| i.as_ref().and_then(Item::extract::<PodExtract>).is_some_and(|r| r.phase.is_terminal());
-    if view.of::<Pod>().len() > TERMINATED_POD_THRESHOLD && has_ended(&delta.new) && !has_ended(&delta.old) {
+    if has_ended(&delta.new) && !has_ended(&delta.old) && view.of::<Pod>().len() > TERMINATED_POD_THRESHOLD {
         keys.push(terminated_key());
     }
     keys
