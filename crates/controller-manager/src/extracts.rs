@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
+use kybern_api::codec::members;
 use kybern_api::meta::selector::Selector;
 use kybern_api::net::IpFamily;
 use kybern_api::object::Object;
@@ -178,6 +179,68 @@ struct PodSpecView {
     volumes: Vec<VolumeView>,
     resource_claims: Vec<ResourceClaimView>,
 }
+
+/// Prefixes of the annotations that the extract of a pod uses.
+const POD_ANNOTATION_PREFIXES: [&str; 2] = ["batch.kubernetes.io/", "controller.kubernetes.io/"];
+
+impl PodView {
+    /// Reads a stored pod. This runs for every change of every pod, so it parses only the members that the view has,
+    /// and skips containers and managed fields in blocks.
+    fn read(object: &Object) -> Option<Self> {
+        let mut view = Self::default();
+        for member in members(std::str::from_utf8(&object.bytes).ok()?) {
+            match &*member.name {
+                "metadata" => view.metadata = read_pod_metadata(member.value)?,
+                "spec" => view.spec = read_pod_spec(member.value)?,
+                "status" => view.status = parse_json(member.value)?,
+                _ => {}
+            }
+        }
+        Some(view)
+    }
+}
+
+fn read_pod_metadata(json: &str) -> Option<MetadataView> {
+    let mut metadata = MetadataView::default();
+    for member in members(json) {
+        match &*member.name {
+            "annotations" => metadata.annotations = Some(read_pod_annotations(member.value)?),
+            "deletionGracePeriodSeconds" => metadata.deletion_grace_period_seconds = parse_json(member.value)?,
+            _ => {}
+        }
+    }
+    Some(metadata)
+}
+
+fn read_pod_annotations(json: &str) -> Option<HashMap<SmolStr, SmolStr>> {
+    let mut annotations = HashMap::new();
+    for member in members(json) {
+        if POD_ANNOTATION_PREFIXES.iter().any(|prefix| member.name.starts_with(*prefix)) {
+            annotations.insert(SmolStr::new(&*member.name), parse_json::<SmolStr>(member.value)?);
+        }
+    }
+    Some(annotations)
+}
+
+fn read_pod_spec(json: &str) -> Option<PodSpecView> {
+    let mut spec = PodSpecView::default();
+    for member in members(json) {
+        match &*member.name {
+            "nodeName" => spec.node_name = parse_json(member.value)?,
+            "hostname" => spec.hostname = parse_json(member.value)?,
+            "subdomain" => spec.subdomain = parse_json(member.value)?,
+            "volumes" => spec.volumes = parse_json(member.value)?,
+            "resourceClaims" => spec.resource_claims = parse_json(member.value)?,
+            _ => {}
+        }
+    }
+    Some(spec)
+}
+
+fn parse_json<T: serde::de::DeserializeOwned>(json: &str) -> Option<T> {
+    serde_json::from_slice(json.as_bytes()).ok()
+}
+
 /// A claim of a pod's spec or status.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
@@ -263,7 +326,10 @@ impl ContainerStatusView {
 impl PodExtract {
     /// Returns the extract of a pod. A pod that cannot be decoded (a bug in the store) counts as pending.
     pub fn from_object(object: &Object) -> Self {
-        let view: PodView = object.deserialize().unwrap_or_default();
+        Self::from_view(object, PodView::read(object).unwrap_or_default())
+    }
+
+    fn from_view(object: &Object, view: PodView) -> Self {
         let ready = view.status.conditions.iter().find(|c| c.kind == "Ready");
         let is_unschedulable = view.status.conditions.iter().any(|c| c.kind == "PodScheduled" && c.status == "False");
         let job = JobPodExtract::from_object(object, &view.metadata, &view.status);
@@ -483,4 +549,41 @@ fn read_selector(object: &Object, read: fn(Option<&Value>) -> Result<Selector, S
     }
     let selector = object.deserialize::<SelectorView>().ok().and_then(|p| p.spec.selector);
     read(selector.as_ref()).unwrap_or(Selector::Nothing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_pod_reader_agrees_with_serde() {
+        let metadata = json!({
+            "name": "p", "resourceVersion": "1",
+            "deletionTimestamp": "2030-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30,
+            "ownerReferences": [{"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "u", "controller": true}],
+            "annotations": {
+                "batch.kubernetes.io/job-completion-index": "3",
+                "batch.kubernetes.io/job-index-failure-count": "2",
+                "controller.kubernetes.io/pod-deletion-cost": "-5",
+                "note": "{\"nodeName\":\"other\"}}",
+            },
+        });
+        let spec = json!({
+            "containers": [{"name": "c", "args": ["]}", "\\"]}],
+            "nodeName": "n", "hostname": "h", "subdomain": "s",
+            "volumes": [{"name": "a", "ephemeral": {}}, {"name": "b", "persistentVolumeClaim": {"claimName": "c"}}],
+            "resourceClaims": [{"name": "gpu", "resourceClaimName": "shared"}],
+        });
+        let status = json!({"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}]});
+        for pod in [
+            json!({"metadata": metadata, "spec": spec, "status": status}),
+            json!({"metadata": {"name": "p", "resourceVersion": "1"}}),
+            json!({"metadata": metadata, "spec": {"nodeName": 1}, "status": status}),
+        ] {
+            let object = kybern_client::codec::parse_object(pod.to_string().as_bytes()).expect("an object");
+            let expected = PodExtract::from_view(&object, object.deserialize().unwrap_or_default());
+            assert_eq!(PodExtract::from_object(&object), expected, "{pod}");
+        }
+    }
 }
