@@ -100,8 +100,8 @@ impl PodInfo {
         let resource_claims = resource_claims(&spec, &status);
         let has_extended_claim = status.extended_resource_claim_status.is_some();
         let extended_requests = if has_extended_claim { Vec::new() } else { requests::extended_requests(&spec) };
-        let (requests, non_zero_requests) =
-            (requests::requests(&spec, &status), requests::non_zero_requests(&spec, &status));
+        let requests = requests::requests(&spec, &status);
+        let non_zero_requests = requests::non_zero_requests(&spec, &status, &requests);
         let unschedulable_message = condition(&status.conditions, "PodScheduled", "False").map(|c| c.message.clone());
         let preempted = condition(&status.conditions, "DisruptionTarget", "True")
             .is_some_and(|c| c.reason == "PreemptionByScheduler");

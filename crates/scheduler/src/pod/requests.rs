@@ -72,9 +72,19 @@ pub(super) fn requests(spec: &Spec, status: &Status) -> Amounts {
 }
 
 /// Returns CPU (millicores) and memory (bytes) for scoring nodes. Containers without requests count with default
-/// requests.
-pub(super) fn non_zero_requests(spec: &Spec, status: &Status) -> (i64, i64) {
-    let total = peak(spec, status, &DEFAULT_REQUESTS);
+/// requests. `requests` is the result of [`requests`].
+pub(super) fn non_zero_requests(spec: &Spec, status: &Status, requests: &Amounts) -> (i64, i64) {
+    let needs_no_defaults = |container: &Container| {
+        DEFAULT_REQUESTS.iter().all(|(resource, _)| container.resources.requests.contains_key(*resource))
+    };
+    if spec.init_containers.iter().chain(&spec.containers).all(needs_no_defaults) {
+        cpu_and_memory(requests)
+    } else {
+        cpu_and_memory(&peak(spec, status, &DEFAULT_REQUESTS))
+    }
+}
+
+fn cpu_and_memory(total: &Amounts) -> (i64, i64) {
     (total.get(CPU).copied().unwrap_or(0), total.get(MEMORY).copied().unwrap_or(0))
 }
 
@@ -195,5 +205,19 @@ mod tests {
             "same container-3-request-0=2",
         ];
         assert_eq!(extended_requests(&spec).into_iter().map(format_request).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn reused_requests_equal_the_peak_with_defaults() {
+        let lists = [json!({}), json!({"cpu": "1"}), json!({"cpu": "0", "memory": "1Mi"})];
+        for (init, main) in lists.iter().flat_map(|init| lists.iter().map(move |main| (init, main))) {
+            let pod = json!({"spec": {
+                "initContainers": [{"name": "init", "resources": {"requests": init}}],
+                "containers": [{"name": "main", "resources": {"requests": main}}],
+            }});
+            let PodView { spec, status } = serde_json::from_value(pod).unwrap();
+            let expected = cpu_and_memory(&peak(&spec, &status, &DEFAULT_REQUESTS));
+            assert_eq!(non_zero_requests(&spec, &status, &requests(&spec, &status)), expected, "{init} {main}");
+        }
     }
 }
