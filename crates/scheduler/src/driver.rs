@@ -8,7 +8,7 @@ use crate::devices::ClaimPlan;
 use crate::metrics::{Attempt, SchedulerMetrics};
 use crate::node::NodeInfo;
 use crate::plugins::dynamic_resources;
-use crate::pod::PodInfo;
+use crate::pod::{PodInfo, scheduler_of_unassigned};
 use crate::profile::{Profiles, UnschedulablePlugins};
 use crate::queue::{Backoff, Queue};
 use crate::snapshot::{Placement, Snapshot};
@@ -349,8 +349,13 @@ impl Scheduler {
             self.remove_pod(&old.object.metadata.uid);
         }
         let Some(new) = &delta.new else { return };
+        // A pod of another scheduler matters only once it has a node. It cannot have been queued or placed before,
+        // because its scheduler never changes and its node is never removed.
+        if scheduler_of_unassigned(&new.object.metadata).is_some_and(|name| !self.profiles.contains_key(name)) {
+            return;
+        }
         let pod = match PodInfo::read(&new.object) {
-            Ok(pod) => Arc::new(pod),
+            Ok(pod) => pod,
             Err(e) => {
                 tracing::warn!(pod = %new.object.metadata.key(), error = %e, "cannot read the pod");
                 return;
@@ -360,7 +365,7 @@ impl Scheduler {
             self.remove_pod(&pod.uid);
         } else if !pod.node.is_empty() {
             self.queue.remove(&pod.uid);
-            let pod = Arc::new(Arc::unwrap_or_clone(pod).without_constraints());
+            let pod = Arc::new(pod.without_constraints());
             let assumed = self.snapshot.placed_on(&pod.uid).is_some();
             match self.snapshot.add_pod(Arc::clone(&pod), &pod.node, false) {
                 Placement::New if !assumed => self.handle_event(&ClusterEvent::AssignedPodAdded(&pod)),
@@ -368,7 +373,7 @@ impl Scheduler {
                 Placement::New | Placement::Same => {}
             }
         } else if pod.is_waiting() && self.profiles.contains_key(&pod.scheduler) {
-            self.enqueue(pod);
+            self.enqueue(Arc::new(pod));
         } else {
             self.snapshot.nominations.remove(&pod.uid);
             self.queue.remove(&pod.uid);

@@ -6,13 +6,15 @@ pub(crate) mod terms;
 
 use crate::node_selector::RequiredNodeAffinity;
 use k8s_openapi::api::core::v1::{PreferredSchedulingTerm, Toleration};
+use kybern_api::kind::KindDef;
+use kybern_api::kinds;
 use kybern_api::object::{Object, ObjectMeta, OwnerRef};
 use kybern_client::store::NamespacedName;
 use requests::{Amounts, ExtendedRequest, HostPort};
 use serde_json::Value;
 use smol_str::SmolStr;
 use spec::{Affinity, PodView, PodVolume, Spec};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use terms::{AffinityTerms, LabelList, SpreadConstraint};
 
 /// A PersistentVolumeClaim that a pod uses.
@@ -179,6 +181,20 @@ impl PodInfo {
     }
 }
 
+/// Returns a selectable field of a pod without parsing the pod. Returns `None` for an object that was received over
+/// the network, because only the server's own objects have these fields.
+fn selectable_field<'a>(metadata: &'a ObjectMeta, path: &str) -> Option<&'a SmolStr> {
+    static POD_KIND: LazyLock<Option<&'static KindDef>> = LazyLock::new(|| kinds::find("", "pods"));
+    let index = (*POD_KIND)?.selectable_fields.iter().position(|field| field.path == path)?;
+    metadata.selectable_fields.get(index)
+}
+
+/// Returns the `schedulerName` of a pod if its metadata alone shows that it has no node.
+pub(crate) fn scheduler_of_unassigned(metadata: &ObjectMeta) -> Option<&SmolStr> {
+    let is_unassigned = selectable_field(metadata, "spec.nodeName")?.is_empty();
+    if is_unassigned { selectable_field(metadata, "spec.schedulerName") } else { None }
+}
+
 /// Returns the images of a pod's containers, with their tags.
 fn images(spec: &Spec) -> Vec<SmolStr> {
     spec.init_containers.iter().chain(&spec.containers).map(|c| with_default_tag(&c.image)).collect()
@@ -244,4 +260,24 @@ fn resource_claims(spec: &Spec, status: &spec::Status) -> Vec<ResourceClaimRef> 
 /// Adds the tag `latest` to an image without a tag.
 fn with_default_tag(image: &SmolStr) -> SmolStr {
     if image.rfind(':') > image.rfind('/') { image.clone() } else { format!("{image}:latest").into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+    use serde_json::json;
+
+    #[test]
+    fn the_scheduler_name_in_the_metadata_agrees_with_the_parsed_pod() {
+        let kind = kinds::find("", "pods").expect("a kind");
+        for spec in [json!({"schedulerName": "other"}), json!({"schedulerName": "other", "nodeName": "n"})] {
+            let tree = json!({"metadata": {"name": "p"}, "spec": spec});
+            let selectable_fields = kind.selectable_fields.iter().map(|field| field.value(&tree)).collect();
+            let metadata = ObjectMeta { selectable_fields, ..ObjectMeta::default() };
+            let pod = testing::pod(&tree);
+            assert_eq!(scheduler_of_unassigned(&metadata), pod.node.is_empty().then_some(&pod.scheduler));
+            assert_eq!(scheduler_of_unassigned(&testing::object(&tree).metadata), None);
+        }
+    }
 }
