@@ -28,12 +28,18 @@ impl LabelIndex {
     }
     /// Removes the key of a selector.
     pub(crate) fn remove(&mut self, selector: &PodSelector, key: &str) {
-        let list = match selector.index_label() {
-            Some((label, value)) => self.by_label.get_mut(&label).and_then(|m| m.get_mut(&value)),
-            None => Some(&mut self.others),
+        let Some((label, value)) = selector.index_label() else {
+            self.others.retain(|k| &**k != key);
+            return;
         };
-        if let Some(list) = list {
-            list.retain(|k| &**k != key);
+        let Some(by_value) = self.by_label.get_mut(&label) else { return };
+        let Some(keys) = by_value.get_mut(&value) else { return };
+        keys.retain(|k| &**k != key);
+        if keys.is_empty() {
+            by_value.remove(&value);
+        }
+        if by_value.is_empty() {
+            self.by_label.remove(&label);
         }
     }
     /// Returns the keys of all selectors that may match a pod with these labels.
@@ -215,6 +221,8 @@ impl PodCountCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_api::meta::selector::Selector;
+    use serde_json::json;
 
     #[test]
     fn lowest_count_reflects_a_hypothetical_change() {
@@ -232,5 +240,17 @@ mod tests {
         assert_eq!(domains.lowest(3, 9), 1, "an ineligible node has no effect");
         domains.add(1, 2);
         assert_eq!((domains.lowest(0, 0), domains.total()), (2, 8));
+    }
+
+    #[test]
+    fn removing_the_last_selector_of_a_label_removes_its_entry() {
+        let selector = PodSelector::non_terminating(&"n".into(), Selector::from_map(Some(&json!({"app": "web"}))));
+        let mut index = LabelIndex::default();
+        index.insert(&selector, "a".into());
+        index.insert(&selector, "b".into());
+        index.remove(&selector, "a");
+        assert_eq!(index.by_label["app"]["web"].len(), 1);
+        index.remove(&selector, "b");
+        assert!(index.by_label.is_empty());
     }
 }
