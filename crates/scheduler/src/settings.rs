@@ -189,11 +189,15 @@ fn select_plugins(
 fn check_plugins(point: &Field<'_, '_>, out: &mut Causes) {
     let is_known = |name: &str| PLUGINS.iter().any(|p| p.name == name);
     let enabled = point.field("enabled");
+    let mut seen_names: Vec<&str> = Vec::new();
     for plugin in enabled.items() {
         let name = plugin.field("name");
         if name.require(out) && !is_known(name.text()) {
             name.not_found(out);
+        } else if name.is_set() && seen_names.contains(&name.text()) {
+            name.duplicate(out);
         }
+        seen_names.push(name.text());
         plugin.field("weight").not_negative(out);
     }
     let disabled = point.field("disabled");

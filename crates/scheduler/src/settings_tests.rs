@@ -91,3 +91,11 @@ fn errors_have_their_field_paths() {
         assert!(found, "{field}: {text} is missing in {all:#?}");
     }
 }
+
+#[test]
+fn a_plugin_cannot_be_enabled_twice_at_one_extension_point() {
+    let enabled = json!([{"name": "NodeAffinity"}, {"name": "NodeAffinity", "weight": 2}]);
+    let errors = validation_errors(&config(json!({"plugins": {"score": {"enabled": enabled}}})));
+    assert_eq!(errors.len(), 1, "{errors:?}");
+    assert!(errors[0].starts_with("profiles[0].plugins.score.enabled[1].name: Duplicate value"), "{errors:?}");
+}
