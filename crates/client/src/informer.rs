@@ -220,8 +220,8 @@ impl Shared {
 enum WatchEnd {
     /// Watch again from the last revision.
     Resume,
-    /// The last revision has expired: list again.
-    Relist,
+    /// The last revision has expired: wait, then list again.
+    Relist(Status),
     /// The watch failed: wait, then watch again.
     Failed(Status),
 }
@@ -235,6 +235,8 @@ struct Reflector {
 impl Reflector {
     async fn run(self) {
         let mut failures = 0;
+        // Number of consecutive watches that expired without making progress.
+        let mut expirations = 0;
         let mut listed = false;
         loop {
             if !listed {
@@ -251,11 +253,15 @@ impl Reflector {
             let revision = self.informer.shared.lock().store.revision();
             let end = self.watch(revision).await;
             if self.informer.shared.lock().store.revision() > revision {
-                failures = 0;
+                (failures, expirations) = (0, 0);
             }
+            expirations = if matches!(end, WatchEnd::Relist(_)) { expirations + 1 } else { 0 };
             match end {
                 WatchEnd::Resume => {}
-                WatchEnd::Relist => listed = false,
+                WatchEnd::Relist(status) => {
+                    listed = false;
+                    self.wait(expirations, "watch", &status).await;
+                }
                 WatchEnd::Failed(status) => {
                     failures += 1;
                     self.wait(failures, "watch", &status).await;
@@ -297,7 +303,7 @@ impl Reflector {
 impl WatchEnd {
     fn from_status(status: Status) -> Self {
         match status.reason {
-            Reason::Expired | Reason::Gone => Self::Relist,
+            Reason::Expired | Reason::Gone => Self::Relist(status),
             _ => Self::Failed(status),
         }
     }
@@ -316,8 +322,11 @@ fn backoff(failures: u32, resource: &Resource) -> Duration {
 mod tests {
     use super::*;
     use crate::memory::MemoryApi;
+    use crate::transport::{Target, Write};
     use crate::typed;
     use crate::write::{DeleteOptions, ObjectPath, Writer};
+    use bytes::Bytes;
+    use futures::stream::BoxStream;
     use k8s_openapi::api::core::v1::ConfigMap;
     use serde_json::json;
 
@@ -445,5 +454,53 @@ mod tests {
         f.api.compact();
         f.informer.wait_until(|s| s.revision() == 4).await;
         assert_eq!(received_deltas(&mut deltas), ["->a", "->b", "->c", "a>-"]);
+    }
+
+    /// A server whose watches expire immediately. It stops answering after 100 lists, so that a tight loop ends.
+    #[derive(Default)]
+    struct ExpiringServer {
+        lists: Mutex<u32>,
+    }
+
+    #[async_trait::async_trait]
+    impl Transport for ExpiringServer {
+        async fn get(&self, _: &Resource, _: &str, _: &str) -> Result<Object, Status> {
+            Err(Status::internal("unexpected read"))
+        }
+        async fn list(&self, _: &Resource, _: &Selection) -> Result<List, Status> {
+            let lists = *self.lists.lock();
+            if lists == 100 {
+                std::future::pending::<()>().await;
+            }
+            *self.lists.lock() = lists + 1;
+            Ok(List { revision: 1, items: Vec::new() })
+        }
+        async fn watch(
+            &self,
+            _: &Resource,
+            _: &Selection,
+            _: u64,
+        ) -> Result<BoxStream<'static, Result<WatchEvent, Status>>, Status> {
+            Err(Status::new(Reason::Expired, "too old resource version"))
+        }
+        async fn write(&self, _: &Target, _: Write) -> Result<Bytes, Status> {
+            Err(Status::internal("unexpected write"))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn watches_that_keep_expiring_relist_with_backoff() {
+        let server = Arc::new(ExpiringServer::default());
+        let transport: Arc<dyn Transport> = server.clone();
+        Informer::start(
+            transport,
+            typed::resource::<ConfigMap>(),
+            Selection::default(),
+            None,
+            CancellationToken::new(),
+        );
+        tokio::time::sleep(MAX_BACKOFF).await;
+        let lists = *server.lists.lock();
+        assert!((2..10).contains(&lists), "{lists} lists");
     }
 }
