@@ -13,14 +13,16 @@ use crate::profile::{Profiles, UnschedulablePlugins};
 use crate::queue::{Backoff, Queue};
 use crate::snapshot::{Placement, Snapshot};
 use crate::volume::VolumePlan;
+use futures::FutureExt;
 use kybern_api::environment::IdGenerator;
-use kybern_api::error::Reason;
+use kybern_api::error::{Reason, Status};
 use kybern_client::store::Delta;
 use smol_str::SmolStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 /// Maximum number of bindings and status updates in progress.
@@ -99,8 +101,8 @@ impl Scheduler {
             while let Ok(delta) = feeds.pods.try_recv() {
                 self.handle_pod(&delta);
             }
-            while let Some(Ok(result)) = self.tasks.try_join_next() {
-                self.handle_result(result);
+            while let Some(joined) = self.tasks.try_join_next() {
+                self.handle_finished_task(joined);
             }
             if self.decide_burst() {
                 tokio::task::yield_now().await;
@@ -111,7 +113,7 @@ impl Scheduler {
                 Some((kind, delta)) = feeds.others.recv() => self.handle_other(kind, &delta),
                 Some(delta) = feeds.nodes.recv() => self.handle_node(&delta),
                 Some(delta) = feeds.pods.recv() => self.handle_pod(&delta),
-                Some(Ok(result)) = self.tasks.join_next() => self.handle_result(result),
+                Some(joined) = self.tasks.join_next() => self.handle_finished_task(joined),
                 () = sleep_until(wake), if wake.is_some() => {}
                 else => return,
             }
@@ -227,11 +229,14 @@ impl Scheduler {
         self.tasks.spawn(async move {
             // Binding volumes is slow and must not block other writes. The semaphore is never closed.
             let _permit = if plan.volumes.is_empty() { writes.acquire_owned().await.ok() } else { None };
-            let (claim_revisions, allocated) = binder.allocate_claims(&pod, &plan.claims).await;
-            let bound = match allocated {
-                Ok(()) => binder.bind(&pod, &node, &plan.volumes, bind_timeout).await,
-                Err(status) => Err(status),
+            let mut claim_revisions = Vec::new();
+            let binding = async {
+                let (revisions, allocated) = binder.allocate_claims(&pod, &plan.claims).await;
+                claim_revisions = revisions;
+                allocated?;
+                binder.bind(&pod, &node, &plan.volumes, bind_timeout).await
             };
+            let bound = AssertUnwindSafe(binding).catch_unwind().await.unwrap_or_else(|_| Err(report_panic(&pod)));
             let retry = bound.err().map(|status| {
                 tracing::debug!(pod = %pod.name.name, %node, error = %status, "cannot bind the pod");
                 status.reason != Reason::NotFound
@@ -260,7 +265,8 @@ impl Scheduler {
             let mut deleted = Vec::new();
             let mut failed = false;
             for victim in victims {
-                match binder.delete_victim(&victim, &pod, &node).await {
+                let deletion = AssertUnwindSafe(binder.delete_victim(&victim, &pod, &node)).catch_unwind().await;
+                match deletion.unwrap_or_else(|_| Err(report_panic(&pod))) {
                     Ok(()) => deleted.push(victim.uid.clone()),
                     Err(status) => {
                         tracing::debug!(pod = %victim.name.name, error = %status, "cannot delete the preemption victim");
@@ -274,6 +280,14 @@ impl Scheduler {
 
     fn handle_event(&mut self, event: &ClusterEvent<'_>) {
         self.queue.handle_event(event, &self.profiles, Instant::now());
+    }
+
+    fn handle_finished_task(&mut self, joined: Result<TaskResult, JoinError>) {
+        match joined {
+            Ok(result) => self.handle_result(result),
+            // Bindings and evictions catch their panics. No state depends on the result of any other task.
+            Err(error) => tracing::error!(%error, "a task of the scheduler failed"),
+        }
     }
 
     fn handle_result(&mut self, result: TaskResult) {
@@ -400,6 +414,12 @@ impl Scheduler {
             self.handle_event(&ClusterEvent::AssignedPodRemoved(&pod));
         }
     }
+}
+
+/// Logs a panic during a write for a pod, and returns an error so that the pod is released and retried.
+fn report_panic(pod: &PodInfo) -> Status {
+    tracing::error!(namespace = %pod.name.namespace, pod = %pod.name.name, "panic while scheduling the pod");
+    Status::internal("the scheduler panicked")
 }
 
 async fn sleep_until(at: Option<Instant>) {

@@ -391,6 +391,7 @@ impl Transport for FaultyApi {
         if target.subresource == "binding" && target.name == "stuck" {
             tokio::time::sleep(Duration::from_secs(3600)).await;
         } else if target.subresource == "binding" && self.next_failure().is_some() {
+            assert_ne!(target.name, "panicking", "this binding panics on purpose");
             return Err(Status::internal("the store is busy"));
         } else if target.resource.plural == "persistentvolumes" && self.next_failure().is_some() {
             return Err(Status::not_found("", "persistentvolumes", &target.name));
@@ -422,6 +423,16 @@ async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resource
     c.pod("late", "1").await;
     c.wait_until_idle().await;
     assert_eq!(c.tree("late")["spec"]["nodeName"], Value::Null, "a pod that is being bound counts on its node");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_retried_if_its_binding_panics() {
+    let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(1) }));
+    c.node("a", "1").await;
+    c.wait_until_idle().await;
+    c.pod("panicking", "1").await;
+    c.wait_until_idle().await;
+    assert_eq!(c.tree("panicking")["spec"]["nodeName"], "a");
 }
 
 #[tokio::test(start_paused = true)]
