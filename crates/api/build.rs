@@ -41,7 +41,7 @@ fn has_libclang() -> bool {
     if std::env::var_os("LIBCLANG_PATH").is_some() || succeeds("llvm-config", "--prefix") {
         return true;
     }
-    let has_libraries = |path: &PathBuf| {
+    let is_library_dir = |path: &PathBuf| {
         let name = path.file_name().map(OsStr::to_string_lossy).unwrap_or_default();
         name.starts_with("lib") || name.starts_with("llvm")
     };
@@ -49,7 +49,7 @@ fn has_libclang() -> bool {
     let variables = LIBRARY_PATHS.iter().filter_map(std::env::var_os);
     let mut configured_dirs = variables.flat_map(|paths| std::env::split_paths(&paths).collect::<Vec<_>>());
     configured_dirs.any(|directory| contains_libclang(&directory, 0))
-        || system_dirs.any(|directory| has_libraries(&directory) && contains_libclang(&directory, MAX_DEPTH))
+        || system_dirs.any(|directory| is_library_dir(&directory) && contains_libclang(&directory, MAX_DEPTH))
 }
 
 fn contains_libclang(directory: &Path, depth: usize) -> bool {

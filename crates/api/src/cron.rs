@@ -279,8 +279,8 @@ mod tests {
         assert_eq!(spring, ["2026-03-09T06:30:00Z"], "half past two does not exist on 8 March");
         let autumn = next_times("30 1 * * *", zone, "2026-11-01T00:00:00Z", 2);
         assert_eq!(autumn, ["2026-11-01T05:30:00Z", "2026-11-01T06:30:00Z"], "half past one exists twice");
-        let half = next_times("0 * * * *", "Asia/Kolkata", "2026-01-01T00:00:00Z", 1);
-        assert_eq!(half, ["2026-01-01T00:30:00Z"]);
+        let half_hour_offset = next_times("0 * * * *", "Asia/Kolkata", "2026-01-01T00:00:00Z", 1);
+        assert_eq!(half_hour_offset, ["2026-01-01T00:30:00Z"]);
     }
 
     #[test]

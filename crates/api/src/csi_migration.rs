@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn google_disks_are_attached_to_one_node() {
+    fn writable_gce_disks_become_read_write_once() {
         let modes = |modes: &[&str]| gce_access_modes(modes.iter().map(|mode| (*mode).to_owned()).collect());
         assert_eq!(modes(&["ReadWriteMany"]), ["ReadWriteOnce"]);
         assert_eq!(modes(&["ReadWriteOnce", "ReadOnlyMany"]), ["ReadWriteOnce"]);

@@ -155,22 +155,23 @@ impl Status {
     }
     /// Creates a 409 for a name that exists.
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
-        let m = format!("{} \"{name}\" already exists", group_resource(group, resource));
-        Self::for_object(Reason::AlreadyExists, group, resource, name, m)
+        let message = format!("{} \"{name}\" already exists", group_resource(group, resource));
+        Self::for_object(Reason::AlreadyExists, group, resource, name, message)
     }
     /// Creates a 409 for a failed precondition.
     pub fn conflict(group: &str, resource: &str, name: &str, cause: &str) -> Self {
-        let m = format!("Operation cannot be fulfilled on {} \"{name}\": {cause}", group_resource(group, resource));
-        Self::for_object(Reason::Conflict, group, resource, name, m)
+        let message =
+            format!("Operation cannot be fulfilled on {} \"{name}\": {cause}", group_resource(group, resource));
+        Self::for_object(Reason::Conflict, group, resource, name, message)
     }
     /// Creates a 403 for an object.
     pub fn forbidden(group: &str, resource: &str, name: &str, cause: &str) -> Self {
-        let m = if name.is_empty() {
+        let message = if name.is_empty() {
             format!("{} is forbidden: {cause}", group_resource(group, resource))
         } else {
             format!("{} \"{name}\" is forbidden: {cause}", group_resource(group, resource))
         };
-        Self::for_object(Reason::Forbidden, group, resource, name, m)
+        Self::for_object(Reason::Forbidden, group, resource, name, message)
     }
     /// Creates a 422 with causes. `kind` is the Kind, as in `Pod "x" is invalid: ...`. The message contains
     /// each cause once.
@@ -207,7 +208,7 @@ impl Status {
     }
     /// Returns the JSON body (`kind: Status`).
     pub fn to_json(&self) -> Vec<u8> {
-        let document = Document {
+        let document = WireStatus {
             kind: KIND.into(),
             api_version: "v1".into(),
             metadata: ListMeta { next: self.continue_token.clone().unwrap_or_default() },
@@ -230,7 +231,7 @@ impl Status {
         Some(Self {
             reason,
             code: v.get("code").and_then(|c| c.as_u64()).and_then(|c| u16::try_from(c).ok()).unwrap_or(code),
-            message: v.get("message").and_then(|m| m.as_str()).unwrap_or_default().to_owned(),
+            message: v.get("message").and_then(|message| message.as_str()).unwrap_or_default().to_owned(),
             details: v.get("details").and_then(|d| serde_json::from_value(d.clone()).ok()).map(Box::new),
             continue_token: None,
         })
@@ -242,7 +243,7 @@ const KIND: &str = "Status";
 /// The wire form of a Status. The fields are in the same order as in Kubernetes, since some clients compare the text.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Document {
+struct WireStatus {
     kind: String,
     api_version: String,
     metadata: ListMeta,
@@ -266,7 +267,7 @@ struct ListMeta {
 /// Serialises a Status tree, such as the response to a deletion, in Kubernetes' field order. Returns None for other
 /// kinds.
 pub fn status_text(tree: &serde_json::Value) -> Option<Vec<u8>> {
-    let document = Document::deserialize(tree).ok().filter(|document| document.kind == KIND)?;
+    let document = WireStatus::deserialize(tree).ok().filter(|document| document.kind == KIND)?;
     serde_json::to_vec(&document).ok()
 }
 
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_written_in_kubernetes_order() {
+    fn status_fields_are_serialised_in_kubernetes_order() {
         let failure = Status::not_found("", "pods", "x").to_json();
         let expected = r#"{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Failure","message":"pods \"x\" not found","reason":"NotFound","details":{"name":"x","kind":"pods"},"code":404}"#;
         assert_eq!(String::from_utf8_lossy(&failure), expected);

@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 pub const ROOT: &str = "/registry/";
 
 /// Built-in resources whose path is not their plural name: group, plural name, path.
-const SPECIAL: &[(&str, &str, &str)] = &[
+const SPECIAL_PATHS: &[(&str, &str, &str)] = &[
     ("", "endpoints", "services/endpoints"),
     ("", "nodes", "minions"),
     ("", "replicationcontrollers", "controllers"),
@@ -69,7 +69,7 @@ fn stored_kinds() -> impl Iterator<Item = &'static KindDef> {
 }
 
 fn path(def: &'static KindDef) -> &'static str {
-    let special = SPECIAL.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
+    let special = SPECIAL_PATHS.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
     special.map_or(def.plural.as_str(), |(_, _, path)| *path)
 }
 
@@ -115,7 +115,7 @@ mod tests {
             let prefix = prefix(&def.group, &def.plural);
             assert_eq!(parse(&prefix), Some(EtcdKey { group: &def.group, plural: &def.plural, object: "" }));
         }
-        for (group, plural, _) in SPECIAL {
+        for (group, plural, _) in SPECIAL_PATHS {
             assert!(kinds::find(group, plural).is_some(), "{group} {plural}");
         }
     }

@@ -35,11 +35,11 @@ impl Indexes {
                     "the fragment {fragment:?} violates the requirement that an index interval can have at most two parts separated by '-'"
                 ));
             }
-            let start = number(limits[0], completions)?;
+            let start = parse_index(limits[0], completions)?;
             if let Some(previous) = last.filter(|l| *l >= start) {
                 return Err(order_error(previous, start));
             }
-            let end = limits.get(1).map_or(Ok(start), |l| number(l, completions))?;
+            let end = limits.get(1).map_or(Ok(start), |l| parse_index(l, completions))?;
             if limits.len() == 2 && start >= end {
                 return Err(order_error(start, end));
             }
@@ -137,7 +137,7 @@ impl fmt::Display for Indexes {
     }
 }
 
-fn number(text: &str, completions: i64) -> Result<i64, String> {
+fn parse_index(text: &str, completions: i64) -> Result<i64, String> {
     let n: i64 = text.parse().map_err(|_| format!("cannot convert string to integer for index: {text:?}"))?;
     if n >= completions { Err(format!("too large index: {text:?}")) } else { Ok(n) }
 }

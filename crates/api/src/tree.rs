@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_fill_only_what_is_unset() {
+    fn defaults_are_set_only_on_unset_fields() {
         let mut tree = json!({"empty": "", "zero": 0, "kept": "x", "null": null});
         set_default(&mut tree, "empty", "e");
         set_default(&mut tree, "kept", "e");

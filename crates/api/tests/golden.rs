@@ -53,17 +53,17 @@ fn read_files<F: serde::de::DeserializeOwned>(directory: &str) -> Vec<F> {
     let mut paths: Vec<_> =
         std::fs::read_dir(directory).expect("the directory").map(|entry| entry.expect("an entry").path()).collect();
     paths.sort();
-    let file = |path: &Path| {
+    let parse_file = |path: &Path| {
         let text = std::fs::read_to_string(path).expect("a file");
         serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     };
-    paths.iter().map(|path| file(path)).collect()
+    paths.iter().map(|path| parse_file(path)).collect()
 }
 
 /// `kybern-extensions` implements and tests the behaviour of kinds in these groups.
 const TESTED_IN_EXTENSIONS: [&str; 2] = ["admissionregistration.k8s.io", "apiextensions.k8s.io"];
 
-fn served() -> impl Iterator<Item = &'static KindDef> {
+fn served_kinds() -> impl Iterator<Item = &'static KindDef> {
     kinds::table()
         .iter()
         .filter(|def| def.support != Support::NotServed && !TESTED_IN_EXTENSIONS.contains(&def.group.as_str()))
@@ -112,7 +112,7 @@ fn without_empty_lists(tree: &Value) -> Value {
 }
 
 /// Encodes a stored tree as protobuf and decodes it again.
-fn through_protobuf(def: &KindDef, version: &ServedVersion, tree: &Value) -> Result<(), String> {
+fn check_protobuf_round_trip(def: &KindDef, version: &ServedVersion, tree: &Value) -> Result<(), String> {
     let complete = codec::served_tree(def, version, tree.clone());
     let bytes = codec::to_protobuf(complete.to_string().as_bytes())
         .map_err(|e| e.to_string())?
@@ -123,12 +123,12 @@ fn through_protobuf(def: &KindDef, version: &ServedVersion, tree: &Value) -> Res
 }
 
 #[test]
-fn every_served_kind_has_its_files() {
+fn every_served_kind_has_golden_data_and_validation_cases() {
     let golden: Vec<Golden> = read_files("golden");
     let cases: Vec<Cases> = read_files("cases");
     let discovery_rows = include_str!("data/resources.txt");
     let mut missing = Vec::new();
-    for def in served() {
+    for def in served_kinds() {
         let name = format!("{}.{}", def.plural, def.group);
         let mut files = golden.iter().filter(|g| g.group == def.group && g.plural == def.plural);
         let (file, duplicate) = (files.next(), files.next());
@@ -157,7 +157,7 @@ fn every_served_kind_has_its_files() {
         }
     }
     for g in &golden {
-        let is_served = served().any(|def| g.group == def.group && g.plural == def.plural);
+        let is_served = served_kinds().any(|def| g.group == def.group && g.plural == def.plural);
         assert!(is_served, "{} {} is not a served kind", g.group, g.plural);
     }
     assert!(missing.is_empty(), "{}", missing.join("\n"));
@@ -189,7 +189,7 @@ fn defaults_match_the_golden_files() {
             let mut again = stored.clone();
             def.strategy.set_defaults(&mut again);
             assert_eq!(again, stored, "{} defaulted twice", golden.plural);
-            if let Err(error) = through_protobuf(def, version, &stored) {
+            if let Err(error) = check_protobuf_round_trip(def, version, &stored) {
                 failures.insert(format!("{} as protobuf", golden.plural), format!("{stored}\n{error}"));
             }
         }
@@ -231,7 +231,7 @@ fn every_valid_object_round_trips_through_protobuf() {
     for file in read_files::<Cases>("cases") {
         let def = kinds::find(&file.group, &file.plural).expect("a kind");
         let stored = create(def, &def.served[0], BodyType::Json, file.base.to_string().as_bytes());
-        if let Err(error) = through_protobuf(def, &def.served[0], &stored) {
+        if let Err(error) = check_protobuf_round_trip(def, &def.served[0], &stored) {
             panic!("{} {stored}: {error}", file.plural);
         }
         count += 1;

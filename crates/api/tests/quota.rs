@@ -17,7 +17,7 @@ struct Case {
 }
 
 #[test]
-fn cases() {
+fn usage_matches_the_cases() {
     let cases: Vec<Case> = serde_saphyr::from_str(include_str!("quota/cases.yaml")).expect("cases");
     for case in cases {
         let def = kinds::by_kind("", &case.kind).expect("a kind");

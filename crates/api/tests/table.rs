@@ -31,15 +31,15 @@ fn resource_line(def: &KindDef, version: &str) -> String {
     let scope = if def.scope == Scope::Namespaced { "namespaced" } else { "cluster" };
     let mut subresources: Vec<String> = def.subresources.iter().map(|s| subresource(def, s)).collect();
     subresources.sort();
-    let words = |w: &[smol_str::SmolStr]| w.join(",");
+    let join_names = |w: &[smol_str::SmolStr]| w.join(",");
     format!(
         "{api_version} {} {} {scope} {} | {} | {} | {}",
         def.plural,
         def.kind,
         sorted(&def.verbs),
         subresources.join(" "),
-        words(&def.short_names),
-        words(&def.categories)
+        join_names(&def.short_names),
+        join_names(&def.categories)
     )
 }
 
@@ -68,7 +68,7 @@ fn columns_match_the_reference_data() {
 }
 
 #[test]
-fn names_are_unique() {
+fn resource_names_are_unique_within_a_group() {
     let mut seen = BTreeMap::new();
     for def in kinds::table() {
         let names = [&def.plural, &def.singular].into_iter().chain(&def.short_names);
@@ -80,7 +80,7 @@ fn names_are_unique() {
 }
 
 #[test]
-fn lookups_find_every_row() {
+fn every_kind_is_found_by_plural_and_by_name() {
     for def in kinds::table() {
         assert_eq!(kinds::find(&def.group, &def.plural).map(|d| &d.kind), Some(&def.kind));
         assert_eq!(kinds::by_kind(&def.group, &def.kind).map(|d| &d.plural), Some(&def.plural));
@@ -104,7 +104,7 @@ fn lookups_find_every_row() {
 }
 
 #[test]
-fn prefixes_and_definitions_follow_the_version() {
+fn json_prefix_and_schema_name_match_the_served_version() {
     let def = kinds::find("apps", "deployments").expect("deployments");
     assert_eq!(&*def.served[0].prefix, r#"{"kind":"Deployment","apiVersion":"apps/v1","#);
     assert_eq!(def.served[0].schema, "io.k8s.api.apps.v1.Deployment");

@@ -66,7 +66,7 @@ fn decode_and_validate(def: &KindDef, body: &Value, old: Option<&Value>, subreso
 }
 
 /// Returns None when the case passes, else the actual result.
-fn failure(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
+fn run_case(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
     let mut body = base.clone();
     case.set.iter().for_each(|(pointer, value)| set_pointer(&mut body, pointer, value));
     let (created, mut causes) = decode_and_validate(def, &body, None, "");
@@ -87,7 +87,7 @@ fn failure(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
 }
 
 #[test]
-fn cases() {
+fn validation_errors_match_the_cases() {
     let directory = Path::new("tests/cases");
     let (mut count, mut failures) = (0, Vec::new());
     for entry in std::fs::read_dir(directory).expect("the directory of cases") {
@@ -97,7 +97,7 @@ fn cases() {
         let file: CaseFile = serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{name}: {e}"));
         let def = kinds::find(&file.group, &file.plural).expect("a kind");
         for case in &file.cases {
-            failures.extend(failure(def, &file.base, case).map(|f| format!("{name}: {}\n{f}", case.name)));
+            failures.extend(run_case(def, &file.base, case).map(|f| format!("{name}: {}\n{f}", case.name)));
             count += 1;
         }
     }
@@ -140,7 +140,7 @@ fn long_list(item: impl Fn(usize) -> Value) -> Value {
 }
 
 /// Creates and updates an object, and computes its columns.
-fn process(group: &str, plural: &str, subresource: &str, object: &Value) {
+fn run_strategy(group: &str, plural: &str, subresource: &str, object: &Value) {
     let def = kinds::find(group, plural).expect("a kind");
     let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
     let mut prepared = object.clone();
@@ -154,7 +154,7 @@ fn process(group: &str, plural: &str, subresource: &str, object: &Value) {
 
 #[test]
 fn long_lists_do_not_take_quadratic_time_in_pods() {
-    let pod = |spec: Value| process("", "pods", "", &json!({"metadata": {"name": "a"}, "spec": spec}));
+    let pod = |spec: Value| run_strategy("", "pods", "", &json!({"metadata": {"name": "a"}, "spec": spec}));
     let variables = long_list(|i| {
         let file = json!({"volumeName": format!("v{}", LONG_LIST_LEN - 1 - i), "path": "f", "key": "K"});
         json!({"name": "K", "valueFrom": {"fileKeyRef": file}})
@@ -173,7 +173,7 @@ fn long_lists_do_not_take_quadratic_time_in_pods() {
     pod(json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}));
     let gates = long_list(|i| json!({"conditionType": format!("c{i}")}));
     let conditions = long_list(|i| json!({"type": format!("c{i}"), "status": "False"}));
-    process("", "pods", "", &json!({"spec": {"readinessGates": gates}, "status": {"conditions": conditions}}));
+    run_strategy("", "pods", "", &json!({"spec": {"readinessGates": gates}, "status": {"conditions": conditions}}));
 }
 
 #[test]
@@ -181,18 +181,18 @@ fn long_lists_do_not_take_quadratic_time_in_other_kinds() {
     let amounts: serde_json::Map<String, Value> =
         (0..LONG_LIST_LEN).map(|i| (format!("example.com/r{i}"), "1".into())).collect();
     let quota = json!({"spec": {"hard": amounts, "scopes": long_list(|_| "Terminating".into())}});
-    process("", "resourcequotas", "", &quota);
+    run_strategy("", "resourcequotas", "", &quota);
 
     let conditions = long_list(|i| json!({"type": format!("c{i}"), "status": "True"}));
     let request = json!({"status": {"conditions": conditions}});
-    process("certificates.k8s.io", "certificatesigningrequests", "status", &request);
+    run_strategy("certificates.k8s.io", "certificatesigningrequests", "status", &request);
 
     let device = |i: usize| json!({"driver": "d.example.com", "pool": "p", "device": format!("d{i}")});
     let status = json!({"devices": long_list(device), "allocation": {"devices": {"results": long_list(device)}}});
-    process("resource.k8s.io", "resourceclaims", "status", &json!({ "status": status }));
+    run_strategy("resource.k8s.io", "resourceclaims", "status", &json!({ "status": status }));
 
     let conditions = |prefix: &'static str| long_list(move |i| format!("{prefix}{i}").into());
     let device =
         json!({"name": "d", "bindingConditions": conditions("a"), "bindingFailureConditions": conditions("b")});
-    process("resource.k8s.io", "resourceslices", "", &json!({"spec": {"devices": [device]}}));
+    run_strategy("resource.k8s.io", "resourceslices", "", &json!({"spec": {"devices": [device]}}));
 }

@@ -80,17 +80,17 @@ type Members<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 /// # Errors
 /// If the text is not a JSON object with valid `metadata`.
 pub fn parse_object(json: &[u8]) -> Result<Object, Error> {
-    const OPENING: &[u8] = b"{\"metadata\":{";
+    const METADATA_PREFIX: &[u8] = b"{\"metadata\":{";
     let mut members: Members<'_> = serde_json::from_slice(json)?;
     members.remove("kind");
     members.remove("apiVersion");
     let mut metadata: Members<'_> = serde_json::from_str(members.remove("metadata").map_or("{}", RawValue::get))?;
     metadata.remove("managedFields");
     let mut bytes = Vec::with_capacity(json.len());
-    bytes.extend_from_slice(OPENING);
+    bytes.extend_from_slice(METADATA_PREFIX);
     push_members(&mut bytes, metadata)?;
     bytes.push(b'}');
-    let meta: Meta = serde_json::from_slice(&bytes[OPENING.len() - 1..])?;
+    let meta: Meta = serde_json::from_slice(&bytes[METADATA_PREFIX.len() - 1..])?;
     let revision = parse_revision(&meta.resource_version)?;
     if !members.is_empty() {
         bytes.push(b',');
@@ -219,16 +219,16 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_events_bookmarks_and_errors() {
+    fn watch_lines_are_parsed_as_events_bookmarks_or_errors() {
         let added = parse_watch_event(br#"{"type":"ADDED","object":{"metadata":{"name":"x","resourceVersion":"3"}}}"#);
         assert!(matches!(added, Ok(Ok(WatchEvent::Object(EventType::Added, o))) if o.metadata.name == "x"));
         let bookmark =
             parse_watch_event(br#"{"type":"BOOKMARK","object":{"kind":"Pod","metadata":{"resourceVersion":"12"}}}"#);
         assert!(matches!(bookmark, Ok(Ok(WatchEvent::Bookmark(12)))));
-        let gone = parse_watch_event(
+        let expired = parse_watch_event(
             br#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired","message":"old"}}"#,
         );
-        assert!(matches!(gone, Ok(Err(s)) if s.reason == Reason::Expired));
+        assert!(matches!(expired, Ok(Err(s)) if s.reason == Reason::Expired));
         assert!(parse_watch_event(br#"{"type":"WHAT","object":{}}"#).is_err());
     }
 }

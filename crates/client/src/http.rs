@@ -26,9 +26,10 @@ pub use trust::{TrustSource, tls_config_with_trust};
 /// The number of objects per page of a list. It bounds the size of a response.
 const PAGE_SIZE: &str = "500";
 /// Maximum size of a watch event in bytes. The server limits objects to 1.5 MiB.
-const MAX_FRAME: usize = 8 << 20;
+const MAX_EVENT_SIZE: usize = 8 << 20;
 /// Characters that are escaped in a path segment.
-const SEGMENT: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'/').add(b'<').add(b'>').add(b'?');
+const PATH_SEGMENT_ESCAPES: &AsciiSet =
+    &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'/').add(b'<').add(b'>').add(b'?');
 
 /// Errors in a client's configuration.
 #[derive(Debug, thiserror::Error)]
@@ -183,7 +184,7 @@ impl HttpTransport {
     async fn send(&self, call: &Call<'_>) -> Result<Response<Incoming>, Status> {
         let first = self.current.load(Ordering::Relaxed);
         let is_read = call.method == Method::GET;
-        let (mut failure, mut unavailable) = (None, None);
+        let (mut last_error, mut unavailable_response) = (None, None);
         for step in 0..self.servers.len() {
             let index = (first + step) % self.servers.len();
             let result = self.client.request(self.request(&self.servers[index], call)?).await;
@@ -192,15 +193,16 @@ impl HttpTransport {
             }
             match result {
                 Ok(response) if is_read && response.status() == http::StatusCode::SERVICE_UNAVAILABLE => {
-                    unavailable = Some(response);
+                    unavailable_response = Some(response);
                 }
                 Ok(response) => return Ok(response),
-                Err(e) if e.is_connect() || is_read => failure = Some(e),
+                Err(e) if e.is_connect() || is_read => last_error = Some(e),
                 Err(e) => return Err(connection_lost(&e)),
             }
         }
-        let cause = failure.map_or_else(String::new, |e| error_chain(&e));
-        unavailable.ok_or_else(|| Status::new(Reason::ServiceUnavailable, format!("cannot reach any server: {cause}")))
+        let cause = last_error.map_or_else(String::new, |e| error_chain(&e));
+        unavailable_response
+            .ok_or_else(|| Status::new(Reason::ServiceUnavailable, format!("cannot reach any server: {cause}")))
     }
 
     /// Makes later requests start with the server after `failed`, unless another request has already switched servers.
@@ -287,7 +289,7 @@ fn watch_events(body: Incoming) -> BoxStream<'static, Result<WatchEvent, Status>
                 return Ok(Some((event, s)));
             }
             s.scanned = s.buffer.len();
-            if s.scanned > MAX_FRAME {
+            if s.scanned > MAX_EVENT_SIZE {
                 return Err(Status::internal("a watch event is too large"));
             }
             match s.body.next().await {
@@ -332,7 +334,7 @@ pub fn object_path(resource: &Resource, namespace: &str, name: &str, subresource
     let mut path = resource.path(namespace);
     for segment in [name, subresource].into_iter().filter(|s| !s.is_empty()) {
         path.push('/');
-        path.extend(utf8_percent_encode(segment, SEGMENT));
+        path.extend(utf8_percent_encode(segment, PATH_SEGMENT_ESCAPES));
     }
     path
 }
@@ -389,7 +391,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_list_is_read_to_its_last_page() {
+    async fn list_follows_continue_tokens_to_the_last_page() {
         let pods = Resource::new("", "v1", "pods");
         let pages = [
             r#"{"metadata":{"resourceVersion":"7","continue":"more"},"items":[{"metadata":{"name":"a","resourceVersion":"3"}}]}"#,

@@ -409,15 +409,15 @@ mod tests {
     async fn handlers_of_stopped_components_are_removed_even_without_changes() {
         let f = Fixture::new();
         f.informer.wait_for_sync().await;
-        let (component, memory) = (Arc::new(()), Arc::new(()));
-        let (owner, captured) = (Arc::downgrade(&component), Arc::clone(&memory));
-        f.informer.handle(Box::new(move |_| Arc::strong_count(&captured) > 0 && owner.upgrade().is_some()));
+        let (component, handler_state) = (Arc::new(()), Arc::new(()));
+        let (owner, captured_state) = (Arc::downgrade(&component), Arc::clone(&handler_state));
+        f.informer.handle(Box::new(move |_| Arc::strong_count(&captured_state) > 0 && owner.upgrade().is_some()));
         drop(component);
         f.informer.handle(Box::new(|_| true));
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(Arc::strong_count(&memory), 1);
+        assert_eq!(Arc::strong_count(&handler_state), 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -18,10 +18,10 @@ struct Inner {
     transport: Arc<dyn Transport>,
     cancel: CancellationToken,
     extractors: HashMap<Resource, ExtractFn>,
-    informers: Mutex<HashMap<(Resource, Selection), Running>>,
+    informers: Mutex<HashMap<(Resource, Selection), RunningInformer>>,
 }
 
-struct Running {
+struct RunningInformer {
     informer: Arc<Informer>,
     cancel: CancellationToken,
 }
@@ -50,7 +50,7 @@ impl SharedInformerFactory {
                 self.inner.extractors.get(resource).cloned(),
                 cancel.clone(),
             );
-            Running { informer, cancel }
+            RunningInformer { informer, cancel }
         });
         Arc::clone(&running.informer)
     }

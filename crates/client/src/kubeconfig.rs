@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_written_kubeconfig_can_be_read() {
+    fn kubeconfig_round_trips_through_text() {
         let k = Kubeconfig::with_certificate("kybern", "https://127.0.0.1:6443", "CA", "CERT", "KEY");
         let text = k.to_text().expect("text");
         assert_eq!(Kubeconfig::parse(&text).expect("parse"), k);
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_file_wins_and_the_others_add_to_it() {
+    fn merge_prefers_the_first_file_and_adds_missing_entries() {
         let kubeconfig = |name: &str, server: &str| Kubeconfig::with_certificate(name, server, "", "", "");
         let first = Kubeconfig { current_context: String::new(), ..kubeconfig("a", "https://a:1") };
         let merged = first.merge(kubeconfig("b", "https://b:1")).merge(kubeconfig("a", "https://other:1"));

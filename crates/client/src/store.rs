@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_owner_index_after_an_update_equals_a_new_index() {
+    fn updated_owner_index_equals_a_freshly_built_one() {
         let owners = [None, Some("u1"), Some("u2")];
         for (before, after) in owners.into_iter().flat_map(|before| owners.map(|after| (before, after))) {
             let updated: Store = [item("a", "p", 1, before), item("a", "p", 2, after)].into_iter().collect();

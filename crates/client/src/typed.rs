@@ -43,7 +43,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn resources_come_from_the_struct() {
+    fn resource_is_derived_from_the_typed_struct() {
         let r = resource::<k8s_openapi::api::apps::v1::Deployment>();
         assert_eq!(r.path("n"), "/apis/apps/v1/namespaces/n/deployments");
     }

@@ -36,10 +36,10 @@ pub struct Run<I> {
 impl<I: Clone> Run<I> {
     /// Creates a run that tries at least `min_executions` inputs and lasts at least `KYBERN_FUZZ_SECONDS`.
     pub fn new(min_executions: u64, seeds: Vec<I>) -> Self {
-        let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
-        let seconds = number("KYBERN_FUZZ_SECONDS").unwrap_or(0);
+        let env_number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
+        let seconds = env_number("KYBERN_FUZZ_SECONDS").unwrap_or(0);
         Self {
-            random: Random::new(number("KYBERN_FUZZ_SEED").unwrap_or(1)),
+            random: Random::new(env_number("KYBERN_FUZZ_SEED").unwrap_or(1)),
             seeds,
             discovered: Vec::new(),
             shapes: BTreeSet::new(),

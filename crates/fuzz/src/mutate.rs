@@ -132,14 +132,14 @@ fn nested_value(levels: usize) -> Value {
 /// Applies one to four mutations to a JSON value. Parts of `other` may be spliced in.
 pub fn tree(tree: &mut Value, other: &Value, random: &mut Random) {
     for _ in 0..=random.below(4) {
-        let index = random.below(count(tree));
+        let index = random.below(count_nodes(tree));
         if let Some(node) = nth(tree, &mut { index }) {
             mutate_node(node, other, random);
         }
     }
 }
 
-fn count(tree: &Value) -> usize {
+fn count_nodes(tree: &Value) -> usize {
     1 + match tree {
         Value::Array(items) => items.iter().map(count).sum(),
         Value::Object(map) => map.values().map(count).sum(),
@@ -163,7 +163,7 @@ fn nth<'t>(tree: &'t mut Value, n: &mut usize) -> Option<&'t mut Value> {
 fn mutate_node(node: &mut Value, other: &Value, random: &mut Random) {
     let subtree_of_other = |random: &mut Random| {
         let mut other = other.clone();
-        let index = random.below(count(&other));
+        let index = random.below(count_nodes(&other));
         nth(&mut other, &mut { index }).map(Value::take).unwrap_or_default()
     };
     match (random.below(4), node) {

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 /// Maximum number of pending events. Further events are dropped (and logged) instead of blocking the caller.
 const MAX_PENDING: usize = 8192;
 /// Maximum number of events in a batch. Identical events in a batch result in a single write.
-const BATCH: usize = 256;
+const MAX_BATCH_SIZE: usize = 256;
 /// Maximum number of concurrent writes, so that the events of a large rollout are not delayed by minutes.
 const MAX_CONCURRENT_WRITES: usize = 16;
 
@@ -101,13 +101,13 @@ struct EventSink {
 
 impl EventSink {
     async fn run(mut self, mut receiver: mpsc::Receiver<EventRecord>) {
-        let mut batch = Vec::with_capacity(BATCH);
-        while receiver.recv_many(&mut batch, BATCH).await > 0 {
+        let mut batch = Vec::with_capacity(MAX_BATCH_SIZE);
+        while receiver.recv_many(&mut batch, MAX_BATCH_SIZE).await > 0 {
             let pending = self.aggregate(batch.drain(..));
             let writes =
                 futures::stream::iter(pending).map(|event| self.write(event)).buffer_unordered(MAX_CONCURRENT_WRITES);
-            let written: Vec<(SeriesKey, Series)> = writes.collect().await;
-            for (key, series) in written {
+            let updated_series: Vec<(SeriesKey, Series)> = writes.collect().await;
+            for (key, series) in updated_series {
                 *self.series.get_or_insert_with(key, Series::default) = series;
             }
         }
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_contain_nanoseconds() {
+    fn event_names_contain_the_time_in_nanoseconds() {
         let now: Timestamp = "2026-01-01T00:00:00.000000001Z".parse().expect("time");
         assert_eq!(event_name("web", now, "-x"), "web.18867251edfa0001-x");
     }

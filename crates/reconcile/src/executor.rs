@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Time after which a worker logs that it is still waiting for an informer.
-const SLOW_INFORMER: Duration = Duration::from_secs(30);
+const SLOW_INFORMER_THRESHOLD: Duration = Duration::from_secs(30);
 /// Maximum number of attempts to find an unused generated name.
 const NAME_ATTEMPTS: usize = 5;
 
@@ -170,7 +170,7 @@ impl Executor {
         object: &Value,
         events: Option<&OutcomeEvents>,
     ) -> Result<Option<Expectation>, PlanFailure> {
-        let Some(prefix) = generate_name(object) else {
+        let Some(prefix) = name_prefix(object) else {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             let result = self.create_named(to, object, name).await;
             return self.finish_create(to, name, result, events);
@@ -310,7 +310,7 @@ pub async fn await_visible(expectations: &[Expectation], informers: &[Arc<Inform
         let Some(informer) = informers.iter().find(|i| i.resource() == expectation.resource()) else { continue };
         let visible = informer.wait_until(|store| expectation.is_satisfied(store));
         tokio::pin!(visible);
-        if tokio::time::timeout(SLOW_INFORMER, &mut visible).await.is_err() {
+        if tokio::time::timeout(SLOW_INFORMER_THRESHOLD, &mut visible).await.is_err() {
             tracing::warn!(?expectation, "still waiting for an informer to observe a write");
             visible.await;
         }
@@ -321,7 +321,7 @@ fn object_path<'a>(to: &'a ObjectRef, subresource: &'a str) -> ObjectPath<'a> {
     ObjectPath { resource: &to.resource, namespace: &to.namespace, name: &to.name, subresource }
 }
 
-fn generate_name(object: &Value) -> Option<String> {
+fn name_prefix(object: &Value) -> Option<String> {
     let meta = &object["metadata"];
     let has_name = meta["name"].as_str().is_some_and(|n| !n.is_empty());
     meta["generateName"].as_str().filter(|p| !p.is_empty() && !has_name).map(str::to_owned)

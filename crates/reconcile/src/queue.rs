@@ -287,10 +287,11 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
 
     /// Returns the new history of a processed key, including its backoff.
     fn next_history(&mut self, previous: Option<KeyHistory>, result: WorkResult, now: Instant) -> Option<KeyHistory> {
-        let (finished_at, wait) = previous.as_ref().map_or((now, Duration::ZERO), |r| (r.finished_at, r.wait));
+        let (finished_at, wait) =
+            previous.as_ref().map_or((now, Duration::ZERO), |history| (history.finished_at, history.wait));
         let (failures, tokens, self_triggered) =
-            previous.as_ref().map_or((0, 0, 0), |r| (r.failures, r.tokens, r.self_triggered));
-        let earlier_revisions = previous.map(|r| r.revisions).unwrap_or_default();
+            previous.as_ref().map_or((0, 0, 0), |history| (history.failures, history.tokens, history.self_triggered));
+        let earlier_revisions = previous.map(|history| history.revisions).unwrap_or_default();
         let new_history = |mut revisions: Vec<u64>, wait| {
             revisions
                 .extend_from_slice(&earlier_revisions[earlier_revisions.len().saturating_sub(MAX_OWN_REVISIONS)..]);

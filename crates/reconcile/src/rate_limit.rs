@@ -109,7 +109,7 @@ impl ReplacementLimiter {
         let mut state = self.0.lock();
         let now = Instant::now();
         state.keys.retain(|_, series| !series.is_over(now));
-        let (mut counted, mut requeue_at) = (0, None::<Instant>);
+        let (mut counted_replacements, mut requeue_at) = (0, None::<Instant>);
         let (due, tokens) = (state.keys.get(key).map(|s| s.next_allowed()), state.bucket.tokens(now));
         let mut remaining = tokens.min(MAX_PER_KEY);
         plan.steps.retain_mut(|step| {
@@ -122,7 +122,7 @@ impl ReplacementLimiter {
             let requested = u32::try_from(groups.len()).unwrap_or(u32::MAX);
             let allowed = requested.min(remaining);
             remaining -= allowed;
-            counted += if is_counted { allowed } else { 0 };
+            counted_replacements += if is_counted { allowed } else { 0 };
             if allowed < requested {
                 groups.truncate(allowed as usize);
                 let retry_at = now + MIN_BACKOFF;
@@ -131,7 +131,7 @@ impl ReplacementLimiter {
             !groups.is_empty()
         });
         state.bucket.take(tokens.min(MAX_PER_KEY) - remaining, now);
-        if counted > 0 {
+        if counted_replacements > 0 {
             let count = state.keys.get(key).map_or(1, |s| s.count.saturating_add(1));
             state.keys.insert(key.clone(), Series { count, last: now });
         }
@@ -150,7 +150,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn a_bucket_empties_refills_and_takes_tokens_back() {
+    async fn token_bucket_empties_refills_and_accepts_returned_tokens() {
         let mut bucket = TokenBucket::new(3, SECOND);
         let now = Instant::now();
         assert_eq!((bucket.tokens(now), bucket.next_token(now)), (3, now));
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_controller_replaces_no_more_than_its_bucket_holds() {
+    async fn replacements_across_keys_are_limited_by_the_token_bucket() {
         let limiter = ReplacementLimiter::default();
         let allowed: Vec<usize> =
             (0..6).map(|k| apply_limit(&limiter, &k.to_string(), 500, Spacing::InPlan).0).collect();

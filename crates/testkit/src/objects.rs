@@ -37,10 +37,10 @@ pub fn replica_set(name: &str, replicas: i64) -> Value {
     workload("apps/v1", "ReplicaSet", name, replicas)
 }
 
-fn workload(version: &str, kind: &str, name: &str, replicas: i64) -> Value {
+fn workload(api_version: &str, kind: &str, name: &str, replicas: i64) -> Value {
     let labels = json!({"app": name});
     json!({
-        "apiVersion": version, "kind": kind, "metadata": {"name": name, "labels": labels},
+        "apiVersion": api_version, "kind": kind, "metadata": {"name": name, "labels": labels},
         "spec": {
             "replicas": replicas, "selector": {"matchLabels": labels},
             "template": {"metadata": {"labels": labels}, "spec": pod_spec()},

@@ -88,7 +88,7 @@ impl Seed<'_> {
         match canonical_text {
             // The text is unchanged, so the parser's own string is used.
             Some(Cow::Borrowed(_)) => Ok(Value::String(text.into_owned())),
-            Some(Cow::Owned(changed)) => Ok(Value::String(changed)),
+            Some(Cow::Owned(rewritten)) => Ok(Value::String(rewritten)),
             None => {
                 let message = format_error(&self.node.ty, &text);
                 self.malformed(message)

@@ -24,8 +24,8 @@ pub const MAX_DEPTH: usize = 100;
 /// Returns the nesting depth of a value: its levels of lists and objects.
 pub fn depth(value: &Value) -> usize {
     // This runs on every body, so it avoids a recursive call for scalars, which make up most of a tree.
-    let max_depth = |deepest: usize, inner: &Value| match inner {
-        Value::Array(_) | Value::Object(_) => deepest.max(depth(inner)),
+    let max_depth = |deepest: usize, child: &Value| match child {
+        Value::Array(_) | Value::Object(_) => deepest.max(depth(child)),
         _ => deepest,
     };
     match value {

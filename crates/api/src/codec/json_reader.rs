@@ -142,14 +142,16 @@ impl<'a> JsonReader<'a> {
 /// # Errors
 /// 500 when there is no value, which indicates a bug in the store.
 pub fn first_value(json: &[u8]) -> Result<&str, Status> {
-    JsonReader::new(json).and_then(|mut text| text.raw()).map_err(|e| Status::internal(format!("a stored object: {e}")))
+    JsonReader::new(json)
+        .and_then(|mut reader| reader.raw())
+        .map_err(|e| Status::internal(format!("a stored object: {e}")))
 }
 
 /// Returns the JSON of each item of a list that this server has written. Yields nothing if `json` is not a list.
 pub fn items(json: &str) -> impl Iterator<Item = &str> {
-    let mut text = JsonReader::from_raw(json);
-    let is_list = text.list().is_ok();
-    std::iter::from_fn(move || if is_list && text.item() { text.raw().ok() } else { None })
+    let mut reader = JsonReader::from_raw(json);
+    let is_list = reader.list().is_ok();
+    std::iter::from_fn(move || if is_list && reader.item() { reader.raw().ok() } else { None })
 }
 
 /// A member of an object.
@@ -165,33 +167,33 @@ pub struct Member<'a> {
 
 /// Returns the members of an object that this server has written. Yields nothing if `json` is not an object.
 pub fn members(json: &str) -> impl Iterator<Item = Member<'_>> {
-    let mut text = JsonReader::from_raw(json);
-    let is_object = text.object().is_ok();
-    std::iter::from_fn(move || if is_object { next_member(&mut text) } else { None })
+    let mut reader = JsonReader::from_raw(json);
+    let is_object = reader.object().is_ok();
+    std::iter::from_fn(move || if is_object { next_member(&mut reader) } else { None })
 }
 
-fn next_member<'a>(text: &mut JsonReader<'a>) -> Option<Member<'a>> {
-    let before = text.0;
-    let name = text.member().ok()??;
-    let value = text.raw().ok()?;
-    let member = &before[..before.len() - text.0.len()];
+fn next_member<'a>(reader: &mut JsonReader<'a>) -> Option<Member<'a>> {
+    let before = reader.0;
+    let name = reader.member().ok()??;
+    let value = reader.raw().ok()?;
+    let member = &before[..before.len() - reader.0.len()];
     Some(Member { name, value, text: member.strip_prefix(',').unwrap_or(member) })
 }
 
 /// Splits a stored object into the object without its managed fields and the JSON of those fields. Returns `None` if it
 /// has no managed fields.
 pub(super) fn split_managed_fields(json: &[u8]) -> Option<(Vec<u8>, &str)> {
-    let mut text = JsonReader::new(json).ok()?;
-    text.object().ok()?;
+    let mut reader = JsonReader::new(json).ok()?;
+    reader.object().ok()?;
     // Stored objects begin with their metadata.
-    text.member().ok()?.filter(|name| name == "metadata")?;
-    text.object().ok()?;
+    reader.member().ok()?.filter(|name| name == "metadata")?;
+    reader.object().ok()?;
     loop {
-        let start = json.len() - text.0.len();
-        let name = text.member().ok()??;
-        let value = text.raw().ok()?;
+        let start = json.len() - reader.0.len();
+        let name = reader.member().ok()??;
+        let value = reader.raw().ok()?;
         if name == "managedFields" {
-            let end = json.len() - text.0.len();
+            let end = json.len() - reader.0.len();
             // The comma before the member is removed with it.
             return json[start..].starts_with(b",").then(|| ([&json[..start], &json[end..]].concat(), value));
         }
@@ -251,26 +253,26 @@ mod tests {
     use serde_json::{Value, json};
 
     /// Reads a value member by member and item by item.
-    fn read(text: &mut JsonReader<'_>) -> Result<Value, ParseError> {
-        Ok(match text.peek() {
+    fn read(reader: &mut JsonReader<'_>) -> Result<Value, ParseError> {
+        Ok(match reader.peek() {
             Some(b'{') => {
                 let mut members = serde_json::Map::new();
-                text.object()?;
-                while let Some(name) = text.member()? {
-                    members.insert(name.into(), read(text)?);
+                reader.object()?;
+                while let Some(name) = reader.member()? {
+                    members.insert(name.into(), read(reader)?);
                 }
                 members.into()
             }
             Some(b'[') => {
                 let mut items = Vec::new();
-                text.list()?;
-                while text.item() {
-                    items.push(read(text)?);
+                reader.list()?;
+                while reader.item() {
+                    items.push(read(reader)?);
                 }
                 items.into()
             }
-            Some(b'"') => text.string()?.into(),
-            _ => serde_json::from_str(text.raw()?).map_err(|_| text.error("a scalar"))?,
+            Some(b'"') => reader.string()?.into(),
+            _ => serde_json::from_str(reader.raw()?).map_err(|_| reader.error("a scalar"))?,
         })
     }
 

@@ -57,23 +57,23 @@ impl ObjectMetaReader {
     /// # Errors
     /// 500 when the bytes are not JSON, which indicates a bug in the store.
     pub fn read(&self, bytes: &[u8]) -> Result<ObjectMeta, Status> {
-        let result = JsonReader::new(bytes).and_then(|mut text| self.parse(&mut text));
+        let result = JsonReader::new(bytes).and_then(|mut reader| self.parse(&mut reader));
         result.map_err(|e| Status::internal(format!("stored {}: {e}", self.def.kind)))
     }
 
-    fn parse(&self, text: &mut JsonReader<'_>) -> Result<ObjectMeta, ParseError> {
+    fn parse(&self, reader: &mut JsonReader<'_>) -> Result<ObjectMeta, ParseError> {
         let (mut meta, mut selected) = (ObjectMeta::default(), Map::new());
-        text.object()?;
-        while let Some(name) = text.member()? {
+        reader.object()?;
+        while let Some(name) = reader.member()? {
             let is_metadata = name == "metadata";
             match self.selectable.within(&name) {
-                Some(paths) if is_metadata => drop(selected.insert(name.into(), paths.value(&mut text.clone())?)),
-                Some(paths) => drop(selected.insert(name.into(), paths.value(text)?)),
+                Some(paths) if is_metadata => drop(selected.insert(name.into(), paths.value(&mut reader.clone())?)),
+                Some(paths) => drop(selected.insert(name.into(), paths.value(reader)?)),
                 None if is_metadata => {}
-                None => drop(text.raw()?),
+                None => drop(reader.raw()?),
             }
             if is_metadata {
-                meta = read_metadata(text)?;
+                meta = read_metadata(reader)?;
             }
         }
         let selected = Value::Object(selected);
@@ -82,46 +82,50 @@ impl ObjectMetaReader {
     }
 }
 
-fn read_metadata(text: &mut JsonReader<'_>) -> Result<ObjectMeta, ParseError> {
+fn read_metadata(reader: &mut JsonReader<'_>) -> Result<ObjectMeta, ParseError> {
     let mut meta = ObjectMeta::default();
-    if text.peek() != Some(b'{') {
-        return text.raw().map(|_| meta);
+    if reader.peek() != Some(b'{') {
+        return reader.raw().map(|_| meta);
     }
-    text.object()?;
-    while let Some(name) = text.member()? {
+    reader.object()?;
+    while let Some(name) = reader.member()? {
         match &*name {
-            "name" => meta.name = read_text(text)?,
-            "namespace" => meta.namespace = read_text(text)?,
-            "uid" => meta.uid = read_text(text)?,
-            "generation" => meta.generation = text.raw()?.parse().unwrap_or_default(),
-            "creationTimestamp" => meta.creation_timestamp = read_time(text)?.unwrap_or_default(),
-            "deletionTimestamp" => meta.deletion_timestamp = read_time(text)?,
-            "labels" => meta.labels = read_labels(text)?,
-            "ownerReferences" => meta.owner_references = read_items(text, owner)?,
-            "finalizers" => meta.finalizers = read_items(text, |v| self::text(Some(v)))?,
-            _ => drop(text.raw()?),
+            "name" => meta.name = read_text(reader)?,
+            "namespace" => meta.namespace = read_text(reader)?,
+            "uid" => meta.uid = read_text(reader)?,
+            "generation" => meta.generation = reader.raw()?.parse().unwrap_or_default(),
+            "creationTimestamp" => meta.creation_timestamp = read_time(reader)?.unwrap_or_default(),
+            "deletionTimestamp" => meta.deletion_timestamp = read_time(reader)?,
+            "labels" => meta.labels = read_labels(reader)?,
+            "ownerReferences" => meta.owner_references = read_items(reader, owner)?,
+            "finalizers" => meta.finalizers = read_items(reader, |v| self::text(Some(v)))?,
+            _ => drop(reader.raw()?),
         }
     }
     Ok(meta)
 }
 
 /// Reads a string. Any other value counts as an empty string.
-fn read_text(text: &mut JsonReader<'_>) -> Result<SmolStr, ParseError> {
-    if text.peek() == Some(b'"') { text.string().map(SmolStr::new) } else { text.raw().map(|_| SmolStr::default()) }
-}
-
-fn read_time(text: &mut JsonReader<'_>) -> Result<Option<i64>, ParseError> {
-    Ok(time::parse(&read_text(text)?).map(jiff::Timestamp::as_second))
-}
-
-fn read_labels(text: &mut JsonReader<'_>) -> Result<Vec<(SmolStr, SmolStr)>, ParseError> {
-    let mut labels = Vec::new();
-    if text.peek() != Some(b'{') {
-        return text.raw().map(|_| labels);
+fn read_text(reader: &mut JsonReader<'_>) -> Result<SmolStr, ParseError> {
+    if reader.peek() == Some(b'"') {
+        reader.string().map(SmolStr::new)
+    } else {
+        reader.raw().map(|_| SmolStr::default())
     }
-    text.object()?;
-    while let Some(key) = text.member()? {
-        labels.push((SmolStr::new(key), read_text(text)?));
+}
+
+fn read_time(reader: &mut JsonReader<'_>) -> Result<Option<i64>, ParseError> {
+    Ok(time::parse(&read_text(reader)?).map(jiff::Timestamp::as_second))
+}
+
+fn read_labels(reader: &mut JsonReader<'_>) -> Result<Vec<(SmolStr, SmolStr)>, ParseError> {
+    let mut labels = Vec::new();
+    if reader.peek() != Some(b'{') {
+        return reader.raw().map(|_| labels);
+    }
+    reader.object()?;
+    while let Some(key) = reader.member()? {
+        labels.push((SmolStr::new(key), read_text(reader)?));
     }
     labels.sort_by(|(a, _), (b, _)| a.cmp(b));
     // The labels stay in memory for as long as the object does.
@@ -130,8 +134,8 @@ fn read_labels(text: &mut JsonReader<'_>) -> Result<Vec<(SmolStr, SmolStr)>, Par
 }
 
 /// Reads the items of a list. Any other value counts as an empty list.
-fn read_items<T>(text: &mut JsonReader<'_>, parse_item: impl Fn(&Value) -> T) -> Result<Vec<T>, ParseError> {
-    let list: Value = serde_json::from_str(text.raw()?).map_err(|_| text.error("a list"))?;
+fn read_items<T>(reader: &mut JsonReader<'_>, parse_item: impl Fn(&Value) -> T) -> Result<Vec<T>, ParseError> {
+    let list: Value = serde_json::from_str(reader.raw()?).map_err(|_| reader.error("a list"))?;
     Ok(items(Some(&list)).iter().map(parse_item).collect())
 }
 

@@ -43,16 +43,16 @@ impl Paths {
     }
 
     /// Reads the next value like [`Self::read`].
-    pub(super) fn value(&self, text: &mut JsonReader<'_>) -> Result<Value, ParseError> {
-        if self.whole || text.peek() != Some(b'{') {
-            return serde_json::from_str(text.raw()?).map_err(|_| text.error("a valid value"));
+    pub(super) fn value(&self, reader: &mut JsonReader<'_>) -> Result<Value, ParseError> {
+        if self.whole || reader.peek() != Some(b'{') {
+            return serde_json::from_str(reader.raw()?).map_err(|_| reader.error("a valid value"));
         }
         let mut map = Map::new();
-        text.object()?;
-        while let Some(name) = text.member()? {
+        reader.object()?;
+        while let Some(name) = reader.member()? {
             match self.children.iter().find(|(key, _)| **key == *name) {
-                Some((key, paths)) => drop(map.insert(key.to_string(), paths.value(text)?)),
-                None => drop(text.raw()?),
+                Some((key, paths)) => drop(map.insert(key.to_string(), paths.value(reader)?)),
+                None => drop(reader.raw()?),
             }
         }
         Ok(Value::Object(map))
@@ -73,8 +73,8 @@ mod tests {
             (vec!["a", "a.b"], json!({"a": {"b": [1], "c": {"d": 2, "e": 3}}})),
             (vec![], json!({})),
         ];
-        for (paths, result) in cases {
-            assert_eq!(Paths::new(paths.iter().copied()).read(text).unwrap(), result, "{paths:?}");
+        for (paths, expected) in cases {
+            assert_eq!(Paths::new(paths.iter().copied()).read(text).unwrap(), expected, "{paths:?}");
         }
         assert!(Paths::new(["a"]).read(b"{\"a\":").is_err());
     }

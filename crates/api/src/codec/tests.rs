@@ -396,7 +396,7 @@ fn apply_configuration_with_managed_fields_is_rejected() {
 }
 
 #[test]
-fn options_of_any_group_are_read() {
+fn delete_options_of_any_api_group_are_decoded() {
     let expected = ExpectedType {
         definition: "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions",
         api_version: None,

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_of_long_names_stay_short() {
+    fn duplicate_messages_are_truncated_for_long_field_names() {
         let (outer, inner) = ("a".repeat(100_000), "b".repeat(100_000));
         let members: Vec<String> = (0..400).map(|i| format!("\"{i}\":1,\"{i}\":2")).collect();
         let text = format!("{{\"{outer}\":{{{}}},\"{inner}\":1,\"{inner}\":2}}", members.join(","));

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes() {
+    fn sizes_are_parsed_in_nginx_and_kubernetes_notation() {
         for (text, expected) in [
             ("0", Some(None)),
             ("1024", Some(Some(1024))),

@@ -61,8 +61,9 @@ impl Path {
     ///
     /// # Errors
     /// When it is malformed or too large.
-    pub fn expression(&self, rewrites: bool) -> Result<Option<Regex>, regex::Error> {
-        if !rewrites || self.kind != PathType::ImplementationSpecific || !self.path.contains(REGEX_CHARACTERS) {
+    pub fn expression(&self, has_rewrite_target: bool) -> Result<Option<Regex>, regex::Error> {
+        if !has_rewrite_target || self.kind != PathType::ImplementationSpecific || !self.path.contains(REGEX_CHARACTERS)
+        {
             return Ok(None);
         }
         let pattern = format!("^(?:{})", self.path);

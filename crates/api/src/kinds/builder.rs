@@ -8,7 +8,7 @@ use crate::table_cells::CellValue;
 use serde_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 
-const READ_WRITE: [&str; 3] = ["get", "patch", "update"];
+const READ_WRITE_VERBS: [&str; 3] = ["get", "patch", "update"];
 const ALL_VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 /// A kind definition under construction. By default the kind is namespaced, has all verbs and is fully
@@ -119,11 +119,11 @@ impl KindDefBuilder {
     /// Adds the `status` subresource.
     pub(crate) fn status(self) -> Self {
         let kind = self.0.kind.clone();
-        self.subresource("status", &kind, &READ_WRITE)
+        self.subresource("status", &kind, &READ_WRITE_VERBS)
     }
     /// Adds the `scale` subresource.
     pub(crate) fn scale(self) -> Self {
-        self.subresource_in_group("scale", "autoscaling", "v1", "Scale", &READ_WRITE)
+        self.subresource_in_group("scale", "autoscaling", "v1", "Scale", &READ_WRITE_VERBS)
     }
     /// Adds a selectable field with the same path as in the stored form.
     pub(crate) fn selectable_field(self, path: &str) -> Self {

@@ -83,13 +83,13 @@ pub(crate) fn age_at(input: &CellInput<'_>, path: &str, missing: &str) -> CellVa
 }
 
 /// Returns the condition of this type from `status.conditions`.
-pub(crate) fn condition<'a>(obj: &'a Value, kind: &str) -> Option<&'a Value> {
-    tree::list(obj, "status.conditions").iter().find(|c| tree::text(c, "type") == kind)
+pub(crate) fn condition<'a>(obj: &'a Value, condition_type: &str) -> Option<&'a Value> {
+    tree::list(obj, "status.conditions").iter().find(|c| tree::text(c, "type") == condition_type)
 }
 
 /// Returns true if the condition of this type is True.
-pub(crate) fn condition_is_true(obj: &Value, kind: &str) -> bool {
-    condition(obj, kind).is_some_and(|c| tree::text(c, "status") == "True")
+pub(crate) fn condition_is_true(obj: &Value, condition_type: &str) -> bool {
+    condition(obj, condition_type).is_some_and(|c| tree::text(c, "status") == "True")
 }
 
 /// Joins the abbreviations of distinct access modes.

@@ -66,12 +66,12 @@ pub(crate) fn pod_only(spec: &mut Value) {
     set_if_absent(spec, "enableServiceLinks", true);
     let host_network = at(spec, "hostNetwork") == Some(&Value::Bool(true));
     for list in ["initContainers", "containers"] {
-        for_each(spec, list, |c| {
-            if let Some(resources) = c.get_mut("resources") {
+        for_each(spec, list, |container| {
+            if let Some(resources) = container.get_mut("resources") {
                 default_requests_from_limits(resources);
             }
             if host_network {
-                for_each(c, "ports", |p| {
+                for_each(container, "ports", |p| {
                     let port = p.get("containerPort").and_then(Value::as_i64).unwrap_or_default();
                     set_default_if_zero(p, "hostPort", port);
                 });
@@ -112,15 +112,15 @@ fn sync_service_account_fields(spec: &mut Value) {
     }
 }
 
-fn default_container(c: &mut Value) {
-    set_default(c, "terminationMessagePath", "/dev/termination-log");
-    set_default(c, "terminationMessagePolicy", "File");
-    default_pull_policy(c, "image", "imagePullPolicy");
+fn default_container(container: &mut Value) {
+    set_default(container, "terminationMessagePath", "/dev/termination-log");
+    set_default(container, "terminationMessagePolicy", "File");
+    default_pull_policy(container, "image", "imagePullPolicy");
     // Typed clients always send this field. Setting it keeps a template that such a client sends back (as `kubectl
     // rollout undo` does) equal to the stored template.
-    set_if_absent(c, "resources", Map::new());
-    for_each(c, "ports", |p| set_default(p, "protocol", "TCP"));
-    for_each(c, "env", |e| {
+    set_if_absent(container, "resources", Map::new());
+    for_each(container, "ports", |p| set_default(p, "protocol", "TCP"));
+    for_each(container, "env", |e| {
         if let Some(from) = e.get_mut("valueFrom") {
             default_field_ref(from);
             if let Some(key) = from.get_mut("fileKeyRef") {
@@ -129,29 +129,29 @@ fn default_container(c: &mut Value) {
         }
     });
     for list_name in ["limits", "requests"] {
-        if let Some(list) = c.get_mut("resources").and_then(|r| r.get_mut(list_name)) {
+        if let Some(list) = container.get_mut("resources").and_then(|r| r.get_mut(list_name)) {
             round_to_milli(list);
         }
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if let Some(p) = c.get_mut(name) {
+        if let Some(p) = container.get_mut(name) {
             default_probe(p);
         }
     }
     for hook in ["lifecycle.postStart", "lifecycle.preStop"] {
-        if let Some(h) = at_mut(c, hook) {
+        if let Some(h) = at_mut(container, hook) {
             default_http_get(h);
         }
     }
 }
 
-fn default_probe(p: &mut Value) {
-    set_default_if_zero(p, "timeoutSeconds", 1);
-    set_default_if_zero(p, "periodSeconds", 10);
-    set_default_if_zero(p, "successThreshold", 1);
-    set_default_if_zero(p, "failureThreshold", 3);
-    default_http_get(p);
-    if let Some(grpc) = p.get_mut("grpc") {
+fn default_probe(probe: &mut Value) {
+    set_default_if_zero(probe, "timeoutSeconds", 1);
+    set_default_if_zero(probe, "periodSeconds", 10);
+    set_default_if_zero(probe, "successThreshold", 1);
+    set_default_if_zero(probe, "failureThreshold", 3);
+    default_http_get(probe);
+    if let Some(grpc) = probe.get_mut("grpc") {
         set_if_absent(grpc, "service", "");
     }
 }
@@ -235,30 +235,30 @@ fn default_requests_from_limits(resources: &mut Value) {
 /// Volume sources with a default file mode.
 const SOURCES_WITH_MODE: [&str; 4] = ["secret", "configMap", "downwardAPI", "projected"];
 
-fn default_volume(v: &mut Value) {
-    let Some(map) = v.as_object() else { return };
+fn default_volume(volume: &mut Value) {
+    let Some(map) = volume.as_object() else { return };
     if map.iter().all(|(key, source)| key == "name" || source.is_null()) {
-        set_if_absent(v, "emptyDir", Map::new());
+        set_if_absent(volume, "emptyDir", Map::new());
         return;
     }
     for source in SOURCES_WITH_MODE {
-        if let Some(s) = v.get_mut(source) {
+        if let Some(s) = volume.get_mut(source) {
             set_if_absent(s, "defaultMode", DEFAULT_FILE_MODE);
         }
     }
-    if let Some(downward) = v.get_mut("downwardAPI") {
+    if let Some(downward) = volume.get_mut("downwardAPI") {
         for_each(downward, "items", default_field_ref);
     }
-    if let Some(projected) = v.get_mut("projected") {
+    if let Some(projected) = volume.get_mut("projected") {
         for_each(projected, "sources", default_projection);
     }
-    if let Some(image) = v.get_mut("image") {
+    if let Some(image) = volume.get_mut("image") {
         default_pull_policy(image, "reference", "pullPolicy");
     }
-    if let Some(claim) = at_mut(v, "ephemeral.volumeClaimTemplate.spec") {
+    if let Some(claim) = at_mut(volume, "ephemeral.volumeClaimTemplate.spec") {
         set_if_absent(claim, "volumeMode", "Filesystem");
     }
-    storage_source(v);
+    storage_source(volume);
 }
 
 fn default_projection(source: &mut Value) {

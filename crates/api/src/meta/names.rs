@@ -185,11 +185,11 @@ pub fn port_number(port: i64) -> Problems {
     }
 }
 
-/// Validates an object's name. `prefix` is true for a generateName, which may end with a separator since
+/// Validates an object's name. `is_prefix` is true for a generateName, which may end with a separator since
 /// characters will be appended.
-pub fn object_name(rule: NameRule, name: &str, prefix: bool) -> Problems {
+pub fn object_name(rule: NameRule, name: &str, is_prefix: bool) -> Problems {
     let masked;
-    let name = if prefix && !matches!(rule, NameRule::Path) && name.len() > 1 && name.ends_with(['-', '.']) {
+    let name = if is_prefix && !matches!(rule, NameRule::Path) && name.len() > 1 && name.ends_with(['-', '.']) {
         masked = format!("{}a", &name[..name.len() - 1]);
         masked.as_str()
     } else {
@@ -200,7 +200,7 @@ pub fn object_name(rule: NameRule, name: &str, prefix: bool) -> Problems {
         NameRule::Label => label(name),
         NameRule::Label1035 => label_1035(name),
         NameRule::Path => path_segment(name),
-        NameRule::Custom(_) if prefix => Problems::new(),
+        NameRule::Custom(_) if is_prefix => Problems::new(),
         NameRule::Custom(check) => check(name).err().into_iter().collect(),
     }
 }

@@ -39,8 +39,8 @@ const NANO: i128 = 1_000_000_000;
 const MAX: i128 = i64::MAX as i128 * NANO;
 /// The number of decimal digits of [`MAX`].
 const MAX_DIGITS: usize = 28;
-const BINARY: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
-const DECIMAL: [(&str, i32); 10] =
+const BINARY_SUFFIXES: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+const DECIMAL_SUFFIXES: [(&str, i32); 10] =
     [("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
 
 impl Quantity {
@@ -159,10 +159,10 @@ enum Scale {
 }
 
 fn scale(suffix: &str) -> Option<(Scale, Format)> {
-    if let Some(i) = BINARY.iter().position(|s| *s == suffix) {
+    if let Some(i) = BINARY_SUFFIXES.iter().position(|s| *s == suffix) {
         return Some((Scale::Two(10 * (i as u32 + 1)), Format::BinarySi));
     }
-    if let Some((_, power)) = DECIMAL.iter().find(|(s, _)| *s == suffix) {
+    if let Some((_, power)) = DECIMAL_SUFFIXES.iter().find(|(s, _)| *s == suffix) {
         return Some((Scale::Ten(*power), Format::DecimalSi));
     }
     let exponent: i32 = suffix.strip_prefix(['e', 'E'])?.parse().ok()?;
@@ -229,14 +229,19 @@ impl fmt::Display for Quantity {
         let units = self.nano / NANO;
         if self.format == Format::BinarySi && self.is_integer() && units.abs() >= 1024 {
             let power = (units.trailing_zeros() / 10).min(6);
-            return write!(f, "{}{}", units >> (10 * power), power.checked_sub(1).map_or("", |i| BINARY[i as usize]));
+            return write!(
+                f,
+                "{}{}",
+                units >> (10 * power),
+                power.checked_sub(1).map_or("", |i| BINARY_SUFFIXES[i as usize])
+            );
         }
         let (mut mantissa, mut index) = (self.nano, 0);
-        while mantissa % 1000 == 0 && index + 1 < DECIMAL.len() {
+        while mantissa % 1000 == 0 && index + 1 < DECIMAL_SUFFIXES.len() {
             mantissa /= 1000;
             index += 1;
         }
-        let (suffix, power) = DECIMAL[index];
+        let (suffix, power) = DECIMAL_SUFFIXES[index];
         match self.format {
             Format::DecimalExponent if power != 0 => write!(f, "{mantissa}e{power}"),
             _ => write!(f, "{mantissa}{suffix}"),
@@ -253,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn canonical_forms() {
+    fn quantities_are_printed_in_canonical_form() {
         let cases = [
             ("0", "0"),
             ("1000m", "1"),

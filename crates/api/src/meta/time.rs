@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_the_digits_kubernetes_writes() {
+    fn times_are_formatted_with_the_precision_that_kubernetes_uses() {
         let at = parse("2026-01-02T03:04:05.678Z").expect("a time");
         assert_eq!(rfc3339(at), "2026-01-02T03:04:05Z");
         assert_eq!(rfc3339_micro(at), "2026-01-02T03:04:05.678000Z");

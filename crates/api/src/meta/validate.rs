@@ -14,22 +14,22 @@ pub fn validate(def: &KindDef, obj: &Value, old: Option<&Value>, out: &mut Cause
     let root = Field::root(obj);
     let meta = root.field("metadata");
     if old.is_none() {
-        name(def, &meta, out);
+        validate_name(def, &meta, out);
         meta.field("generation").not_negative(out);
     }
     labels(&meta.field("labels"), out);
     annotations(&meta.field("annotations"), out);
     owner_references::validate(&meta.field("ownerReferences"), out);
-    finalizers(def, &meta.field("finalizers"), out);
+    validate_finalizers(def, &meta.field("finalizers"), out);
     if let Some(old) = old {
         let old = Field::root(old);
         let old = old.field("metadata");
-        no_new_finalizers(&meta.field("finalizers"), &old, out);
-        immutable_fields(&meta, &old, out);
+        forbid_new_finalizers(&meta.field("finalizers"), &old, out);
+        validate_immutable_fields(&meta, &old, out);
     }
 }
 
-fn name(def: &KindDef, meta: &Field<'_, '_>, out: &mut Causes) {
+fn validate_name(def: &KindDef, meta: &Field<'_, '_>, out: &mut Causes) {
     let prefix = meta.field("generateName");
     if prefix.is_set() {
         prefix.invalid_each(names::object_name(def.name_rule, prefix.text(), true), out);
@@ -87,7 +87,7 @@ pub(crate) fn finalizer_domain(finalizer: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Causes) {
+fn validate_finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Causes) {
     let has = |name: &str| finalizers.items().any(|f| f.text() == name);
     for finalizer in finalizers.items() {
         finalizers.with_value(finalizer.value).invalid_each(names::qualified_name(finalizer.text()), out);
@@ -102,13 +102,13 @@ fn finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Checks that an object that is being deleted gets no new finalizers.
-fn no_new_finalizers(finalizers: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
+fn forbid_new_finalizers(finalizers: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     if !old.field("deletionTimestamp").is_present() {
         return;
     }
-    let before = old.field("finalizers");
-    let before: HashSet<&str> = before.items().map(|f| f.text()).collect();
-    let new: BTreeSet<&str> = finalizers.items().map(|f| f.text()).filter(|f| !before.contains(f)).collect();
+    let old_finalizers = old.field("finalizers");
+    let old_finalizers: HashSet<&str> = old_finalizers.items().map(|f| f.text()).collect();
+    let new: BTreeSet<&str> = finalizers.items().map(|f| f.text()).filter(|f| !old_finalizers.contains(f)).collect();
     if !new.is_empty() {
         let list = new.iter().map(|f| format!("{f:?}")).collect::<Vec<_>>().join(", ");
         let text = "no new finalizers can be added if the object is being deleted, found new finalizers";
@@ -116,7 +116,7 @@ fn no_new_finalizers(finalizers: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut 
     }
 }
 
-fn immutable_fields(meta: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
+fn validate_immutable_fields(meta: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     for key in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         meta.field(key).immutable(&old.field(key), out);
     }
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn good_metadata_passes() {
+    fn valid_metadata_is_accepted() {
         let meta = json!({"name": "a", "namespace": "default", "labels": {"app.io/x": "y"}, "annotations": {"X.io/A": "*"},
             "finalizers": ["orphan", "x.io/y"],
             "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "1", "controller": true}]});
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn finalizers_have_a_domain() {
+    fn finalizers_must_have_a_domain() {
         let errors = |finalizer: &str| {
             let (meta, mut out) = (json!({"name": "a", "namespace": "b", "finalizers": [finalizer]}), Causes::new());
             validate(kinds::find("", "pods").expect("a kind"), &json!({ "metadata": meta }), None, &mut out);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn system_fields_do_not_change() {
+    fn system_fields_are_immutable() {
         let meta =
             json!({"name": "a", "namespace": "default", "uid": "1", "deletionTimestamp": "2026-01-01T00:00:00Z"});
         for key in ["uid", "deletionTimestamp", "deletionGracePeriodSeconds"] {

@@ -93,13 +93,13 @@ pub struct Quota {
 impl Quota {
     /// Reads a ResourceQuota.
     pub fn from_object(obj: &Value) -> Self {
-        let plain = tree::list(obj, "spec.scopes").iter().filter_map(Value::as_str).map(Scope::exists);
-        let selected = tree::list(obj, "spec.scopeSelector.matchExpressions").iter().map(Scope::from_expression);
+        let plain_scopes = tree::list(obj, "spec.scopes").iter().filter_map(Value::as_str).map(Scope::exists);
+        let selector_scopes = tree::list(obj, "spec.scopeSelector.matchExpressions").iter().map(Scope::from_expression);
         Self {
             name: tree::text(obj, "metadata.name").into(),
             uid: tree::text(obj, "metadata.uid").into(),
             hard: resource_list(tree::at(obj, "spec.hard")),
-            scopes: plain.chain(selected).collect(),
+            scopes: plain_scopes.chain(selector_scopes).collect(),
         }
     }
     /// True when the object matches all of the quota's scopes.

@@ -19,13 +19,13 @@ pub fn usage(pod: &Value) -> ResourceList {
     }
     let empty = Value::Null;
     let spec = pod.get("spec").unwrap_or(&empty);
-    let mut used = quota_names(&pod_resources(spec, "requests"), &pod_resources(spec, "limits"));
+    let mut used = to_quota_resources(&pod_resources(spec, "requests"), &pod_resources(spec, "limits"));
     used.insert("pods".into(), Quantity::from_int(1));
     used
 }
 
 /// Returns requests and limits keyed by the resource names that quotas use.
-fn quota_names(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
+fn to_quota_resources(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
     let mut used = ResourceList::new();
     for (name, amount) in requests {
         let has_plain_name = COMPUTE_RESOURCES.contains(&name.as_str()) || name.starts_with("hugepages-");
@@ -123,7 +123,7 @@ fn uses_cross_namespace_affinity(pod: &Value) -> bool {
 /// Returns an error message if containers omit values that a quota limits, such as `must specify limits.cpu for: c`.
 pub fn missing_for_quota<'a>(pod: &Value, limited_resources: impl Iterator<Item = &'a SmolStr>) -> Option<String> {
     // Pod-level amounts take the place of the containers' amounts.
-    let pod_level = quota_names(
+    let pod_level = to_quota_resources(
         &resource_list(tree::at(pod, "spec.resources.requests")),
         &resource_list(tree::at(pod, "spec.resources.limits")),
     );
@@ -133,7 +133,7 @@ pub fn missing_for_quota<'a>(pod: &Value, limited_resources: impl Iterator<Item 
         limited_resources.filter(|n| REQUIRED_IN_CONTAINERS.contains(&n.as_str()) && !pod_level.contains_key(*n))
     {
         let is_declared_by = |c: &Value| {
-            quota_names(&declared_resources(c, "requests"), &declared_resources(c, "limits")).contains_key(name)
+            to_quota_resources(&declared_resources(c, "requests"), &declared_resources(c, "limits")).contains_key(name)
         };
         let mut container_names: Vec<&str> =
             containers().filter(|c| !is_declared_by(c)).map(|c| tree::text(c, "name")).collect();

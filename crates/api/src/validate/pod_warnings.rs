@@ -93,9 +93,9 @@ fn warn(field: &Field<'_, '_>, text: &str, out: &mut Vec<String>) {
 }
 
 /// Warns of deprecated keys in a map.
-fn warn_deprecated_keys(map: &Field<'_, '_>, list: &DeprecatedKeys, out: &mut Vec<String>) {
+fn warn_deprecated_keys(map: &Field<'_, '_>, deprecated_keys: &DeprecatedKeys, out: &mut Vec<String>) {
     for (key, entry) in map.entries() {
-        if let Some((_, text)) = list.iter().find(|(deprecated_key, _)| *deprecated_key == key) {
+        if let Some((_, text)) = deprecated_keys.iter().find(|(deprecated_key, _)| *deprecated_key == key) {
             warn(&entry, text, out);
         }
     }
@@ -111,11 +111,11 @@ fn warn_deprecated_node_label(field: &Field<'_, '_>, out: &mut Vec<String>) {
 fn check_node_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {
     let affinity = spec.field("affinity");
     let affinity = affinity.field("nodeAffinity");
-    let mut term = |term: &Field<'_, '_>| {
+    let mut check_term = |term: &Field<'_, '_>| {
         term.field("matchExpressions").items().for_each(|e| warn_deprecated_node_label(&e.field("key"), out));
     };
-    affinity.field(REQUIRED).field("nodeSelectorTerms").items().for_each(|t| term(&t));
-    affinity.field(PREFERRED).items().for_each(|p| term(&p.field("preference")));
+    affinity.field(REQUIRED).field("nodeSelectorTerms").items().for_each(|t| check_term(&t));
+    affinity.field(PREFERRED).items().for_each(|p| check_term(&p.field("preference")));
 }
 
 fn check_pod_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {

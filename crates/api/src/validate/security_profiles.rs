@@ -42,18 +42,18 @@ fn validate_profile<'v>(profile: &Field<'_, 'v>, field: &str, system: &str, out:
         return None;
     }
     let (kind, name) = (profile.field("type"), profile.field("localhostProfile"));
-    let local = kind.text() == "Localhost";
+    let is_localhost = kind.text() == "Localhost";
     if !kind.is_set() {
         kind.required(&format!("type is required when {field} is set"), out);
     } else if !TYPES.contains(&kind.text()) {
         kind.unsupported(&TYPES, out);
     }
-    if local && !name.is_present() {
+    if is_localhost && !name.is_present() {
         name.required(&format!("must be set when {system} type is Localhost"), out);
-    } else if !local && name.is_present() {
+    } else if !is_localhost && name.is_present() {
         name.invalid(&format!("can only be set when {system} type is Localhost"), out);
     }
-    (local && name.is_present()).then(|| name.text())
+    (is_localhost && name.is_present()).then(|| name.text())
 }
 
 /// Validates the sysctls of a pod. Network and IPC sysctls are rejected if the pod shares that namespace with the host,

@@ -2,14 +2,14 @@ use super::*;
 use futures::FutureExt;
 use std::sync::Arc;
 
-type Q = WorkQueue<&'static str>;
+type TestQueue = WorkQueue<&'static str>;
 
-fn try_next(q: &Q) -> Option<&'static str> {
+fn try_next(q: &TestQueue) -> Option<&'static str> {
     q.next().now_or_never()
 }
 
 /// Processes the next key. Returns how many milliseconds it took to become available.
-async fn work(q: &Q, key: &'static str, result: WorkResult) -> u128 {
+async fn process_next(q: &TestQueue, key: &'static str, result: WorkResult) -> u128 {
     let start = Instant::now();
     assert_eq!(q.next().await, key);
     q.finish(&key, result, None);
@@ -22,72 +22,72 @@ fn failed() -> WorkResult {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_in_progress_is_not_processed_twice() {
-    let q = Q::default();
+    let q = TestQueue::default();
     q.add("a");
     q.add("a");
     assert_eq!(q.next().await, "a");
     q.add("a");
     assert!(try_next(&q).is_none());
     q.finish(&"a", WorkResult::Idle, None);
-    assert_eq!(work(&q, "a", WorkResult::Idle).await, 0);
+    assert_eq!(process_next(&q, "a", WorkResult::Idle).await, 0);
     assert!(try_next(&q).is_none());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_key_is_queued_again_after_the_requested_time() {
-    let q = Q::default();
+    let q = TestQueue::default();
     q.add("a");
     assert_eq!(q.next().await, "a");
     q.finish(&"a", WorkResult::Idle, Some(Duration::from_secs(2)));
-    assert_eq!(work(&q, "a", WorkResult::Idle).await, 2000);
+    assert_eq!(process_next(&q, "a", WorkResult::Idle).await, 2000);
     assert!(tokio::time::timeout(Duration::from_secs(600), q.next()).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_backoff_grows_until_an_attempt_succeeds() {
-    let q = Q::default();
+    let q = TestQueue::default();
     q.add("a");
     let mut waits = Vec::new();
     for _ in 0..16 {
-        waits.push(work(&q, "a", failed()).await);
+        waits.push(process_next(&q, "a", failed()).await);
     }
     assert_eq!(waits[..5], [0, 5, 10, 20, 40]);
     assert_eq!(waits[15], MAX_BACKOFF.as_millis());
-    work(&q, "a", WorkResult::Idle).await;
+    process_next(&q, "a", WorkResult::Idle).await;
     q.add("a");
-    assert_eq!(work(&q, "a", failed()).await, 0);
-    assert_eq!(work(&q, "a", WorkResult::Idle).await, 5);
+    assert_eq!(process_next(&q, "a", failed()).await, 0);
+    assert_eq!(process_next(&q, "a", WorkResult::Idle).await, 5);
 }
 
 #[tokio::test(start_paused = true)]
 async fn changes_by_others_shorten_the_backoff_but_own_writes_do_not() {
-    let q = Q::default();
+    let q = TestQueue::default();
     q.add("a");
     for _ in 0..14 {
-        work(&q, "a", failed()).await;
+        process_next(&q, "a", failed()).await;
     }
     // The status is written, but another write fails. The event arrives before or after the plan ends.
     assert_eq!(q.next().await, "a");
     q.add_for_change("a", 7);
     q.finish(&"a", WorkResult::Failed(vec![7]), None);
     q.add_for_change("a", 7);
-    assert_eq!(work(&q, "a", WorkResult::Failed(vec![8])).await, MAX_BACKOFF.as_millis());
+    assert_eq!(process_next(&q, "a", WorkResult::Failed(vec![8])).await, MAX_BACKOFF.as_millis());
     q.add_for_change("a", 9);
     let soon = (MAX_BACKOFF / URGENT_RETRY_DIVISOR).as_millis();
-    assert_eq!(work(&q, "a", failed()).await, soon);
+    assert_eq!(process_next(&q, "a", failed()).await, soon);
     assert_eq!(q.next().now_or_never(), None);
     q.retry_failed(|key| *key == "b");
     q.retry_failed(|key| *key == "a");
-    assert_eq!(work(&q, "a", WorkResult::Idle).await, soon);
+    assert_eq!(process_next(&q, "a", WorkResult::Idle).await, soon);
 }
 
 #[tokio::test(start_paused = true)]
 async fn stale_views_are_retried_quickly_and_then_with_a_backoff() {
-    let q = Q::default();
+    let q = TestQueue::default();
     q.add("a");
     let mut waits = Vec::new();
     for _ in 0..30 {
-        waits.push(work(&q, "a", WorkResult::Stale(Vec::new())).await);
+        waits.push(process_next(&q, "a", WorkResult::Stale(Vec::new())).await);
     }
     assert_eq!(waits[..6], [0, 5, 10, 20, 20, 20]);
     assert!(waits.is_sorted() && waits[29] == MAX_BACKOFF.as_millis(), "{waits:?}");
@@ -95,7 +95,7 @@ async fn stale_views_are_retried_quickly_and_then_with_a_backoff() {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_that_only_triggers_itself_slows_down() {
-    let q = Q::default();
+    let q = TestQueue::default();
     q.add("a");
     let (start, mut writes) = (Instant::now(), 0);
     while start.elapsed() < Duration::from_secs(600) {
@@ -110,10 +110,10 @@ async fn a_key_that_only_triggers_itself_slows_down() {
     // A change by another client ends the backoff and resets the count.
     q.add_for_change("a", 0);
     for _ in 0..50 {
-        work(&q, "a", WorkResult::Written(Vec::new())).await;
+        process_next(&q, "a", WorkResult::Written(Vec::new())).await;
         q.add_for_change("a", 0);
     }
-    assert_eq!(work(&q, "a", WorkResult::Idle).await, 0);
+    assert_eq!(process_next(&q, "a", WorkResult::Idle).await, 0);
 }
 
 #[tokio::test(start_paused = true)]

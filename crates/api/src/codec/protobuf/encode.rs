@@ -39,13 +39,13 @@ struct TypeMeta<'a> {
 impl<'a> TypeMeta<'a> {
     /// Reads both fields and stops as soon as it has found them, usually at the start of the object.
     fn parse(json: &'a [u8]) -> Result<Self, ParseError> {
-        let (mut meta, mut text) = (Self::default(), JsonReader::new(json)?);
-        text.object()?;
+        let (mut meta, mut reader) = (Self::default(), JsonReader::new(json)?);
+        reader.object()?;
         while meta.kind.is_empty() || meta.api_version.is_empty() {
-            match text.member()?.as_deref() {
-                Some("kind") => meta.kind = text.string()?,
-                Some("apiVersion") => meta.api_version = text.string()?,
-                Some(_) => drop(text.raw()?),
+            match reader.member()?.as_deref() {
+                Some("kind") => meta.kind = reader.string()?,
+                Some("apiVersion") => meta.api_version = reader.string()?,
+                Some(_) => drop(reader.raw()?),
                 None => break,
             }
         }

@@ -58,16 +58,16 @@ fn fields(
     definition: &Definition,
     members: &[Member<'_>],
 ) -> Result<(), ParseError> {
-    for slot in &message.fields {
-        match &slot.kind {
+    for message_field in &message.fields {
+        match &message_field.kind {
             FieldKind::Inline(inner) => {
                 if let Some(inner) = table::find(inner) {
-                    out.message(slot.number, |out| fields(out, inner, definition, members))?;
+                    out.message(message_field.number, |out| fields(out, inner, definition, members))?;
                 }
             }
             FieldKind::Field(json_field) => {
                 if let Some(declared) = definition.field(json_field.name) {
-                    field(out, slot.number, json_field, &declared.node, members)?;
+                    field(out, message_field.number, json_field, &declared.node, members)?;
                 }
             }
             FieldKind::Value(_) => {}

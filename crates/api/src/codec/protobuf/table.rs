@@ -117,11 +117,11 @@ impl Layout {
     fn new(definition: &'static Definition) -> Self {
         let Some(message) = find(&definition.name) else { return Self::Nothing };
         if definition.free_form {
-            let alternative = |slot: &'static MessageField| match &slot.kind {
+            let alternative = |message_field: &'static MessageField| match &message_field.kind {
                 FieldKind::Value(node) => Some(Member {
                     name: message.name,
                     path: Vec::new(),
-                    number: slot.number,
+                    number: message_field.number,
                     node,
                     wrapped: false,
                     omit_empty: false,
@@ -138,9 +138,9 @@ impl Layout {
     }
 
     fn add(members: &mut Vec<Member>, path: &[u32], message: &'static Message, definition: &'static Definition) {
-        for slot in &message.fields {
-            let number = slot.number;
-            match &slot.kind {
+        for message_field in &message.fields {
+            let number = message_field.number;
+            match &message_field.kind {
                 FieldKind::Inline(name) => {
                     if let Some(inner) = find(name) {
                         Self::add(members, &[path, &[number]].concat(), inner, definition);

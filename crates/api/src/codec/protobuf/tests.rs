@@ -50,15 +50,15 @@ fn without_type(tree: &Value) -> Value {
 
 /// Returns the JSON names of a message's fields.
 fn names(message: &table::Message) -> BTreeSet<&str> {
-    let slot_names = |slot: &'static table::MessageField| match &slot.kind {
-        FieldKind::Field(named) => BTreeSet::from([named.name]),
+    let json_names = |field: &'static table::MessageField| match &field.kind {
+        FieldKind::Field(json_field) => BTreeSet::from([json_field.name]),
         FieldKind::Inline(inner) => names(table::find(inner).expect("an inner message")),
         FieldKind::Value(node) => {
             assert!(node.ty != Type::Any || message.fields.len() == 1, "{}", message.name);
             BTreeSet::new()
         }
     };
-    table::find(message.name).into_iter().flat_map(|m| &m.fields).flat_map(slot_names).collect()
+    table::find(message.name).into_iter().flat_map(|m| &m.fields).flat_map(json_names).collect()
 }
 
 #[test]
@@ -200,8 +200,8 @@ fn free_form_values_round_trip_in_every_form() {
         assert_eq!(object(envelope.message, schema), Ok(tree));
     }
     // Go writes `allows` even when there is a schema.
-    let both = definition("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrBool");
-    assert_eq!(object(&[8, 0, 0x12, 3, 0x2a, 1, b'x'], both), Ok(json!({"type": "x"})));
+    let props_or_bool = definition("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrBool");
+    assert_eq!(object(&[8, 0, 0x12, 3, 0x2a, 1, b'x'], props_or_bool), Ok(json!({"type": "x"})));
 }
 
 #[test]
@@ -271,9 +271,9 @@ fn chunked_list_decodes_to_the_whole_list() {
         let items: Vec<_> = names.iter().map(|name| named(name).to_string().into()).collect();
         encoder.items(&items).expect("a chunk")
     };
-    let opening = json!({"metadata": {"resourceVersion": "7"}, "items": []}).to_string();
-    let opening = encoder.chunk(opening.as_bytes()).expect("a chunk");
-    let message = [opening, items(&["a", "b"]), items(&[]), items(&["c"])].concat();
+    let header = json!({"metadata": {"resourceVersion": "7"}, "items": []}).to_string();
+    let header = encoder.chunk(header.as_bytes()).expect("a chunk");
+    let message = [header, items(&["a", "b"]), items(&[]), items(&["c"])].concat();
     let [before, after] = encoder.envelope(message.len());
     let whole = json!({"kind": "PodList", "apiVersion": "v1", "metadata": {"resourceVersion": "7"},
         "items": [named("a"), named("b"), named("c")]});
@@ -281,7 +281,7 @@ fn chunked_list_decodes_to_the_whole_list() {
 }
 
 #[test]
-fn kinds_without_messages_have_no_body() {
+fn kinds_without_a_protobuf_message_are_not_encoded_or_decoded() {
     let pod = ChunkedMessage::new("v1", "Pod").expect("a kind with a message");
     assert_eq!(pod.items(&[]).map_err(|s| s.code), Err(500), "a Pod is not a list");
     for tree in

@@ -64,8 +64,10 @@ fn format_metric(metric: &Value, current: Option<&Value>) -> String {
     {
         if let Some(target_value) = scalar_text(tree::at(metric, &format!("{source}.target.{key}"))) {
             let current_value = current.and_then(|c| scalar_text(tree::at(c, &format!("{source}.current.{key}"))));
-            let current_value = current_value
-                .map_or_else(|| cells::UNKNOWN.to_owned(), |h| if unit == "%" { format!("{h}%") } else { h });
+            let current_value = current_value.map_or_else(
+                || cells::UNKNOWN.to_owned(),
+                |number| if unit == "%" { format!("{number}%") } else { number },
+            );
             return format!("{prefix}{current_value}/{target_value}{unit}");
         }
     }
@@ -90,10 +92,10 @@ impl Strategy for HorizontalPodAutoscaler {
             status.field("currentReplicas").not_negative(out);
             status.field("desiredReplicas").not_negative(out);
         } else {
-            let keeps_target_type = ["spec.scaleTargetRef.apiVersion", "spec.scaleTargetRef.kind"]
+            let is_target_type_unchanged = ["spec.scaleTargetRef.apiVersion", "spec.scaleTargetRef.kind"]
                 .into_iter()
                 .all(|path| old.is_some_and(|old| tree::text(old, path) == tree::text(obj, path)));
-            validation::spec(&root.field("spec"), keeps_target_type, out);
+            validation::spec(&root.field("spec"), is_target_type_unchanged, out);
         }
     }
     fn set_defaults(&self, obj: &mut Value) {

@@ -20,9 +20,9 @@ const SOURCES: [(&str, &str); 5] = [
     ("Resource", "resource"),
 ];
 
-/// Validates the spec. If `keeps_target_type` is true, an update leaves the kind and API version of the scale target
+/// Validates the spec. If `is_target_type_unchanged` is true, an update leaves the kind and API version of the scale target
 /// unchanged, and the API version is not checked.
-pub(super) fn spec(spec: &Field<'_, '_>, keeps_target_type: bool, out: &mut Causes) {
+pub(super) fn spec(spec: &Field<'_, '_>, is_target_type_unchanged: bool, out: &mut Causes) {
     let (min_replicas, max_replicas) = (spec.field("minReplicas"), spec.field("maxReplicas"));
     if min_replicas.int().is_some_and(|n| n < 1) {
         min_replicas.invalid("must be greater than or equal to 1", out);
@@ -37,7 +37,9 @@ pub(super) fn spec(spec: &Field<'_, '_>, keeps_target_type: bool, out: &mut Caus
     let target = spec.field("scaleTargetRef");
     validate_reference(&target, out);
     let version = target.field("apiVersion");
-    if !keeps_target_type && let Err(reason) = validate_target_version(version.text(), target.field("kind").text()) {
+    if !is_target_type_unchanged
+        && let Err(reason) = validate_target_version(version.text(), target.field("kind").text())
+    {
         version.invalid_value(&version.text().into(), &reason, out);
     }
     for metric in spec.field("metrics").items() {

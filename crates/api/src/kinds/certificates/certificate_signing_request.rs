@@ -245,8 +245,8 @@ fn restore_decisions(mut new_conditions: Vec<Value>, stored: &[Value]) -> Vec<Va
 fn set_condition_times(condition: &mut Value, old_conditions: &HashMap<&str, &Value>, now: &str) {
     let old_condition = old_conditions.get(tree::text(condition, "type"));
     let old_transition_time = old_condition
-        .filter(|b| b.get("status") == condition.get("status"))
-        .map(|b| tree::text(b, "lastTransitionTime"));
+        .filter(|stored| stored.get("status") == condition.get("status"))
+        .map(|stored| tree::text(stored, "lastTransitionTime"));
     let transition_time = old_transition_time.filter(|t| !t.is_empty()).unwrap_or(now).to_owned();
     tree::set_default(condition, "lastUpdateTime", now);
     tree::set_default(condition, "lastTransitionTime", transition_time);

@@ -165,19 +165,22 @@ mod tests {
     #[test]
     fn events_group_validates_more_strictly_than_core() {
         let involved_object = json!({"kind": "Pod", "namespace": "a", "name": "p"});
-        let old_form =
+        let legacy_event =
             json!({"metadata": {"namespace": "a"}, "involvedObject": involved_object, "reason": "r", "count": 1});
-        assert_eq!(invalid_fields("", &old_form, None), [""; 0]);
-        assert_eq!(invalid_fields("events.k8s.io", &old_form, None), ["eventTime", "type", "count"]);
-        let new_form = json!({"metadata": {"namespace": "a"}, "involvedObject": involved_object, "reason": "r",
+        assert_eq!(invalid_fields("", &legacy_event, None), [""; 0]);
+        assert_eq!(invalid_fields("events.k8s.io", &legacy_event, None), ["eventTime", "type", "count"]);
+        let new_style_event = json!({"metadata": {"namespace": "a"}, "involvedObject": involved_object, "reason": "r",
             "type": "Normal", "eventTime": "2026-01-01T00:00:00.000000Z", "action": "a",
             "reportingComponent": "c", "reportingInstance": "i"});
-        assert_eq!(invalid_fields("events.k8s.io", &new_form, None), [""; 0]);
-        let mut changed = new_form.clone();
+        assert_eq!(invalid_fields("events.k8s.io", &new_style_event, None), [""; 0]);
+        let mut changed = new_style_event.clone();
         changed["series"] = json!({"count": 1, "lastObservedTime": "2026-01-01T00:00:00.000000Z"});
         changed["reason"] = "x".repeat(129).into();
-        assert_eq!(invalid_fields("", &changed, Some(&new_form)), ["reason"]);
-        assert_eq!(invalid_fields("events.k8s.io", &changed, Some(&new_form)), ["reason", "series.count", "reason"]);
+        assert_eq!(invalid_fields("", &changed, Some(&new_style_event)), ["reason"]);
+        assert_eq!(
+            invalid_fields("events.k8s.io", &changed, Some(&new_style_event)),
+            ["reason", "series.count", "reason"]
+        );
     }
 
     #[test]

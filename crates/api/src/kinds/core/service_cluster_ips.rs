@@ -35,7 +35,7 @@ pub(super) fn assign_ip_families(spec: &mut Value, old: Option<&Value>, dual_sta
     let is_single_stack = tree::text(spec, POLICY) == SINGLE_STACK;
     if is_single_stack {
         trim_secondary(spec, old);
-    } else if trimmed_fields(spec, old).next().is_some() {
+    } else if shortened_lists(spec, old).next().is_some() {
         return;
     }
     let mut families = requested_families(spec);
@@ -94,7 +94,7 @@ fn requested_families(spec: &Value) -> Vec<Value> {
 }
 
 /// Returns a description ("cluster IP" or "IP family") for each list that the update shortens from two items to one.
-fn trimmed_fields(spec: &Value, old: &Value) -> impl Iterator<Item = &'static str> {
+fn shortened_lists(spec: &Value, old: &Value) -> impl Iterator<Item = &'static str> {
     let is_shortened = |key: &str| tree::list(old, key).len() == 2 && tree::list(spec, key).len() == 1;
     let lists = [(CLUSTER_IPS, "cluster IP"), (FAMILIES, "IP family")];
     lists.map(|(key, description)| is_shortened(key).then_some(description)).into_iter().flatten()
@@ -142,13 +142,13 @@ pub(super) fn validate(spec: &Field<'_, '_>, old: Option<&Value>, dual_stack: bo
             }
         }
     } else {
-        for description in trimmed_fields(spec.value, old.unwrap_or(&Value::Null)) {
+        for description in shortened_lists(spec.value, old.unwrap_or(&Value::Null)) {
             policy.invalid(&format!("must be 'SingleStack' to release the secondary {description}"), out);
         }
     }
     // Families that were assigned while the cluster was dual-stack remain valid.
-    let unchanged = old.is_some_and(|o| o.get(FAMILIES) == spec.value.get(FAMILIES));
-    if dual_stack || unchanged || is_headless_without_selector(spec.value) {
+    let are_families_unchanged = old.is_some_and(|o| o.get(FAMILIES) == spec.value.get(FAMILIES));
+    if dual_stack || are_families_unchanged || is_headless_without_selector(spec.value) {
         return;
     }
     if policy.text() == REQUIRE_DUAL_STACK {

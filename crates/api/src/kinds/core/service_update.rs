@@ -18,7 +18,7 @@ pub(super) fn patch_allocated_values(obj: &mut Value, old: &Value) {
     let (Some(spec), Some(old)) = (obj.get_mut("spec"), old.get("spec")) else { return };
     let (new_type, old_type) = (ServiceType::of(spec), ServiceType::of(old));
     if new_type.has_address && old_type.has_address {
-        keep_address(spec, old);
+        keep_cluster_ips(spec, old);
     }
     if new_type.node_ports && old_type.node_ports {
         keep_node_ports(spec, old);
@@ -48,14 +48,14 @@ pub(super) fn patch_allocated_values(obj: &mut Value, old: &Value) {
 }
 
 /// Keeps the addresses that the client omits. A changed `clusterIP` is not combined with the old list.
-fn keep_address(spec: &mut Value, old: &Value) {
+fn keep_cluster_ips(spec: &mut Value, old: &Value) {
     let (cluster_ip, has_list) = (tree::text(spec, "clusterIP").to_owned(), spec.get("clusterIPs").is_some());
-    let changed = cluster_ip != tree::text(old, "clusterIP");
+    let is_cluster_ip_changed = cluster_ip != tree::text(old, "clusterIP");
     if cluster_ip.is_empty() && !has_list {
         ADDRESS_FIELDS.iter().for_each(|key| keep_if_unset(spec, old, key));
-    } else if !has_list && !changed {
+    } else if !has_list && !is_cluster_ip_changed {
         keep_if_unset(spec, old, "clusterIPs");
-    } else if changed && !cluster_ip.is_empty() && spec.get("clusterIPs") == old.get("clusterIPs") {
+    } else if is_cluster_ip_changed && !cluster_ip.is_empty() && spec.get("clusterIPs") == old.get("clusterIPs") {
         // Older clients change only `clusterIP`, so update the list to match.
         tree::remove(spec, "clusterIPs");
         tree::set_if_absent(spec, "clusterIPs", vec![cluster_ip]);

@@ -205,9 +205,9 @@ fn validate_volume_sources(spec: &Field<'_, '_>, out: &mut Causes) {
         spec.required("must specify a volume type", out);
     }
     let has_flex_volume = source_types.contains(&"flexVolume");
-    for (index, extra) in source_types.iter().filter(|kind| **kind != "flexVolume").enumerate() {
-        if index > 0 || (has_flex_volume && EXCLUDED_WITH_FLEX_VOLUME.contains(extra)) {
-            spec.field(extra).forbidden("may not specify more than 1 volume type", out);
+    for (index, source_type) in source_types.iter().filter(|kind| **kind != "flexVolume").enumerate() {
+        if index > 0 || (has_flex_volume && EXCLUDED_WITH_FLEX_VOLUME.contains(source_type)) {
+            spec.field(source_type).forbidden("may not specify more than 1 volume type", out);
         }
     }
     for kind in ["hostPath", "local"].iter().filter(|kind| source_types.contains(kind)) {

@@ -58,12 +58,12 @@ impl Strategy for EndpointSlice {
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        let kind = root.field("addressType");
-        kind.one_of(&["FQDN", "IPv4", "IPv6"], out);
-        validate_endpoints(&root.field("endpoints"), kind.text(), out);
+        let address_type = root.field("addressType");
+        address_type.one_of(&["FQDN", "IPv4", "IPv6"], out);
+        validate_endpoints(&root.field("endpoints"), address_type.text(), out);
         validate_ports(&root.field("ports"), out);
         if let Some(old) = old {
-            kind.immutable(&Field::root(old).field("addressType"), out);
+            address_type.immutable(&Field::root(old).field("addressType"), out);
         }
     }
 }
@@ -73,7 +73,7 @@ const ADDRESSES_MAX: usize = 100;
 const PORTS_MAX: usize = 20_000;
 const HINTS_MAX: usize = 8;
 
-fn validate_endpoints(endpoints: &Field<'_, '_>, kind: &str, out: &mut Causes) {
+fn validate_endpoints(endpoints: &Field<'_, '_>, address_type: &str, out: &mut Causes) {
     if endpoints.len() > ENDPOINTS_MAX {
         return endpoints.too_many(ENDPOINTS_MAX, out);
     }
@@ -85,13 +85,13 @@ fn validate_endpoints(endpoints: &Field<'_, '_>, kind: &str, out: &mut Causes) {
             _ => {}
         }
         for address in list.items() {
-            let is_valid = match kind {
+            let is_valid = match address_type {
                 "IPv4" => address.text().parse::<std::net::Ipv4Addr>().is_ok(),
                 "IPv6" => address.text().parse::<std::net::Ipv6Addr>().is_ok(),
                 _ => names::subdomain(address.text()).is_empty(),
             };
             if !is_valid {
-                address.invalid(&format!("must be a valid {kind} address"), out);
+                address.invalid(&format!("must be a valid {address_type} address"), out);
             }
             validate_endpoint_ip(&address, out);
         }

@@ -65,6 +65,6 @@ fn source(obj: &Value) -> Value {
 }
 
 fn count(obj: &Value) -> Value {
-    let counts = ["series.count", "count"].iter().find_map(|p| tree::int(obj, p));
-    counts.filter(|n| *n > 0).unwrap_or(1).into()
+    let count = ["series.count", "count"].iter().find_map(|p| tree::int(obj, p));
+    count.filter(|n| *n > 0).unwrap_or(1).into()
 }

@@ -45,14 +45,14 @@ impl Strategy for IngressClass {
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let spec = root.field("spec");
-        let name = spec.field("controller");
-        if name.text().len() > CONTROLLER_MAX {
-            name.too_long(CONTROLLER_MAX, out);
+        let controller = spec.field("controller");
+        if controller.text().len() > CONTROLLER_MAX {
+            controller.too_long(CONTROLLER_MAX, out);
         }
-        domain_prefixed_path(&name, out);
+        domain_prefixed_path(&controller, out);
         validate_parameters(&spec.field("parameters"), out);
         if let Some(old) = old {
-            name.immutable(&Field::root(old).field("spec").field("controller"), out);
+            controller.immutable(&Field::root(old).field("spec").field("controller"), out);
         }
     }
 }

@@ -25,12 +25,12 @@ pub(super) fn columns(kind_name: &str) -> [Column; 6] {
     ]
 }
 
-fn subject_names(view: &CellInput<'_>, kind: &str) -> Value {
+fn subject_names(input: &CellInput<'_>, kind: &str) -> Value {
     let name = |s: &Value| match tree::text(s, "namespace") {
         "" => tree::text(s, "name").to_owned(),
         namespace => format!("{namespace}/{}", tree::text(s, "name")),
     };
-    let subjects = tree::list(view.obj, "subjects").iter().filter(|s| tree::text(s, "kind") == kind);
+    let subjects = tree::list(input.obj, "subjects").iter().filter(|s| tree::text(s, "kind") == kind);
     let qualified_names: Vec<String> = subjects.map(name).collect();
     cells::joined(qualified_names.iter().map(String::as_str), ", ", "")
 }

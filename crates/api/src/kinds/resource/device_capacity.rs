@@ -20,11 +20,11 @@ pub(super) fn check_capacities(capacities: &Field<'_, '_>, is_shared: bool, out:
             policy.forbidden("allowMultipleAllocations must be true", out);
             continue;
         }
-        check_policy(&policy, amount(&capacity.field("value")).unwrap_or(Quantity::ZERO), out);
+        check_policy(&policy, parse_quantity(&capacity.field("value")).unwrap_or(Quantity::ZERO), out);
     }
 }
 
-fn amount(field: &Field<'_, '_>) -> Option<Quantity> {
+fn parse_quantity(field: &Field<'_, '_>) -> Option<Quantity> {
     Quantity::from_value(field.value).ok()
 }
 
@@ -40,7 +40,7 @@ fn check_policy(policy: &Field<'_, '_>, capacity: Quantity, out: &mut Causes) {
         (false, false) => "validValues",
         (true, true) => "validRange",
     };
-    let Some(amount) = amount(&default) else {
+    let Some(amount) = parse_quantity(&default) else {
         return default.required(&format!("required when {policy_field} is defined"), out);
     };
     if range.is_present() {
@@ -62,7 +62,7 @@ fn check_values(
     }
     let mut last = None;
     for value in values.items() {
-        let Some(amount) = amount(&value) else { continue };
+        let Some(amount) = parse_quantity(&value) else { continue };
         match last {
             Some(last) if amount < last => value.invalid("values must be sorted in ascending order", out),
             Some(last) if amount == last => value.duplicate(out),
@@ -73,7 +73,7 @@ fn check_values(
         }
         last = Some(amount);
     }
-    if !values.items().any(|value| amount(&value) == Some(default_amount)) {
+    if !values.items().any(|value| parse_quantity(&value) == Some(default_amount)) {
         values.invalid_value(default.value, "default value is not valid according to the requestPolicy", out);
     }
 }
@@ -86,7 +86,9 @@ fn check_range(
     out: &mut Causes,
 ) {
     let (min, max, step) = (range.field("min"), range.field("max"), range.field("step"));
-    let Some(min_amount) = amount(&min) else { return min.required("required when validRange is defined", out) };
+    let Some(min_amount) = parse_quantity(&min) else {
+        return min.required("required when validRange is defined", out);
+    };
     let default_path = range.field("default");
     if min_amount > capacity {
         min.invalid(&format!("min is larger than capacity value: {capacity}"), out);
@@ -94,7 +96,7 @@ fn check_range(
     if default_amount < min_amount {
         default_path.invalid_value(default.value, &format!("default is less than min: {min_amount}"), out);
     }
-    if let Some(max_amount) = amount(&max) {
+    if let Some(max_amount) = parse_quantity(&max) {
         if min_amount > max_amount {
             max.invalid_value(min.value, &format!("min is larger than max: {max_amount}"), out);
         }
@@ -105,7 +107,7 @@ fn check_range(
             default_path.invalid_value(default.value, &format!("default is more than max: {max_amount}"), out);
         }
     }
-    let Some(step_size) = amount(&step) else { return };
+    let Some(step_size) = parse_quantity(&step) else { return };
     if step_size <= Quantity::ZERO {
         return step.invalid("must be greater than zero", out);
     }
@@ -113,7 +115,7 @@ fn check_range(
         let text = format!("one step {} is larger than capacity value: {capacity}", min_amount + step_size);
         step.invalid(&text, out);
     }
-    for (value, amount) in [(default, Some(default_amount)), (&max, amount(&max))] {
+    for (value, amount) in [(default, Some(default_amount)), (&max, parse_quantity(&max))] {
         let is_misaligned = amount.is_some_and(|amount| (amount - min_amount).value() % step_size.value().max(1) != 0);
         if is_misaligned {
             let text = format!("value is not a multiple of a given step ({step_size}) from ({min_amount})");

@@ -62,9 +62,9 @@ impl Strategy for CsiDriver {
         }
         spec.field("fsGroupPolicy").optional_one_of(&["File", "None", "ReadWriteOnceWithFSType"], out);
         validation::token_requests(&spec.field("tokenRequests"), out);
-        let in_secrets = spec.field("serviceAccountTokenInSecrets");
-        if in_secrets.is_present() && spec.field("tokenRequests").is_empty() {
-            in_secrets.invalid("serviceAccountTokenInSecrets is set but no tokenRequests are specified", out);
+        let token_in_secrets = spec.field("serviceAccountTokenInSecrets");
+        if token_in_secrets.is_present() && spec.field("tokenRequests").is_empty() {
+            token_in_secrets.invalid("serviceAccountTokenInSecrets is set but no tokenRequests are specified", out);
         }
         let modes = spec.field("volumeLifecycleModes");
         for mode in modes.items() {

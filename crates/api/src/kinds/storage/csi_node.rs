@@ -41,7 +41,8 @@ impl Strategy for CsiNode {
         let root = Field::root(obj);
         let (spec, mut names) = (root.field("spec"), Unique::default());
         let old_drivers = old.map_or(&[][..], |old| tree::list(old, "spec.drivers"));
-        let old_drivers: HashMap<&str, &Value> = old_drivers.iter().map(|b| (tree::text(b, "name"), b)).collect();
+        let old_drivers: HashMap<&str, &Value> =
+            old_drivers.iter().map(|driver| (tree::text(driver, "name"), driver)).collect();
         for entry in spec.field("drivers").items() {
             validation::validate_driver_name(&entry.field("name"), out);
             validate_driver(&entry, out);

@@ -44,9 +44,9 @@ impl FieldSelector {
     /// The message for a 400 response.
     pub fn terms(text: &str) -> Result<Vec<(&str, bool, SmolStr)>, String> {
         let mut terms = Vec::new();
-        for term in split(text).into_iter().filter(|t| !t.is_empty()) {
-            let (field, equal, value) =
-                operator(term).ok_or_else(|| format!("invalid selector: '{text}'; can't understand '{term}'"))?;
+        for term in split_terms(text).into_iter().filter(|t| !t.is_empty()) {
+            let (field, equal, value) = split_at_operator(term)
+                .ok_or_else(|| format!("invalid selector: '{text}'; can't understand '{term}'"))?;
             terms.push((field, equal, unescape(value)?));
         }
         Ok(terms)
@@ -123,7 +123,7 @@ fn resolve_field(def: &KindDef, field: &str) -> Result<Source, String> {
 }
 
 /// Splits at commas that are not escaped by a backslash.
-fn split(text: &str) -> Vec<&str> {
+fn split_terms(text: &str) -> Vec<&str> {
     let (mut out, mut start, mut escaped) = (Vec::new(), 0, false);
     for (i, b) in text.bytes().enumerate() {
         match b {
@@ -141,7 +141,7 @@ fn split(text: &str) -> Vec<&str> {
 }
 
 /// Splits a term at its first operator into `(field, requires equality, value)`.
-fn operator(term: &str) -> Option<(&str, bool, &str)> {
+fn split_at_operator(term: &str) -> Option<(&str, bool, &str)> {
     let at = term.find("!=").into_iter().chain(term.find('=')).min()?;
     let (field, rest) = term.split_at(at);
     let (equal, value) = match (rest.strip_prefix("!="), rest.strip_prefix("==")) {
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_equality_term_on_the_name_requires_a_name() {
+    fn required_name_comes_only_from_an_equality_term_on_the_name() {
         for name in ["a", r"a,b=c\d", "system:node"] {
             assert_eq!(FieldSelector::required_name(&FieldSelector::name_selector(name)).as_deref(), Some(name));
         }
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_and_bad_syntax() {
+    fn unknown_fields_and_invalid_syntax_are_rejected() {
         let error = |plural: &str, text: &str| {
             FieldSelector::parse(kinds::find("", plural).expect("a kind"), text).expect_err("an invalid selector")
         };

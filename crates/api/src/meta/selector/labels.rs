@@ -110,7 +110,8 @@ impl Selector {
     /// Returns a selector for objects with all these labels (the selector map of a Service or
     /// ReplicationController). An absent or empty map selects nothing.
     pub fn from_map(map: Option<&Value>) -> Self {
-        let pairs: Vec<_> = map.into_iter().filter_map(Value::as_object).flatten().filter_map(equality).collect();
+        let pairs: Vec<_> =
+            map.into_iter().filter_map(Value::as_object).flatten().filter_map(equality_requirement).collect();
         if pairs.is_empty() { Self::Nothing } else { Self::sorted(pairs) }
     }
     /// Parses a LabelSelector object: absent selects nothing, `{}` everything.
@@ -119,42 +120,43 @@ impl Selector {
     /// When an expression's operator is unknown.
     pub fn from_object(selector: Option<&Value>) -> Result<Self, String> {
         let Some(selector) = selector.filter(|s| !s.is_null()) else { return Ok(Self::Nothing) };
-        let mut all: Vec<_> = tree::entries(selector, "matchLabels").filter_map(equality).collect();
+        let mut requirements: Vec<_> =
+            tree::entries(selector, "matchLabels").filter_map(equality_requirement).collect();
         for e in tree::list(selector, "matchExpressions") {
-            all.push(expression(e)?);
+            requirements.push(expression_requirement(e)?);
         }
-        Ok(Self::sorted(all))
+        Ok(Self::sorted(requirements))
     }
-    fn sorted(mut all: Vec<Requirement>) -> Self {
-        all.sort_by(|a, b| a.key.cmp(&b.key));
-        Self::All(all)
+    fn sorted(mut requirements: Vec<Requirement>) -> Self {
+        requirements.sort_by(|a, b| a.key.cmp(&b.key));
+        Self::All(requirements)
     }
     /// True when the labels match.
     pub fn matches<L: Labels + ?Sized>(&self, labels: &L) -> bool {
         match self {
             Self::Nothing => false,
-            Self::All(all) => all.iter().all(|r| r.matches(labels)),
+            Self::All(requirements) => requirements.iter().all(|r| r.matches(labels)),
         }
     }
     /// True when the selector matches everything.
     pub fn is_everything(&self) -> bool {
-        matches!(self, Self::All(all) if all.is_empty())
+        matches!(self, Self::All(requirements) if requirements.is_empty())
     }
     /// Returns the label keys and values that an object must have to match.
     pub fn required_labels(&self) -> impl Iterator<Item = (&str, &str)> {
-        let all: &[Requirement] = if let Self::All(all) = self { all } else { &[] };
-        all.iter().filter(|r| r.operator == Operator::In).filter_map(|r| match r.values.as_slice() {
+        let requirements: &[Requirement] = if let Self::All(requirements) = self { requirements } else { &[] };
+        requirements.iter().filter(|r| r.operator == Operator::In).filter_map(|r| match r.values.as_slice() {
             [value] => Some((r.key.as_str(), value.as_str())),
             _ => None,
         })
     }
 }
 
-fn equality((key, value): (&String, &Value)) -> Option<Requirement> {
+fn equality_requirement((key, value): (&String, &Value)) -> Option<Requirement> {
     Some(Requirement { key: key.into(), operator: Operator::In, values: vec![value.as_str()?.into()] })
 }
 
-fn expression(e: &Value) -> Result<Requirement, String> {
+fn expression_requirement(e: &Value) -> Result<Requirement, String> {
     let operator = match tree::text(e, "operator") {
         "In" => Operator::In,
         "NotIn" => Operator::NotIn,
@@ -188,8 +190,8 @@ impl fmt::Display for Selector {
     /// Writes the text form, which [`Selector::parse`] accepts. Selectors for nothing and for everything are
     /// both empty.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self::All(all) = self else { return Ok(()) };
-        for (i, r) in all.iter().enumerate() {
+        let Self::All(requirements) = self else { return Ok(()) };
+        for (i, r) in requirements.iter().enumerate() {
             if i > 0 {
                 f.write_str(",")?;
             }
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_and_maps() {
+    fn selectors_are_built_from_label_selector_objects_and_maps() {
         let labels = json!({"app": "web"});
         let selector = |v: Value| Selector::from_object(Some(&v)).expect("a selector");
         assert!(!Selector::from_object(None).expect("nothing").matches(&labels));

@@ -198,15 +198,15 @@ mod tests {
         for (text, want) in cases {
             assert_eq!(requirements(text).unwrap_err(), want, "{text}");
         }
-        let key = requirements("-a=b").unwrap_err();
+        let key_error = requirements("-a=b").unwrap_err();
         assert!(
-            key.starts_with("unable to parse requirement: key: Invalid value: \"-a\": name part must consist"),
-            "{key}"
+            key_error.starts_with("unable to parse requirement: key: Invalid value: \"-a\": name part must consist"),
+            "{key_error}"
         );
-        let value = requirements("a=-b").unwrap_err();
+        let value_error = requirements("a=-b").unwrap_err();
         assert!(
-            value.starts_with("unable to parse requirement: values[0][a]: Invalid value: \"-b\": a valid label"),
-            "{value}"
+            value_error.starts_with("unable to parse requirement: values[0][a]: Invalid value: \"-b\": a valid label"),
+            "{value_error}"
         );
     }
 
