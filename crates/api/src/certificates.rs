@@ -11,8 +11,8 @@ pub const CONFIG_MAP: &str = "kybern-certificates";
 pub const CA_KEY: &str = "ca.crt";
 /// The ConfigMap key that holds the number of the current rotation step.
 pub const GENERATION_KEY: &str = "generation";
-/// The ConfigMap key that holds the step in which node certificates were last invalidated. Certificates from earlier
-/// steps must be replaced.
+/// The ConfigMap key that holds the rotation step in which node certificates (the leaf certificates) were last
+/// invalidated. Certificates from earlier steps must be replaced.
 pub const MIN_GENERATION_KEY: &str = "leaves";
 /// The ConfigMap in [`NAMESPACE`] that holds the CAs that extension API servers trust.
 pub const CLIENT_CA_CONFIG_MAP: &str = "extension-apiserver-authentication";

@@ -1,5 +1,5 @@
 //! Translates PersistentVolumes of the in-tree cloud plugins that Kubernetes has removed. The CSI drivers that replace
-//! the plugins handle these volumes, including new volumes of old StorageClasses.
+//! the plugins handle these volumes, including new volumes provisioned from StorageClasses that still name a plugin.
 //!
 //! Each driver expects the handle and the attributes that Kubernetes derives from the old fields.
 

@@ -1,4 +1,4 @@
-//! The interface through which a custom resource provides what the schema table provides for built-in kinds.
+//! The schema, defaulting and conversion of a custom resource. Built-in kinds get these from the schema table instead.
 
 use crate::schema::{self, Definition, DefinitionRef, Field, SchemaNode, Type};
 use serde_json::Value;
@@ -19,7 +19,7 @@ pub trait CustomVersion: fmt::Debug + Send + Sync {
     fn convert_from_stored(&self, obj: &mut Value);
     /// Converts this version to the stored form.
     fn convert_to_stored(&self, obj: &mut Value);
-    /// Updates a stored object to the current schema of the stored version.
+    /// Updates a stored object so that it matches the current schema of the storage version.
     fn refresh(&self, obj: &mut Value);
     /// Returns the name of the stored version.
     fn stored_version(&self) -> &str;

@@ -1,5 +1,5 @@
-//! Interfaces that are injected into pure code, which must not read clocks, generate random numbers or IDs, or read
-//! other objects directly.
+//! Interfaces that are injected into pure code, which must not directly read clocks, generate random numbers or IDs, or
+//! look up other objects.
 
 use crate::object::Object;
 use std::time::{Duration, Instant};
@@ -72,7 +72,7 @@ pub trait IdGenerator: Send + Sync + 'static {
 #[derive(Debug, Default, Clone, Copy)]
 pub struct SystemIdGenerator;
 
-/// The alphabet of generated name suffixes (no vowels, no similar characters).
+/// The alphabet of generated name suffixes (no vowels, no characters that are easily confused).
 pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 impl IdGenerator for SystemIdGenerator {

@@ -84,7 +84,7 @@ pub struct Cause {
     pub field: String,
 }
 
-/// The object of a failed request (`metav1.StatusDetails`).
+/// Identifies the object that a failed request refers to, and lists the causes (`metav1.StatusDetails`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Details {
@@ -153,7 +153,7 @@ impl Status {
             format!("{} \"{name}\" not found", group_resource(group, resource)),
         )
     }
-    /// Creates a 409 for a name that exists.
+    /// Creates a 409 for an object that already exists.
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} \"{name}\" already exists", group_resource(group, resource));
         Self::for_object(Reason::AlreadyExists, group, resource, name, message)

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 /// The prefix of all objects.
 pub const ROOT: &str = "/registry/";
 
-/// Built-in resources whose path is not their plural name: group, plural name, path.
+/// Built-in resources whose key path differs from their plural name, as (group, plural, path).
 const SPECIAL_PATHS: &[(&str, &str, &str)] = &[
     ("", "endpoints", "services/endpoints"),
     ("", "nodes", "minions"),

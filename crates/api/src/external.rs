@@ -1,4 +1,5 @@
-//! Access to external services that take part in decisions, and a cache of their responses.
+//! Access to the external services that authentication, authorisation and admission decisions depend on, and a cache of
+//! their responses.
 //!
 //! Decisions are synchronous. A decision that needs a response that is not cached returns an [`ExternalCall`]. The
 //! caller runs that call, which fills the [`ExpiringCache`], and then repeats the decision.

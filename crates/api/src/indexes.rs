@@ -7,8 +7,8 @@ use std::fmt;
 pub struct Indexes(Vec<(u32, u32)>);
 
 impl Indexes {
-    /// Parses a list that a controller wrote. Invalid fragments are skipped, and so are indexes of `completions` and
-    /// above, which remain after a Job has been scaled down.
+    /// Parses a list that a controller wrote. Skips invalid fragments, and indexes greater than or equal to
+    /// `completions`, which remain after a Job has been scaled down.
     pub fn parse_stored(text: &str, completions: u32) -> Self {
         let mut set = Self::default();
         for fragment in text.split(',') {

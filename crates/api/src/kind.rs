@@ -29,7 +29,7 @@ pub struct ServedVersion {
     pub to_stored: Option<fn(&mut Value)>,
     /// `{"kind":"Pod","apiVersion":"v1",`: replaces the opening brace of an object's stored bytes in responses.
     pub prefix: Arc<str>,
-    /// Replaces the entry in [`crate::schema`] for a custom resource.
+    /// The schema of a custom resource, which is used instead of an entry in [`crate::schema`].
     pub custom: Option<Arc<dyn CustomVersion>>,
 }
 
@@ -89,7 +89,7 @@ pub enum NameRule {
     Custom(fn(&str) -> Result<(), String>),
 }
 
-/// How far this build supports a kind.
+/// The level of support for a kind in this build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
     /// Served, with a controller if it needs one.
@@ -274,7 +274,7 @@ pub struct KindDef {
     pub columns: Vec<Column>,
     /// Name rule.
     pub name_rule: NameRule,
-    /// How far this build supports the kind.
+    /// The level of support for the kind in this build.
     pub support: Support,
     /// Seconds after which objects expire (events: 3600).
     pub ttl: Option<u64>,
@@ -411,8 +411,8 @@ pub trait Strategy: Send + Sync + 'static {
     fn defaults_only_spec(&self) -> bool {
         false
     }
-    /// Clears fields that a client may not set, and restores those that an update silently keeps. The engine
-    /// has already separated status and spec and merged system metadata.
+    /// Clears fields that a client may not set, and restores fields whose changes an update silently ignores. The
+    /// caller has already separated status and spec and merged the system metadata.
     fn prepare(&self, _ctx: &Context<'_>, _obj: &mut Value, _old: Option<&Value>) {}
     /// Validates the object, and on update its immutable fields.
     fn validate(&self, _ctx: &Context<'_>, _obj: &Value, _old: Option<&Value>, _causes: &mut Causes) {}
@@ -478,8 +478,8 @@ pub trait Strategy: Send + Sync + 'static {
     fn returns_deleted_object(&self) -> bool {
         false
     }
-    /// Returns the values that the object allocates from the cluster's shared ranges. The engine fills in
-    /// requests without a value, in the same transaction.
+    /// Returns the values that the object allocates from the cluster's shared ranges. The API server assigns a free
+    /// value to each request that has none, in the same transaction as the write.
     fn allocation_requests(&self, _obj: &Value) -> Vec<AllocationRequest> {
         Vec::new()
     }

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Namespace and name of the ConfigMap that defines the pools: one key per pool, with its addresses as the value.
 pub const POOLS_CONFIG_MAP: (&str, &str) = ("kube-system", "kybern-load-balancer");
-/// The pool for Services that do not name a pool. If it does not exist, they get the nodes' own addresses.
+/// The pool for Services that do not name a pool. If it does not exist, they get the nodes' IP addresses.
 const DEFAULT_POOL: &str = "default";
-/// The `loadBalancerClass` of Services that get the nodes' own addresses, even if there are pools.
+/// The `loadBalancerClass` of Services that get the nodes' IP addresses, even if there are pools.
 pub const NODE_CLASS: &str = "kybern.io/node";
 /// The `loadBalancerClass` of Services that only get pool addresses: from the default pool, or from any pool if there
 /// is no default pool.
@@ -113,8 +113,8 @@ impl Pools {
         self.0.contains_key(DEFAULT_POOL)
     }
 
-    /// Returns the ranges for a Service that names this pool. Without a name these are the ranges of the
-    /// default pool, or of all pools when there is none. Returns None for an unknown pool.
+    /// Returns the ranges of the pool `name`, or None if there is no such pool. If `name` is None, returns the ranges
+    /// of the default pool, or of all pools if there is no default pool.
     pub fn ranges(&self, name: Option<&str>) -> Option<Vec<AddressRange>> {
         match name.or_else(|| self.has_default().then_some(DEFAULT_POOL)) {
             Some(name) => self.0.get(name).cloned(),
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(first_addresses("192.168.1.4/31").len(), 2);
         assert_eq!(first_addresses("192.168.1.7"), ["192.168.1.7"]);
         assert_eq!(first_addresses("fd00::fe-fd00::101"), ["fd00::fe", "fd00::ff", "fd00::100", "fd00::101"]);
-        assert_eq!(first_addresses("::1:0/127"), ["::1:0", "::1:1"], "a low IPv6 address is not taken for IPv4");
+        assert_eq!(first_addresses("::1:0/127"), ["::1:0", "::1:1"], "a low IPv6 address is not mistaken for IPv4");
         assert_eq!(first_addresses("fd00::/64").len(), 20, "large ranges are enumerated lazily");
         for invalid in ["", "192.168.1", "192.168.1.9-fd00::1", "10.0.0.9-10.0.0.8", "127.0.0.1", "224.0.0.0/24"] {
             assert!(AddressRange::parse(invalid).is_err(), "{invalid}");

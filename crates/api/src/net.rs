@@ -19,7 +19,7 @@ pub const SERVICE_CIDR_FINALIZER: &str = "networking.k8s.io/service-cidr-finaliz
 pub const IP_FAMILY_LABEL: &str = "ipaddress.kubernetes.io/ip-family";
 /// The label that names the component that manages an IPAddress.
 pub const MANAGED_BY_LABEL: &str = "ipaddress.kubernetes.io/managed-by";
-/// The value of that label for service addresses.
+/// The value of `MANAGED_BY_LABEL` for service addresses.
 pub const IP_ALLOCATOR: &str = "ipallocator.k8s.io";
 
 /// An address family, named `IPv4` or `IPv6` as in Kubernetes.
@@ -102,7 +102,7 @@ impl From<Ipv4Net> for ClusterCidrs {
     }
 }
 
-/// Parses the command line's form: `10.42.0.0/16` or `10.42.0.0/16,fd42::/56`.
+/// Parses the command-line form: `10.42.0.0/16` or `10.42.0.0/16,fd42::/56`.
 impl FromStr for ClusterCidrs {
     type Err = String;
 

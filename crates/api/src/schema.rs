@@ -299,7 +299,7 @@ pub fn find_kind(group: &str, version: &str, kind: &str) -> Option<&'static Defi
     all().iter().find(|d| d.gvk.as_ref().is_some_and(matches_gvk))
 }
 
-/// Returns the type for a word in the notation of the built-in table.
+/// Parses a type in the notation of the built-in table, such as `s` or `[i`.
 pub(crate) fn type_of(word: &str) -> Type {
     table::type_of(word, &|name| definition_index(name))
 }

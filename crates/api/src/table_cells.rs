@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 pub enum CellValue {
     /// A constant value.
     Fixed(Value),
-    /// A text that contains an age.
+    /// Text that contains an age.
     WithAge {
         /// The text before the age.
         before: String,

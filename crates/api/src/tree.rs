@@ -91,7 +91,7 @@ pub fn is_unset(value: Option<&Value>) -> bool {
 }
 
 /// Sets `key` of an object when it is absent, null or the empty string. Do not use this for fields that are pointers in
-/// Kubernetes' Go types, where an empty string is a value, and usually an invalid one.
+/// Kubernetes' Go types: there an empty string counts as set, and is usually invalid.
 pub fn set_default(obj: &mut Value, key: &str, value: impl Into<Value>) {
     if let Some(map) = obj.as_object_mut()
         && is_unset(map.get(key))
@@ -100,7 +100,7 @@ pub fn set_default(obj: &mut Value, key: &str, value: impl Into<Value>) {
     }
 }
 
-/// Like [`set_default`], for a field in which the empty string is a value.
+/// Like [`set_default`], but keeps an empty string.
 pub fn set_if_absent(obj: &mut Value, key: &str, value: impl Into<Value>) {
     if let Some(map) = obj.as_object_mut()
         && map.get(key).is_none_or(Value::is_null)

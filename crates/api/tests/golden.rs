@@ -216,7 +216,7 @@ fn table_rows_match_the_golden_files() {
 
 #[test]
 fn kinds_that_share_storage_have_the_same_columns() {
-    // Cells are cached with the object, whichever kind was requested.
+    // Cells are cached per stored object, so kinds that share storage also share the cached cells.
     for alias in kinds::table() {
         let Some((group, plural)) = &alias.storage_resource else { continue };
         let owner = kinds::find(group, plural).expect("a kind");

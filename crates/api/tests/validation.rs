@@ -49,7 +49,7 @@ fn set_pointer(tree: &mut Value, pointer: &str, value: &Value) {
     }
 }
 
-/// Validates a body as the registry does, as far as this crate implements it.
+/// Decodes and validates a body as the registry does, using only the steps that this crate implements.
 fn decode_and_validate(def: &KindDef, body: &Value, old: Option<&Value>, subresource: &str) -> (Value, Vec<String>) {
     let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
     let bytes = body.to_string();
@@ -65,7 +65,7 @@ fn decode_and_validate(def: &KindDef, body: &Value, old: Option<&Value>, subreso
     (tree, causes.into_iter().map(|c| format!("{}: {}", c.field, c.message)).collect())
 }
 
-/// Returns None when the case passes, else the actual result.
+/// Runs a case. Returns None if it passes, or a description of the failure.
 fn run_case(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
     let mut body = base.clone();
     case.set.iter().for_each(|(pointer, value)| set_pointer(&mut body, pointer, value));

@@ -74,8 +74,8 @@ type Members<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 /// Decodes an object as the API serves it, with or without kind and apiVersion.
 ///
 /// [`ObjectMeta::selectable_fields`] stays empty, because only the server evaluates field selectors.
-/// `managedFields` are dropped: they are half the size of a small object, and an update without them leaves
-/// them unchanged.
+/// `managedFields` are dropped: they make up half of a small object, and an update that omits them leaves them
+/// unchanged.
 ///
 /// # Errors
 /// If the text is not a JSON object with valid `metadata`.

@@ -37,11 +37,11 @@ pub enum Error {
     /// The PEM data lacks the expected item.
     #[error("no usable {0} in the PEM data")]
     Pem(&'static str),
-    /// TLS rejects the key or certificate.
-    #[error("TLS configuration")]
+    /// rustls rejects the key or certificate.
+    #[error("invalid TLS configuration")]
     Tls(#[from] rustls::Error),
     /// The list of servers is empty or has a malformed address.
-    #[error("no server address, or a malformed one: {0:?}")]
+    #[error("the list of servers is empty or has a malformed address: {0:?}")]
     Servers(Vec<String>),
 }
 

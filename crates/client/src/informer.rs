@@ -52,8 +52,8 @@ async fn call_handlers(mut messages: mpsc::UnboundedReceiver<Message>) {
         match message {
             Message::Change(delta) => handlers.retain_mut(|handler| handler(Some(&delta))),
             Message::AddHandler(mut handler, store) => {
-                // Removes finished handlers. Each change does so too, but components may come and go without any
-                // change.
+                // Removes the handlers of stopped components. Delivering a change does so too, but components may start
+                // and stop while nothing changes.
                 handlers.retain_mut(|handler| handler(None));
                 let existing: Vec<Item> = store.iter().cloned().collect();
                 let mut is_active = true;
@@ -456,7 +456,8 @@ mod tests {
         assert_eq!(received_deltas(&mut deltas), ["->a", "->b", "->c", "a>-"]);
     }
 
-    /// A server whose watches expire immediately. It stops answering after 100 lists, so that a tight loop ends.
+    /// A server whose watches expire immediately. It stops responding after 100 lists, so that a tight relist loop
+    /// cannot hang the test.
     #[derive(Default)]
     struct ExpiringServer {
         lists: Mutex<u32>,

@@ -21,7 +21,7 @@ pub enum Error {
     /// The data is not base64.
     #[error("{0} is not base64")]
     Base64(&'static str, #[source] base64::DecodeError),
-    /// TLS rejects the keys or certificates.
+    /// rustls rejects the keys or certificates.
     #[error(transparent)]
     Tls(#[from] crate::http::Error),
 }
@@ -45,12 +45,12 @@ pub struct Kubeconfig {
     pub current_context: String,
 }
 
-/// A named entry. The list determines the type of the entry.
+/// A named entry of `clusters`, `users` or `contexts`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Named<T> {
     /// Name.
     pub name: String,
-    /// The entry, under the key that its list uses.
+    /// The entry, serialised under the key `cluster`, `user` or `context`.
     #[serde(flatten)]
     pub entry: T,
 }
@@ -147,7 +147,7 @@ impl Kubeconfig {
             current_context: name.into(),
         }
     }
-    /// Parses YAML or JSON. Errors do not quote the lines, which may contain tokens and keys.
+    /// Parses YAML or JSON. Errors do not quote the input, which may contain tokens and keys.
     ///
     /// # Errors
     /// If the text is not a kubeconfig.

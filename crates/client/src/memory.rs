@@ -1,5 +1,5 @@
-//! A minimal API server in memory for tests, behind the [`Transport`] trait. It supports revisions, watches,
-//! merge patches and preconditions, but no validation, defaults or grace periods.
+//! A minimal in-memory API server for tests, behind the [`Transport`] trait. It supports revisions, watches, merge
+//! patches and preconditions, but no validation, defaults or grace periods.
 
 use crate::codec;
 use crate::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// Resource path without namespace, namespace, name.
+/// The resource's cluster-wide URL path, the namespace and the name.
 type Key = (String, String, String);
 
 /// The objects and their watchers. Clones share them.

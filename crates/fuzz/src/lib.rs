@@ -66,8 +66,8 @@ impl<I: Clone> Run<I> {
         self.random.choose(pool).clone()
     }
 
-    /// Adds an input to the corpus if its result has a new shape. The corpus is limited because some results echo their
-    /// input, which would exhaust memory in a long run.
+    /// Adds an input to the corpus if its result has a new shape, meaning its text without digits and quoted parts. The
+    /// corpus is limited because some results echo their input, which would exhaust memory in a long run.
     pub fn learn(&mut self, input: I, result: &str) {
         if self.discovered.len() < CORPUS_MAX && self.shapes.insert(shape(result)) {
             self.discovered.push(input);
@@ -111,7 +111,7 @@ impl<R> Sample<R> {
     }
 }
 
-/// Returns the error message of a decoder, or "read" if it succeeded.
+/// Returns a decoder's error message, or the text "read" if it succeeded.
 pub fn result_text<T, E: std::fmt::Display>(result: Result<T, E>) -> String {
     result.map_or_else(|e| e.to_string(), |_| "read".into())
 }

@@ -141,8 +141,8 @@ pub fn tree(tree: &mut Value, other: &Value, random: &mut Random) {
 
 fn count_nodes(tree: &Value) -> usize {
     1 + match tree {
-        Value::Array(items) => items.iter().map(count).sum(),
-        Value::Object(map) => map.values().map(count).sum(),
+        Value::Array(items) => items.iter().map(count_nodes).sum(),
+        Value::Object(map) => map.values().map(count_nodes).sum(),
         _ => 0,
     }
 }

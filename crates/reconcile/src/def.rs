@@ -12,10 +12,10 @@ use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The key of a plan: usually the namespace and name of an object of the primary kind.
+/// The unit of reconciliation: usually the namespace and name of an object of the primary kind.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Key {
-    /// Distinguishes the keys of a controller that plans several kinds of objects. Otherwise empty.
+    /// Distinguishes the keys of a controller that reconciles several kinds of objects. Empty for other controllers.
     pub kind: SmolStr,
     /// Namespace, or empty.
     pub namespace: SmolStr,
@@ -47,7 +47,7 @@ impl std::fmt::Display for Key {
 /// Returns the keys that a change affects.
 pub type KeyFn = Arc<dyn Fn(&Delta, &View) -> Vec<Key> + Send + Sync>;
 
-/// The pure function that plans the changes for a key.
+/// The pure function that computes a plan for a key: the writes that reconcile it.
 pub type PlanFn = Arc<dyn Fn(&PlanContext<'_>, &Key) -> Result<Plan, Error> + Send + Sync>;
 
 /// A resource that a controller watches.
@@ -135,7 +135,7 @@ pub struct ControllerDef {
     pub watches: Vec<Watch>,
     /// The permissions that the controller needs for its writes.
     pub writes: Vec<Access>,
-    /// Keys that are planned when the controller starts, even if no object affects them.
+    /// Keys that are reconciled when the controller starts, even if no object maps to them.
     pub seeds: Vec<Key>,
     /// Number of keys that are processed concurrently. Must be 1 if the plans of different keys must not overlap.
     pub workers: usize,
@@ -152,7 +152,8 @@ pub struct Role {
     pub rules: Vec<PolicyRule>,
 }
 
-/// Returns the role of a controller. It allows reading the watched resources, the defined writes, and writing events.
+/// Returns the role of a controller. It allows reading the watched resources, the writes in `def.writes`, and writing
+/// events.
 pub fn role(def: &ControllerDef) -> Role {
     let mut rules: Vec<PolicyRule> = read_rules(def.watches.iter().map(|w| &w.resource));
     rules.extend(def.writes.iter().map(rule));

@@ -159,7 +159,11 @@ mod tests {
         for i in 1..10 {
             let message = format!("pod {i}");
             assert_eq!(written_message(&mut correlator, &message), message);
-            assert_eq!(written_message(&mut correlator, &message), message, "a repeated message is not a new one");
+            assert_eq!(
+                written_message(&mut correlator, &message),
+                message,
+                "a repeated message does not count as distinct"
+            );
         }
         assert_eq!(written_message(&mut correlator, "pod 10"), "(combined from similar events): pod 10");
         assert_eq!(written_message(&mut correlator, "pod 1"), "pod 1", "existing events are still counted");

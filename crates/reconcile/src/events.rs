@@ -83,7 +83,7 @@ struct Series {
     count: i32,
 }
 
-/// A write to make for one series in a batch: the latest event, and the series with its updated count.
+/// The pending write for one series in a batch: the latest event, and the series with its updated count.
 struct PendingEvent {
     key: SeriesKey,
     record: EventRecord,

@@ -1,4 +1,4 @@
-//! The leader's Lease, which each new leader acquires immediately.
+//! The leader's Lease, which each new leader acquires without waiting for it to expire.
 //!
 //! Kybern's controllers run on the Raft leader: the Raft term determines the leader, and the store rejects writes of an
 //! earlier term. The Lease only informs other clients. It is written once per term, so an idle cluster has no writes

@@ -1,4 +1,5 @@
-//! The framework for controllers: work queue, pure plans, one executor, leader lease, events.
+//! The framework for controllers: a work queue, pure plan functions, an executor for plans, the leader's Lease, and
+//! events.
 //!
 //! This crate does not depend on particular kinds, the network or the store. A controller consists of data
 //! ([`def::ControllerDef`]) and a pure function from a read-only [`view::View`] to a [`plan::Plan`]. This crate watches
@@ -26,14 +27,14 @@ pub mod runtime;
 pub mod steady_clock;
 pub mod view;
 
-/// The reason why a plan could not be made.
+/// The reason why a plan function failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A stored object does not match its type.
     #[error("cannot decode {0}")]
     Decode(String, #[source] serde_json::Error),
     /// A value cannot be converted to JSON.
-    #[error("cannot encode")]
+    #[error("cannot encode an object as JSON")]
     Encode(#[source] serde_json::Error),
     /// The object's spec cannot be fulfilled. The key is planned again when the object changes.
     #[error("{0}")]

@@ -97,7 +97,7 @@ impl QueueMetrics {
     }
 
     /// Subtracts the remaining keys from the depth when a queue is dropped.
-    pub(crate) fn end(&self, remaining: usize) {
+    pub(crate) fn remove_remaining(&self, remaining: usize) {
         self.depth.dec_by(i64::try_from(remaining).unwrap_or_default());
     }
 }

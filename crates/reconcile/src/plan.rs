@@ -217,7 +217,7 @@ impl Plan {
     pub fn add_event(&mut self, event: EventRecord) {
         self.add_action(Action::Event(event));
     }
-    /// Plans the key again after `delay`. The shortest of several delays applies.
+    /// Plans the key again after `delay`. If this is called several times, the shortest delay applies.
     pub fn requeue_after(&mut self, delay: Duration) {
         self.requeue = Some(self.requeue.map_or(delay, |d| d.min(delay)));
     }
@@ -332,7 +332,7 @@ pub fn reference<K: k8s_openapi::Resource>(object: &Object) -> ObjectReference {
     }
 }
 
-/// Returns an owner reference with a typed object as the controller.
+/// Returns an owner reference that names a typed object as the controller.
 pub fn controller_reference<K: k8s_openapi::Resource>(
     object: &Object,
 ) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference {

@@ -23,17 +23,18 @@ use tokio::time::Instant;
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 /// Maximum backoff after failures.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// Maximum backoff of a failed key after a change by another client, unless its backoff divided by
-/// [`URGENT_RETRY_DIVISOR`] is longer.
+/// Maximum backoff of a failed key after a change by another client. If the key's backoff divided by
+/// [`URGENT_RETRY_DIVISOR`] is longer, that is the maximum instead.
 const URGENT_RETRY: Duration = Duration::from_secs(1);
-/// Prevents keys that have been failing for a long time from being retried after every related change.
+/// A change by another client shortens a long backoff by this factor at most, so that keys that have been failing for a
+/// long time are not retried after every related change.
 const URGENT_RETRY_DIVISOR: u32 = 16;
 /// Backoff after planning with an outdated view. The informer is usually only milliseconds behind.
 const STALE_BACKOFF: Duration = Duration::from_millis(20);
 /// Number of consecutive outdated views after which the backoff grows beyond `STALE_BACKOFF`.
 const STALE_TRIES: u32 = 10;
-/// Maximum number of consecutive plans that write and were triggered only by the key's own writes. Creating 50,000 pods
-/// takes 100 such plans.
+/// Maximum number of consecutive plans for a key that write something and were triggered only by the key's own writes.
+/// Creating 50,000 pods takes 100 such plans.
 const MAX_SELF_TRIGGERED: u32 = 100;
 /// Number of revisions of a key's own writes that are kept, in addition to the revisions of its last plan.
 const MAX_OWN_REVISIONS: usize = 1024;
@@ -87,7 +88,7 @@ struct State<K> {
 
 impl<K> Drop for State<K> {
     fn drop(&mut self) {
-        self.metrics.end(self.queued.len());
+        self.metrics.remove_remaining(self.queued.len());
     }
 }
 
@@ -309,7 +310,8 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         match result {
             WorkResult::Idle => None,
             WorkResult::Written(revisions) => {
-                // Do not count keys that are only processed occasionally.
+                // Reset the count after a pause, so that keys that are only processed occasionally are never slowed
+                // down.
                 let was_quiet = now.saturating_duration_since(finished_at + wait) >= URGENT_RETRY;
                 let self_triggered = if was_quiet { 0 } else { self_triggered.saturating_add(1) };
                 let wait = match self_triggered.saturating_sub(MAX_SELF_TRIGGERED) {
@@ -333,7 +335,7 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         }
     }
 
-    /// Delays a key. The earliest of several times applies.
+    /// Queues a key at the time `at`, unless it is already scheduled for an earlier time.
     fn delay(&mut self, key: K, at: Instant) {
         if self.due.get(&key).is_some_and(|earlier| *earlier <= at) {
             return;

@@ -1,4 +1,4 @@
-//! Limits the rate at which unsuccessful work is repeated.
+//! Limits the rate at which failing work is retried.
 //!
 //! Successful work is never limited: a rollout of thousands of pods runs as fast as the servers allow. The limits apply
 //! to work that would otherwise repeat forever: attempts for keys that fail ([`crate::queue`]), and replacements of
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(apply_limit(&limiter, "b", 1, Spacing::ByKey), (1, None), "another key does not wait");
         tokio::time::advance(MAX_BACKOFF * 3).await;
         assert_eq!(apply_limit(&limiter, "a", 1, Spacing::ByKey), (1, None));
-        assert_eq!(apply_limit(&limiter, "a", 1, Spacing::ByKey), (0, Some(1)), "the delays start again");
+        assert_eq!(apply_limit(&limiter, "a", 1, Spacing::ByKey), (0, Some(1)), "the backoff was reset");
     }
 
     #[tokio::test(start_paused = true)]

@@ -79,7 +79,7 @@ pub struct Runtime {
     pub clock: Arc<dyn Clock>,
     /// Generates name suffixes.
     pub ids: Arc<dyn IdGenerator>,
-    /// The clock for measuring the time since an observation. The informers' extract functions use the same clock.
+    /// The clock for measuring elapsed time, which never jumps. The informers' extract functions use the same clock.
     pub steady: SteadyClock,
     /// Raft term of the leader, which fences every write.
     pub term: u64,

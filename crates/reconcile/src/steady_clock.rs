@@ -5,8 +5,8 @@ use kybern_api::environment::Clock;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A clock for measuring the time since an observation. It is unaffected by changes of the wall clock, which could
-/// otherwise make all nodes appear dead at the same time.
+/// A clock for measuring how long ago something was observed, such as a node's heartbeat. It is unaffected by changes
+/// of the wall clock, which could otherwise make all nodes appear dead at the same time.
 #[derive(Clone)]
 pub struct SteadyClock {
     clock: Arc<dyn Clock>,

@@ -92,7 +92,7 @@ pub struct PlanContext<'a> {
     pub view: &'a View,
     /// Wall-clock time, for timestamps in objects.
     pub now: Timestamp,
-    /// Monotonic time, for measuring the time since an observation.
+    /// Monotonic time, for measuring how long ago something was observed.
     pub steady: Timestamp,
     /// The error of the previous plan of this key, if it failed.
     pub failure: Option<&'a str>,

@@ -101,7 +101,7 @@ impl Builder {
         change(&mut self.admission);
         self
     }
-    /// Changes the server's limits.
+    /// Changes the server's configuration.
     pub fn configure(mut self, change: impl FnOnce(&mut Config)) -> Self {
         change(&mut self.config);
         self
@@ -162,7 +162,7 @@ pub struct TestServer {
     pub server: ApiServer,
     /// Its store.
     pub store: Arc<dyn Store>,
-    /// Its clock, which only advances when a test sets it.
+    /// Its clock, which changes only when a test advances it.
     pub clock: Arc<FixedClock>,
 }
 

@@ -36,7 +36,7 @@ pub fn decode_config(
 ) -> Result<Decoded, Status> {
     let api_version = def.api_version(served);
     let expected = ExpectedType { definition: &served.schema, api_version: Some(&api_version), kind: &def.kind };
-    // The media type is YAML, but most clients send JSON, which is parsed as such.
+    // The media type is YAML, but most clients send JSON, so the JSON parser is used where possible.
     let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok();
     let media = if is_json { BodyType::Json } else { BodyType::Yaml };
     let mut findings = Findings { applied: true, ..Findings::default() };

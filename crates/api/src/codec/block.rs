@@ -8,7 +8,7 @@ const LANES: usize = 16;
 /// Number of bytes in a block.
 const SIZE: usize = 4 * LANES;
 
-/// One block of a text, padded with spaces.
+/// One block of text, padded with spaces.
 pub(super) struct Block([u8x16; SIZE / LANES]);
 
 impl Block {

@@ -312,7 +312,7 @@ fn zero(node: &SchemaNode) -> Value {
     }
 }
 
-/// Returns the error message for a text that has no canonical form.
+/// Returns the error message for a string that is not a valid quantity, time or base64 value.
 fn format_error(ty: &Type, text: &str) -> String {
     match ty {
         Type::Quantity => {

@@ -146,8 +146,8 @@ pub(super) fn read_body(
     })
 }
 
-/// Checks and converts the result of a patch, and sets its defaults. `before` is the object before the patch, if the
-/// served version is the stored version; unchanged parts are not checked again. It must already have its defaults.
+/// Checks and converts the result of a patch, and sets its defaults. If the served version is the stored version,
+/// `before` is the object before the patch, with its defaults already set; unchanged parts are not checked again.
 ///
 /// # Errors
 /// 422 on field `patch`.
@@ -259,7 +259,7 @@ pub(super) fn to_stored(def: &KindDef, served: &ServedVersion, decoded: &mut Dec
     decoded.warnings.extend(owner_references::dedup_owner_references(&mut decoded.tree));
 }
 
-/// Normalises zero values of a tree in the stored version, then sets the defaults.
+/// Normalises the zero values of a tree in the stored version, then sets the defaults.
 fn normalize(def: &KindDef, tree: &mut Value) {
     if let Some(node) = stored_node(def) {
         zeros::normalize(&node, tree);
@@ -317,7 +317,7 @@ fn read_protobuf(
     Ok(tree)
 }
 
-/// Checks and removes kind and version, and converts problems to warnings or an error.
+/// Checks and removes `kind` and `apiVersion`, and converts problems to warnings or an error.
 pub(super) fn finish(
     mut tree: Value,
     problems: Vec<Problem>,

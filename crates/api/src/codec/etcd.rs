@@ -34,7 +34,8 @@ const SAME_FIELDS: &[(&str, &[&str])] = &[
     ("storage.k8s.io/v1beta1", &["VolumeAttributesClass"]),
 ];
 
-/// Returns an object's value in etcd. `stored` are its bytes in the store, decrypted, in the version `api_version`.
+/// Returns an object's value in etcd. `stored` is the object's decrypted bytes from the store, in version
+/// `api_version`.
 ///
 /// Custom resources become JSON, as do their definitions and APIServices; everything else becomes protobuf. The
 /// revision is left out, because kube-apiserver takes it from etcd.
@@ -65,7 +66,7 @@ fn without_revision(stored: &[u8]) -> Vec<u8> {
     [OPENING.as_bytes(), &rest[digits..]].concat()
 }
 
-/// Decodes the value of a built-in kind's object in etcd, JSON or protobuf, into the tree that this server stores.
+/// Decodes the etcd value (JSON or protobuf) of a built-in object into the tree that this server stores.
 ///
 /// # Errors
 /// 400 when the value cannot be decoded, 415 when this server does not support its version.
@@ -86,7 +87,7 @@ pub fn decode_etcd_value(def: &KindDef, value: &[u8]) -> Result<Value, Status> {
         SAME_FIELDS.iter().any(|(version, kinds)| *version == api_version && kinds.contains(&def.kind.as_str()));
     let served = def.served.iter().find(|served| def.api_version(served) == api_version);
     let Some(served) = served.or_else(|| has_same_fields.then(|| def.stored_version())) else {
-        let message = format!("{} of the version {api_version} is not supported", def.kind);
+        let message = format!("{} in version {api_version} is not supported", def.kind);
         return Err(Status::new(Reason::UnsupportedMediaType, message));
     };
     let expected = ExpectedType { definition: &served.schema, api_version: None, kind: &def.kind };
@@ -164,7 +165,7 @@ mod tests {
         assert_eq!(decode("batch", "CronJob", old).unwrap()["spec"]["schedule"], "@daily");
         let old = br#"{"kind":"Ingress","apiVersion":"networking.k8s.io/v1beta1"}"#;
         let error = decode("networking.k8s.io", "Ingress", old).unwrap_err();
-        let message = "Ingress of the version networking.k8s.io/v1beta1 is not supported";
+        let message = "Ingress in version networking.k8s.io/v1beta1 is not supported";
         assert_eq!((error.code, error.message.as_str()), (415, message));
         for (version, kinds) in SAME_FIELDS {
             let group = version.split('/').next().unwrap();

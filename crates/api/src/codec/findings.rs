@@ -26,8 +26,8 @@ impl FieldValidation {
     }
 }
 
-/// An unknown or duplicate field; in an applied configuration also a list item that cannot be identified by its
-/// keys.
+/// An unknown or duplicate field. In an apply configuration, it can also be a value of the wrong type or a list item
+/// that cannot be identified by its keys.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Problem {
     kind: ProblemKind,
@@ -125,7 +125,8 @@ impl Findings {
         self.record(ProblemKind::Inapplicable(message.into()), "");
     }
 
-    /// True when a field's value is kept. A null means that the field is absent.
+    /// True if the field stays in the tree. Null counts as absent, and empty lists and maps are dropped as in Go,
+    /// except in an apply configuration.
     pub(super) fn keeps(&self, definition: &Definition, field: &Field, value: &Value) -> bool {
         !value.is_null() && (self.applied || !definition.omits_empty(field, value))
     }

@@ -24,7 +24,7 @@ pub(crate) struct ParseError {
 }
 
 impl<'a> JsonReader<'a> {
-    /// Creates a reader for a whole text.
+    /// Creates a reader for a whole JSON document.
     ///
     /// # Errors
     /// When it is not UTF-8.
@@ -137,7 +137,7 @@ impl<'a> JsonReader<'a> {
     }
 }
 
-/// Returns the first value of a text that this server has written, and ignores the rest.
+/// Returns the first value in JSON that this server has written, and ignores the rest.
 ///
 /// # Errors
 /// 500 when there is no value, which indicates a bug in the store.

@@ -47,7 +47,7 @@ impl ObjectMetaReader {
         Self { def, selectable }
     }
 
-    /// The kind.
+    /// The kind whose objects this reader parses.
     pub fn def(&self) -> &KindDef {
         &self.def
     }

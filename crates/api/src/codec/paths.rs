@@ -1,5 +1,5 @@
-//! Reads a few paths of a JSON text and skips the rest, since the parsed metadata needs only a small part of an
-//! object.
+//! Reads the values at a few field paths of a JSON document and skips the rest, since the parsed metadata needs only a
+//! small part of an object.
 
 use super::json_reader::{JsonReader, ParseError};
 use serde_json::{Map, Value};

@@ -7,7 +7,7 @@ use crate::schema::{SchemaNode, Type};
 use serde_json::{Number, Value};
 use std::fmt;
 
-/// Fields of a custom resource that are checked when its body is read.
+/// Fields of a custom resource that `check_custom` skips, because they are checked when the body is read.
 const METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 /// Records all undeclared fields, values of the wrong type, and list items that cannot be identified.

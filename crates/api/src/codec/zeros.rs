@@ -1,8 +1,8 @@
 //! Normalises zero values like Go's JSON encoder for Kubernetes' types.
 //!
-//! A plain field with `omitempty` is omitted when it is zero, and one without it is always written; only
-//! pointers distinguish zero from absent. A Go client that reads an object and writes it back changes it in
-//! this way. Objects are stored in that form, so such a write changes nothing and starts no rollout.
+//! A non-pointer field with `omitempty` is omitted when it is zero, and a field without `omitempty` is always written;
+//! only pointers distinguish zero from absent. A Go client that reads an object and writes it back normalises it in
+//! this way. Objects are stored in the normalised form, so such a write changes nothing and starts no rollout.
 
 use super::protobuf::{Layout, Member, layout};
 use crate::schema::{SchemaNode, Type, compare_names};

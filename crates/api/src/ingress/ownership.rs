@@ -43,7 +43,7 @@ pub fn compare_age(a: &Ingress, b: &Ingress) -> Ordering {
 }
 
 impl HostOwnership {
-    /// Assigns to an Ingress those of its hosts and paths that are not yet taken.
+    /// Assigns an Ingress's hosts and paths to it, except those that are already taken.
     pub fn assign<'a>(&mut self, ingress: &'a Ingress) -> AcceptedRules<'a> {
         let mut accepted = AcceptedRules::default();
         let claimant = Owner { namespace: ingress.namespace.clone(), key: ingress.key() };

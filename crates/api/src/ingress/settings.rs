@@ -18,13 +18,14 @@ const MAX_TIMEOUT_SECONDS: u64 = 24 * 3600;
 /// The settings of an Ingress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// Redirects plain HTTP to TLS when the host has a certificate.
+    /// True if plain HTTP is redirected to HTTPS when the host has a certificate.
     pub ssl_redirect: bool,
     /// Maximum size of a request's body in bytes; None means no limit.
     pub body_size: Option<u64>,
-    /// The replacement of the path; `$1` to `$9` are captures of the path's regular expression.
+    /// The rewrite target, which replaces the request path; `$1` to `$9` refer to the capture groups of the path's
+    /// regular expression.
     pub rewrite: Option<String>,
-    /// Uses a cookie to keep a client on the same endpoint.
+    /// True if a cookie keeps each client on the same endpoint.
     pub sticky: bool,
     /// Time within which a backend must start its response.
     pub timeout: Duration,

@@ -29,7 +29,7 @@ fn lower_alphanumeric(b: u8) -> bool {
     b.is_ascii_lowercase() || b.is_ascii_digit()
 }
 
-/// True when the first and last byte satisfy `edge` and all bytes satisfy `inner`. An empty string is invalid.
+/// True if the first and last bytes satisfy `edge` and all bytes satisfy `inner`. False for an empty string.
 fn matches_bytes(text: &str, edge: impl Fn(u8) -> bool, inner: impl Fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
     match (bytes.first(), bytes.last()) {

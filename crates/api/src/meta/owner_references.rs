@@ -6,7 +6,7 @@ use crate::validate::field::Field;
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Validates the references. Messages name the field without the index of the reference, as in Kubernetes.
+/// Validates the owner references. As in Kubernetes, the field paths in errors omit the index of the reference.
 pub(super) fn validate(owners: &Field<'_, '_>, out: &mut Causes) {
     let mut controller = None;
     for owner in owners.items() {

@@ -1,6 +1,6 @@
 //! Resource quantities: `100m`, `1.5Gi`, `1e3`.
 //!
-//! They are stored exactly as multiples of 10⁻⁹; finer input is rounded away from zero, as in Kubernetes.
+//! They are stored exactly, as multiples of 10⁻⁹; more precise input is rounded away from zero, as in Kubernetes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -169,7 +169,7 @@ fn scale(suffix: &str) -> Option<(Scale, Format)> {
     Some((Scale::Ten(exponent), Format::DecimalExponent))
 }
 
-/// Splits a text into sign, integer digits, fraction digits and suffix.
+/// Splits a quantity into its sign (true if negative), integer digits, fraction digits and suffix.
 fn split(text: &str) -> Option<(bool, &str, &str, &str)> {
     let (negative, rest) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -185,8 +185,8 @@ fn split(text: &str) -> Option<(bool, &str, &str, &str)> {
     (!whole.is_empty() || !fraction.is_empty()).then_some((negative, whole, fraction, suffix))
 }
 
-/// Converts `WHOLE.FRACTION` with a scale to units of 10⁻⁹, rounded up and limited to [`MAX`]. The time depends only
-/// on the number of digits, not on the exponent.
+/// Converts `WHOLE.FRACTION` with a scale to units of 10⁻⁹, rounded up and limited to [`MAX`]. The running time depends
+/// only on the number of digits, not on the exponent.
 fn to_nano(whole: &str, fraction: &str, scale: Scale) -> i128 {
     let (factor, exponent) = match scale {
         Scale::Two(power) => (1_i128 << power, 0),

@@ -48,7 +48,8 @@ pub fn is_countable(def: &KindDef) -> bool {
 
 /// True when objects written through this kind are charged to quotas.
 pub fn is_charged(def: &KindDef) -> bool {
-    // Objects that have a TTL are not charged. The versions of a custom resource share their objects.
+    // Objects that have a TTL are not charged. The versions of a custom resource share one storage resource, and writes
+    // through any of them are charged.
     def.namespaced() && def.ttl.is_none() && (def.storage_resource.is_none() || def.is_custom())
 }
 

@@ -6,7 +6,8 @@ use crate::tree;
 use serde_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 
-/// Resources whose plain names stand for requests; they also exist with the prefixes `requests.` and `limits.`.
+/// Resources whose unprefixed name in a quota means their requests. Quotas also accept them with the prefixes
+/// `requests.` and `limits.`.
 const COMPUTE_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 /// The values that every container must set when a quota limits them.
 const REQUIRED_IN_CONTAINERS: [&str; 6] =
@@ -65,8 +66,8 @@ fn declared_resources(container_or_pod: &Value, list: &str) -> ResourceList {
     resource_list(container_or_pod.get("resources").and_then(|r| r.get(list)))
 }
 
-/// Returns the peak usage of a pod's containers: the larger of all containers and sidecars together, and any init
-/// container plus the sidecars started before it.
+/// Returns the peak usage of a pod's containers. This is the larger of two amounts: all containers and sidecars
+/// together, or an init container plus the sidecars that start before it.
 pub fn containers_resources(spec: &Value, list: &str) -> ResourceList {
     let resources_of = |c: &Value| declared_resources(c, list);
     let mut sum = ResourceList::new();
@@ -122,7 +123,7 @@ fn uses_cross_namespace_affinity(pod: &Value) -> bool {
 
 /// Returns an error message if containers omit values that a quota limits, such as `must specify limits.cpu for: c`.
 pub fn missing_for_quota<'a>(pod: &Value, limited_resources: impl Iterator<Item = &'a SmolStr>) -> Option<String> {
-    // Pod-level amounts take the place of the containers' amounts.
+    // If the pod sets a value at pod level, its containers need not set it.
     let pod_level = to_quota_resources(
         &resource_list(tree::at(pod, "spec.resources.requests")),
         &resource_list(tree::at(pod, "spec.resources.limits")),

@@ -7,9 +7,9 @@ use smol_str::SmolStr;
 /// The operator of a scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operator {
-    /// The value is one of the values.
+    /// The object's value is one of the scope's values.
     In,
-    /// The value is none of the values.
+    /// The object's value is not one of the scope's values.
     NotIn,
     /// There is a value.
     Exists,
@@ -44,7 +44,7 @@ impl Scope {
         let values = tree::list(expression, "values").iter().filter_map(Value::as_str).map(SmolStr::new).collect();
         Self { name: tree::text(expression, "scopeName").into(), operator, values }
     }
-    /// True when a value (empty for none) satisfies the operator.
+    /// True if `value` satisfies the operator. An empty string counts as no value.
     pub fn matches(&self, value: &str) -> bool {
         let listed = self.values.iter().any(|v| v == value);
         match self.operator {

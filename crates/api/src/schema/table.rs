@@ -105,7 +105,7 @@ fn field(body: &'static str, names: &[&str]) -> Field {
     Field { name, node: SchemaNode::new(ty, rules), required }
 }
 
-/// Returns the type for a word of the table; `find_definition` returns the index of a named definition.
+/// Parses a type in the table's notation; `find_definition` returns the index of a named definition.
 pub(super) fn type_of(word: &str, find_definition: &dyn Fn(&str) -> Option<u16>) -> Type {
     let element = |rest: &str| Box::new(SchemaNode::from_type(type_of(rest, find_definition)));
     match word.split_at_checked(1) {

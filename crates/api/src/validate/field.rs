@@ -77,7 +77,7 @@ impl<'p, 'v> Field<'p, 'v> {
             value,
         })
     }
-    /// Returns the entries of this map, whose keys are data, not field names.
+    /// Returns the entries of this map. Their paths are written as `[key]`, not as `.name`.
     pub fn entries<'b>(&'b self) -> impl Iterator<Item = (&'v str, Field<'b, 'v>)>
     where
         'v: 'b,

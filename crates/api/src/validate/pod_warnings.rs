@@ -92,7 +92,7 @@ fn warn(field: &Field<'_, '_>, text: &str, out: &mut Vec<String>) {
     out.push(format!("{field}: {text}"));
 }
 
-/// Warns of deprecated keys in a map.
+/// Warns about deprecated keys in a map.
 fn warn_deprecated_keys(map: &Field<'_, '_>, deprecated_keys: &DeprecatedKeys, out: &mut Vec<String>) {
     for (key, entry) in map.entries() {
         if let Some((_, text)) = deprecated_keys.iter().find(|(deprecated_key, _)| *deprecated_key == key) {
@@ -136,7 +136,7 @@ fn warn_null_selector(selector: &Field<'_, '_>, out: &mut Vec<String>) {
     }
 }
 
-/// Warns of items in a list with the same `key`.
+/// Warns about list items that have the same value for `key`.
 fn warn_duplicates(list: &Field<'_, '_>, key: &str, out: &mut Vec<String>) {
     let mut seen = HashSet::new();
     for item in list.items() {
@@ -147,7 +147,7 @@ fn warn_duplicates(list: &Field<'_, '_>, key: &str, out: &mut Vec<String>) {
     }
 }
 
-/// Warns of fractional bytes in a list of resources.
+/// Warns about fractional bytes in a resource list.
 fn warn_fractional_bytes(resources: &Field<'_, '_>, out: &mut Vec<String>) {
     for name in ["memory", "ephemeral-storage"] {
         let entry = resources.entry(name);

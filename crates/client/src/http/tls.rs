@@ -26,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// chain and key, PEM).
 ///
 /// # Errors
-/// If the PEM data is incomplete, or TLS rejects it.
+/// If the PEM data is incomplete, or rustls rejects it.
 pub fn tls_config(ca_pem: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<Arc<ClientConfig>, Error> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(ca_pem)? {

@@ -88,7 +88,7 @@ impl DepthLimit {
     ) -> Result<(), ProtobufError> {
         for field in Reader(bytes) {
             let (number, raw) = field?;
-            match message.slot(number).map(|s| &s.kind) {
+            match message.field_by_number(number).map(|s| &s.kind) {
                 Some(FieldKind::Inline(name)) => {
                     if let (Some(inner), Some(bytes)) = (table::find(name), raw.bytes()) {
                         self.deeper()?.fields(bytes, inner, definition, object)?;
@@ -200,7 +200,7 @@ impl DepthLimit {
         let (level, mut found) = (self.deeper()?, Value::Null);
         for field in Reader(bytes) {
             let (number, raw) = field?;
-            let Some(FieldKind::Value(node)) = message.slot(number).map(|s| &s.kind) else {
+            let Some(FieldKind::Value(node)) = message.field_by_number(number).map(|s| &s.kind) else {
                 continue;
             };
             match (&node.ty, &mut found) {

@@ -18,8 +18,8 @@ pub fn has_protobuf(definition: &str) -> bool {
     table::find(definition).is_some()
 }
 
-/// Encodes a complete object (JSON with kind and apiVersion) as a body. Returns None when its kind has no
-/// message, as for custom resources and tables.
+/// Encodes a complete object (JSON with kind and apiVersion) as a protobuf body. Returns None if its kind has no
+/// protobuf message, as with custom resources and tables.
 ///
 /// # Errors
 /// 500 when the object does not match its schema, which indicates a bug in the caller.
@@ -115,7 +115,7 @@ impl ChunkedMessage {
         Ok([before, message, after].concat())
     }
 
-    /// Returns the bytes before and after all chunks, which have `length` bytes in total.
+    /// Returns the envelope bytes that go before and after the chunks. `length` is the total size of the chunks.
     pub fn envelope(&self, length: usize) -> [Vec<u8>; 2] {
         let (mut before, mut after) = (Writer(MAGIC.to_vec()), Writer::default());
         infallible_message(&mut before, number::TYPE_META, |meta| {
@@ -189,7 +189,8 @@ fn one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonReader<'_>
     field(out, alternative, reader)
 }
 
-/// Writes into nested messages. Decoders merge repeated occurrences of a message.
+/// Calls `write` inside the nested messages whose field numbers are in `path`. Decoders merge repeated occurrences of a
+/// message.
 fn nested_message<E>(
     out: &mut Writer,
     path: &[u32],

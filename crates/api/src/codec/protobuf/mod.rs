@@ -37,7 +37,7 @@ mod number {
     pub(super) const API_VERSION: u32 = 1;
     /// In TypeMeta.
     pub(super) const KIND: u32 = 2;
-    /// The text of a Quantity, and the items of a list that is wrapped in a message.
+    /// In messages with a single field, such as a Quantity or a wrapped list.
     pub(super) const ONLY: u32 = 1;
     /// In entries of maps.
     pub(super) const KEY: u32 = 1;

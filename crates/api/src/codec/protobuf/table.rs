@@ -1,5 +1,5 @@
-//! The field numbers: `schema/v1.36.protobuf`, parsed once, on first use. `xtask/src/protobuf.rs` describes the
-//! format.
+//! The table of protobuf field numbers. It is parsed from `schema/v1.36.protobuf` on first use. `xtask/src/protobuf.rs`
+//! describes the format.
 
 use crate::schema::{self, Definition, DefinitionRef, SchemaNode};
 use std::sync::LazyLock;
@@ -49,7 +49,7 @@ pub(super) struct JsonField {
 
 impl Message {
     /// Returns the field with this number.
-    pub(super) fn slot(&self, number: u32) -> Option<&MessageField> {
+    pub(super) fn field_by_number(&self, number: u32) -> Option<&MessageField> {
         // Most messages number their fields without gaps.
         let guess = usize::try_from(number).ok()?.checked_sub(1)?;
         self.fields
@@ -176,14 +176,14 @@ fn parse(text: &'static str) -> Vec<Message> {
     for line in text.lines() {
         if let Some(name) = line.strip_prefix('=') {
             messages.push(Message { name, fields: Vec::new() });
-        } else if let (Some(slot), Some(last)) = (line.strip_prefix(' ').and_then(slot), messages.last_mut()) {
-            last.fields.push(slot);
+        } else if let (Some(field), Some(last)) = (line.strip_prefix(' ').and_then(parse_field), messages.last_mut()) {
+            last.fields.push(field);
         }
     }
     messages
 }
 
-fn slot(line: &'static str) -> Option<MessageField> {
+fn parse_field(line: &'static str) -> Option<MessageField> {
     let mut words = line.split(' ');
     let number = words.next()?.parse().ok()?;
     let token = words.next()?;

@@ -84,10 +84,10 @@ fn the_table_is_sorted_and_every_line_is_read() {
     assert!(table::all().is_sorted_by(|a, b| a.name < b.name));
     for message in table::all() {
         assert!(message.fields.is_sorted_by(|a, b| a.number < b.number), "{}", message.name);
-        for slot in &message.fields {
-            assert_eq!(message.slot(slot.number).map(|s| s.number), Some(slot.number));
+        for field in &message.fields {
+            assert_eq!(message.field_by_number(field.number).map(|f| f.number), Some(field.number));
         }
-        assert!(message.slot(0).is_none() && message.slot(u32::MAX).is_none());
+        assert!(message.field_by_number(0).is_none() && message.field_by_number(u32::MAX).is_none());
     }
 }
 

@@ -149,8 +149,8 @@ fn validate_status(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes
 fn default_update_strategy(strategy: &mut Value) {
     let is_type_defaulted = tree::is_unset(strategy.get("type"));
     tree::set_default(strategy, "type", "RollingUpdate");
-    let rolling = tree::text(strategy, "type") == "RollingUpdate";
-    if rolling
+    let is_rolling_update = tree::text(strategy, "type") == "RollingUpdate";
+    if is_rolling_update
         && (is_type_defaulted || strategy.get("rollingUpdate").is_some())
         && let Some(rolling) = tree::object_or_insert(strategy, "rollingUpdate")
     {

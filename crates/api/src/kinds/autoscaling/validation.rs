@@ -20,8 +20,8 @@ const SOURCES: [(&str, &str); 5] = [
     ("Resource", "resource"),
 ];
 
-/// Validates the spec. If `is_target_type_unchanged` is true, an update leaves the kind and API version of the scale target
-/// unchanged, and the API version is not checked.
+/// Validates the spec. `is_target_type_unchanged` is true for an update that keeps the kind and API version of the
+/// scale target; the API version is then not checked.
 pub(super) fn spec(spec: &Field<'_, '_>, is_target_type_unchanged: bool, out: &mut Causes) {
     let (min_replicas, max_replicas) = (spec.field("minReplicas"), spec.field("maxReplicas"));
     if min_replicas.int().is_some_and(|n| n < 1) {

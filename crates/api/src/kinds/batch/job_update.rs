@@ -1,4 +1,4 @@
-//! Validation of updates of a job. More fields may change while the job is suspended and has never started.
+//! Validation of updates to a job. Additional fields may change while the job is suspended and has never started.
 
 use super::job_spec::is_indexed;
 use crate::kind::Causes;

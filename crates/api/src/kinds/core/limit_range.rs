@@ -34,7 +34,7 @@ impl Strategy for LimitRange {
     }
 }
 
-/// Copies the resources that are missing from the list `to` from the list `from`.
+/// Copies each resource in the `from` list to the `to` list, unless `to` already has it.
 fn copy_missing(limit: &mut Value, from: &str, to: &str) {
     let Some(source) = limit.get(from).and_then(Value::as_object).cloned() else { return };
     if let Some(target) = tree::object_or_insert(limit, to) {

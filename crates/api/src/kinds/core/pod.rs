@@ -106,7 +106,7 @@ impl Strategy for Pod {
     fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
         if old.is_none() { validate::pod_warnings(obj) } else { Vec::new() }
     }
-    /// Assigning a pod to its node does not change the generation.
+    /// Ignores `nodeName`, so that binding a pod to a node does not change its generation.
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
         let [new_fields, old_fields] =
             [new, old].map(|pod| tree::entries(pod, "spec").filter(|(key, _)| *key != "nodeName"));

@@ -43,7 +43,7 @@ impl Strategy for Secret {
         if kind.text() == SERVICE_ACCOUNT_TOKEN_TYPE {
             let metadata = root.field("metadata");
             let annotations = metadata.field("annotations");
-            let account = annotations.entry(SERVICE_ACCOUNT_NAME_KEY);
+            let account = annotations.entry(SERVICE_ACCOUNT_NAME_ANNOTATION);
             if account.text().is_empty() {
                 account.required("", out);
             }
@@ -62,9 +62,9 @@ impl Strategy for Secret {
     }
 }
 
-/// The type of Secret that a controller fills with a token for the service account named by the annotation below.
+/// The type of Secret that a controller fills with a service account token.
 const SERVICE_ACCOUNT_TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
-const SERVICE_ACCOUNT_NAME_KEY: &str = "kubernetes.io/service-account.name";
+const SERVICE_ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
 
 /// The keys that must contain JSON, by Secret type.
 const JSON_KEYS: [(&str, &str); 2] =

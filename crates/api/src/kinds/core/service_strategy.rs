@@ -145,7 +145,7 @@ impl Strategy for Service {
 
 /// Properties that follow from a service's type.
 pub(super) struct ServiceType {
-    /// True if it has a cluster IP or is headless, which applies to all types but ExternalName.
+    /// True if `clusterIP` is set, to an address or to `None`. This applies to all types but ExternalName.
     pub(super) has_address: bool,
     /// True if it has node ports.
     pub(super) node_ports: bool,

@@ -47,7 +47,8 @@ pub(super) fn patch_allocated_values(obj: &mut Value, old: &Value) {
     }
 }
 
-/// Keeps the addresses that the client omits. A changed `clusterIP` is not combined with the old list.
+/// Keeps the cluster IPs and IP families that the client omits. If `clusterIP` has changed, the old `clusterIPs` list
+/// is not kept.
 fn keep_cluster_ips(spec: &mut Value, old: &Value) {
     let (cluster_ip, has_list) = (tree::text(spec, "clusterIP").to_owned(), spec.get("clusterIPs").is_some());
     let is_cluster_ip_changed = cluster_ip != tree::text(old, "clusterIP");

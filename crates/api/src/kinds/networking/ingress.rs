@@ -42,7 +42,7 @@ fn hosts(obj: &Value) -> Value {
 }
 
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-/// Substrings and suffixes that a path must not have.
+/// Substrings and suffixes that a path must not contain.
 const INVALID_PATH_SEQUENCES: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
 const INVALID_PATH_SUFFIXES: [&str; 2] = ["/..", "/."];
 

@@ -95,7 +95,7 @@ fn check_device_id(device: &Field<'_, '_>, out: &mut Causes) {
     device.field("device").require_valid(names::label, out);
 }
 
-/// Returns the driver, pool, device and share, which identify an allocated device.
+/// Returns the driver, pool, device and share ID, which together identify an allocated device.
 fn device_id(device: &Value) -> [&str; 4] {
     ["driver", "pool", "device", "shareID"].map(|key| tree::text(device, key))
 }

@@ -39,17 +39,17 @@ impl Labels for BTreeMap<String, String> {
 /// The operator of a requirement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operator {
-    /// The value is one of the values.
+    /// The label's value is one of the requirement's values.
     In,
-    /// The key is absent, or its value is none of the values.
+    /// The key is absent, or its value is not one of the requirement's values.
     NotIn,
     /// The key is present.
     Exists,
     /// The key is absent.
     DoesNotExist,
-    /// The value is an integer above the one given.
+    /// The label's value is an integer greater than the requirement's value.
     GreaterThan,
-    /// The value is an integer below the one given.
+    /// The label's value is an integer less than the requirement's value.
     LessThan,
 }
 
@@ -187,8 +187,8 @@ impl fmt::Display for Requirement {
 }
 
 impl fmt::Display for Selector {
-    /// Writes the text form, which [`Selector::parse`] accepts. Selectors for nothing and for everything are
-    /// both empty.
+    /// Writes the text form, which [`Selector::parse`] accepts. It is empty both for a selector that matches nothing
+    /// and for one that matches everything.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self::All(requirements) = self else { return Ok(()) };
         for (i, r) in requirements.iter().enumerate() {
