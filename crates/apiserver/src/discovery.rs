@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_come_in_order_and_prefer_their_first_version() {
+    fn groups_are_sorted_by_priority_and_prefer_their_first_version() {
         let list = group_list(&kinds());
         let names: Vec<&str> = list["groups"].as_array().unwrap().iter().filter_map(|g| g["name"].as_str()).collect();
         let position = |name: &str| names.iter().position(|n| *n == name);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn accept_headers_choose_the_form() {
+    fn accept_header_selects_aggregated_discovery() {
         assert!(wants_aggregated(
             "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json"
         ));

@@ -46,7 +46,7 @@ pub(crate) async fn serve(
     let path = path.strip_prefix('/').unwrap_or(path).trim_end_matches('/');
     let services = server.connections.aggregator.services(&server.storage.kinds);
     match path {
-        "openapi/v2" => return Some(v2(openapi(server, &services), parts).await),
+        "openapi/v2" => return Some(serve_openapi_v2(openapi(server, &services), parts).await),
         "openapi/v3" => {
             let index = openapi(server, &services).v3_index();
             let index = complete_index(index, &services, &server.connections.aggregator);
@@ -65,7 +65,7 @@ pub(crate) async fn serve(
                 None => forward_v3(aggregator, api, parts).await,
             }));
         }
-        return v3(openapi(server, &services), path.to_owned(), parts).await;
+        return serve_openapi_v3(openapi(server, &services), path.to_owned(), parts).await;
     }
     let local: Vec<Arc<Kind>> = local_kinds(&server.storage.kinds, &services).collect();
     let kinds: Vec<&KindDef> = local.iter().map(|kind| &*kind.def).collect();
@@ -136,15 +136,15 @@ fn root_paths(kinds: &[&KindDef], services: &ApiServices) -> Value {
     json!({"paths": paths})
 }
 
-async fn v2(openapi: OpenApi, parts: &Parts) -> Result<Response<Body>, Status> {
+async fn serve_openapi_v2(openapi: OpenApi, parts: &Parts) -> Result<Response<Body>, Status> {
     let protobuf = wants_protobuf(&header_text(parts, header::ACCEPT));
-    let document = run_blocking(move || openapi.v2(protobuf)).await?;
+    let document = run_blocking(move || openapi.serve_openapi_v2(protobuf)).await?;
     Ok(document_response(&document, parts))
 }
 
-async fn v3(openapi: OpenApi, path: String, parts: &Parts) -> Option<Result<Response<Body>, Status>> {
+async fn serve_openapi_v3(openapi: OpenApi, path: String, parts: &Parts) -> Option<Result<Response<Body>, Status>> {
     let (task_path, hash) = (path.clone(), openapi.hash(&path));
-    let document = match run_blocking(move || openapi.v3(&task_path)).await {
+    let document = match run_blocking(move || openapi.serve_openapi_v3(&task_path)).await {
         Ok(document) => document?,
         Err(status) => return Some(Err(status)),
     };
@@ -267,7 +267,7 @@ mod tests {
             request.body(()).unwrap().into_parts().0
         };
         let get = async |uri: &str, etag: &str| {
-            v3(openapi(), "apis/node.k8s.io/v1".into(), &request(uri, etag)).await.unwrap().unwrap()
+            serve_openapi_v3(openapi(), "apis/node.k8s.io/v1".into(), &request(uri, etag)).await.unwrap().unwrap()
         };
         let first = get("/x", "").await;
         assert_eq!(
@@ -280,6 +280,6 @@ mod tests {
         assert_eq!(redirect.status(), StatusCode::MOVED_PERMANENTLY);
         let location = redirect.headers()[header::LOCATION].to_str().unwrap().to_owned();
         assert_eq!(get(&location, "").await.status(), StatusCode::OK);
-        assert!(v3(openapi(), "apis/none/v1".into(), &request("/x", "")).await.is_none());
+        assert!(serve_openapi_v3(openapi(), "apis/none/v1".into(), &request("/x", "")).await.is_none());
     }
 }

@@ -35,7 +35,7 @@ impl Default for HandshakeLimiter {
 }
 
 impl HandshakeLimiter {
-    /// Performs the handshake and returns the encrypted stream. `limit` is the timeout for the ClientHello, and applies
+    /// Performs the handshake and returns the encrypted stream. `handshake_timeout` is the timeout for the ClientHello, and applies
     /// again to the rest of the handshake once it has a permit.
     ///
     /// # Errors
@@ -44,12 +44,12 @@ impl HandshakeLimiter {
         &self,
         stream: S,
         config: Arc<ServerConfig>,
-        limit: Duration,
+        handshake_timeout: Duration,
     ) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let client_hello = timeout(limit, LazyConfigAcceptor::new(Acceptor::default(), stream)).await??;
+        let client_hello = timeout(handshake_timeout, LazyConfigAcceptor::new(Acceptor::default(), stream)).await??;
         let permit = timeout(QUEUE_TIMEOUT, self.permits.acquire()).await?.map_err(io::Error::other)?;
         let handshake = client_hello.into_stream(config);
         tokio::pin!(handshake);
@@ -60,6 +60,6 @@ impl HandshakeLimiter {
             drop(permit);
             handshake.await
         };
-        timeout(limit, finish).await?
+        timeout(handshake_timeout, finish).await?
     }
 }

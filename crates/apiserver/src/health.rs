@@ -30,23 +30,25 @@ const BUILT_IN_CHECKS: [(Check, &str); 4] =
 
 /// Returns the checks of each path. Liveness does not require a quorum: a restart would not restore it.
 fn checks<'s>(
-    root: &str,
+    endpoint: &str,
     external: &'s [(&'static str, HealthStatus)],
 ) -> impl Iterator<Item = (Check, &'static str)> + 's {
-    let all = root != "livez";
+    let runs_all_checks = endpoint != "livez";
     let external = external.iter().enumerate().map(|(i, (name, _))| (Check::External(i), *name));
-    BUILT_IN_CHECKS.into_iter().chain(external).filter(move |(check, _)| all || *check == Check::Ping)
+    BUILT_IN_CHECKS.into_iter().chain(external).filter(move |(check, _)| runs_all_checks || *check == Check::Ping)
 }
 
 /// Answers a health path; returns None for any other path.
 pub(crate) async fn serve(server: &ServerState, path: &str, query: &Query) -> Option<Response<Body>> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
-    let root = parts.next().filter(|r| matches!(*r, "healthz" | "livez" | "readyz"))?;
+    let endpoint = parts.next().filter(|r| matches!(*r, "healthz" | "livez" | "readyz"))?;
     let only_check = parts.next();
     let mut report = String::new();
     let mut healthy = true;
     let mut matched = false;
-    for (check, name) in checks(root, &server.health_checks).filter(|(_, name)| only_check.is_none_or(|o| o == *name)) {
+    for (check, name) in
+        checks(endpoint, &server.health_checks).filter(|(_, name)| only_check.is_none_or(|o| o == *name))
+    {
         matched = true;
         if query.values("exclude").any(|e| e == name) {
             writeln!(report, "[+]{name} excluded: ok").ok();
@@ -64,18 +66,18 @@ pub(crate) async fn serve(server: &ServerState, path: &str, query: &Query) -> Op
     if !matched {
         return Some(respond::page_not_found());
     }
-    Some(health_response(root, healthy, query.contains("verbose"), report))
+    Some(health_response(endpoint, healthy, query.contains("verbose"), report))
 }
 
-fn health_response(root: &str, healthy: bool, verbose: bool, mut report: String) -> Response<Body> {
+fn health_response(endpoint: &str, healthy: bool, verbose: bool, mut report: String) -> Response<Body> {
     if !healthy {
-        writeln!(report, "{root} check failed").ok();
+        writeln!(report, "{endpoint} check failed").ok();
         return respond::text_response(StatusCode::INTERNAL_SERVER_ERROR, report);
     }
     if !verbose {
         return respond::text_response(StatusCode::OK, "ok");
     }
-    writeln!(report, "{root} check passed").ok();
+    writeln!(report, "{endpoint} check passed").ok();
     respond::text_response(StatusCode::OK, report)
 }
 
@@ -103,9 +105,9 @@ async fn run_check(server: &ServerState, check: Check) -> Result<(), String> {
 }
 
 /// Returns the result of each check of a health path, by name.
-pub(crate) async fn run_checks(server: &ServerState, root: &str) -> Vec<(&'static str, bool)> {
+pub(crate) async fn run_checks(server: &ServerState, endpoint: &str) -> Vec<(&'static str, bool)> {
     let mut results = Vec::new();
-    for (check, name) in checks(root, &server.health_checks) {
+    for (check, name) in checks(endpoint, &server.health_checks) {
         results.push((name, run_check(server, check).await.is_ok()));
     }
     results

@@ -236,7 +236,7 @@ pub fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
 /// used, `[{}]` stops tracking, and anything else is replaced by the stored entries. Writes of subresources always
 /// use the stored entries. An untracked object stays untracked until it is applied.
 pub fn update_managers(def: &KindDef, node: &SchemaNode, old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) {
-    if old.is_some() && writer.subresource.is_empty() && ends_tracking(new) {
+    if old.is_some() && writer.subresource.is_empty() && requests_tracking_reset(new) {
         put_entries(new, Vec::new());
         return;
     }
@@ -256,7 +256,7 @@ pub fn update_managers(def: &KindDef, node: &SchemaNode, old: Option<&Value>, ne
     put_entries(new, entries);
 }
 
-fn ends_tracking(tree: &Value) -> bool {
+fn requests_tracking_reset(tree: &Value) -> bool {
     let entries = tree::at(tree, "metadata.managedFields").and_then(Value::as_array);
     matches!(entries.map(Vec::as_slice), Some([Value::Object(entry)]) if entry.is_empty())
 }

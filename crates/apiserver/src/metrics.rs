@@ -125,7 +125,7 @@ pub struct Metrics {
     /// The series of the three families above by labels and response code, so that a request needs only one lookup.
     request_series: RwLock<HashMap<(RequestLabels, u16), RequestSeries>>,
     terminations: Family<ResponseLabels, Counter>,
-    certificates: Histogram,
+    certificate_lifetimes: Histogram,
     api_services: ApiServiceMetrics,
     inflight: Gauge,
     levels: PriorityLevelMetrics,
@@ -232,7 +232,7 @@ impl Metrics {
         let durations = Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
         let sli_durations = Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
         let terminations = Family::<ResponseLabels, Counter>::default();
-        let certificates = Histogram::new(LIFETIME_BUCKETS);
+        let certificate_lifetimes = Histogram::new(LIFETIME_BUCKETS);
         let inflight = Gauge::default();
         registry.register("apiserver_request", "Requests served, by target and HTTP code.", requests.clone());
         registry.register(
@@ -245,7 +245,7 @@ impl Metrics {
         let help = "Requests that the server ended early because of its load, or because they took too long.";
         registry.register("apiserver_request_terminations", help, terminations.clone());
         let help = "Remaining lifetime of the client certificates with which requests were authenticated.";
-        registry.register("apiserver_client_certificate_expiration_seconds", help, certificates.clone());
+        registry.register("apiserver_client_certificate_expiration_seconds", help, certificate_lifetimes.clone());
         registry.register("apiserver_current_inflight_requests", "Requests in flight.", inflight.clone());
         let api_services = ApiServiceMetrics::register(&mut registry);
         let levels = PriorityLevelMetrics::register(&mut registry);
@@ -257,7 +257,7 @@ impl Metrics {
             sli_durations,
             request_series: RwLock::default(),
             terminations,
-            certificates,
+            certificate_lifetimes,
             api_services,
             inflight,
             levels,
@@ -295,7 +295,7 @@ impl Metrics {
 
     /// Records the remaining lifetime of the certificate that authenticated a request.
     pub(crate) fn observe_certificate(&self, remaining: SignedDuration) {
-        self.certificates.observe(remaining.as_secs_f64());
+        self.certificate_lifetimes.observe(remaining.as_secs_f64());
     }
 
     /// Records that an APIService has become unavailable.

@@ -40,10 +40,10 @@ impl PatchType {
     /// Parses a content type, ignoring parameters after `;`.
     ///
     /// # Errors
-    /// 415 for a type that is not a patch, or for a strategic merge of a custom resource (`typed` false).
-    pub fn from_content_type(content_type: &str, typed: bool) -> Result<Self, Status> {
+    /// 415 for a type that is not a patch, or for a strategic merge of a custom resource (`is_built_in` false).
+    pub fn from_content_type(content_type: &str, is_built_in: bool) -> Result<Self, Status> {
         let media = content_type.split(';').next().unwrap_or_default().trim();
-        let allowed = || CONTENT_TYPES.iter().filter(|(_, t)| typed || *t != Self::Strategic);
+        let allowed = || CONTENT_TYPES.iter().filter(|(_, t)| is_built_in || *t != Self::Strategic);
         allowed().find(|(m, _)| *m == media).map(|(_, t)| *t).ok_or_else(|| {
             let list: Vec<&str> = allowed().map(|(m, _)| *m).collect();
             let text = format!(
@@ -94,12 +94,12 @@ pub fn apply_patch(kind: PatchType, current: Value, patch: &[u8], node: &SchemaN
                 return Err(Status::bad_request("Invalid JSON Patch"));
             }
             let patch =
-                object(value).map_err(|reason| Status::bad_request(format!("error decoding patch: {reason}")))?;
+                into_object(value).map_err(|reason| Status::bad_request(format!("error decoding patch: {reason}")))?;
             Ok(Patched { tree: merge::patch(current, Value::Object(patch)), strict_errors: duplicates })
         }
         PatchType::Strategic => {
             let Parsed { value, duplicates } = parsed()?;
-            let mut patch = object(value).map_err(Status::bad_request)?;
+            let mut patch = into_object(value).map_err(Status::bad_request)?;
             // The URL determines the kind. Clients may patch `scale` with the kind of the scaled object.
             patch.retain(|key, value| !matches!(key.as_str(), "kind" | "apiVersion") || !value.is_string());
             Ok(Patched { tree: strategic::patch(current, patch, node)?, strict_errors: duplicates })
@@ -109,7 +109,7 @@ pub fn apply_patch(kind: PatchType, current: Value, patch: &[u8], node: &SchemaN
 }
 
 /// Returns the members of a patch; null is an empty patch.
-fn object(patch: Value) -> Result<Map<String, Value>, String> {
+fn into_object(patch: Value) -> Result<Map<String, Value>, String> {
     match patch {
         Value::Object(map) => Ok(map),
         Value::Null => Ok(Map::new()),

@@ -123,10 +123,10 @@ fn metadata(meta: &ObjectMeta, now: &str) -> Value {
     metadata
 }
 
-fn usage_quantities(used: &ResourceUsage) -> Value {
+fn usage_quantities(usage: &ResourceUsage) -> Value {
     json!({
-        "cpu": format!("{}n", used.cpu.usage_nano_cores),
-        "memory": format!("{}Ki", used.memory.working_set_bytes / 1024),
+        "cpu": format!("{}n", usage.cpu.usage_nano_cores),
+        "memory": format!("{}Ki", usage.memory.working_set_bytes / 1024),
     })
 }
 
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_summary_becomes_quantities() {
+    fn summary_is_converted_to_node_and_pod_metrics() {
         let summary: Summary = serde_json::from_value(json!({
             "node": { "nodeName": "n1", "cpu": { "usageNanoCores": 5 }, "memory": { "workingSetBytes": 4096 } },
             "pods": [{ "podRef": { "uid": "u" }, "containers": [

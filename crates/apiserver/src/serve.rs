@@ -226,13 +226,13 @@ struct ClientState {
     /// the cluster may have just started.
     grpc_rejected: CancellationToken,
     /// The client has read a file of the console, which a browser does several times before its user logs in.
-    reads_console: CancellationToken,
+    console_requested: CancellationToken,
 }
 
 impl ClientState {
     fn record_response(&self, response: &Response<Body>, is_anonymous: bool, is_http2: bool) {
         if response.extensions().get::<ConsoleResponse>().is_some() {
-            self.reads_console.cancel();
+            self.console_requested.cancel();
         } else if is_anonymous || response.status() == http::StatusCode::UNAUTHORIZED {
             // HTTP/2 streams are cheap to open, so an unauthenticated client gets one request per connection.
             if is_http2 {
@@ -258,7 +258,7 @@ impl ClientState {
             tokio::time::sleep(header_timeout).await;
         };
         let console_only = async {
-            self.reads_console.cancelled().await;
+            self.console_requested.cancelled().await;
             tokio::time::sleep(header_timeout).await;
             if self.authenticated.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;

@@ -97,36 +97,42 @@ impl std::fmt::Debug for ApiServer {
 
 impl ApiServer {
     /// Starts a server, whose caches begin to watch the store. Must be called inside a tokio runtime.
-    pub fn new(parts: Dependencies) -> Self {
-        let (config, clock, tasks) = (parts.config, parts.clock, Tasks::default());
-        let storage =
-            Storage::new(parts.store, parts.kinds, parts.encryptor, config.ranges, clock.clone(), &tasks.drain);
+    pub fn new(dependencies: Dependencies) -> Self {
+        let (config, clock, tasks) = (dependencies.config, dependencies.clock, Tasks::default());
+        let storage = Storage::new(
+            dependencies.store,
+            dependencies.kinds,
+            dependencies.encryptor,
+            config.ranges,
+            clock.clone(),
+            &tasks.drain,
+        );
         let storage = Arc::new(storage);
         let access = Access {
-            authenticator: parts.authenticator,
-            authorizer: parts.authorizer,
-            issuer: parts.issuer,
+            authenticator: dependencies.authenticator,
+            authorizer: dependencies.authorizer,
+            issuer: dependencies.issuer,
             flow_controller: FlowController::new(&config),
-            auditor: Auditor::new(parts.audit, clock.clone(), storage.kinds.clone(), parts.ids.as_ref()),
+            auditor: Auditor::new(dependencies.audit, clock.clone(), storage.kinds.clone(), dependencies.ids.as_ref()),
             storage: storage.clone(),
         };
         let connections =
             Connections::new(storage.kinds.clone(), config.front_proxy.clone(), clock.clone(), tasks.clone());
         let webhook_client = WebhookClient::new(connections.network.clone(), clock.clone(), tasks.clone());
-        let converter = Arc::new(Converter::new(webhook_client.clone(), parts.ids.clone()));
+        let converter = Arc::new(Converter::new(webhook_client.clone(), dependencies.ids.clone()));
         let server = Self(Arc::new(ServerState {
             config,
             clock,
-            ids: parts.ids,
+            ids: dependencies.ids,
             storage,
             connections,
             converter,
             webhook_client,
             access,
-            admission: Admission::new(parts.admission),
-            path_handlers: parts.path_handlers,
-            health_checks: parts.health_checks,
-            metrics: Metrics::new(parts.metrics),
+            admission: Admission::new(dependencies.admission),
+            path_handlers: dependencies.path_handlers,
+            health_checks: dependencies.health_checks,
+            metrics: Metrics::new(dependencies.metrics),
             documents: Arc::default(),
             tasks,
         }));

@@ -76,7 +76,7 @@ impl Storage {
     pub(crate) fn start(&self, tasks: &Tasks) {
         let (caches, store, stop) = (self.caches.clone(), self.store.clone(), tasks.stop.clone());
         // Fill the caches before anything is served: a reader that accepts any revision must not find them empty.
-        let loaded = caches.load(store.as_ref());
+        let loaded_revision = caches.load(store.as_ref());
         let recover = recovery::run(self.recovery.clone(), store.clone(), caches.clone());
         let monitor_quorum = quorum::monitor(self.quorum.clone(), store.clone());
         tasks.spawn_until_stop(async {
@@ -85,7 +85,7 @@ impl Storage {
         });
         tasks.spawn(async move {
             tokio::select! {
-                () = caches.run(store, loaded) => tracing::info!("the store has stopped; cache updates end"),
+                () = caches.run(store, loaded_revision) => tracing::info!("the store has stopped; cache updates end"),
                 () = stop.cancelled() => {}
             }
         });

@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificate_errors_match_the_messages_of_go() {
+    fn certificate_errors_match_go_messages() {
         let expected = ServerName::try_from("s.n.svc").unwrap();
         let wrong_name = |presented: &[&str]| CertificateError::NotValidForNameContext {
             expected: expected.clone(),

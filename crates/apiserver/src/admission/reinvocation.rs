@@ -98,16 +98,16 @@ mod tests {
     /// reinvocable, and whether it changes the object.
     fn due(calls: &[(bool, bool)], after_plugins: &Value) -> Vec<usize> {
         let object = json!({"a": 1});
-        let mut rounds = Reinvocation::<usize>::default();
-        rounds.begin_round(Some(&object));
+        let mut reinvocation = Reinvocation::<usize>::default();
+        reinvocation.begin_round(Some(&object));
         for (webhook, (is_reinvocable, changed)) in calls.iter().enumerate() {
-            assert!(rounds.is_due(&webhook));
-            rounds.add_call(webhook, *is_reinvocable, *changed);
+            assert!(reinvocation.is_due(&webhook));
+            reinvocation.add_call(webhook, *is_reinvocable, *changed);
         }
-        rounds.end_round(Some(&object));
-        assert_eq!(rounds.is_needed, calls.iter().any(|(_, changed)| *changed));
-        rounds.begin_round(Some(after_plugins));
-        (0..calls.len()).filter(|webhook| rounds.is_due(webhook)).collect()
+        reinvocation.end_round(Some(&object));
+        assert_eq!(reinvocation.is_needed, calls.iter().any(|(_, changed)| *changed));
+        reinvocation.begin_round(Some(after_plugins));
+        (0..calls.len()).filter(|webhook| reinvocation.is_due(webhook)).collect()
     }
 
     #[test]
@@ -121,15 +121,15 @@ mod tests {
     #[test]
     fn change_in_the_second_round_reinvokes_later_webhooks() {
         let object = json!({});
-        let mut rounds = Reinvocation::<usize>::default();
-        rounds.begin_round(Some(&object));
-        rounds.add_call(0, true, false);
-        rounds.add_call(1, true, true);
-        rounds.add_call(2, true, false);
-        rounds.end_round(Some(&object));
-        rounds.begin_round(Some(&object));
-        assert!(rounds.is_due(&0) && !rounds.is_due(&2));
-        rounds.add_call(0, true, true);
-        assert!(rounds.is_due(&1) && rounds.is_due(&2));
+        let mut reinvocation = Reinvocation::<usize>::default();
+        reinvocation.begin_round(Some(&object));
+        reinvocation.add_call(0, true, false);
+        reinvocation.add_call(1, true, true);
+        reinvocation.add_call(2, true, false);
+        reinvocation.end_round(Some(&object));
+        reinvocation.begin_round(Some(&object));
+        assert!(reinvocation.is_due(&0) && !reinvocation.is_due(&2));
+        reinvocation.add_call(0, true, true);
+        assert!(reinvocation.is_due(&1) && reinvocation.is_due(&2));
     }
 }

@@ -77,7 +77,7 @@ impl ReviewRequest {
     }
 
     /// Returns the AdmissionReview's JSON.
-    pub(super) fn write(&self, version: &str, uid: &str) -> Result<Vec<u8>, String> {
+    pub(super) fn encode(&self, version: &str, uid: &str) -> Result<Vec<u8>, String> {
         #[derive(Serialize)]
         #[serde(rename_all = "camelCase")]
         struct Review<'a> {

@@ -60,7 +60,7 @@ impl AdmissionPipeline<'_> {
                 continue;
             }
             let call = Call { webhook, stage: "mutation", round: reinvocation.round(), index };
-            let changed = self.change_object(&call, &matched, review, obj).await;
+            let changed = self.call_and_apply_patch(&call, &matched, review, obj).await;
             let (configuration, name) = (&webhook.hook.configuration, &webhook.hook.name);
             let mutated = matches!(changed, Ok(true));
             let annotation = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
@@ -72,7 +72,7 @@ impl AdmissionPipeline<'_> {
     }
 
     /// Calls a mutating webhook and applies its patch. Returns false if the object has not changed.
-    async fn change_object(
+    async fn call_and_apply_patch(
         &self,
         call: &Call<'_>,
         matched: &Resource,

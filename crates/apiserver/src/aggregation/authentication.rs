@@ -37,7 +37,7 @@ pub(super) async fn run(server: &ServerState, client: &Arc<dyn Transport>, term:
     loop {
         while changes.try_recv().is_ok() {}
         let desired = authorities.borrow_and_update().clone();
-        if let Err(error) = write(client.as_ref(), &informer, &desired, term).await {
+        if let Err(error) = sync_config_map(client.as_ref(), &informer, &desired, term).await {
             tracing::debug!(%error, "cannot publish the CAs for extension API servers; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
@@ -53,7 +53,7 @@ fn resource() -> Resource {
     Resource::new("", "v1", "configmaps")
 }
 
-async fn write(
+async fn sync_config_map(
     client: &dyn Transport,
     informer: &Informer,
     authorities: &ClientAuthorities,
@@ -81,7 +81,7 @@ async fn write(
         term,
     };
     let patch = json!({"data": data}).to_string();
-    client.write(&target, Write::Patch(MERGE_PATCH, patch.into())).await.map(drop)
+    client.sync_config_map(&target, Write::Patch(MERGE_PATCH, patch.into())).await.map(drop)
 }
 
 fn data(authorities: &ClientAuthorities, stored: &BTreeMap<String, String>) -> BTreeMap<&'static str, String> {

@@ -39,11 +39,11 @@ pub(crate) fn find_group(mut list: Value, group: &str) -> Option<Value> {
 pub(crate) fn complete_aggregated(
     mut document: Value,
     services: &ApiServices,
-    read: impl Fn(&RemoteApi) -> Arc<RemoteDocument>,
+    remote_document: impl Fn(&RemoteApi) -> Arc<RemoteDocument>,
 ) -> Value {
     let new_group = |group: &str| json!({"metadata": {"name": group}, "versions": []});
     let new_version = |api: &RemoteApi| {
-        let remote = read(api);
+        let remote = remote_document(api);
         let freshness = if remote.is_current { "Current" } else { "Stale" };
         let resources = remote.resources.as_deref().unwrap_or_default();
         json!({"version": api.version, "freshness": freshness, "resources": resources})

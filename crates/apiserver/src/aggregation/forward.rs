@@ -20,20 +20,20 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// Forwards a request with the audit ID `id`. If the extension API server does not respond, the client receives
+/// Forwards a request with the audit ID `audit_id`. If the extension API server does not respond, the client receives
 /// 503 with the reason as text, as in Kubernetes.
 pub(crate) async fn forward(
     server: &ServerState,
     api: &RemoteApi,
     auth: &AuthorizedRequest,
-    id: &str,
+    audit_id: &str,
     request: Request<Body>,
 ) -> Response<Body> {
     if !api.is_available {
         return text_response(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n");
     }
     let is_discovery = auth.attributes.path.trim_end_matches('/') == api.path();
-    let exchange = exchange(server, &api.server, auth, id, request);
+    let exchange = exchange(server, &api.server, auth, audit_id, request);
     let result = if is_discovery {
         let result = tokio::time::timeout(DISCOVERY_TIMEOUT, exchange).await;
         result.unwrap_or_else(|_| Err("context deadline exceeded".into()))
@@ -50,12 +50,12 @@ async fn exchange(
     server: &ServerState,
     target: &ExtensionServer,
     auth: &AuthorizedRequest,
-    id: &str,
+    audit_id: &str,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, String> {
     let upgrade = request.headers().get(header::UPGRADE).cloned();
     let client = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
-    prepare(&mut request, auth, id, upgrade)?;
+    prepare(&mut request, auth, audit_id, upgrade)?;
     let mut response = target.send(&server.connections.aggregator.connector, request).await?;
     if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
         return Ok(text_response(StatusCode::BAD_GATEWAY, REDIRECT_REJECTED));
@@ -73,7 +73,7 @@ async fn exchange(
 fn prepare(
     request: &mut Request<Body>,
     auth: &AuthorizedRequest,
-    id: &str,
+    audit_id: &str,
     upgrade: Option<HeaderValue>,
 ) -> Result<(), String> {
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
@@ -85,7 +85,7 @@ fn prepare(
     headers.remove(header::UPGRADE);
     remove_credentials(headers);
     set_user(headers, &auth.attributes.user)?;
-    headers.insert(AUDIT_ID.clone(), HeaderValue::try_from(id).map_err(|_| "invalid audit id")?);
+    headers.insert(AUDIT_ID.clone(), HeaderValue::try_from(audit_id).map_err(|_| "invalid audit id")?);
     if let Some(address) = address {
         let existing = headers.get(&FORWARDED_FOR).and_then(|value| value.to_str().ok());
         let chain = existing.map_or_else(|| address.clone(), |existing| format!("{existing}, {address}"));

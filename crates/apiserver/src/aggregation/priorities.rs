@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_have_the_priorities_of_kubernetes() {
+    fn version_priorities_match_kubernetes() {
         for (group, version, priority) in [
             ("", "v1", 1),
             ("apps", "v1", 15),

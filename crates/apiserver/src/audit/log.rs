@@ -85,10 +85,10 @@ impl Log {
             counters.dropped.clone(),
         );
         metrics.register("apiserver_audit_error", "Audit events that could not be written.", counters.failed.clone());
-        let files = RotatingFile::open(settings, clock)?;
+        let file = RotatingFile::open(settings, clock)?;
         let writer = std::thread::Builder::new().name("audit".into()).spawn({
             let shared = shared.clone();
-            move || write_until_closed(&shared, files)
+            move || write_until_closed(&shared, file)
         })?;
         Ok(Self { shared, writer: Mutex::new(Some(writer)) })
     }
@@ -137,7 +137,7 @@ impl Sink for Log {
     }
 }
 
-fn write_until_closed(shared: &Shared, mut files: RotatingFile) {
+fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
     let mut lines = Vec::new();
     loop {
         let mut queue = shared.queue.lock();
@@ -150,7 +150,7 @@ fn write_until_closed(shared: &Shared, mut files: RotatingFile) {
         let (closed, count) = (queue.closed, std::mem::take(&mut queue.count));
         std::mem::swap(&mut queue.lines, &mut lines);
         drop(queue);
-        write(&lines, count, &mut files, &shared.metrics);
+        write(&lines, count, &mut file, &shared.metrics);
         lines.clear();
         lines.shrink_to(RETAINED_BYTES);
         if closed {
@@ -159,12 +159,12 @@ fn write_until_closed(shared: &Shared, mut files: RotatingFile) {
     }
 }
 
-fn write(lines: &[u8], count: u64, files: &mut RotatingFile, metrics: &Metrics) {
-    match files.append(lines) {
+fn write(lines: &[u8], count: u64, file: &mut RotatingFile, metrics: &Metrics) {
+    match file.append(lines) {
         Ok(()) => drop(metrics.written.inc_by(count)),
         Err(error) => {
             if metrics.failed.inc_by(count) == 0 {
-                tracing::error!(%error, path = %files.path().display(), "cannot write the audit log");
+                tracing::error!(%error, path = %file.path().display(), "cannot write the audit log");
             }
         }
     }

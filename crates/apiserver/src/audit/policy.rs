@@ -185,7 +185,7 @@ impl Policy {
 fn validate_rule(
     rule: RuleFile,
     field: &str,
-    policy_stages: Stages,
+    policy_omit_stages: Stages,
     omit_managed_fields: bool,
 ) -> Result<Rule, PolicyError> {
     let level = Level::ALL.into_iter().find(|l| l.as_str() == rule.level);
@@ -227,7 +227,7 @@ fn validate_rule(
     Ok(Rule {
         config: RequestAuditConfig {
             level,
-            omit_stages: Stages(rule_stages.0 | policy_stages.0),
+            omit_stages: Stages(rule_stages.0 | policy_omit_stages.0),
             omit_managed_fields: rule.omit_managed_fields.unwrap_or(omit_managed_fields),
         },
         users: rule.users,
@@ -337,9 +337,10 @@ mod tests {
     }
 
     #[test]
-    fn cases() {
-        let cases: Vec<Case> = serde_saphyr::from_str(include_str!("../../cases/audit-policy.yaml")).expect("cases");
-        for case in cases {
+    fn policy_cases_from_yaml() {
+        let policy_cases_from_yaml: Vec<Case> =
+            serde_saphyr::from_str(include_str!("../../cases/audit-policy.yaml")).expect("cases");
+        for case in policy_cases_from_yaml {
             let text = match case.policy.as_str() {
                 Some("standard") => include_str!("default-policy.yaml").to_owned(),
                 _ => case.policy.to_string(),

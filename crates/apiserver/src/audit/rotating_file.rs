@@ -29,9 +29,9 @@ impl RotatingFile {
     pub(super) fn open(settings: LogSettings, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let (file, metadata) = open(&settings.path)?;
         let (identity, size) = (identity(&metadata), metadata.len());
-        let files = Self { settings, clock, file, identity, size, needs_newline: size > 0 };
-        files.prune();
-        Ok(files)
+        let log = Self { settings, clock, file, identity, size, needs_newline: size > 0 };
+        log.prune();
+        Ok(log)
     }
 
     /// Returns the path of the current file.
@@ -110,15 +110,15 @@ impl RotatingFile {
     }
 }
 
-/// Splits the text at line ends into a first chunk of at most `first` bytes and further chunks of at most `rest` bytes.
+/// Splits the text at line ends into a first chunk of at most `first_limit` bytes and further chunks of at most `later_limit` bytes.
 /// A line that exceeds the limit gets its own chunk.
-fn split_lines(lines: &[u8], first: u64, rest: u64) -> Vec<&[u8]> {
-    let (mut out, mut start, mut limit) = (Vec::new(), 0, first);
+fn split_lines(lines: &[u8], first_limit: u64, later_limit: u64) -> Vec<&[u8]> {
+    let (mut out, mut start, mut limit) = (Vec::new(), 0, first_limit);
     let mut end = 0;
     for line in lines.split_inclusive(|b| *b == b'\n') {
         if (end + line.len() - start) as u64 > limit && end > start {
             out.push(&lines[start..end]);
-            (start, limit) = (end, rest);
+            (start, limit) = (end, later_limit);
         }
         end += line.len();
     }
@@ -177,7 +177,7 @@ mod tests {
     use kybern_api::environment::FixedClock;
     use std::time::Duration;
 
-    fn files(dir: &Path, clock: &Arc<FixedClock>) -> RotatingFile {
+    fn open_log(dir: &Path, clock: &Arc<FixedClock>) -> RotatingFile {
         let settings = LogSettings {
             path: dir.join("logs/audit.log"),
             max_size: 100,
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn the_log_is_bounded_in_size_number_and_age() {
         let (dir, clock) = (tempfile::tempdir().expect("a directory"), clock());
-        let mut log = files(dir.path(), &clock);
+        let mut log = open_log(dir.path(), &clock);
         // Writes 35 lines of 10 bytes at once. A file holds 100 bytes, and two rotated files are kept besides
         // the current one.
         log.append("123456789\n".repeat(35).as_bytes()).expect("written");
@@ -214,7 +214,7 @@ mod tests {
         assert!(found.iter().any(|(name, _)| name == "audit-2026-01-02T03-04-05.002.log"), "{found:?}");
         clock.advance(Duration::from_secs(25 * 3600));
         drop(log);
-        let mut log = files(dir.path(), &clock);
+        let mut log = open_log(dir.path(), &clock);
         assert_eq!(sizes(dir.path()).len(), 1, "expired files are also deleted at startup");
         log.append(b"x\n").expect("written");
         let text = std::fs::read_to_string(dir.path().join("logs/audit.log")).expect("text");
@@ -225,7 +225,7 @@ mod tests {
     fn the_log_continues_after_its_file_was_moved_deleted_or_truncated() {
         let dir = tempfile::tempdir().expect("a directory");
         let (logs, path) = (dir.path().join("logs"), dir.path().join("logs/audit.log"));
-        let mut log = files(dir.path(), &clock());
+        let mut log = open_log(dir.path(), &clock());
         let mut append = |line: &str| {
             log.append(line.as_bytes()).expect("written");
             std::fs::read_to_string(&path).expect("text")
@@ -249,7 +249,7 @@ mod tests {
     fn only_the_owner_can_read_the_log() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory");
-        drop(files(dir.path(), &clock()));
+        drop(open_log(dir.path(), &clock()));
         let mode = |path: &str| std::fs::metadata(dir.path().join(path)).expect("exists").permissions().mode() & 0o777;
         assert_eq!((mode("logs"), mode("logs/audit.log")), (0o700, 0o600));
     }

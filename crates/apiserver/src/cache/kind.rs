@@ -44,7 +44,7 @@ struct State {
 /// The cache of one stored kind. API groups that store the kind under the same keys share one cache.
 pub struct KindCache {
     keys: Keys,
-    indexed: Option<usize>,
+    indexed_field: Option<usize>,
     bounds: Bounds,
     state: RwLock<State>,
     /// Revision of the last change. Written while `state` is locked, so that a reader never sees an older state than
@@ -63,12 +63,12 @@ impl std::fmt::Debug for KindCache {
 }
 
 impl KindCache {
-    /// Creates an empty cache for the objects under `keys`. `indexed` is the kind's indexed field.
-    pub fn new(keys: Keys, indexed: Option<usize>, bounds: Bounds) -> Self {
-        let state = State { objects: Objects::new(indexed), window: Window::new(0, 0, bounds), filled_at: 0 };
+    /// Creates an empty cache for the objects under `keys`. `indexed_field` is the kind's indexed field.
+    pub fn new(keys: Keys, indexed_field: Option<usize>, bounds: Bounds) -> Self {
+        let state = State { objects: Objects::new(indexed_field), window: Window::new(0, 0, bounds), filled_at: 0 };
         Self {
             keys,
-            indexed,
+            indexed_field,
             bounds,
             state: RwLock::new(state),
             changed: AtomicU64::new(0),
@@ -110,7 +110,7 @@ impl KindCache {
     }
 
     fn objects(&self, entries: impl Iterator<Item = (Bytes, Object)>) -> Objects {
-        let mut objects = Objects::new(self.indexed);
+        let mut objects = Objects::new(self.indexed_field);
         for (suffix, object) in entries {
             objects.insert(suffix, object);
         }

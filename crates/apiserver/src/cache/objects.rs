@@ -38,25 +38,25 @@ fn bloom_bits<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> u64 {
 pub struct Objects {
     all: OrdMap<Bytes, ObjectEntry>,
     /// Index in [`kybern_api::object::ObjectMeta::selectable_fields`] of the field in `by_field`.
-    indexed: Option<usize>,
+    indexed_field: Option<usize>,
     by_field: OrdSet<(SmolStr, Bytes)>,
 }
 
 impl Objects {
-    /// Creates an empty set. `indexed` is [`kybern_api::kind::KindDef::indexed_field`].
-    pub fn new(indexed: Option<usize>) -> Self {
-        Self { indexed, ..Self::default() }
+    /// Creates an empty set. `indexed_field` is [`kybern_api::kind::KindDef::indexed_field`].
+    pub fn new(indexed_field: Option<usize>) -> Self {
+        Self { indexed_field, ..Self::default() }
     }
 
     /// Returns the object with this suffix.
     pub fn get(&self, suffix: &[u8]) -> Option<&Object> {
-        self.all.get(suffix).map(|m| &m.object)
+        self.all.get(suffix).map(|entry| &entry.object)
     }
 
     /// Inserts an object and returns the one that it replaced.
     pub fn insert(&mut self, suffix: Bytes, object: Object) -> Option<Object> {
         let new_value = self.indexed_value(&object);
-        let previous = self.all.insert(suffix.clone(), ObjectEntry::new(object)).map(|m| m.object);
+        let previous = self.all.insert(suffix.clone(), ObjectEntry::new(object)).map(|entry| entry.object);
         let old_value = previous.as_ref().and_then(|o| self.indexed_value(o));
         if old_value != new_value {
             self.remove_from_index(old_value, &suffix);
@@ -75,7 +75,7 @@ impl Objects {
     }
 
     fn indexed_value(&self, object: &Object) -> Option<SmolStr> {
-        object.metadata.selectable_fields.get(self.indexed?).cloned()
+        object.metadata.selectable_fields.get(self.indexed_field?).cloned()
     }
 
     fn remove_from_index(&mut self, value: Option<SmolStr>, suffix: &Bytes) {
@@ -102,7 +102,7 @@ impl Objects {
     ) -> impl Iterator<Item = (&'a Bytes, &'a Object)> + use<'a> {
         let all =
             self.all.range(range_start(prefix, start)..).take_while(move |(k, _)| k.starts_with(prefix.as_bytes()));
-        all.filter(move |(_, m)| m.label_bloom & label_bits == label_bits).map(|(k, m)| (k, &m.object))
+        all.filter(move |(_, entry)| entry.label_bloom & label_bits == label_bits).map(|(k, entry)| (k, &entry.object))
     }
 
     /// Returns the objects of a range that may match a selector, using the index or the Bloom filters.
@@ -112,7 +112,7 @@ impl Objects {
         start: Option<&[u8]>,
         selector: &Selector,
     ) -> Box<dyn Iterator<Item = (&'a Bytes, &'a Object)> + 'a> {
-        let Some(value) = self.indexed.and_then(|i| selector.field(i)) else {
+        let Some(value) = self.indexed_field.and_then(|i| selector.field(i)) else {
             return Box::new(self.range_with_labels(prefix, start, bloom_bits(selector.required_labels())));
         };
         let value = SmolStr::new(value);
@@ -151,7 +151,7 @@ mod tests {
             let selector = Selector::parse(def, labels, "").expect("a selector");
             let candidates: Vec<_> =
                 objects.candidates("n/", None, &selector).map(|(_, o)| o.metadata.clone()).collect();
-            (candidates.iter().filter(|m| selector.matches(m)).count(), candidates.len())
+            (candidates.iter().filter(|entry| selector.matches(entry)).count(), candidates.len())
         };
         assert_eq!(matches_and_candidates("tier=web"), (1000, 1000));
         assert_eq!(matches_and_candidates("app in (a1,a2)"), (20, 1000));

@@ -125,9 +125,9 @@ impl Caches {
         self.applied.subscribe().wait_for(|r| *r >= revision).await.ok();
     }
 
-    /// Watches the store from `loaded` on until it stops. Reloads the caches if the watch falls behind.
-    pub async fn run(&self, store: Arc<dyn Store>, loaded: u64) {
-        let mut from = loaded;
+    /// Watches the store from `loaded_revision` on until it stops. Reloads the caches if the watch falls behind.
+    pub async fn run(&self, store: Arc<dyn Store>, loaded_revision: u64) {
+        let mut from = loaded_revision;
         loop {
             match self.follow(store.as_ref(), from).await {
                 Error::Stopped => return,
@@ -156,13 +156,13 @@ impl Caches {
         revision
     }
 
-    async fn follow(&self, store: &dyn Store, after: u64) -> Error {
-        let mut watch = match store.watch(Bytes::from_static(ROOT), after + 1) {
+    async fn follow(&self, store: &dyn Store, start_revision: u64) -> Error {
+        let mut watch = match store.watch(Bytes::from_static(ROOT), start_revision + 1) {
             Ok(w) => w,
-            // There was no write after `after`, so watch from the next write. If one has slipped in just now, the watch
+            // There was no write after `start_revision`, so watch from the next write. If one has slipped in just now, the watch
             // would miss it, so the caches must be reloaded.
             Err(Error::Future(_)) => match store.watch(Bytes::from_static(ROOT), 0) {
-                Ok(_) if store.view().revision() > after => return Error::Lagged,
+                Ok(_) if store.view().revision() > start_revision => return Error::Lagged,
                 Ok(w) => w,
                 Err(e) => return e,
             },
@@ -171,7 +171,7 @@ impl Caches {
         // The store can release its history: the caches contain the earlier changes, and each keeps its own window.
         store.release_window();
         let mut last_pruned = self.clock.now().as_second();
-        let mut past = PastRevisions::default();
+        let mut past_revisions = PastRevisions::default();
         loop {
             let revision = match watch.next().await {
                 Ok(WatchItem::Events(revision, events)) => {
@@ -184,7 +184,7 @@ impl Caches {
             let now = self.clock.now().as_second();
             if now - last_pruned >= PRUNE_INTERVAL_SECONDS {
                 self.table.load().values().for_each(|entry| entry.cache.drop_old_changes(now));
-                if let Some(expired) = past.add(now, revision) {
+                if let Some(expired) = past_revisions.add(now, revision) {
                     self.oldest_listed.fetch_max(expired, Ordering::Relaxed);
                 }
                 last_pruned = now;
@@ -222,7 +222,7 @@ impl Caches {
 
     /// Returns the cache with this prefix.
     pub fn find(&self, prefix: &[u8]) -> Option<Arc<KindCache>> {
-        self.table.load().get(prefix).map(|f| f.cache.clone())
+        self.table.load().get(prefix).map(|entry| entry.cache.clone())
     }
 }
 

@@ -69,8 +69,8 @@ pub struct Watcher {
     options: WatcherOptions,
     initial: Option<Initial>,
     position: u64,
-    after: u64,
-    delivered: u64,
+    start_revision: u64,
+    delivered_revision: u64,
     bookmark_at: Instant,
     last_bookmark_sent: bool,
     scratch: Vec<Arc<Change>>,
@@ -98,7 +98,7 @@ impl Watcher {
     /// Starts a watch on `cache`. If its start revision was dropped, the first item is the error.
     pub fn open(caches: Arc<Caches>, cache: Arc<KindCache>, start: WatchStart, options: WatcherOptions) -> Self {
         let mut start_error = None;
-        let (initial, position, after) = match start {
+        let (initial, position, start_revision) = match start {
             WatchStart::Snapshot(with_objects) => {
                 let (snapshot, position) = cache.snapshot_and_position(caches.applied());
                 let revision = snapshot.revision;
@@ -122,8 +122,8 @@ impl Watcher {
             options,
             initial,
             position,
-            after,
-            delivered: after,
+            start_revision,
+            delivered_revision: start_revision,
             bookmark_at,
             last_bookmark_sent: false,
             scratch: Vec::new(),
@@ -192,15 +192,16 @@ impl Watcher {
         loop {
             let mut changes = std::mem::take(&mut self.scratch);
             if !self.cache.read(self.position, BATCH, &mut changes) {
-                return Err(too_old(self.delivered, self.cache.oldest()));
+                return Err(too_old(self.delivered_revision, self.cache.oldest()));
             }
             let is_last_batch = changes.len() < BATCH;
             self.position += changes.len() as u64;
             for change in changes.drain(..) {
-                if change.revision <= self.after || !change.suffix.starts_with(self.options.prefix.as_bytes()) {
+                if change.revision <= self.start_revision || !change.suffix.starts_with(self.options.prefix.as_bytes())
+                {
                     continue;
                 }
-                self.delivered = change.revision;
+                self.delivered_revision = change.revision;
                 if let Some(event_type) = self.options.selector.event_type(&change) {
                     out.push(WatcherEvent::Change(event_type, change));
                 }
@@ -221,7 +222,7 @@ impl Watcher {
         self.last_bookmark_sent = self.bookmark_at >= last;
         self.bookmark_at = (self.bookmark_at + BOOKMARK_INTERVAL).min(last);
         if out.is_empty() {
-            out.push(WatcherEvent::Bookmark(applied.max(self.delivered), false));
+            out.push(WatcherEvent::Bookmark(applied.max(self.delivered_revision), false));
         }
         Ok(())
     }

@@ -55,21 +55,21 @@ fn levels() -> Vec<Value> {
     [level("exempt", exempt)].into_iter().chain(limited).collect()
 }
 
-fn groups(names: &[&str]) -> Value {
+fn group_subjects(names: &[&str]) -> Value {
     names.iter().map(|n| json!({"kind": "Group", "group": {"name": n}})).collect()
 }
 
-fn users(names: &[&str]) -> Value {
+fn user_subjects(names: &[&str]) -> Value {
     names.iter().map(|n| json!({"kind": "User", "user": {"name": n}})).collect()
 }
 
-fn accounts(names: &[&str]) -> Value {
+fn service_account_subjects(names: &[&str]) -> Value {
     let account =
         |n: &&str| json!({"kind": "ServiceAccount", "serviceAccount": {"namespace": "kube-system", "name": n}});
     names.iter().map(account).collect()
 }
 
-fn resources(verbs: &[&str], group: &str, names: &[&str], namespaces: &[&str], cluster: bool) -> Value {
+fn resource_rule(verbs: &[&str], group: &str, names: &[&str], namespaces: &[&str], cluster: bool) -> Value {
     let mut rule = json!({"verbs": verbs, "apiGroups": [group], "resources": names});
     if !namespaces.is_empty() {
         rule["namespaces"] = json!(namespaces);
@@ -81,10 +81,10 @@ fn resources(verbs: &[&str], group: &str, names: &[&str], namespaces: &[&str], c
 }
 
 /// Returns a rule for all requests of these subjects.
-fn everything(subjects: Value) -> Value {
+fn match_all_rule(subjects: Value) -> Value {
     json!({
         "subjects": subjects,
-        "resourceRules": [resources(&["*"], "*", &["*"], &["*"], true)],
+        "resourceRules": [resource_rule(&["*"], "*", &["*"], &["*"], true)],
         "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}],
     })
 }
@@ -93,40 +93,58 @@ fn schemas() -> Vec<Value> {
     const ELECTION_VERBS: [&str; 3] = ["get", "create", "update"];
     const COORDINATION: &str = "coordination.k8s.io";
     let leases = |subjects: Value, namespaces: &[&str]| {
-        let rule = resources(&ELECTION_VERBS, COORDINATION, &["leases"], namespaces, false);
+        let rule = resource_rule(&ELECTION_VERBS, COORDINATION, &["leases"], namespaces, false);
         json!({"subjects": subjects, "resourceRules": [rule]})
     };
     let probes = json!({
-        "subjects": groups(&ALL_USERS),
+        "subjects": group_subjects(&ALL_USERS),
         "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}],
     });
     let endpoints = json!({
-        "subjects": accounts(&["endpoint-controller", "endpointslicemirroring-controller"]),
-        "resourceRules": [resources(&ELECTION_VERBS, "", &["endpoints"], &["*"], false)],
+        "subjects": service_account_subjects(&["endpoint-controller", "endpointslicemirroring-controller"]),
+        "resourceRules": [resource_rule(&ELECTION_VERBS, "", &["endpoints"], &["*"], false)],
     });
     let heartbeats = json!({
-        "subjects": groups(&["system:nodes"]),
+        "subjects": group_subjects(&["system:nodes"]),
         "resourceRules": [
-            resources(&["*"], "", &["nodes", "nodes/status"], &[], true),
-            resources(&["*"], COORDINATION, &["leases"], &["*"], false),
+            resource_rule(&["*"], "", &["nodes", "nodes/status"], &[], true),
+            resource_rule(&["*"], COORDINATION, &["leases"], &["*"], false),
         ],
     });
     let components = ["system:kube-controller-manager", "system:kube-scheduler"];
-    let kube_system_accounts = groups(&["system:serviceaccounts:kube-system"]);
+    let kube_system_accounts = group_subjects(&["system:serviceaccounts:kube-system"]);
     [
-        ("exempt", 1, "exempt", "", everything(groups(&["system:masters"]))),
+        ("exempt", 1, "exempt", "", match_all_rule(group_subjects(&["system:masters"]))),
         ("probes", 2, "exempt", "", probes),
-        ("system-leader-election", 100, "leader-election", "ByUser", leases(users(&components), &["kube-system"])),
+        (
+            "system-leader-election",
+            100,
+            "leader-election",
+            "ByUser",
+            leases(user_subjects(&components), &["kube-system"]),
+        ),
         ("endpoint-controller", 150, "workload-high", "ByUser", endpoints),
         ("workload-leader-election", 200, "leader-election", "ByUser", leases(kube_system_accounts.clone(), &["*"])),
         ("system-node-high", 400, "node-high", "ByUser", heartbeats),
-        ("system-nodes", 500, "system", "ByUser", everything(groups(&["system:nodes"]))),
-        ("kube-controller-manager", 800, "workload-high", "ByNamespace", everything(users(&components[..1]))),
-        ("kube-scheduler", 800, "workload-high", "ByNamespace", everything(users(&components[1..]))),
-        ("kube-system-service-accounts", 900, "workload-high", "ByNamespace", everything(kube_system_accounts)),
-        ("service-accounts", 9000, "workload-low", "ByUser", everything(groups(&["system:serviceaccounts"]))),
-        ("global-default", 9900, "global-default", "ByUser", everything(groups(&ALL_USERS))),
-        ("catch-all", 10000, "catch-all", "ByUser", everything(groups(&ALL_USERS))),
+        ("system-nodes", 500, "system", "ByUser", match_all_rule(group_subjects(&["system:nodes"]))),
+        (
+            "kube-controller-manager",
+            800,
+            "workload-high",
+            "ByNamespace",
+            match_all_rule(user_subjects(&components[..1])),
+        ),
+        ("kube-scheduler", 800, "workload-high", "ByNamespace", match_all_rule(user_subjects(&components[1..]))),
+        ("kube-system-service-accounts", 900, "workload-high", "ByNamespace", match_all_rule(kube_system_accounts)),
+        (
+            "service-accounts",
+            9000,
+            "workload-low",
+            "ByUser",
+            match_all_rule(group_subjects(&["system:serviceaccounts"])),
+        ),
+        ("global-default", 9900, "global-default", "ByUser", match_all_rule(group_subjects(&ALL_USERS))),
+        ("catch-all", 10000, "catch-all", "ByUser", match_all_rule(group_subjects(&ALL_USERS))),
     ]
     .map(|(name, precedence, level, distinguisher, rules)| {
         let mut spec = json!({

@@ -138,7 +138,7 @@ impl FlowController {
         rules.clone()
     }
 
-    /// Waits for a seat for a request, or returns `None` if it needs none. `flow` is set to the request's
+    /// Waits for a seat for a request, or returns `None` if it needs none. `classification` is set to the request's
     /// classification, even if it is rejected.
     ///
     /// # Errors
@@ -148,13 +148,13 @@ impl FlowController {
         lister: &dyn Lister,
         user: &UserInfo,
         request: &Attributes,
-        flow: &mut Classification,
+        classification: &mut Classification,
     ) -> Result<Option<Seat>, Rejected> {
         let rules = self.rules(lister);
         // The mandatory catch-all schema matches every request, so there is always a match.
         let Some((schema, level)) = rules.find(user, request) else { return Ok(None) };
-        flow.flow_schema_uid.clone_from(&schema.uid);
-        flow.priority_level_uid.clone_from(&level.uid);
+        classification.flow_schema_uid.clone_from(&schema.uid);
+        classification.priority_level_uid.clone_from(&level.uid);
         if level.exempt {
             return Ok(None);
         }
@@ -168,7 +168,7 @@ impl FlowController {
             SeatDecision::Wait(seat) => {
                 let started = Instant::now();
                 let seat = tokio::time::timeout(REQUEST_WAIT_LIMIT, seat).await;
-                flow.queue_time = started.elapsed();
+                classification.queue_time = started.elapsed();
                 if let Ok(Ok(seat)) = seat { Ok(Some(seat)) } else { reject("time-out") }
             }
         }

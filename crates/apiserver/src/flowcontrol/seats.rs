@@ -86,8 +86,8 @@ impl QueueSet {
     fn reserved_free(&self) -> usize {
         self.level.reserved.saturating_sub(self.seats_in_use)
     }
-    fn enqueue(&mut self, queuing: Queuing, flow: u64) -> Option<oneshot::Receiver<Seat>> {
-        let hand = deal(flow, queuing.queues, queuing.hand_size);
+    fn enqueue(&mut self, queuing: Queuing, flow_hash: u64) -> Option<oneshot::Receiver<Seat>> {
+        let hand = deal_hand(flow_hash, queuing.queues, queuing.hand_size);
         let shortest = hand.into_iter().min_by_key(|&q| self.queues[q].requests.len())?;
         let queue = &mut self.queues[shortest];
         let previous_length = queue.requests.len();
@@ -119,7 +119,7 @@ impl State {
     }
 
     /// Returns true if the level may take another seat.
-    fn can_take(&self, queue_set: &QueueSet, capacity: usize) -> bool {
+    fn can_take_seat(&self, queue_set: &QueueSet, capacity: usize) -> bool {
         if queue_set.seats_in_use < queue_set.level.reserved {
             return true;
         }
@@ -132,7 +132,7 @@ impl State {
             .sum();
         queue_set.seats_in_use < limit && self.seats_in_use + reserved_for_others < capacity
     }
-    fn take(&mut self, level: &str) {
+    fn take_seat(&mut self, level: &str) {
         self.seats_in_use += 1;
         if let Some(queue_set) = self.levels.get_mut(level) {
             queue_set.seats_in_use += 1;
@@ -141,7 +141,7 @@ impl State {
     /// Returns the next request that may run, with its level.
     fn next_request(&mut self, capacity: usize) -> Option<(String, oneshot::Sender<Seat>)> {
         loop {
-            let ready = self.levels.values().filter(|set| set.waiting > 0 && self.can_take(set, capacity));
+            let ready = self.levels.values().filter(|set| set.waiting > 0 && self.can_take_seat(set, capacity));
             let rank = |set: &&QueueSet| {
                 (set.seats_in_use >= set.level.nominal, set.seats_in_use * 1000 / set.level.nominal.max(1))
             };
@@ -150,7 +150,7 @@ impl State {
             let request = queue_set.dequeue();
             queue_set.waiting = queue_set.queues.iter().map(|q| q.requests.len()).sum();
             if let Some(request) = request.filter(|r| !r.is_closed()) {
-                self.take(&level);
+                self.take_seat(&level);
                 return Some((level, request));
             }
         }
@@ -187,8 +187,8 @@ impl Seats {
     pub(super) fn request_seat(self: &Arc<Self>, level: &str, flow: (&str, &str)) -> SeatDecision {
         let mut state = self.state.lock();
         let Some(queue_set) = state.levels.get(level) else { return SeatDecision::Reject("concurrency-limit") };
-        if queue_set.waiting == 0 && state.can_take(queue_set, self.capacity) {
-            state.take(level);
+        if queue_set.waiting == 0 && state.can_take_seat(queue_set, self.capacity) {
+            state.take_seat(level);
             return SeatDecision::Run(Seat { seats: self.clone(), level: level.into() });
         }
         let Some(queuing) = queue_set.level.queuing else { return SeatDecision::Reject("concurrency-limit") };
@@ -242,12 +242,12 @@ fn hash(flow: (&str, &str)) -> u64 {
 }
 
 /// Deals a flow its hand of distinct queue indexes (shuffle sharding, KEP-1040).
-fn deal(mut flow: u64, queues: usize, hand_size: usize) -> Vec<usize> {
+fn deal_hand(mut flow_hash: u64, queues: usize, hand_size: usize) -> Vec<usize> {
     let mut dealt: Vec<usize> = Vec::with_capacity(hand_size);
     for remaining in ((queues - hand_size + 1)..=queues).rev() {
         let remaining = remaining as u64;
-        let mut card = usize::try_from(flow % remaining).unwrap_or_default();
-        flow /= remaining;
+        let mut card = usize::try_from(flow_hash % remaining).unwrap_or_default();
+        flow_hash /= remaining;
         let mut sorted = dealt.clone();
         sorted.sort_unstable();
         for taken in sorted {
@@ -268,14 +268,14 @@ mod tests {
         PriorityLevel { name: name.into(), nominal, reserved, queuing, ..PriorityLevel::default() }
     }
 
-    fn run(decision: SeatDecision) -> Seat {
+    fn expect_seat(decision: SeatDecision) -> Seat {
         match decision {
             SeatDecision::Run(seat) => seat,
             other => panic!("no seat: {other:?}"),
         }
     }
 
-    fn wait(decision: SeatDecision) -> oneshot::Receiver<Seat> {
+    fn expect_queued(decision: SeatDecision) -> oneshot::Receiver<Seat> {
         match decision {
             SeatDecision::Wait(receiver) => receiver,
             other => panic!("the request is not queued: {other:?}"),
@@ -285,25 +285,25 @@ mod tests {
     #[test]
     fn hand_has_distinct_queues() {
         for flow in [0, 1, u64::MAX, 0x1234_5678_9abc_def0] {
-            let hand = deal(flow, 16, 6);
+            let hand = deal_hand(flow, 16, 6);
             let mut unique = hand.clone();
             unique.sort_unstable();
             unique.dedup();
             assert!(unique.len() == 6 && unique.iter().all(|q| *q < 16), "{hand:?}");
         }
-        assert_eq!(deal(7, 1, 1), [0]);
+        assert_eq!(deal_hand(7, 1, 1), [0]);
     }
 
     #[test]
-    fn reserved_seats_stay_free_and_the_others_are_lent() {
+    fn reserved_seats_stay_free_and_other_seats_are_lent() {
         let seats = Seats::new(4);
         seats.configure_levels(&[level("a", 2, 1, 0), level("b", 2, 1, 0)]);
-        let borrowed: Vec<Seat> = (0..3).map(|_| run(seats.request_seat("a", ("s", "")))).collect();
+        let borrowed: Vec<Seat> = (0..3).map(|_| expect_seat(seats.request_seat("a", ("s", "")))).collect();
         assert!(matches!(seats.request_seat("a", ("s", "")), SeatDecision::Reject("concurrency-limit")));
-        let seat_of_b = run(seats.request_seat("b", ("s", "")));
+        let seat_of_b = expect_seat(seats.request_seat("b", ("s", "")));
         assert!(matches!(seats.request_seat("b", ("s", "")), SeatDecision::Reject(_)));
         drop(borrowed);
-        drop(run(seats.request_seat("b", ("s", ""))));
+        drop(expect_seat(seats.request_seat("b", ("s", ""))));
         drop(seat_of_b);
         assert!(seats.counts().iter().all(|c| c.2 == 0));
     }
@@ -312,9 +312,9 @@ mod tests {
     fn a_seat_goes_to_the_level_below_its_share_first() {
         let seats = Seats::new(2);
         seats.configure_levels(&[level("a", 1, 0, 9), level("b", 1, 0, 9)]);
-        let mut taken: Vec<Seat> = (0..2).map(|_| run(seats.request_seat("a", ("s", "x")))).collect();
+        let mut taken: Vec<Seat> = (0..2).map(|_| expect_seat(seats.request_seat("a", ("s", "x")))).collect();
         let (mut waiting_a, mut waiting_b) =
-            (wait(seats.request_seat("a", ("s", "x"))), wait(seats.request_seat("b", ("s", "y"))));
+            (expect_queued(seats.request_seat("a", ("s", "x"))), expect_queued(seats.request_seat("b", ("s", "y"))));
         taken.pop();
         let _seat_of_b = waiting_b.try_recv().expect("b is below its share");
         assert!(waiting_a.try_recv().is_err());
@@ -323,20 +323,20 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_flow_does_not_wait_for_a_loud_one() {
+    fn light_flow_is_not_starved_by_a_heavy_flow() {
         let seats = Seats::new(1);
         seats.configure_levels(&[level("a", 1, 1, 100)]);
-        let first = run(seats.request_seat("a", ("s", "loud")));
-        let mut loud: Vec<_> = (0..50).map(|_| wait(seats.request_seat("a", ("s", "loud")))).collect();
-        let quiet = (0..).map(|i| format!("quiet{i}")).find(|name| {
-            let hand = |flow: &str| deal(hash(("s", flow)), 8, 2);
+        let first = expect_seat(seats.request_seat("a", ("s", "loud")));
+        let mut heavy: Vec<_> = (0..50).map(|_| expect_queued(seats.request_seat("a", ("s", "loud")))).collect();
+        let light = (0..).map(|i| format!("quiet{i}")).find(|name| {
+            let hand = |flow: &str| deal_hand(hash(("s", flow)), 8, 2);
             !hand(name).iter().any(|q| hand("loud").contains(q))
         });
-        let mut quiet = wait(seats.request_seat("a", ("s", &quiet.expect("a flow with disjoint queues"))));
+        let mut light = expect_queued(seats.request_seat("a", ("s", &light.expect("a flow with disjoint queues"))));
         drop(first);
         let mut served = 0;
-        while quiet.try_recv().is_err() {
-            let seat = loud.iter_mut().find_map(|l| l.try_recv().ok()).expect("a request gets a seat");
+        while light.try_recv().is_err() {
+            let seat = heavy.iter_mut().find_map(|l| l.try_recv().ok()).expect("a request gets a seat");
             served += 1;
             assert!(served < 4, "the quiet flow waits behind the loud one");
             drop(seat);
@@ -347,14 +347,14 @@ mod tests {
     fn queues_are_bounded_and_skip_cancelled_requests() {
         let seats = Seats::new(1);
         seats.configure_levels(&[level("a", 1, 1, 2)]);
-        let first = run(seats.request_seat("a", ("s", "x")));
-        let waiting: Vec<_> = (0..4).map(|_| wait(seats.request_seat("a", ("s", "x")))).collect();
+        let first = expect_seat(seats.request_seat("a", ("s", "x")));
+        let waiting: Vec<_> = (0..4).map(|_| expect_queued(seats.request_seat("a", ("s", "x")))).collect();
         assert!(matches!(seats.request_seat("a", ("s", "x")), SeatDecision::Reject("queue-full")));
         drop(waiting);
-        let mut last = wait(seats.request_seat("a", ("s", "x")));
+        let mut last = expect_queued(seats.request_seat("a", ("s", "x")));
         drop(first);
         drop(last.try_recv().expect("cancelled requests are skipped"));
-        drop(run(seats.request_seat("a", ("s", "x"))));
+        drop(expect_seat(seats.request_seat("a", ("s", "x"))));
         assert_eq!(seats.counts(), [("a".into(), 1, 0, 0)]);
     }
 
@@ -363,11 +363,11 @@ mod tests {
         let seats = Seats::new(1);
         let queuing = Some(Queuing { queues: 1, hand_size: 1, queue_length_limit: 9 });
         seats.configure_levels(&[PriorityLevel { queuing, ..level("a", 1, 1, 0) }]);
-        let _running = run(seats.request_seat("a", ("s", "x")));
+        let _running = expect_seat(seats.request_seat("a", ("s", "x")));
         for _ in 0..5 {
-            drop(wait(seats.request_seat("a", ("s", "x"))));
+            drop(expect_queued(seats.request_seat("a", ("s", "x"))));
         }
-        let _waiting = wait(seats.request_seat("a", ("s", "x")));
+        let _waiting = expect_queued(seats.request_seat("a", ("s", "x")));
         assert_eq!(seats.counts(), [("a".into(), 1, 1, 1)]);
     }
 
@@ -375,8 +375,9 @@ mod tests {
     fn levels_can_be_reconfigured_while_requests_are_in_flight() {
         let seats = Seats::new(2);
         seats.configure_levels(&[level("a", 1, 1, 9), level("b", 1, 1, 9)]);
-        let (one, _two) = (run(seats.request_seat("a", ("s", "x"))), run(seats.request_seat("b", ("s", "x"))));
-        let mut waiting = wait(seats.request_seat("a", ("s", "x")));
+        let (one, _two) =
+            (expect_seat(seats.request_seat("a", ("s", "x"))), expect_seat(seats.request_seat("b", ("s", "x"))));
+        let mut waiting = expect_queued(seats.request_seat("a", ("s", "x")));
         seats.configure_levels(&[level("b", 1, 1, 9)]);
         assert!(matches!(seats.request_seat("c", ("s", "x")), SeatDecision::Reject(_)));
         drop(one);

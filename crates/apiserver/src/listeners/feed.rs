@@ -107,22 +107,22 @@ impl Subscription {
     }
     /// Lists if `revision` is 0, then watches until the watch ends. Returns the last revision delivered.
     async fn list_and_watch(&self, resource: &Resource, selection: &Selection, revision: u64) -> Result<u64, WatchEnd> {
-        let mut last = if revision == 0 { self.send_list(resource, selection).await? } else { revision };
-        let mut changes = self.transport.watch(resource, selection, last).await.map_err(WatchEnd::Failed)?;
+        let mut last_revision = if revision == 0 { self.send_list(resource, selection).await? } else { revision };
+        let mut changes = self.transport.watch(resource, selection, last_revision).await.map_err(WatchEnd::Failed)?;
         while let Some(change) = changes.next().await {
             match change.map_err(WatchEnd::Failed)? {
                 WatchEvent::Object(kind, object) => {
-                    last = object.revision;
+                    last_revision = object.revision;
                     self.send_object(kind, object).await?;
                 }
                 WatchEvent::Bookmark(revision) => {
-                    last = revision;
+                    last_revision = revision;
                     self.send(Type::Bookmark, revision, Bytes::new()).await?;
                 }
             }
         }
         tokio::time::sleep(REWATCH_DELAY).await;
-        Ok(last)
+        Ok(last_revision)
     }
 
     async fn send_list(&self, resource: &Resource, selection: &Selection) -> Result<u64, WatchEnd> {

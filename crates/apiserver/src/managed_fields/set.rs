@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn union_and_difference_work_by_path() {
+    fn union_and_difference_compare_full_paths() {
         // Columns: two sets, their union, and the first set minus the second.
         let cases = [
             (json!({}), json!({"f:a": {}}), json!({"f:a": {}}), json!({})),
@@ -367,8 +367,8 @@ mod tests {
     #[test]
     fn common_paths_name_list_items_by_their_keys() {
         let item = r#"k:{"name":"a"}"#;
-        let one = set(&json!({"f:spec": {"f:list": {item: {".": {}, "f:image": {}}}, "f:set": {"v:1": {}}}}));
-        let other = set(&json!({"f:spec": {"f:list": {item: {"f:image": {}}}, "f:set": {"v:1": {}, "v:2": {}}}}));
-        assert_eq!(one.common_paths(&other), [r#".spec.list[name="a"].image"#, ".spec.set[=1]"]);
+        let first = set(&json!({"f:spec": {"f:list": {item: {".": {}, "f:image": {}}}, "f:set": {"v:1": {}}}}));
+        let second = set(&json!({"f:spec": {"f:list": {item: {"f:image": {}}}, "f:set": {"v:1": {}, "v:2": {}}}}));
+        assert_eq!(first.common_paths(&second), [r#".spec.list[name="a"].image"#, ".spec.set[=1]"]);
     }
 }

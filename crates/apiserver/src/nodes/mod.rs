@@ -72,7 +72,7 @@ impl std::fmt::Debug for Nodes {
 pub struct NodeLink {
     link: Arc<Link>,
     out: mpsc::UnboundedSender<ToNode>,
-    next: AtomicU64,
+    next_channel_id: AtomicU64,
     /// Channels for which the node has not responded yet.
     pending: Mutex<HashMap<u64, oneshot::Sender<Result<Opened, ChannelError>>>>,
 }
@@ -160,7 +160,7 @@ pub(crate) enum OpenError {
 impl NodeLink {
     fn new(out: mpsc::UnboundedSender<ToNode>) -> Arc<Self> {
         let link = Link::new(out.clone().into_frame_sink());
-        Arc::new(Self { link, out, next: AtomicU64::new(1), pending: Mutex::new(HashMap::new()) })
+        Arc::new(Self { link, out, next_channel_id: AtomicU64::new(1), pending: Mutex::new(HashMap::new()) })
     }
     /// Handles a frame from the node.
     pub fn deliver(&self, frame: FromNode) {
@@ -192,7 +192,7 @@ impl NodeLink {
     }
     /// Opens a channel and waits for the node's response.
     pub(crate) async fn open(&self, request: open::What) -> Result<NodeChannel, OpenError> {
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_channel_id.fetch_add(1, Ordering::Relaxed);
         let channel = self.link.register(id).ok_or(OpenError::Lost)?;
         let (sender, receiver) = oneshot::channel();
         self.pending.lock().insert(id, sender);

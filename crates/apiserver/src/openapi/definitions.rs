@@ -34,25 +34,25 @@ pub(super) fn with_references(
     let descriptions = Descriptions::unpack();
     let descriptions = descriptions.by_definition();
     let empty = BTreeMap::new();
-    let mut todo = roots;
+    let mut pending = roots;
     let mut out = custom;
     if !out.is_empty() {
-        todo.extend([OBJECT_META.to_owned(), LIST_META.to_owned()]);
+        pending.extend([OBJECT_META.to_owned(), LIST_META.to_owned()]);
     }
-    while let Some(name) = todo.pop() {
+    while let Some(name) = pending.pop() {
         if out.contains_key(&name) {
             continue;
         }
-        let mut texts = descriptions.get(name.as_str()).unwrap_or(&empty).clone();
+        let mut field_descriptions = descriptions.get(name.as_str()).unwrap_or(&empty).clone();
         let metrics_definition = metrics::definition(&name);
         let mut body = match schema::find(&name).or(metrics_definition.as_ref()) {
             Some(definition) => {
-                add_shared_descriptions(&mut texts, definition, &descriptions);
-                object(definition, spec_version, &texts, versions, &mut todo)
+                add_shared_descriptions(&mut field_descriptions, definition, &descriptions);
+                object_schema(definition, spec_version, &field_descriptions, versions, &mut pending)
             }
-            None => scalar(&name, spec_version),
+            None => scalar_schema(&name, spec_version),
         };
-        describe(&mut body, texts.get("").map(String::as_str));
+        set_description(&mut body, field_descriptions.get("").map(String::as_str));
         out.insert(name, body);
     }
     out
@@ -97,7 +97,7 @@ pub(super) fn list_of(def: &KindDef, served: &ServedVersion) -> String {
 
 /// Adds the descriptions of the fields that many kinds share.
 fn add_shared_descriptions(
-    texts: &mut BTreeMap<&str, String>,
+    field_descriptions: &mut BTreeMap<&str, String>,
     definition: &Definition,
     descriptions: &BTreeMap<&str, BTreeMap<&str, String>>,
 ) {
@@ -107,21 +107,21 @@ fn add_shared_descriptions(
     let list: &[&str] = if definition.name.ends_with("List") { &["items", "metadata"] } else { &[] };
     for (from, fields) in [(TYPE_META.0, &TYPE_META.1[..]), (LIST, list)] {
         for field in fields {
-            if let Some(text) = descriptions.get(from).and_then(|texts| texts.get(field)) {
-                texts.entry(field).or_insert_with(|| text.clone());
+            if let Some(text) = descriptions.get(from).and_then(|field_descriptions| field_descriptions.get(field)) {
+                field_descriptions.entry(field).or_insert_with(|| text.clone());
             }
         }
     }
 }
 
-fn describe(body: &mut Value, text: Option<&str>) {
+fn set_description(body: &mut Value, text: Option<&str>) {
     if let Some(text) = text.filter(|t| !t.is_empty()) {
         body["description"] = text.into();
     }
 }
 
 /// Returns the definition of a named scalar, such as Quantity or Time.
-fn scalar(name: &str, spec_version: SpecVersion) -> Value {
+fn scalar_schema(name: &str, spec_version: SpecVersion) -> Value {
     match (name, spec_version) {
         (QUANTITY, SpecVersion::V3) => json!({"oneOf": [{"type": "string"}, {"type": "number"}]}),
         (INT_OR_STRING, SpecVersion::V3) => {
@@ -133,12 +133,12 @@ fn scalar(name: &str, spec_version: SpecVersion) -> Value {
     }
 }
 
-fn object(
+fn object_schema(
     definition: &Definition,
     spec_version: SpecVersion,
-    texts: &BTreeMap<&str, String>,
+    field_descriptions: &BTreeMap<&str, String>,
     versions: &[(&str, &str)],
-    todo: &mut Vec<String>,
+    pending: &mut Vec<String>,
 ) -> Value {
     let mut body = if definition.free_form && definition.short_name().starts_with("JSON") {
         json!({})
@@ -150,8 +150,8 @@ fn object(
         .fields
         .iter()
         .map(|field| {
-            let mut property = property(field, values, spec_version, todo);
-            describe(&mut property, texts.get(field.name.as_str()).map(String::as_str));
+            let mut property = property(field, values, spec_version, pending);
+            set_description(&mut property, field_descriptions.get(field.name.as_str()).map(String::as_str));
             (field.name.to_string(), if spec_version == SpecVersion::V3 { wrap_reference(property) } else { property })
         })
         .collect();
@@ -188,8 +188,8 @@ fn wrap_reference(mut property: Value) -> Value {
 }
 
 /// Returns a field's schema: its type, then the extensions for apply and patches.
-fn property(field: &Field, values: FieldValues, spec_version: SpecVersion, todo: &mut Vec<String>) -> Value {
-    let mut body = value(&field.node, spec_version, todo);
+fn property(field: &Field, values: FieldValues, spec_version: SpecVersion, pending: &mut Vec<String>) -> Value {
+    let mut body = type_schema(&field.node, spec_version, pending);
     if let Some(allowed) = values.enum_values(&field.name) {
         body["enum"] = allowed;
     }
@@ -229,9 +229,9 @@ fn property(field: &Field, values: FieldValues, spec_version: SpecVersion, todo:
     body
 }
 
-fn value(node: &SchemaNode, spec_version: SpecVersion, todo: &mut Vec<String>) -> Value {
+fn type_schema(node: &SchemaNode, spec_version: SpecVersion, pending: &mut Vec<String>) -> Value {
     let mut refer = |name: &str| {
-        todo.push(name.to_owned());
+        pending.push(name.to_owned());
         spec_version.reference(name)
     };
     match &node.ty {
@@ -247,7 +247,9 @@ fn value(node: &SchemaNode, spec_version: SpecVersion, todo: &mut Vec<String>) -
         Type::Time => refer(TIME),
         Type::MicroTime => refer(MICRO_TIME),
         Type::Object(link) => refer(&link.definition().name),
-        Type::Map(inner) => json!({"type": "object", "additionalProperties": value(inner, spec_version, todo)}),
-        Type::List(inner) => json!({"type": "array", "items": value(inner, spec_version, todo)}),
+        Type::Map(inner) => {
+            json!({"type": "object", "additionalProperties": type_schema(inner, spec_version, pending)})
+        }
+        Type::List(inner) => json!({"type": "array", "items": type_schema(inner, spec_version, pending)}),
     }
 }

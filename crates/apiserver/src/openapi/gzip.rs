@@ -92,17 +92,17 @@ mod tests {
     #[test]
     fn joined_pieces_are_one_stream() {
         let texts = ["a".repeat(100_000), String::new(), "b".to_owned(), "a".repeat(70_000)];
-        let gzip = joined(&texts);
+        let gzip = assert_round_trip(&texts);
         assert!(gzip.len() < 1_000, "{} bytes", gzip.len());
     }
 
     #[test]
     fn long_incompressible_texts_round_trip() {
         let digits: Vec<String> = (0..200_000_u32).map(|n| n.wrapping_mul(2_654_435_761).to_string()).collect();
-        joined(&[digits.concat(), "b".to_owned(), digits[..70_000].concat()]);
+        assert_round_trip(&[digits.concat(), "b".to_owned(), digits[..70_000].concat()]);
     }
 
-    fn joined(texts: &[String]) -> Vec<u8> {
+    fn assert_round_trip(texts: &[String]) -> Vec<u8> {
         let mut stream = Stream::new();
         texts.iter().for_each(|text| stream.push(&Piece::new(text.as_bytes())));
         let gzip = stream.finish().concat();

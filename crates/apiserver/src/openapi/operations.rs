@@ -163,9 +163,9 @@ impl KindVersion<'_> {
         let schema = || Some(self.served.schema.to_string());
         let (body, response) = match action.verb {
             "create" | "update" => (schema(), schema()),
-            "patch" => (meta("Patch"), schema()),
-            "delete" if self.def.strategy.returns_deleted_object() => (meta("DeleteOptions"), schema()),
-            "delete" | "deletecollection" => (meta("DeleteOptions"), meta("Status")),
+            "patch" => (meta_definition("Patch"), schema()),
+            "delete" if self.def.strategy.returns_deleted_object() => (meta_definition("DeleteOptions"), schema()),
+            "delete" | "deletecollection" => (meta_definition("DeleteOptions"), meta_definition("Status")),
             "list" => (None, Some(list_of(self.def, self.served))),
             _ => (None, schema()),
         };
@@ -195,7 +195,7 @@ impl KindVersion<'_> {
             action: Some(action),
             id: self.id("watch", middle, suffix),
             description: format!("Watches {}; deprecated, use a list with the watch parameter", self.def.kind),
-            response: meta("WatchEvent"),
+            response: meta_definition("WatchEvent"),
             ..self.operation(&COLLECTION_ACTIONS[0])
         }
     }
@@ -251,7 +251,7 @@ impl KindVersion<'_> {
 }
 
 /// Returns the name of a definition that all groups share.
-fn meta(name: &str) -> Option<String> {
+fn meta_definition(name: &str) -> Option<String> {
     Some(format!("io.k8s.apimachinery.pkg.apis.meta.v1.{name}"))
 }
 

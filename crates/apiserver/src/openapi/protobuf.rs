@@ -148,19 +148,19 @@ static PATH_PARAMETER: Message = Message {
 
 /// Encodes a document, or the part of it that `tree` holds.
 pub(super) fn document(tree: &Value) -> Vec<u8> {
-    message(&DOCUMENT, tree)
+    encode_message(&DOCUMENT, tree)
 }
 
-/// Encodes some of the entries of the document's map `field`.
+/// Encodes some of the entries of the document's map `write_field`.
 pub(super) fn entries_of(field: &str, map: &Value) -> Vec<u8> {
     match DOCUMENT.fields.iter().find(|(name, ..)| *name == field) {
-        Some((_, _, FieldType::Entries(shape))) => entries(1, shape, map),
-        Some((_, _, FieldType::EntriesIn(number, shape))) => entries(*number, shape, map),
+        Some((_, _, FieldType::Entries(descriptor))) => encode_entries(1, descriptor, map),
+        Some((_, _, FieldType::EntriesIn(number, descriptor))) => encode_entries(*number, descriptor, map),
         _ => Vec::new(),
     }
 }
 
-/// Encodes the header of the document's map `field`, whose entries have `length` bytes in total.
+/// Encodes the header of the document's map `write_field`, whose entries have `length` bytes in total.
 pub(super) fn map_header(field: &str, length: usize) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some((_, number, _)) = DOCUMENT.fields.iter().find(|(name, ..)| *name == field) {
@@ -170,97 +170,101 @@ pub(super) fn map_header(field: &str, length: usize) -> Vec<u8> {
     out
 }
 
-fn message(shape: &Message, value: &Value) -> Vec<u8> {
+fn encode_message(descriptor: &Message, value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    for (key, number, field_type) in shape.fields {
+    for (key, number, field_type) in descriptor.fields {
         // A variant wrapper has no key of its own: it holds the value itself.
         let found = if key.is_empty() { Some(value) } else { value.get(key) };
         if let Some(found) = found {
-            field(&mut out, *number, *field_type, found);
+            write_field(&mut out, *number, *field_type, found);
         }
     }
-    if shape.extensions > 0 {
+    if descriptor.extensions > 0 {
         for (key, value) in value.as_object().into_iter().flatten().filter(|(k, _)| k.starts_with("x-")) {
-            bytes(&mut out, shape.extensions, &named(key, &any(value)));
+            write_bytes(&mut out, descriptor.extensions, &encode_named(key, &encode_any(value)));
         }
     }
     out
 }
 
 /// Encodes `Any`, whose second field is YAML.
-fn any(value: &Value) -> Vec<u8> {
+fn encode_any(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    bytes(&mut out, 2, value.to_string().as_bytes());
+    write_bytes(&mut out, 2, value.to_string().as_bytes());
     out
 }
 
-fn field(out: &mut Vec<u8>, number: u32, field_type: FieldType, value: &Value) {
+fn write_field(out: &mut Vec<u8>, number: u32, field_type: FieldType, value: &Value) {
     let items = || value.as_array().into_iter().flatten();
     match field_type {
-        FieldType::Text => bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
+        FieldType::Text => write_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
         FieldType::Flag => {
             encode_key(number, WireType::Varint, out);
             encode_varint(u64::from(value.as_bool().unwrap_or_default()), out);
         }
-        FieldType::TextList => items().filter_map(Value::as_str).for_each(|text| bytes(out, number, text.as_bytes())),
-        FieldType::AnyList => items().for_each(|item| bytes(out, number, &any(item))),
-        FieldType::Message(shape) => bytes(out, number, &message(shape, value)),
-        FieldType::Messages(shape) => items().for_each(|item| bytes(out, number, &message(shape, item))),
-        FieldType::Entries(shape) => bytes(out, number, &entries(1, shape, value)),
-        FieldType::EntriesIn(inner, shape) => bytes(out, number, &entries(inner, shape, value)),
+        FieldType::TextList => {
+            items().filter_map(Value::as_str).for_each(|text| write_bytes(out, number, text.as_bytes()))
+        }
+        FieldType::AnyList => items().for_each(|item| write_bytes(out, number, &encode_any(item))),
+        FieldType::Message(descriptor) => write_bytes(out, number, &encode_message(descriptor, value)),
+        FieldType::Messages(descriptor) => {
+            items().for_each(|item| write_bytes(out, number, &encode_message(descriptor, item)))
+        }
+        FieldType::Entries(descriptor) => write_bytes(out, number, &encode_entries(1, descriptor, value)),
+        FieldType::EntriesIn(inner, descriptor) => write_bytes(out, number, &encode_entries(inner, descriptor, value)),
         FieldType::Types => {
             let mut types = Vec::new();
-            bytes(&mut types, 1, value.as_str().unwrap_or_default().as_bytes());
-            bytes(out, number, &types);
+            write_bytes(&mut types, 1, value.as_str().unwrap_or_default().as_bytes());
+            write_bytes(out, number, &types);
         }
-        FieldType::Wrapped(shape) => {
+        FieldType::Wrapped(descriptor) => {
             let mut wrapper = Vec::new();
-            bytes(&mut wrapper, 1, &message(shape, value));
-            bytes(out, number, &wrapper);
+            write_bytes(&mut wrapper, 1, &encode_message(descriptor, value));
+            write_bytes(out, number, &wrapper);
         }
-        FieldType::Parameters => items().for_each(|item| bytes(out, number, &parameter(item))),
+        FieldType::Parameters => items().for_each(|item| write_bytes(out, number, &encode_parameter(item))),
         FieldType::Requirements => items().for_each(|item| {
             let mut requirement = Vec::new();
             for key in item.as_object().into_iter().flatten().map(|(key, _)| key) {
-                bytes(&mut requirement, 1, &named(key, &[]));
+                write_bytes(&mut requirement, 1, &encode_named(key, &[]));
             }
-            bytes(out, number, &requirement);
+            write_bytes(out, number, &requirement);
         }),
     }
 }
 
 /// Encodes `ParametersItem{parameter = 1}` of `Parameter{body = 1, other = 2}`, with the variant for the
 /// parameter's location.
-fn parameter(value: &Value) -> Vec<u8> {
+fn encode_parameter(value: &Value) -> Vec<u8> {
     let wrap = |number: u32, inner: Vec<u8>| {
         let mut out = Vec::new();
-        bytes(&mut out, number, &inner);
+        write_bytes(&mut out, number, &inner);
         out
     };
     let variant = match value["in"].as_str() {
-        Some("body") => wrap(1, message(&BODY_PARAMETER, value)),
-        Some("path") => wrap(2, wrap(4, message(&PATH_PARAMETER, value))),
-        _ => wrap(2, wrap(3, message(&QUERY_PARAMETER, value))),
+        Some("body") => wrap(1, encode_message(&BODY_PARAMETER, value)),
+        Some("path") => wrap(2, wrap(4, encode_message(&PATH_PARAMETER, value))),
+        _ => wrap(2, wrap(3, encode_message(&QUERY_PARAMETER, value))),
     };
     wrap(1, variant)
 }
 
-fn entries(number: u32, shape: &Message, value: &Value) -> Vec<u8> {
+fn encode_entries(number: u32, descriptor: &Message, value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     for (key, value) in value.as_object().into_iter().flatten() {
-        bytes(&mut out, number, &named(key, &message(shape, value)));
+        write_bytes(&mut out, number, &encode_named(key, &encode_message(descriptor, value)));
     }
     out
 }
 
-fn named(name: &str, value: &[u8]) -> Vec<u8> {
+fn encode_named(name: &str, value: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    bytes(&mut out, 1, name.as_bytes());
-    bytes(&mut out, 2, value);
+    write_bytes(&mut out, 1, name.as_bytes());
+    write_bytes(&mut out, 2, value);
     out
 }
 
-fn bytes(out: &mut Vec<u8>, number: u32, value: &[u8]) {
+fn write_bytes(out: &mut Vec<u8>, number: u32, value: &[u8]) {
     encode_key(number, WireType::LengthDelimited, out);
     encode_varint(value.len() as u64, out);
     out.extend_from_slice(value);

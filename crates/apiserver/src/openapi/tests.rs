@@ -249,19 +249,19 @@ fn a_custom_resource_is_in_all_documents() {
 #[test]
 fn only_documents_of_changed_kinds_are_built_again() {
     let cache = Arc::<DocumentCache>::default();
-    let with = |custom: Vec<ServedKind>| OpenApi::new(built_in().chain(custom).collect(), cache.clone());
+    let openapi_with = |custom: Vec<ServedKind>| OpenApi::new(built_in().chain(custom).collect(), cache.clone());
     let paths = ["api", "apis", "apis/example.com", "apis/example.com/v1", "apis/apps/v1", "version"];
     let documents = |openapi: &OpenApi| paths.map(|path| openapi.v3(path).unwrap());
-    let before = with(vec![custom("foos", "1")]);
+    let before = openapi_with(vec![custom("foos", "1")]);
     let (old, v2) = (documents(&before), before.v2(false));
-    let after = with(vec![custom("foos", "2")]);
+    let after = openapi_with(vec![custom("foos", "2")]);
     after.drop_outdated();
     let new = documents(&after);
     let same: Vec<&str> = (0..paths.len()).filter(|i| Arc::ptr_eq(&old[*i], &new[*i])).map(|i| paths[i]).collect();
     assert_eq!(same, ["api", "apis", "apis/example.com", "apis/apps/v1", "version"]);
     assert_ne!(after.v2(false).etag, v2.etag);
     assert_eq!(cache.parts.lock().len(), 2, "the built-in kinds and the custom resource");
-    with(Vec::new()).drop_outdated();
+    openapi_with(Vec::new()).drop_outdated();
     assert_eq!((cache.parts.lock().len(), cache.documents.lock().len()), (1, 4));
 }
 
@@ -272,8 +272,8 @@ fn hash_changes_with_the_content_of_the_document() {
         change(Arc::get_mut(&mut kind.def).unwrap());
         OpenApi::new(vec![kind], Arc::default()).hash("apis/example.com/v1")
     };
-    let same = hash(|_| {});
-    assert_eq!(same, hash(|_| {}));
-    assert_ne!(same, hash(|def| def.list_kind = "Others".into()));
-    assert_ne!(same, hash(|def| def.subresources[0].name = "scale".into()));
+    let original_hash = hash(|_| {});
+    assert_eq!(original_hash, hash(|_| {}));
+    assert_ne!(original_hash, hash(|def| def.list_kind = "Others".into()));
+    assert_ne!(original_hash, hash(|def| def.subresources[0].name = "scale".into()));
 }

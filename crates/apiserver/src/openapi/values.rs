@@ -24,9 +24,9 @@ impl FieldValues {
     }
 
     /// Returns a part of a field's line.
-    fn part(self, field: &str, part: &str) -> Option<&'static str> {
+    fn part(self, field: &str, prefix: &str) -> Option<&'static str> {
         let strip_field_name = |line: &'static str| line.strip_prefix(' ')?.strip_prefix(field)?.strip_prefix('\t');
-        self.0.lines().find_map(strip_field_name)?.split('\t').find_map(|text| text.strip_prefix(part))
+        self.0.lines().find_map(strip_field_name)?.split('\t').find_map(|text| text.strip_prefix(prefix))
     }
 
     /// Returns the field's default.

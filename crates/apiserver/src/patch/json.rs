@@ -12,7 +12,7 @@ use serde_json::Value;
 /// Maximum number of operations in a patch.
 const MAX_OPERATIONS: usize = 10_000;
 /// Maximum number of bytes that all copy operations of a patch may add: the size of the largest body.
-const MAX_COPIED: usize = 3 * 1024 * 1024;
+const MAX_COPIED_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum depth of a tree during a patch. It is low enough that recursive functions cannot overflow the stack.
 const MAX_LEVELS: usize = 4 * MAX_DEPTH;
 
@@ -60,7 +60,7 @@ enum Failure {
 
 /// Applies the patch.
 pub(super) fn patch(mut tree: Value, patch: &[u8]) -> Result<Patched, Status> {
-    let (operations, strict_errors) = operations(patch)?;
+    let (operations, strict_errors) = parse_operations(patch)?;
     apply_all(&mut tree, operations).map_err(|_| unprocessable())?;
     Ok(Patched { tree, strict_errors })
 }
@@ -70,7 +70,7 @@ pub(super) fn patch(mut tree: Value, patch: &[u8]) -> Result<Patched, Status> {
 /// # Errors
 /// A message that names the operation that cannot be applied.
 pub fn patch_if_tests_hold(mut tree: Value, patch: &Value) -> Result<Option<Value>, String> {
-    let (operations, _) = operations(patch.to_string().as_bytes()).map_err(|status| status.message)?;
+    let (operations, _) = parse_operations(patch.to_string().as_bytes()).map_err(|status| status.message)?;
     match apply_all(&mut tree, operations) {
         Ok(()) => Ok(Some(tree)),
         Err((_, Failure::Test)) => Ok(None),
@@ -87,10 +87,10 @@ pub fn patch_if_tests_hold(mut tree: Value, patch: &Value) -> Result<Option<Valu
 
 /// Applies the operations in order. Stops at the first failure, and returns it with the operation's index.
 fn apply_all(tree: &mut Value, operations: Vec<Operation>) -> Result<(), (usize, Failure)> {
-    let (mut copied, mut depth_estimate) = (0, DepthEstimate(depth(tree)));
+    let (mut copied_bytes, mut depth_estimate) = (0, DepthEstimate(depth(tree)));
     for (index, operation) in operations.into_iter().enumerate() {
         depth_estimate.add(&operation);
-        let passed = apply(tree, operation, &mut copied).ok_or((index, Failure::Inapplicable))?;
+        let passed = apply(tree, operation, &mut copied_bytes).ok_or((index, Failure::Inapplicable))?;
         if !passed {
             return Err((index, Failure::Test));
         }
@@ -102,7 +102,7 @@ fn apply_all(tree: &mut Value, operations: Vec<Operation>) -> Result<(), (usize,
 }
 
 /// Returns the operations, and the errors that strict validation finds in them.
-fn operations(patch: &[u8]) -> Result<(Vec<Operation>, Vec<String>), Status> {
+fn parse_operations(patch: &[u8]) -> Result<(Vec<Operation>, Vec<String>), Status> {
     let decode_error = |reason: String| Status::bad_request(format!("error decoding patch: {reason}"));
     let Parsed { value, duplicates } = codec::parse(patch).map_err(|e| decode_error(e.to_string()))?;
     let Value::Array(items) = value else {
@@ -132,9 +132,9 @@ fn unprocessable() -> Status {
     Status::new(Reason::Invalid, "the server rejected our request due to an error in our request")
 }
 
-/// Applies one operation. Returns `None` if it cannot be applied, and false if it is a failed `test`. `copied` is
+/// Applies one operation. Returns `None` if it cannot be applied, and false if it is a failed `test`. `copied_bytes` is
 /// the number of bytes that copy operations have added so far.
-fn apply(tree: &mut Value, operation: Operation, copied: &mut usize) -> Option<bool> {
+fn apply(tree: &mut Value, operation: Operation, copied_bytes: &mut usize) -> Option<bool> {
     let Operation { op, path, from, value } = operation;
     let result = match op?.as_str() {
         "add" => insert(tree, &path?, value),
@@ -146,8 +146,8 @@ fn apply(tree: &mut Value, operation: Operation, copied: &mut usize) -> Option<b
         }
         "copy" => {
             let value = read(tree, &from?)?.cloned().unwrap_or_default();
-            *copied += size(&value);
-            if *copied > MAX_COPIED {
+            *copied_bytes += size(&value);
+            if *copied_bytes > MAX_COPIED_BYTES {
                 return None;
             }
             insert(tree, &path?, value)

@@ -35,7 +35,7 @@ pub(super) fn find_endpoint(
 ) -> Result<Address, Status> {
     let name = &service.metadata.name;
     let slices = slices(kinds, service)?;
-    let port = port_name(&view::<Service>(service)?, name, port)?;
+    let port = port_name(&deserialize_object::<Service>(service)?, name, port)?;
     let mut found = endpoints(&slices, &port);
     if found.is_empty() {
         return Err(unavailable(format!("no endpoints available for service \"{name}\"")));
@@ -54,7 +54,7 @@ pub(super) fn unavailable(text: String) -> Status {
     Status::new(Reason::ServiceUnavailable, text)
 }
 
-fn view<T: DeserializeOwned>(object: &Object) -> Result<T, Status> {
+fn deserialize_object<T: DeserializeOwned>(object: &Object) -> Result<T, Status> {
     object.deserialize().map_err(|e| Status::internal(e.to_string()))
 }
 

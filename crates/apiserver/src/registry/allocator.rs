@@ -185,8 +185,8 @@ impl<'a> Allocations<'a> {
     /// # Errors
     /// 422 if a value is outside all ranges, 500 if the ranges are exhausted.
     pub async fn assign_values(&self, server: &ServerState, obj: &mut Value) -> Result<(Vec<Guard>, Vec<Op>), Status> {
-        if let Ok(chosen) = self.choose_values(server, obj) {
-            return Ok(chosen);
+        if let Ok(allocation) = self.choose_values(server, obj) {
+            return Ok(allocation);
         }
         // Another server may just have released a value.
         server.storage.read_barrier().await?;

@@ -30,15 +30,15 @@ impl ObjectWriter<'_> {
     }
 
     /// Re-reads the object after an error that [`may_be_outdated`]. Returns the newest object if it differs from
-    /// `checked`, and otherwise the error.
+    /// `checked_object`, and otherwise the error.
     pub(super) async fn read_if_changed(
         &self,
-        checked: &Object,
+        checked_object: &Object,
         error: Status,
     ) -> Result<Option<StoredObject>, Status> {
         self.server.storage.cache_barrier().await?;
-        let latest = self.read(&checked.metadata.name).await?;
-        if latest.as_ref().is_some_and(|f| f.object.revision == checked.revision) {
+        let latest = self.read(&checked_object.metadata.name).await?;
+        if latest.as_ref().is_some_and(|f| f.object.revision == checked_object.revision) {
             return Err(error);
         }
         Ok(latest)
@@ -46,14 +46,18 @@ impl ObjectWriter<'_> {
 
     /// Confirms that a no-op write can be skipped. That is only safe if `old` is the newest state, because the same
     /// write might change a newer one.
-    pub(super) async fn confirm_unchanged(&self, old: &Object, pinned: bool) -> Result<WriteAttempt, Status> {
+    pub(super) async fn confirm_unchanged(
+        &self,
+        old: &Object,
+        has_revision_precondition: bool,
+    ) -> Result<WriteAttempt, Status> {
         self.server.storage.read_barrier().await?;
         let current = self.server.storage.store.get(&self.key(&old.metadata.name));
         match current {
             Some(entry) if entry.mod_revision == old.revision => {
                 Ok(WriteAttempt::done(old.clone(), WriteOutcome::Updated))
             }
-            _ if pinned => Err(self.conflict(old)),
+            _ if has_revision_precondition => Err(self.conflict(old)),
             current => Ok(WriteAttempt::Conflict(current)),
         }
     }

@@ -45,13 +45,13 @@ impl ObjectWriter<'_> {
         if let Some(version) = obj["apiVersion"].as_str() {
             return Ok(storage.encode(obj, version));
         }
-        let trees = self.convert_written(conversion, storage.api_version(), &[obj]).await.map_err(conversion_error)?;
+        let trees = self.convert_unstored(conversion, storage.api_version(), &[obj]).await.map_err(conversion_error)?;
         let tree = trees.first().ok_or_else(|| Status::internal("the conversion returned no object"))?;
         Ok(storage.encode(tree, storage.api_version()))
     }
 
     /// Converts objects that are not stored yet from the request's version to `api_version`.
-    async fn convert_written(
+    async fn convert_unstored(
         &self,
         conversion: &Conversion,
         api_version: &str,
@@ -101,18 +101,18 @@ impl ObjectWriter<'_> {
             return Ok(());
         }
         for version in other_versions {
-            let Some(declared) = conversion.webhook().version(&version) else {
+            let Some(custom_version) = conversion.webhook().version(&version) else {
                 entries.retain(|entry| entry.api_version != version);
                 continue;
             };
-            let trees = match self.convert_written(conversion, &version, &[old, obj]).await {
+            let trees = match self.convert_unstored(conversion, &version, &[old, obj]).await {
                 Ok(trees) => trees,
                 Err(error) if self.options.applied => return Err(conversion_error(error)),
                 // As in Kubernetes, a write does not fail because of its managed fields.
                 Err(_) => return Ok(()),
             };
             if let [before, after] = trees.as_slice() {
-                self.take_fields(declared.as_ref(), &version, (before, after), &mut entries)?;
+                self.remove_changed_fields(custom_version.as_ref(), &version, (before, after), &mut entries)?;
             }
         }
         managed_fields::put_entries(obj, entries);
@@ -120,15 +120,15 @@ impl ObjectWriter<'_> {
     }
 
     /// Removes the fields that differ between two states from the entries of managers that use this version.
-    fn take_fields(
+    fn remove_changed_fields(
         &self,
-        declared: &dyn CustomVersion,
+        custom_version: &dyn CustomVersion,
         version: &str,
         (before, after): (&Value, &Value),
         entries: &mut Vec<ManagedFieldsEntry>,
     ) -> Result<(), Status> {
         let scope = OwnershipScope::of(self.resource.def(), self.subresource);
-        let changes = managed_fields::changes(declared.node(), Some(before), after, scope);
+        let changes = managed_fields::changes(custom_version.node(), Some(before), after, scope);
         let (mut in_version, others): (Vec<_>, Vec<_>) =
             std::mem::take(entries).into_iter().partition(|entry| entry.api_version == version);
         if self.options.applied && self.options.force != Some(true) {

@@ -149,13 +149,13 @@ impl DefinitionWatcher {
         let deleting = metadata.deletion_timestamp.is_some();
         // The start of a deletion increases the generation, but does not affect the objects. A different UID means that
         // the definition was deleted and recreated with the same name.
-        let same_objects = previous.filter(|served| served.uid == metadata.uid).is_some_and(|served| {
+        let objects_unaffected = previous.filter(|served| served.uid == metadata.uid).is_some_and(|served| {
             served.generation == metadata.generation
                 || (deleting && !served.deleting && served.generation + 1 == metadata.generation)
         });
         let outline = Arc::new(outline(storage_def));
         let declared = format_smolstr!("{}/{}", metadata.uid, metadata.generation);
-        self.kinds.replace(kind, &declared, same_objects, self.store.as_ref());
+        self.kinds.replace(kind, &declared, objects_unaffected, self.store.as_ref());
         let served = ServedDefinition {
             revision: object.revision,
             uid: metadata.uid.clone(),

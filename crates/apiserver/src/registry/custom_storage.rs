@@ -61,25 +61,27 @@ impl CustomStorage {
         if entry.mod_revision <= self.old_schema_until || !is_current {
             return self.apply_current_schema(entry);
         }
-        Ok(self.for_readers(&entry.value))
+        Ok(self.strip_version_unless_converted(&entry.value))
     }
 
     /// Returns the object, with its `apiVersion` if a webhook may have to convert it.
-    fn for_readers(&self, stored: &Bytes) -> Bytes {
+    fn strip_version_unless_converted(&self, stored: &Bytes) -> Bytes {
         if self.format.has_webhook { stored.clone() } else { without_api_version(stored) }
     }
 
     /// Applies the current schema: removes undeclared fields and sets new defaults.
     fn apply_current_schema(&self, entry: &KeyValue) -> Result<Bytes, String> {
         let def = &self.format.def;
-        let Some(custom) = &def.stored_version().custom else { return Ok(self.for_readers(&entry.value)) };
+        let Some(custom) = &def.stored_version().custom else {
+            return Ok(self.strip_version_unless_converted(&entry.value));
+        };
         let stored: Value = serde_json::from_slice(&entry.value).map_err(|e| e.to_string())?;
         let mut tree = stored.clone();
         custom.refresh(&mut tree);
         if tree == stored {
-            return Ok(self.for_readers(&entry.value));
+            return Ok(self.strip_version_unless_converted(&entry.value));
         }
         let bytes = codec::stamp(&self.encode(&tree, &self.format.api_version), entry.mod_revision);
-        Ok(self.for_readers(&bytes))
+        Ok(self.strip_version_unless_converted(&bytes))
     }
 }

@@ -32,19 +32,19 @@ impl ObjectWriter<'_> {
             self.auth.warn(def.strategy.propagation_warning().map(str::to_owned));
         }
         let mut stored = self.read_existing(name).await?;
-        let mut refreshed = false;
+        let mut has_reread = false;
         for _ in 0..MAX_ATTEMPTS {
             if self.options.dry_run {
                 // The result of a dry run is not stored, so it could not be converted like a stored object.
                 self.convert_stored(&mut stored).await?;
             }
-            let checked = stored.object.clone();
+            let checked_object = stored.object.clone();
             match self.delete_once(name, stored, options).await {
                 Ok(WriteAttempt::Done(written)) => return Ok(*written),
                 Ok(WriteAttempt::Conflict(current)) => stored = self.stored(&current.ok_or_else(not_found)?)?,
-                Err(e) if may_be_outdated(&e) && !refreshed => {
-                    refreshed = true;
-                    stored = self.read_if_changed(&checked, e).await?.ok_or_else(not_found)?;
+                Err(e) if may_be_outdated(&e) && !has_reread => {
+                    has_reread = true;
+                    stored = self.read_if_changed(&checked_object, e).await?.ok_or_else(not_found)?;
                 }
                 Err(e) => return Err(e),
             }

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_one_resource_never_prefix_another() {
+    fn key_prefix_of_one_resource_never_matches_another() {
         let pods = Keys::new("", "pods", true);
         assert!(!Keys::new("", "pods2", true).object("a", "b").starts_with(pods.prefix()));
         assert!(!Keys::new("a.b", "x", true).object("n", "o").starts_with(Keys::new("a", "x", true).prefix()));

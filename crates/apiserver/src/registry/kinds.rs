@@ -156,13 +156,13 @@ impl Kinds {
     }
 
     /// Replaces the served versions of a custom resource with the versions of `kind`, preferred first. `declared` is
-    /// [`Kind::declared`]. If `same_objects` is true, the change of the definition does not affect objects: they are
+    /// [`Kind::declared`]. If `objects_unaffected` is true, the change of the definition does not affect objects: they are
     /// decoded as before, and watches continue.
-    pub(crate) fn replace(&self, kind: CustomKind, declared: &SmolStr, same_objects: bool, store: &dyn Store) {
+    pub(crate) fn replace(&self, kind: CustomKind, declared: &SmolStr, objects_unaffected: bool, store: &dyn Store) {
         let CustomKind { defs, storage, conversion } = kind;
         let Some(first) = defs.first() else { return };
         let previous = self.resource(&first.group, &first.plural);
-        let reusable = previous.as_ref().filter(|_| same_objects);
+        let reusable = previous.as_ref().filter(|_| objects_unaffected);
         let previous_conversion = reusable.and_then(|previous| previous.conversion.as_deref());
         let conversion = conversion.map(|webhook| Arc::new(Conversion::new(webhook, previous_conversion)));
         let (cache, decoder) = match reusable {
@@ -192,7 +192,7 @@ impl Kinds {
             }
             table
         });
-        if let Some(previous) = previous.filter(|_| !same_objects) {
+        if let Some(previous) = previous.filter(|_| !objects_unaffected) {
             previous.cache.close();
         }
     }

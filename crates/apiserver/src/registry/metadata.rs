@@ -93,9 +93,9 @@ pub fn keep_system_fields(tree: &mut Value, old: &Value) {
 
 /// Marks an object as being deleted, with a deletion timestamp `grace` seconds from `now`. Finalizers may keep it
 /// longer.
-pub fn mark_deleting(tree: &mut Value, now: jiff::Timestamp, grace: i64, raise_generation: bool) {
+pub fn mark_deleting(tree: &mut Value, now: jiff::Timestamp, grace: i64, bump_generation: bool) {
     let at = now.saturating_add(jiff::SignedDuration::from_secs(grace)).unwrap_or(now);
-    let generation = number(tree, "generation").filter(|_| raise_generation);
+    let generation = number(tree, "generation").filter(|_| bump_generation);
     let meta = fields_mut(tree);
     meta.insert("deletionTimestamp".into(), time(at).into());
     meta.insert("deletionGracePeriodSeconds".into(), grace.into());
@@ -143,7 +143,8 @@ pub fn match_namespace(tree: &mut Value, namespace: &str) -> Result<(), Status> 
 
 /// Returns the namespace in a body if it differs from the request's namespace.
 fn other_namespace<'a>(tree: &'a Value, namespace: &str) -> Option<&'a str> {
-    Some(text(tree, "namespace")).filter(|body| !body.is_empty() && !namespace.is_empty() && *body != namespace)
+    Some(text(tree, "namespace"))
+        .filter(|body_namespace| !body_namespace.is_empty() && !namespace.is_empty() && *body_namespace != namespace)
 }
 
 fn set_namespace(tree: &mut Value, namespace: &str) {

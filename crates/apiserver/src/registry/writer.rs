@@ -135,7 +135,7 @@ impl ObjectWriter<'_> {
         self.validate(obj, None)?;
         self.check_escalation(obj, None).await?;
         self.check_parameter_access(obj, None).await?;
-        self.admit(Operation::Create, obj, None).await?;
+        self.run_validating_admission(Operation::Create, obj, None).await?;
         for _ in 0..names::MAX_ATTEMPTS {
             if let Some(written) = self.propose_new(obj).await? {
                 return Ok(written);
@@ -226,7 +226,7 @@ impl ObjectWriter<'_> {
     /// object, it is called with `None` and returns one to create, if the kind allows that.
     pub async fn update(&self, name: &str, change: &mut UpdateFn<'_>) -> Result<WrittenObject, Status> {
         let mut stored = self.read(name).await?;
-        let mut refreshed = false;
+        let mut has_reread = false;
         for _ in 0..MAX_UPDATE_ATTEMPTS {
             if let Some(old) = &mut stored {
                 self.convert_stored(old).await?;
@@ -241,7 +241,7 @@ impl ObjectWriter<'_> {
                 metadata::fields_mut(&mut obj).remove("resourceVersion");
                 return self.create(obj).await;
             };
-            let checked = old.object.clone();
+            let checked_object = old.object.clone();
             let attempt = match new_state {
                 Ok(obj) => self.update_once(name, obj, old).await,
                 Err(error) => Err(error),
@@ -249,9 +249,9 @@ impl ObjectWriter<'_> {
             match attempt {
                 Ok(WriteAttempt::Done(written)) => return Ok(*written),
                 Ok(WriteAttempt::Conflict(current)) => stored = current.map(|e| self.stored(&e)).transpose()?,
-                Err(e) if may_be_outdated(&e) && !refreshed => {
-                    refreshed = true;
-                    stored = self.read_if_changed(&checked, e).await?;
+                Err(e) if may_be_outdated(&e) && !has_reread => {
+                    has_reread = true;
+                    stored = self.read_if_changed(&checked_object, e).await?;
                 }
                 Err(e) => return Err(e),
             }
@@ -261,7 +261,7 @@ impl ObjectWriter<'_> {
 
     async fn update_once(&self, name: &str, mut obj: Value, old: StoredObject) -> Result<WriteAttempt, Status> {
         let def = self.resource.def();
-        let pinned = self.check_preconditions(&obj, &old.object)?;
+        let has_revision_precondition = self.check_preconditions(&obj, &old.object)?;
         metadata::match_object(&mut obj, self.namespace, name)?;
         metadata::keep_system_fields(&mut obj, &old.tree);
         reset_fields(def, self.subresource, &mut obj, &old.tree);
@@ -276,19 +276,19 @@ impl ObjectWriter<'_> {
         self.validate(&obj, Some(&old.tree))?;
         self.check_escalation(&obj, Some(&old.tree)).await?;
         self.check_parameter_access(&obj, Some(&old.tree)).await?;
-        self.admit(Operation::Update, &obj, Some(&old.tree)).await?;
+        self.run_validating_admission(Operation::Update, &obj, Some(&old.tree)).await?;
         let tracks_generation = self.subresource != "status" && def.strategy.tracks_generation(def);
         if tracks_generation && def.strategy.spec_changed(&obj, &old.tree) {
             let generation = metadata::number(&old.tree, "generation").unwrap_or_default() + 1;
             metadata::fields_mut(&mut obj).insert("generation".into(), generation.into());
         }
         if ownership::is_unchanged(&obj, &old.tree) && !self.is_stale(name) {
-            return self.confirm_unchanged(&old.object, pinned).await;
+            return self.confirm_unchanged(&old.object, has_revision_precondition).await;
         }
         if self.completes_deletion(&obj) {
             return self.commit_delete(Some(obj), old).await;
         }
-        self.commit_update(obj, old, pinned).await
+        self.commit_update(obj, old, has_revision_precondition).await
     }
 
     fn is_stale(&self, name: &str) -> bool {
@@ -305,7 +305,7 @@ impl ObjectWriter<'_> {
             && !self.resource.def().strategy.blocks_deletion(obj)
     }
 
-    /// Proposes a new state of a stored object. `pinned` means that the client specified a resource version, so a
+    /// Proposes a new state of a stored object. `has_revision_precondition` means that the client specified a resource version, so a
     /// conflict is returned to the client instead of being retried.
     ///
     /// Trees are dropped as early as possible: a tree takes ten times the memory of its text, and many writes may
@@ -314,7 +314,7 @@ impl ObjectWriter<'_> {
         &self,
         mut obj: Value,
         old: StoredObject,
-        pinned: bool,
+        has_revision_precondition: bool,
     ) -> Result<WriteAttempt, Status> {
         let charges = self.quota_delta(&old.object.metadata.name, Some(&obj), Some(&old.tree)).await?;
         codec::keep_stored_template(self.resource.def(), &mut obj, &old.object.bytes);
@@ -343,7 +343,7 @@ impl ObjectWriter<'_> {
                 CommitOutcome::Applied { entry: None, .. } => {
                     return Err(Status::internal("the store returned no object after a write"));
                 }
-                CommitOutcome::Conflict(_) if pinned => return Err(self.conflict(&old)),
+                CommitOutcome::Conflict(_) if has_revision_precondition => return Err(self.conflict(&old)),
                 CommitOutcome::Conflict(current) => return Ok(WriteAttempt::Conflict(current)),
                 CommitOutcome::GuardFailed(index) if index >= first_quota_index => {
                     return Err(charges.exceeded_status(
@@ -359,16 +359,20 @@ impl ObjectWriter<'_> {
         }
     }
 
-    /// Proposes the deletion of a stored object. `last` is its last state if that differs from the stored one.
-    pub(super) async fn commit_delete(&self, last: Option<Value>, old: StoredObject) -> Result<WriteAttempt, Status> {
-        let obj = last.as_ref().unwrap_or(&old.tree);
+    /// Proposes the deletion of a stored object. `final_state` is its last state if that differs from the stored one.
+    pub(super) async fn commit_delete(
+        &self,
+        final_state: Option<Value>,
+        old: StoredObject,
+    ) -> Result<WriteAttempt, Status> {
+        let obj = final_state.as_ref().unwrap_or(&old.tree);
         if self.options.dry_run {
             return Ok(WriteAttempt::done(self.dry_run_object(obj, Some(&old.object)), WriteOutcome::Deleted));
         }
         let mut ops = allocator::Allocations::release(&self.server.storage, self.resource.def(), &old.tree);
         ops.extend(quota::QuotaDelta::of(self.server, self.quota_scope(), None, Some(&old.tree))?.ops());
         let encoded = codec::encode(self.resource.def(), obj);
-        drop((last, old.tree));
+        drop((final_state, old.tree));
         match self.propose(&old.object, Mutation::Delete, Vec::new(), ops).await? {
             CommitOutcome::Applied { revision, .. } => {
                 let bytes = codec::stamp(&encoded, revision);
@@ -465,7 +469,12 @@ impl ObjectWriter<'_> {
         admission.mutate(operation, &name, Some(obj), old).await
     }
 
-    async fn admit(&self, operation: Operation, obj: &Value, old: Option<&Value>) -> Result<(), Status> {
+    async fn run_validating_admission(
+        &self,
+        operation: Operation,
+        obj: &Value,
+        old: Option<&Value>,
+    ) -> Result<(), Status> {
         let Some(admission) = self.admission() else { return Ok(()) };
         admission.validate(operation, metadata::text(obj, "name"), Some(obj), old).await
     }

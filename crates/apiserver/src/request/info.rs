@@ -284,7 +284,7 @@ fn decode_segment(raw: &str) -> Result<String, Status> {
 mod tests {
     use super::*;
 
-    fn describe(method: &str, uri: &str) -> String {
+    fn parse_and_format(method: &str, uri: &str) -> String {
         let uri: http::Uri = uri.parse().expect("a test uri");
         let method = Method::from_bytes(method.as_bytes()).expect("a test method");
         match RequestInfo::parse(&method, uri.path(), uri.query()) {
@@ -372,7 +372,7 @@ mod tests {
             ("OPTIONS", "/api/v1/pods", "other /v1 pods ns= name="),
         ];
         for (method, uri, expected) in cases {
-            assert_eq!(describe(method, uri), expected, "{method} {uri}");
+            assert_eq!(parse_and_format(method, uri), expected, "{method} {uri}");
         }
     }
 }

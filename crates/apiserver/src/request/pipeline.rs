@@ -64,12 +64,12 @@ pub(crate) async fn run_http(
     let token = bearer::take_subprotocol(&mut parts.headers);
     let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query())?;
     context.negotiated = negotiate(&parts.headers, &info.query, Offer::Document).unwrap_or_default();
-    let limit = time_limit(server, &info)?;
-    context.long_running = limit.is_none();
+    let request_timeout = time_limit(server, &info)?;
+    context.long_running = request_timeout.is_none();
     let work = pin!(async {
         let labels = RequestLabels::of(&info);
         let caller = authenticate_caller(server, &parts, token, &info, context).await?;
-        let seat = match limit {
+        let seat = match request_timeout {
             Some(_) => {
                 let (kinds, flow) = (server.storage.kinds.as_ref(), &mut context.flow);
                 match server.access.flow_controller.admit(kinds, &caller.user, &info.attributes, flow).await {
@@ -100,13 +100,13 @@ pub(crate) async fn run_http(
                 // Set only after routing: unknown resource names would make the labels' cardinality unbounded.
                 context.labels = Some(labels);
                 let response = serve_resource(server, parts, body, &resource, auth, context).await?;
-                Ok(response.map(|body| body.with_seat(seat, limit.unwrap_or_default())))
+                Ok(response.map(|body| body.with_seat(seat, request_timeout.unwrap_or_default())))
             }
         }
     });
-    match limit {
+    match request_timeout {
         None => work.await,
-        Some(limit) => tokio::time::timeout(limit, work).await.map_err(|_| deadline_exceeded())?,
+        Some(request_timeout) => tokio::time::timeout(request_timeout, work).await.map_err(|_| deadline_exceeded())?,
     }
 }
 

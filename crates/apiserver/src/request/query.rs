@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_may_be_empty_but_numbers_may_not() {
+    fn empty_values_are_allowed_except_for_integers() {
         let query = Query::parse(Some("limit=&watch=&pretty=False&continue="));
         assert!(query.flag("watch") && !query.flag("pretty"));
         assert_eq!(query.get("continue"), None);

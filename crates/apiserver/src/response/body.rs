@@ -101,8 +101,8 @@ impl Body {
         Self { _record: Some(Box::new(record)), ..self }
     }
     /// Attaches the request's flow control seat. Sending a long response is most of the work, so the request keeps its
-    /// seat until the body has been sent, but at most for `limit`, since a client may stop reading.
-    pub(crate) fn with_seat(self, seat: Option<Seat>, limit: Duration) -> Self {
+    /// seat until the body has been sent, but at most for `timeout`, since a client may stop reading.
+    pub(crate) fn with_seat(self, seat: Option<Seat>, timeout: Duration) -> Self {
         let is_long = match &self.kind {
             Kind::Items(items) => items.is_long(),
             kind => matches!(kind, Kind::Gzip(_)),
@@ -110,7 +110,7 @@ impl Body {
         let Some(seat) = seat.filter(|_| is_long) else { return self };
         let (sender, body_dropped) = oneshot::channel();
         tokio::spawn(async move {
-            drop(tokio::time::timeout(limit, body_dropped).await);
+            drop(tokio::time::timeout(timeout, body_dropped).await);
             drop(seat);
         });
         Self { _seat: Some(sender), ..self }
@@ -126,7 +126,7 @@ pub type WriteItem = Box<dyn Fn(&Object, &mut Vec<u8>) -> Result<(), Status> + S
 pub struct ListBody {
     header: Option<String>,
     items: std::vec::IntoIter<Object>,
-    first: bool,
+    is_first_item: bool,
     write: WriteItem,
     /// Remaining bytes, where known in advance.
     remaining_bytes: Option<u64>,
@@ -147,7 +147,14 @@ impl ListBody {
 
     /// Creates a list that encodes each item with `write`.
     pub fn encoded(header: String, items: Vec<Object>, write: WriteItem) -> Self {
-        Self { header: Some(header), items: items.into_iter(), first: true, write, remaining_bytes: None, ended: false }
+        Self {
+            header: Some(header),
+            items: items.into_iter(),
+            is_first_item: true,
+            write,
+            remaining_bytes: None,
+            ended: false,
+        }
     }
 
     /// Returns the whole list.
@@ -171,7 +178,7 @@ impl ListBody {
         self.ended
     }
 
-    fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
         if self.ended {
             return Ok(None);
         }
@@ -193,7 +200,7 @@ impl ListBody {
                 self.ended = true;
                 break;
             };
-            if !std::mem::take(&mut self.first) {
+            if !std::mem::take(&mut self.is_first_item) {
                 out.push(b',');
             }
             (self.write)(&item, out)?;
@@ -206,7 +213,7 @@ impl ListBody {
 impl Iterator for ListBody {
     type Item = Result<Bytes, Status>;
     fn next(&mut self) -> Option<Self::Item> {
-        self.chunk().transpose()
+        self.next_chunk().transpose()
     }
 }
 
@@ -220,7 +227,7 @@ struct GzipStream {
 }
 
 impl GzipStream {
-    fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
         let to_status = |e: std::io::Error| Status::internal(format!("cannot compress the response: {e}"));
         let Some(mut encoder) = self.encoder.take() else { return Ok(None) };
         while encoder.get_ref().len() < MIN_GZIP_CHUNK {
@@ -258,8 +265,8 @@ impl http_body::Body for Body {
         };
         match &mut self.kind {
             Kind::Full(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
-            Kind::Items(items) => to_frame(items.chunk()),
-            Kind::Gzip(gzip) => to_frame(gzip.chunk()),
+            Kind::Items(items) => to_frame(items.next_chunk()),
+            Kind::Gzip(gzip) => to_frame(gzip.next_chunk()),
             Kind::Frames(stream) => stream.as_mut().poll_next(cx).map(|b| b.map(|b| Ok(Frame::data(b)))),
             Kind::Other(body) => body.as_mut().poll_frame(cx),
         }

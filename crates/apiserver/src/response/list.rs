@@ -22,9 +22,9 @@ pub fn render_json(resource: &Resource, page: ListPage, negotiated: &Negotiated,
         || codec::list_header(def, served, page.revision, page.continue_token.as_deref(), page.remaining_item_count);
     match negotiated.representation {
         Representation::Table(include) => {
-            let rows = TableWriter { resource: resource.clone(), include, now, version: negotiated.meta };
-            let header = rows.header(&metadata(&page), true);
-            ListBody::encoded(header, page.items, Box::new(move |o, out| rows.write(o, out)))
+            let table_writer = TableWriter { resource: resource.clone(), include, now, version: negotiated.meta };
+            let header = table_writer.header(&metadata(&page), true);
+            ListBody::encoded(header, page.items, Box::new(move |o, out| table_writer.write(o, out)))
         }
         Representation::PartialObjectMetadata => {
             let version = negotiated.meta;
@@ -78,13 +78,13 @@ pub async fn render_protobuf(
     let message = message.ok_or_else(|| Status::new(Reason::NotAcceptable, NO_PROTOBUF))?;
     let header = message.chunk(&ListBody::stored(header, Vec::new()).into_bytes()?)?;
     let mut items = page.items.into_iter();
-    let groups = std::iter::from_fn(|| {
-        let group: Vec<_> = items.by_ref().take(BATCH_SIZE).collect();
-        (!group.is_empty()).then_some(group)
+    let batches = std::iter::from_fn(|| {
+        let batch: Vec<_> = items.by_ref().take(BATCH_SIZE).collect();
+        (!batch.is_empty()).then_some(batch)
     });
-    let parts = futures::stream::iter(groups).map(|group| {
+    let parts = futures::stream::iter(batches).map(|batch| {
         let (resource, message) = (resource.clone(), message.clone());
-        let encode = move || message.items(&items_json(&resource, group, partial)?).map(Bytes::from);
+        let encode = move || message.items(&items_json(&resource, batch, partial)?).map(Bytes::from);
         async {
             tokio::task::spawn_blocking(encode)
                 .await

@@ -152,9 +152,9 @@ pub fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Neg
     };
     let mut chosen = chosen.ok_or_else(|| Status::new(Reason::NotAcceptable, not_acceptable_message))?;
     if let Representation::Table(include) = &mut chosen.representation {
-        *include = self::include(query)?;
+        *include = self::parse_include_object(query)?;
     }
-    chosen.pretty |= pretty(headers, query);
+    chosen.pretty |= wants_pretty(headers, query);
     chosen.gzip = accepts_gzip(headers);
     chosen.websocket = kybern_stream::negotiate::is_websocket(headers);
     Ok(chosen)
@@ -239,7 +239,7 @@ impl<'a> Clause<'a> {
     }
 }
 
-fn include(query: &Query) -> Result<IncludeObjectPolicy, Status> {
+fn parse_include_object(query: &Query) -> Result<IncludeObjectPolicy, Status> {
     match query.get("includeObject") {
         None | Some("Metadata") => Ok(IncludeObjectPolicy::Metadata),
         Some("None") => Ok(IncludeObjectPolicy::None),
@@ -248,7 +248,7 @@ fn include(query: &Query) -> Result<IncludeObjectPolicy, Status> {
     }
 }
 
-fn pretty(headers: &HeaderMap, query: &Query) -> bool {
+fn wants_pretty(headers: &HeaderMap, query: &Query) -> bool {
     if let Some(value) = query.get("pretty") {
         return matches!(value, "1" | "t" | "T" | "true" | "True" | "TRUE");
     }
@@ -270,7 +270,7 @@ pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
 mod tests {
     use super::*;
 
-    fn chosen(accept: &str, offer: Offer) -> Result<(MediaType, Representation, MetaVersion), u16> {
+    fn negotiate_accept(accept: &str, offer: Offer) -> Result<(MediaType, Representation, MetaVersion), u16> {
         let mut headers = HeaderMap::new();
         headers.insert(header::ACCEPT, accept.parse().expect("a header"));
         negotiate(&headers, &Query::default(), offer).map(|n| (n.media, n.representation, n.meta)).map_err(|s| s.code)
@@ -306,19 +306,19 @@ mod tests {
             ("text/html", Err(406)),
         ];
         for (accept, expected) in cases {
-            assert_eq!(chosen(accept, Offer::Objects { protobuf: true }), expected, "{accept}");
+            assert_eq!(negotiate_accept(accept, Offer::Objects { protobuf: true }), expected, "{accept}");
         }
     }
 
     #[test]
     fn endpoints_serve_only_the_formats_they_offer() {
         use {MediaType::*, MetaVersion::V1, Representation::*};
-        let kind = Offer::Objects { protobuf: false };
+        let no_protobuf = Offer::Objects { protobuf: false };
         let partial = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
         let cases = [
-            ("application/vnd.kubernetes.protobuf", kind, Err(406)),
-            ("application/vnd.kubernetes.protobuf,application/json", kind, Ok((Json, Object, V1))),
-            (partial, kind, Ok((Protobuf, PartialObjectMetadata, V1))),
+            ("application/vnd.kubernetes.protobuf", no_protobuf, Err(406)),
+            ("application/vnd.kubernetes.protobuf,application/json", no_protobuf, Ok((Json, Object, V1))),
+            (partial, no_protobuf, Ok((Protobuf, PartialObjectMetadata, V1))),
             (partial, Offer::Document, Err(406)),
             ("application/json;as=Table;v=v1;g=meta.k8s.io,application/json", Offer::Document, Ok((Json, Object, V1))),
             ("application/vnd.kubernetes.protobuf", Offer::Document, Ok((Protobuf, Object, V1))),
@@ -326,7 +326,7 @@ mod tests {
             ("application/yaml,*/*", Offer::Json, Ok((Json, Object, V1))),
         ];
         for (accept, offer, expected) in cases {
-            assert_eq!(chosen(accept, offer), expected, "{accept} {offer:?}");
+            assert_eq!(negotiate_accept(accept, offer), expected, "{accept} {offer:?}");
         }
     }
 

@@ -131,9 +131,9 @@ fn render_object(
         Representation::Object => codec::render(resource.def(), resource.served(), o),
         Representation::PartialObjectMetadata => partial::render(o, negotiated.meta),
         Representation::Table(include) => {
-            let rows =
+            let table_writer =
                 table::TableWriter { resource: resource.clone(), include, now: clock.now(), version: negotiated.meta };
-            Ok(rows.table(o, true)?.into())
+            Ok(table_writer.table(o, true)?.into())
         }
     }
 }

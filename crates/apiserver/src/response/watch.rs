@@ -22,7 +22,7 @@ const PROTOBUF_CODE: u8 = 1 << 6;
 const V1BETA1_CODE: u8 = 1 << 7;
 
 /// Length of the size prefix of a protobuf frame, in bytes.
-const PROTOBUF_LENGTH: usize = 4;
+const LENGTH_PREFIX_BYTES: usize = 4;
 
 /// Encodes the items of one watch.
 pub struct WatchEncoder {
@@ -59,17 +59,19 @@ impl WatchEncoder {
     }
 
     fn encode_event(&mut self, item: &WatcherEvent) -> Bytes {
-        let frame =
-            match item {
-                WatcherEvent::Initial(object) => self.object(EventType::Added, object),
-                WatcherEvent::Change(kind, change) if self.send_columns => self.change(*kind, change),
-                WatcherEvent::Change(kind, change) => Ok(change
-                    .frame(self.key(*kind), || self.change(*kind, change).unwrap_or_else(|state| self.error(&state)))),
-                WatcherEvent::Bookmark(revision, initial) => self.bookmark(*revision, *initial),
-            };
+        let frame = match item {
+            WatcherEvent::Initial(object) => self.encode_object(EventType::Added, object),
+            WatcherEvent::Change(kind, change) if self.send_columns => self.encode_change(*kind, change),
+            WatcherEvent::Change(kind, change) => Ok(change.frame(self.key(*kind), || {
+                self.encode_change(*kind, change).unwrap_or_else(|status| self.encode_error(&status))
+            })),
+            WatcherEvent::Bookmark(revision, ends_initial_events) => {
+                self.encode_bookmark(*revision, *ends_initial_events)
+            }
+        };
         // Only the first table of a stream describes its columns.
         self.send_columns &= matches!(item, WatcherEvent::Bookmark(..));
-        frame.unwrap_or_else(|state| self.error(&state))
+        frame.unwrap_or_else(|status| self.encode_error(&status))
     }
 
     fn key(&self, kind: EventType) -> FrameKey {
@@ -80,35 +82,35 @@ impl WatchEncoder {
         FrameKey { kind, resource: self.resource.kind.number, version, representation }
     }
 
-    fn change(&self, kind: EventType, change: &Change) -> Result<Bytes, Status> {
+    fn encode_change(&self, kind: EventType, change: &Change) -> Result<Bytes, Status> {
         match event_object(kind, change) {
-            Some(object) => self.object(kind, &object),
+            Some(object) => self.encode_object(kind, &object),
             None => Err(Status::internal("cannot encode a watch event: the change has no object")),
         }
     }
 
-    fn object(&self, kind: EventType, object: &Object) -> Result<Bytes, Status> {
+    fn encode_object(&self, kind: EventType, object: &Object) -> Result<Bytes, Status> {
         let body = match self.representation {
             Representation::Object if self.resource.is_stored_form() => {
                 // Fast path: copy the prefix and the stored bytes into the frame without re-encoding.
                 let prefix = self.resource.served().prefix.as_bytes();
                 let rest = object.bytes.get(1..).unwrap_or_default();
-                return self.event(kind.as_str(), &[prefix, rest]);
+                return self.encode_frame(kind.as_str(), &[prefix, rest]);
             }
             Representation::Object => codec::render(self.resource.def(), self.resource.served(), object)?,
             Representation::PartialObjectMetadata => partial::render(object, self.meta)?,
             Representation::Table(include) => {
-                let rows =
+                let table_writer =
                     TableWriter { resource: self.resource.clone(), include, now: self.clock.now(), version: self.meta };
-                rows.table(object, self.send_columns)?.into()
+                table_writer.table(object, self.send_columns)?.into()
             }
         };
-        self.event(kind.as_str(), &[&body])
+        self.encode_frame(kind.as_str(), &[&body])
     }
 
-    fn bookmark(&self, revision: u64, initial: bool) -> Result<Bytes, Status> {
+    fn encode_bookmark(&self, revision: u64, ends_initial_events: bool) -> Result<Bytes, Status> {
         let mut metadata = json!({"resourceVersion": revision.to_string()});
-        if initial {
+        if ends_initial_events {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         let (kind, version) = match self.representation {
@@ -120,16 +122,16 @@ impl WatchEncoder {
             Representation::Table(_) => ("Table".into(), self.meta.api_version().into()),
         };
         let body = json!({"kind": kind, "apiVersion": version, "metadata": metadata});
-        self.event("BOOKMARK", &[body.to_string().as_bytes()])
+        self.encode_frame("BOOKMARK", &[body.to_string().as_bytes()])
     }
 
     /// Encodes the ERROR event that ends a failed stream.
-    fn error(&self, status: &Status) -> Bytes {
-        self.event("ERROR", &[&status.to_json()]).unwrap_or_default()
+    fn encode_error(&self, status: &Status) -> Bytes {
+        self.encode_frame("ERROR", &[&status.to_json()]).unwrap_or_default()
     }
 
     /// Encodes an event whose object consists of pieces of JSON.
-    fn event(&self, kind: &str, object: &[&[u8]]) -> Result<Bytes, Status> {
+    fn encode_frame(&self, kind: &str, object: &[&[u8]]) -> Result<Bytes, Status> {
         match self.media {
             MediaType::Protobuf => protobuf_frame(kind, &object.concat()),
             MediaType::Json | MediaType::Yaml => Ok(json_line(kind, object)),
@@ -175,7 +177,7 @@ pub fn stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'sta
 
 /// Returns the events of a watch one by one, for WebSocket, where each event is a message.
 pub fn message_stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'static, Bytes> {
-    let skip = if encoder.media == MediaType::Protobuf { PROTOBUF_LENGTH } else { 0 };
+    let skip = if encoder.media == MediaType::Protobuf { LENGTH_PREFIX_BYTES } else { 0 };
     futures::stream::unfold(State::new(watcher, encoder), |mut state| async move {
         let frames = match state.next_items().await? {
             Ok(()) => std::mem::take(&mut state.items).iter().map(|item| state.encoder.encode_event(item)).collect(),
@@ -200,7 +202,7 @@ impl State {
                 Ok(false) => return None,
                 Err(status) => {
                     self.ended = true;
-                    return Some(Err(self.encoder.error(&status)));
+                    return Some(Err(self.encoder.encode_error(&status)));
                 }
                 // It is possible that no object in a batch of initial objects matched the selector.
                 Ok(true) if self.items.is_empty() => {}

@@ -43,18 +43,19 @@ pub(crate) async fn run(
     }
     let options = |eviction: &Value| DeleteOptions::parse(&auth.query, eviction.get("deleteOptions").cloned());
     let dry_run = options(&eviction)?.dry_run;
-    let write = WriteOptions { dry_run, field_manager: "kybern-eviction".into(), ..WriteOptions::default() };
-    let writer = ObjectWriter { admitted: true, ..create::object_writer(server, &auth, resource, &write) };
+    let write_options = WriteOptions { dry_run, field_manager: "kybern-eviction".into(), ..WriteOptions::default() };
+    let writer = ObjectWriter { admitted: true, ..create::object_writer(server, &auth, resource, &write_options) };
     // A budget that another server has just written must take effect.
     server.storage.cache_barrier().await?;
     for _ in 0..MAX_ATTEMPTS {
         let pod = writer.read_existing(auth.name()).await?;
-        let pipeline = AdmissionPipeline { dry_run: write.dry_run, ..AdmissionPipeline::new(server, &auth, resource) };
+        let pipeline =
+            AdmissionPipeline { dry_run: write_options.dry_run, ..AdmissionPipeline::new(server, &auth, resource) };
         pipeline.admit(Operation::Create, auth.name(), Some(&mut eviction), Some(&pod.tree)).await?;
         let options = options(&eviction)?;
         // Admission may have made it a dry run.
-        let write = WriteOptions { dry_run: options.dry_run, ..write.clone() };
-        let writer = ObjectWriter { options: &write, ..writer };
+        let write_options = WriteOptions { dry_run: options.dry_run, ..write_options.clone() };
+        let writer = ObjectWriter { options: &write_options, ..writer };
         writer.check_delete_preconditions(&pod.object, &options)?;
         match evict(&writer, pod, &options).await {
             Ok(()) => return Ok(body::created()),
@@ -158,8 +159,8 @@ fn budget_exemption(pod: &Value) -> Option<BudgetExemption> {
 
 fn with_disruption_target(pod: &Value, now: jiff::Timestamp) -> Value {
     let mut pod = pod.clone();
-    let texts = [("reason", "EvictionByEvictionAPI"), ("message", "Eviction API: evicting")];
-    set_condition(&mut pod, "DisruptionTarget", "True", &texts, now);
+    let extra_fields = [("reason", "EvictionByEvictionAPI"), ("message", "Eviction API: evicting")];
+    set_condition(&mut pod, "DisruptionTarget", "True", &extra_fields, now);
     pod
 }
 
@@ -255,15 +256,21 @@ fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Resul
         );
         return Err(with_cause(Status::new(Reason::TooManyRequests, VIOLATED), message));
     }
-    let mut next = budget.clone();
+    let mut updated = budget.clone();
     // No precondition: on a conflict, the writer reads the budget again and retries.
-    tree::remove(&mut next["metadata"], "resourceVersion");
-    next["status"]["disruptionsAllowed"] = (allowed - 1).into();
-    next["status"]["disruptedPods"][pod] = metadata::time(now).into();
+    tree::remove(&mut updated["metadata"], "resourceVersion");
+    updated["status"]["disruptionsAllowed"] = (allowed - 1).into();
+    updated["status"]["disruptedPods"][pod] = metadata::time(now).into();
     if allowed == 1 {
-        set_condition(&mut next, "DisruptionAllowed", "False", &[("reason", "InsufficientPods"), ("message", "")], now);
+        set_condition(
+            &mut updated,
+            "DisruptionAllowed",
+            "False",
+            &[("reason", "InsufficientPods"), ("message", "")],
+            now,
+        );
     }
-    Ok(next)
+    Ok(updated)
 }
 
 /// Returns the error for a budget whose latest generation its controller has not processed yet.

@@ -89,12 +89,12 @@ async fn serve(mut forwarder: Forwarder, nodes: Arc<Nodes>, pod: Arc<TargetPod>)
     let mut connections = JoinSet::new();
     while let Some(forward) = forwarder.accept().await? {
         while connections.try_join_next().is_some() {}
-        connections.spawn(connection(forward, nodes.clone(), pod.clone()));
+        connections.spawn(forward_connection(forward, nodes.clone(), pod.clone()));
     }
     Ok(())
 }
 
-async fn connection(mut forward: ForwardedConnection, nodes: Arc<Nodes>, pod: Arc<TargetPod>) {
+async fn forward_connection(mut forward: ForwardedConnection, nodes: Arc<Nodes>, pod: Arc<TargetPod>) {
     let request = What::PortForward(pb::PortForward {
         namespace: pod.namespace.clone(),
         pod: pod.name.clone(),

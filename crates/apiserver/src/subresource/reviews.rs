@@ -32,10 +32,10 @@ type ReviewHandler = fn(&ExternalCalls<'_>, &AuthorizedRequest, &Value) -> Resul
 
 /// The handler of each review kind. Binding, the other create-only kind, has none.
 const REVIEW_HANDLERS: [(&str, &str, ReviewHandler); 6] = [
-    ("authentication.k8s.io", "selfsubjectreviews", self_subject),
+    ("authentication.k8s.io", "selfsubjectreviews", review_self_subject),
     ("authentication.k8s.io", "tokenreviews", review_token),
-    ("authorization.k8s.io", "selfsubjectaccessreviews", self_access),
-    ("authorization.k8s.io", "selfsubjectrulesreviews", self_rules),
+    ("authorization.k8s.io", "selfsubjectaccessreviews", review_self_access),
+    ("authorization.k8s.io", "selfsubjectrulesreviews", review_self_rules),
     ("authorization.k8s.io", "subjectaccessreviews", review_access),
     ("authorization.k8s.io", "localsubjectaccessreviews", review_access),
 ];
@@ -78,7 +78,7 @@ async fn bind(server: &ServerState, auth: &AuthorizedRequest, obj: Value) -> Res
     binding::bind(server, &pods, auth, &name, obj).await
 }
 
-fn self_subject(_: &ExternalCalls<'_>, auth: &AuthorizedRequest, _: &Value) -> Result<Value, Status> {
+fn review_self_subject(_: &ExternalCalls<'_>, auth: &AuthorizedRequest, _: &Value) -> Result<Value, Status> {
     Ok(json!({"userInfo": auth.attributes.user}))
 }
 
@@ -123,7 +123,7 @@ fn review_token(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value
     })
 }
 
-fn self_access(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value) -> Result<Value, Status> {
+fn review_self_access(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value) -> Result<Value, Status> {
     access_status(calls, auth.attributes.user.clone(), obj)
 }
 
@@ -131,7 +131,7 @@ fn review_access(calls: &ExternalCalls<'_>, _: &AuthorizedRequest, obj: &Value) 
     access_status(calls, subject(obj), obj)
 }
 
-fn self_rules(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value) -> Result<Value, Status> {
+fn review_self_rules(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value) -> Result<Value, Status> {
     let access = calls.access();
     let namespace = tree::text(obj, "spec.namespace");
     if namespace.is_empty() {
@@ -170,17 +170,17 @@ fn access_status(calls: &ExternalCalls<'_>, user: UserInfo, obj: &Value) -> Resu
 fn review_attributes(user: UserInfo, spec: &Value) -> Result<Attributes, Status> {
     let text = |v: &Value, key: &str| v[key].as_str().unwrap_or_default().to_owned();
     Ok(match spec.get("resourceAttributes").filter(|v| v.is_object()) {
-        Some(r) => Attributes {
+        Some(resource_attributes) => Attributes {
             user,
-            verb: text(r, "verb"),
-            group: text(r, "group"),
-            version: text(r, "version"),
-            resource: text(r, "resource"),
-            subresource: text(r, "subresource"),
-            namespace: text(r, "namespace"),
-            name: text(r, "name"),
-            field_selector: selectors::field(r)?,
-            label_selector: selectors::label(r)?,
+            verb: text(resource_attributes, "verb"),
+            group: text(resource_attributes, "group"),
+            version: text(resource_attributes, "version"),
+            resource: text(resource_attributes, "resource"),
+            subresource: text(resource_attributes, "subresource"),
+            namespace: text(resource_attributes, "namespace"),
+            name: text(resource_attributes, "name"),
+            field_selector: selectors::field(resource_attributes)?,
+            label_selector: selectors::label(resource_attributes)?,
             ..Attributes::default()
         },
         None => {

@@ -71,11 +71,11 @@ pub(crate) async fn run(
 }
 
 /// Checks the service account's name in the body, which may be empty.
-fn check_name(body: &str, name: &str) -> Result<(), Status> {
-    if body.is_empty() || body == name {
+fn check_name(body_name: &str, name: &str) -> Result<(), Status> {
+    if body_name.is_empty() || body_name == name {
         return Ok(());
     }
-    let message = format!("Invalid value: {body:?}: must match the service account name if specified");
+    let message = format!("Invalid value: {body_name:?}: must match the service account name if specified");
     let cause = Cause { reason: "FieldValueInvalid".into(), message, field: "metadata.name".into() };
     Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, vec![cause]))
 }

@@ -41,7 +41,7 @@ pub(crate) async fn run(
     resource: &Resource,
     auth: AuthorizedRequest,
 ) -> Result<VerbOutput, Status> {
-    let newest = server.storage.cache_barrier().await?;
+    let newest_revision = server.storage.cache_barrier().await?;
     let mut states = past_states(server, resource, &auth)?;
     if states.is_empty() {
         let def = resource.def();
@@ -61,7 +61,7 @@ pub(crate) async fn run(
         has_room
     };
     let rest = states.split_off(states.iter().take_while(fits).count());
-    let mut metadata = json!({"resourceVersion": newest.to_string()});
+    let mut metadata = json!({"resourceVersion": newest_revision.to_string()});
     if let Some((_, next)) = rest.first() {
         metadata["continue"] = next.revision.to_string().into();
     }

@@ -94,10 +94,10 @@ impl Pod {
 }
 
 #[derive(Debug)]
-struct Set {
+struct AddressSet {
     def: SetDef,
     members: Arc<Members>,
-    users: BTreeSet<Key>,
+    referencing_policies: BTreeSet<Key>,
 }
 
 /// The state that policies depend on.
@@ -109,7 +109,7 @@ pub(super) struct PolicyIndex {
     pods_by_address: BTreeMap<IpAddr, BTreeSet<Key>>,
     namespaces: BTreeMap<SmolStr, Arc<ObjectMeta>>,
     policies: BTreeMap<Key, Policy>,
-    sets: BTreeMap<String, Set>,
+    sets: BTreeMap<String, AddressSet>,
 }
 
 fn key(metadata: &ObjectMeta) -> Key {
@@ -154,8 +154,8 @@ impl PolicyIndex {
             }
             nodes.insert(pod.node.clone());
         }
-        let users = self.update_memberships(&key, old.as_ref(), new.as_ref());
-        self.add_nodes_of(&users, &mut nodes);
+        let affected_policies = self.update_memberships(&key, old.as_ref(), new.as_ref());
+        self.add_affected_nodes(&affected_policies, &mut nodes);
         (nodes, result)
     }
 
@@ -168,13 +168,13 @@ impl PolicyIndex {
             true => self.namespaces.remove(&name),
             false => self.namespaces.insert(name, object.metadata.clone()),
         };
-        let mut users = BTreeSet::new();
+        let mut affected_policies = BTreeSet::new();
         for (pod, old_memberships) in pods.iter().zip(before) {
             let new_memberships = self.memberships(pod);
-            users.append(&mut self.replace_members(old_memberships, new_memberships));
+            affected_policies.append(&mut self.replace_members(old_memberships, new_memberships));
         }
         let mut nodes = NodeNames::new();
-        self.add_nodes_of(&users, &mut nodes);
+        self.add_affected_nodes(&affected_policies, &mut nodes);
         nodes
     }
 
@@ -191,7 +191,7 @@ impl PolicyIndex {
             return (nodes, Ok(()));
         }
         for set in self.policies.remove(&key).into_iter().flat_map(|p| p.sets.into_keys()) {
-            self.remove_set_user(&set, &key);
+            self.remove_set_reference(&set, &key);
         }
         let mut result = Ok(());
         if !is_deleted {
@@ -200,11 +200,11 @@ impl PolicyIndex {
                 Policy::deny_all(object)
             });
             for (id, def) in &policy.sets {
-                self.add_set_user(id, def, &key);
+                self.add_set_reference(id, def, &key);
             }
             self.policies.insert(key.clone(), policy);
         }
-        self.add_nodes_of(&BTreeSet::from([key]), &mut nodes);
+        self.add_affected_nodes(&BTreeSet::from([key]), &mut nodes);
         (nodes, result)
     }
 
@@ -217,7 +217,7 @@ impl PolicyIndex {
             for (_, policy) in in_namespace(&self.policies, &key.0) {
                 if policy.selector.matches(pod.metadata.as_ref()) {
                     names.push(policy.rules.name.clone());
-                    self.add_policy_to(policy, &mut view);
+                    self.add_policy_to_view(policy, &mut view);
                 }
             }
             view.pods.insert(format!("{}/{}", key.0, key.1), names);
@@ -225,7 +225,7 @@ impl PolicyIndex {
         view
     }
 
-    fn add_policy_to(&self, policy: &Policy, view: &mut NodePolicies) {
+    fn add_policy_to_view(&self, policy: &Policy, view: &mut NodePolicies) {
         if view.policies.contains_key(&policy.rules.name) {
             return;
         }
@@ -237,7 +237,7 @@ impl PolicyIndex {
         }
     }
 
-    fn add_nodes_of(&self, policies: &BTreeSet<Key>, nodes: &mut NodeNames) {
+    fn add_affected_nodes(&self, policies: &BTreeSet<Key>, nodes: &mut NodeNames) {
         let namespaces: BTreeSet<&SmolStr> = policies.iter().map(|(namespace, _)| namespace).collect();
         for namespace in namespaces {
             nodes.extend(in_namespace(&self.pods, namespace).map(|(_, pod)| pod.node.clone()));
@@ -253,18 +253,19 @@ impl PolicyIndex {
     fn update_memberships(&mut self, key: &Key, old: Option<&Pod>, new: Option<&Pod>) -> BTreeSet<Key> {
         let memberships_of = |pod: Option<&Pod>| pod.map(|p| self.memberships(p)).unwrap_or_default();
         let (old_memberships, mut new_memberships) = (memberships_of(old), memberships_of(new));
-        let shared =
+        let same_address_keys =
             old.into_iter().flat_map(|pod| &pod.addresses).filter_map(|a| self.pods_by_address.get(a)).flatten();
-        let others = shared.filter(|other| *other != key).filter_map(|other| self.pods.get(other));
-        new_memberships.extend(others.flat_map(|pod| self.memberships(pod)));
+        let same_address_pods =
+            same_address_keys.filter(|other| *other != key).filter_map(|other| self.pods.get(other));
+        new_memberships.extend(same_address_pods.flat_map(|pod| self.memberships(pod)));
         self.replace_members(old_memberships, new_memberships)
     }
 
     /// Replaces elements of sets, and returns the policies that use a changed set.
     fn replace_members(&mut self, old_memberships: Memberships, new_memberships: Memberships) -> BTreeSet<Key> {
-        let mut users = BTreeSet::new();
+        let mut affected_policies = BTreeSet::new();
         if old_memberships == new_memberships {
-            return users;
+            return affected_policies;
         }
         for (elements, is_removal) in [(old_memberships, true), (new_memberships, false)] {
             for (id, elements) in elements {
@@ -277,10 +278,10 @@ impl PolicyIndex {
                         members.insert(element)
                     };
                 }
-                users.extend(set.users.iter().cloned());
+                affected_policies.extend(set.referencing_policies.iter().cloned());
             }
         }
-        users
+        affected_policies
     }
 
     fn elements(&self, def: &SetDef, pod: &Pod) -> Vec<(IpAddr, u16)> {
@@ -303,20 +304,24 @@ impl PolicyIndex {
         pod.ports.iter().filter(matches_port).flat_map(|p| with_port(p.container_port)).collect()
     }
 
-    fn add_set_user(&mut self, id: &str, def: &SetDef, user: &Key) {
+    fn add_set_reference(&mut self, id: &str, def: &SetDef, policy_key: &Key) {
         if let Some(set) = self.sets.get_mut(id) {
-            set.users.insert(user.clone());
+            set.referencing_policies.insert(policy_key.clone());
             return;
         }
         let members: Members = self.pods.values().flat_map(|pod| self.elements(def, pod)).collect();
-        let set = Set { def: def.clone(), members: Arc::new(members), users: BTreeSet::from([user.clone()]) };
+        let set = AddressSet {
+            def: def.clone(),
+            members: Arc::new(members),
+            referencing_policies: BTreeSet::from([policy_key.clone()]),
+        };
         self.sets.insert(id.to_owned(), set);
     }
 
-    fn remove_set_user(&mut self, id: &str, user: &Key) {
+    fn remove_set_reference(&mut self, id: &str, policy_key: &Key) {
         let Some(set) = self.sets.get_mut(id) else { return };
-        set.users.remove(user);
-        if set.users.is_empty() {
+        set.referencing_policies.remove(policy_key);
+        if set.referencing_policies.is_empty() {
             self.sets.remove(id);
         }
     }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 #[derive(Deserialize)]
 struct File {
     objects: Vec<Value>,
-    cases: Vec<Case>,
+    network_policy_cases_from_yaml: Vec<Case>,
 }
 
 #[derive(Deserialize)]
@@ -138,10 +138,10 @@ impl ReceivedState {
 }
 
 #[test]
-fn cases() {
+fn network_policy_cases_from_yaml() {
     let text = include_str!("../../../cases/network-policy.yaml");
     let file: File = serde_saphyr::from_str(text).expect("cases");
-    for case in file.cases {
+    for case in file.network_policy_cases_from_yaml {
         let (mut index, mut revision) = (PolicyIndex::default(), 0);
         for tree in file.objects.iter().chain(&case.objects) {
             revision += 1;

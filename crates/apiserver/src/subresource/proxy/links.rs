@@ -37,8 +37,8 @@ pub(super) fn rewrite_link(link: &str, base: &str, authority: &str) -> Option<St
 /// Returns the page with its links rewritten and everything else unchanged.
 pub(super) fn rewrite_page(page: &[u8], base: &str, authority: &str) -> Vec<u8> {
     let mut scanner = HtmlScanner { page, offset: 0, copied: 0, out: Vec::with_capacity(page.len() + page.len() / 8) };
-    while let Some(name) = scanner.tag() {
-        while let Some((attribute, from, to)) = scanner.attribute() {
+    while let Some(name) = scanner.next_tag() {
+        while let Some((attribute, from, to)) = scanner.next_attribute() {
             let is_link = URL_ATTRIBUTES.iter().any(|u| attribute.eq_ignore_ascii_case(u));
             let text = std::str::from_utf8(&page[from..to]).ok().filter(|_| is_link);
             if let Some(link) = text.and_then(|t| rewrite_link(t, base, authority)) {
@@ -73,7 +73,7 @@ impl<'a> HtmlScanner<'a> {
         &self.page[from..self.offset]
     }
     /// Advances to the next opening tag and returns its name.
-    fn tag(&mut self) -> Option<&'a [u8]> {
+    fn next_tag(&mut self) -> Option<&'a [u8]> {
         loop {
             self.take_while(|b| b != b'<');
             self.peek()?;
@@ -87,7 +87,7 @@ impl<'a> HtmlScanner<'a> {
     }
     /// Returns the tag's next attribute with a value: its name and the range of the value. None means that the
     /// tag has ended.
-    fn attribute(&mut self) -> Option<(&'a [u8], usize, usize)> {
+    fn next_attribute(&mut self) -> Option<(&'a [u8], usize, usize)> {
         loop {
             self.take_while(|b| b.is_ascii_whitespace() || b == b'/');
             if self.peek()? == b'>' {

@@ -73,13 +73,13 @@ async fn proxy_to_kubelet(
         path: format!("{}{query}", auth.subpath),
         body: read_body(body, server.config.max_body).await?,
     };
-    let opened = server.connections.nodes.open(node, What::Http(node_request)).await?;
-    if let Some(location) = &opened.opened.location {
+    let channel = server.connections.nodes.open(node, What::Http(node_request)).await?;
+    if let Some(location) = &channel.opened.location {
         return redirect(location);
     }
-    let code = u16::try_from(opened.opened.code).ok().and_then(|c| StatusCode::from_u16(c).ok());
-    let content_type = HeaderValue::try_from(opened.opened.content_type.as_str());
-    let mut response = Response::new(body::from_channel(opened));
+    let code = u16::try_from(channel.opened.code).ok().and_then(|c| StatusCode::from_u16(c).ok());
+    let content_type = HeaderValue::try_from(channel.opened.content_type.as_str());
+    let mut response = Response::new(body::from_channel(channel));
     *response.status_mut() = code.unwrap_or(StatusCode::BAD_GATEWAY);
     if let Ok(content_type) = content_type {
         response.headers_mut().insert(header::CONTENT_TYPE, content_type);
@@ -126,13 +126,13 @@ impl ProxyRequest<'_> {
 
     /// Rewrites the request's URI and headers for the target.
     fn prepare(&self, request: &mut Request<Body>, upgrade: Option<HeaderValue>) -> Result<(), Status> {
-        let bad = |e: &dyn std::fmt::Display| Status::bad_request(e.to_string());
+        let bad_request = |e: &dyn std::fmt::Display| Status::bad_request(e.to_string());
         let (path, query) = (request.uri().path().to_owned(), request.uri().query().map(str::to_owned));
         let host = request.headers().get(header::HOST).cloned();
         let host = host.or_else(|| request.uri().authority().and_then(|a| HeaderValue::try_from(a.as_str()).ok()));
         let target = if self.subpath.is_empty() { "/" } else { self.subpath };
         let target = query.map_or_else(|| target.to_owned(), |q| format!("{target}?{q}"));
-        *request.uri_mut() = target.parse().map_err(|e| bad(&e))?;
+        *request.uri_mut() = target.parse().map_err(|e| bad_request(&e))?;
         *request.version_mut() = http::Version::HTTP_11;
         let headers = request.headers_mut();
         remove_hop_by_hop(headers);
@@ -145,8 +145,8 @@ impl ProxyRequest<'_> {
         }
         // Request an uncompressed response, because links cannot be rewritten in a compressed page.
         headers.remove(header::ACCEPT_ENCODING);
-        headers.insert(header::HOST, HeaderValue::try_from(self.address.authority()).map_err(|e| bad(&e))?);
-        headers.insert("x-forwarded-uri", HeaderValue::try_from(path).map_err(|e| bad(&e))?);
+        headers.insert(header::HOST, HeaderValue::try_from(self.address.authority()).map_err(|e| bad_request(&e))?);
+        headers.insert("x-forwarded-uri", HeaderValue::try_from(path).map_err(|e| bad_request(&e))?);
         headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
         if let Some(host) = host {
             headers.insert("x-forwarded-host", host);
@@ -168,10 +168,11 @@ impl ProxyRequest<'_> {
                 response.headers_mut().insert(header::LOCATION, rewritten);
             }
         }
-        let kind = response.headers().get(header::CONTENT_TYPE).and_then(|k| k.to_str().ok()).unwrap_or_default();
-        let encoded = response.headers().contains_key(header::CONTENT_ENCODING);
+        let content_type =
+            response.headers().get(header::CONTENT_TYPE).and_then(|k| k.to_str().ok()).unwrap_or_default();
+        let is_compressed = response.headers().contains_key(header::CONTENT_ENCODING);
         let length = response.headers().get(header::CONTENT_LENGTH).and_then(|l| l.to_str().ok()?.parse().ok());
-        let is_page = kind.starts_with("text/html") && !encoded;
+        let is_page = content_type.starts_with("text/html") && !is_compressed;
         if !is_page || length.is_some_and(|l: usize| l > links::MAX_PAGE) {
             return Ok(response.map(Body::from_body));
         }

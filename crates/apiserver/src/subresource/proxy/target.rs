@@ -66,12 +66,12 @@ pub(super) async fn find_target(
     let target = SchemeNamePort::parse(auth.name(), plural.trim_end_matches('s'))?;
     let object = get::read_current(&server.storage, resource, auth.namespace(), target.name)?;
     match plural {
-        "pods" => pod(&decode(&object)?, &target).map(ProxyTarget::Address),
+        "pods" => pod_address(&decode(&object)?, &target).map(ProxyTarget::Address),
         "services" => {
             let network = &server.connections.network;
             network.endpoint_of(&object, target.port, target.tls).map(ProxyTarget::Address)
         }
-        "nodes" => node(&object, &target),
+        "nodes" => node_target(&object, &target),
         _ => Err(no_such_path()),
     }
 }
@@ -110,7 +110,7 @@ struct PodStatus {
 }
 
 /// Returns a pod's address. If the request has no port, uses the first port that a container declares.
-fn pod(pod: &Pod, target: &SchemeNamePort<'_>) -> Result<Address, Status> {
+fn pod_address(pod: &Pod, target: &SchemeNamePort<'_>) -> Result<Address, Status> {
     let first = || pod.spec.containers.iter().flat_map(|c| &c.ports).map(|p| p.container_port).next();
     let port = if target.port.is_empty() { first().unwrap_or(target.default_port()) } else { target.port_number()? };
     Ok(Address { node: pod.spec.node_name.clone(), ip: proxyable_address(&pod.status.pod_ip)?, port, tls: target.tls })
@@ -133,7 +133,7 @@ struct NodeAddress {
     address: String,
 }
 
-fn node(object: &Object, target: &SchemeNamePort<'_>) -> Result<ProxyTarget, Status> {
+fn node_target(object: &Object, target: &SchemeNamePort<'_>) -> Result<ProxyTarget, Status> {
     let node = target.name.to_owned();
     let port = if target.port.is_empty() { KUBELET_PORT } else { target.port_number()? };
     if port == KUBELET_PORT {
@@ -159,8 +159,8 @@ mod tests {
         assert_eq!(parse("web:8080"), expected(false, "web", "8080"));
         assert_eq!(parse("https:web:"), expected(true, "web", ""));
         assert_eq!(parse("http:web:http"), expected(false, "web", "http"));
-        for wrong in ["", ":80", "ftp:web:21", "a:b:c:d"] {
-            assert_eq!(parse(wrong), Err(format!("invalid pod request \"{wrong}\"")));
+        for invalid in ["", ":80", "ftp:web:21", "a:b:c:d"] {
+            assert_eq!(parse(invalid), Err(format!("invalid pod request \"{invalid}\"")));
         }
     }
 
@@ -170,7 +170,9 @@ mod tests {
             let tree = json!({"spec": {"nodeName": "n1", "containers": [{}, {"ports": [{"containerPort": 8080}]}]},
                 "status": {"podIP": ip}});
             let target = SchemeNamePort::parse(name, "pod").expect("a name");
-            pod(&from_value(tree).expect("a pod"), &target).map(|a| a.authority()).map_err(|s| (s.code, s.message))
+            pod_address(&from_value(tree).expect("a pod"), &target)
+                .map(|a| a.authority())
+                .map_err(|s| (s.code, s.message))
         };
         assert_eq!(resolve("web", "10.42.0.7"), Ok("10.42.0.7:8080".into()));
         assert_eq!(resolve("web:81", "fd00::7"), Ok("[fd00::7]:81".into()));

@@ -35,14 +35,18 @@ fn selector_string(
         return Ok(String::new());
     }
     let field_path = format!("spec.resourceAttributes.{field}");
-    let bad = |suffix: &str| Status::bad_request(format!("{field_path}{suffix}"));
+    let bad_request = |suffix: &str| Status::bad_request(format!("{field_path}{suffix}"));
     let raw = selector["rawSelector"].as_str().unwrap_or_default();
     let requirements = selector["requirements"].as_array().map(Vec::as_slice).unwrap_or_default();
     match (raw, requirements) {
-        ("", []) => return Err(bad(": Required value: when specified, requirements or rawSelector is required")),
+        ("", []) => {
+            return Err(bad_request(": Required value: when specified, requirements or rawSelector is required"));
+        }
         ("", _) => {}
         (raw, []) => return Ok(raw.to_owned()),
-        _ => return Err(bad(".rawSelector: Invalid value: may not specified at the same time as requirements")),
+        _ => {
+            return Err(bad_request(".rawSelector: Invalid value: may not specified at the same time as requirements"));
+        }
     }
     let mut terms = Vec::new();
     for (i, requirement) in requirements.iter().enumerate() {
@@ -51,21 +55,21 @@ fn selector_string(
             requirement["values"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
         let (key, operator) = (string_field("key"), string_field("operator"));
         if key.is_empty() {
-            return Err(bad(&format!(".requirements[{i}].key: Required value: must be specified")));
+            return Err(bad_request(&format!(".requirements[{i}].key: Required value: must be specified")));
         }
         match (operator, values.is_empty()) {
             ("In" | "NotIn", false) | ("Exists" | "DoesNotExist", true) => {}
             ("In" | "NotIn", true) => {
                 let detail = "must be specified when `operator` is 'In' or 'NotIn'";
-                return Err(bad(&format!(".requirements[{i}].values: Required value: {detail}")));
+                return Err(bad_request(&format!(".requirements[{i}].values: Required value: {detail}")));
             }
             ("Exists" | "DoesNotExist", false) => {
                 let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
-                return Err(bad(&format!(".requirements[{i}].values: Forbidden: {detail}")));
+                return Err(bad_request(&format!(".requirements[{i}].values: Forbidden: {detail}")));
             }
             _ => {
                 let detail = format!("Invalid value: \"{operator}\": not a valid selector operator");
-                return Err(bad(&format!(".requirements[{i}].operator: {detail}")));
+                return Err(bad_request(&format!(".requirements[{i}].operator: {detail}")));
             }
         }
         terms.extend(format_requirement(key, operator, &values));
@@ -102,7 +106,7 @@ mod tests {
             requirement("g", "DoesNotExist", &[])
         ]);
         assert_eq!(labels(all), Ok("a in (b,c),d notin (e),f,!g".into()));
-        for wrong in [
+        for invalid in [
             json!({}),
             json!({"rawSelector": "a=b", "requirements": [requirement("a", "In", &["b"])]}),
             json!({"requirements": [requirement("", "In", &["b"])]}),
@@ -110,7 +114,7 @@ mod tests {
             json!({"requirements": [requirement("a", "Exists", &["b"])]}),
             json!({"requirements": [requirement("a", "Like", &["b"])]}),
         ] {
-            assert_eq!(label(&with("labelSelector", wrong.clone())).map_err(|s| s.code), Err(400), "{wrong}");
+            assert_eq!(label(&with("labelSelector", invalid.clone())).map_err(|s| s.code), Err(400), "{invalid}");
         }
     }
 }
