@@ -24,7 +24,7 @@ pub(crate) struct Access {
     pub(crate) issuer: Option<Arc<Issuer>>,
     pub(crate) flow_controller: FlowController,
     pub(crate) auditor: Auditor,
-    /// Contains the objects that decisions depend on, such as roles and service accounts.
+    /// The source of the objects that decisions depend on, such as roles and service accounts.
     pub(crate) storage: Arc<Storage>,
 }
 

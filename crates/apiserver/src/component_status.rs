@@ -23,7 +23,7 @@ pub(crate) fn is_component_status(def: &KindDef) -> bool {
     def.group.is_empty() && def.plural == "componentstatuses"
 }
 
-/// Answers a request for component statuses.
+/// Handles a request for component statuses.
 pub(crate) async fn run(
     storage: &Storage,
     resource: &Resource,

@@ -21,7 +21,7 @@ pub struct Config {
     pub max_body: usize,
     /// Timeout of requests that are not long-running. Default 60 s.
     pub request_timeout: Duration,
-    /// Time a write may take. Default 34 s.
+    /// Timeout of write requests. Default 34 s.
     pub write_timeout: Duration,
     /// Maximum number of concurrent requests, except long-running and exempt ones. The priority levels share it.
     /// Default 600.
@@ -40,7 +40,7 @@ pub struct Config {
     pub console: Option<Console>,
 }
 
-/// The server's identity towards extension API servers.
+/// The identity that the server presents to extension API servers.
 #[derive(Debug, Clone)]
 pub struct FrontProxy {
     /// The client certificate.

@@ -1,4 +1,4 @@
-//! The nodes, servers and extension API servers that this server talks to.
+//! The nodes, servers and extension API servers that this server is connected to.
 
 use crate::aggregation::aggregator::Aggregator;
 use crate::aggregation::client::Connector;

@@ -5,8 +5,8 @@ use crate::state::ServerState;
 use http::Response;
 use http::request::Parts;
 
-/// Marks a response of the console. It is served without authentication, so it does not show that the client is
-/// authenticated.
+/// Marks a response from the console. The console is served without authentication, so a successful response does not
+/// prove that the client is authenticated.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConsoleResponse;
 

@@ -206,7 +206,7 @@ fn aggregated_version(kinds: &[&KindDef], group: &str, version: &str) -> Value {
 fn aggregated_resource(def: &KindDef, served: &ServedVersion) -> Value {
     let mut body = json!({
         "resource": def.plural,
-        // Group and version are empty if they equal those in the path, here and below.
+        // Here and in the subresources below, group and version are empty if they match the path.
         "responseKind": {"group": "", "version": "", "kind": def.kind},
         "scope": if def.namespaced() { "Namespaced" } else { "Cluster" },
         "singularResource": def.singular,

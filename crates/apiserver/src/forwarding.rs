@@ -36,7 +36,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Headers by which a page controls its whole origin: the scope of service workers, and stored data.
+/// Response headers that affect a page's whole origin: the scope of service workers, and stored data.
 const ORIGIN_WIDE: [&str; 2] = ["service-worker-allowed", "clear-site-data"];
 
 /// Removes the headers of a proxied response that would affect more than its own path. This is needed because proxied

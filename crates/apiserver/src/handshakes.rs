@@ -35,7 +35,7 @@ impl Default for HandshakeLimiter {
 }
 
 impl HandshakeLimiter {
-    /// Performs the handshake and returns the encrypted stream. `handshake_timeout` is the timeout for the ClientHello, and applies
+    /// Performs the handshake and returns the encrypted stream. `handshake_timeout` applies to the ClientHello, and
     /// again to the rest of the handshake once it has a permit.
     ///
     /// # Errors

@@ -28,7 +28,8 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 const BUILT_IN_CHECKS: [(Check, &str); 4] =
     [(Check::Ping, "ping"), (Check::Store, "etcd"), (Check::Caches, "informer-sync"), (Check::Shutdown, "shutdown")];
 
-/// Returns the checks of each path. Liveness does not require a quorum: a restart would not restore it.
+/// Returns the checks of an endpoint (`healthz`, `livez` or `readyz`). Liveness does not require a quorum: a restart
+/// would not restore it.
 fn checks<'s>(
     endpoint: &str,
     external: &'s [(&'static str, HealthStatus)],
@@ -38,7 +39,7 @@ fn checks<'s>(
     BUILT_IN_CHECKS.into_iter().chain(external).filter(move |(check, _)| runs_all_checks || *check == Check::Ping)
 }
 
-/// Answers a health path; returns None for any other path.
+/// Serves a health endpoint; returns None for any other path.
 pub(crate) async fn serve(server: &ServerState, path: &str, query: &Query) -> Option<Response<Body>> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
     let endpoint = parts.next().filter(|r| matches!(*r, "healthz" | "livez" | "readyz"))?;

@@ -91,8 +91,8 @@ impl ManagedFieldsEntry {
             && (operation == Operation::Apply || self.api_version == writer.api_version)
     }
 
-    /// Creates an entry from its string members, which `text` looks up, and its field set. Returns None if any is
-    /// invalid.
+    /// Creates an entry from its field set and its string members, which `text` looks up by name. Returns None if any
+    /// of them is invalid.
     fn from_fields(text: impl Fn(&str) -> String, fields: Option<FieldSet>) -> Option<Self> {
         let operation = match text("operation").as_str() {
             "Apply" => Operation::Apply,
@@ -145,7 +145,7 @@ fn unquote(json: &str) -> String {
     }
 }
 
-/// Appends a member, unless its text is empty.
+/// Appends a string member to a JSON object, unless `text` is empty.
 fn push_text(out: &mut String, key: &str, text: &str) {
     if !text.is_empty() {
         push_comma(out);

@@ -31,7 +31,7 @@ pub struct RequestLabels {
 }
 
 impl RequestLabels {
-    /// Returns the labels of a parsed request line.
+    /// Returns the labels of a request.
     pub fn of(info: &RequestInfo) -> Self {
         let attributes = &info.attributes;
         let scope = match (attributes.name.is_empty(), attributes.namespace.is_empty()) {
@@ -122,7 +122,8 @@ pub struct Metrics {
     requests: Family<ResponseLabels, Counter>,
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     sli_durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
-    /// The series of the three families above by labels and response code, so that a request needs only one lookup.
+    /// The series of the three families above, keyed by labels and response code, so that a request needs only one
+    /// lookup.
     request_series: RwLock<HashMap<(RequestLabels, u16), RequestSeries>>,
     terminations: Family<ResponseLabels, Counter>,
     certificate_lifetimes: Histogram,

@@ -244,7 +244,8 @@ impl OpenApi {
 
 /// Computes the hashes of documents.
 struct Hashes<'a> {
-    /// The hash of all built-in kinds, because shared definitions list their versions.
+    /// The hash of all built-in kinds. Every document depends on it, because shared definitions list all built-in
+    /// versions.
     built_in: Sha256,
     custom: Vec<&'a ServedKind>,
     remote: &'a [Arc<RemoteSpec>],

@@ -1,5 +1,5 @@
-//! The four patch formats. Each turns an object in the request's version into the patched one, which
-//! then goes through the codec ([`kybern_api::codec::decode_tree`]) like any body.
+//! The four patch formats. Each patches an object in the request's version. The result is then decoded
+//! ([`kybern_api::codec::decode_tree`]) like any request body.
 
 pub mod apply;
 pub mod configuration;
@@ -40,7 +40,8 @@ impl PatchType {
     /// Parses a content type, ignoring parameters after `;`.
     ///
     /// # Errors
-    /// 415 for a type that is not a patch, or for a strategic merge of a custom resource (`is_built_in` false).
+    /// 415 for a type that is not a patch, or for a strategic merge patch of a custom resource (`is_built_in` is
+    /// false).
     pub fn from_content_type(content_type: &str, is_built_in: bool) -> Result<Self, Status> {
         let media = content_type.split(';').next().unwrap_or_default().trim();
         let allowed = || CONTENT_TYPES.iter().filter(|(_, t)| is_built_in || *t != Self::Strategic);

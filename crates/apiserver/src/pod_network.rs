@@ -42,7 +42,7 @@ pub(crate) struct PodNetwork {
 }
 
 impl PodNetwork {
-    /// Creates a connector for the pods on `nodes`. Services are looked up in `kinds`.
+    /// Creates a client for the pods on `nodes`. Services are looked up in `kinds`.
     pub(crate) fn new(kinds: Arc<Kinds>, nodes: Arc<Nodes>, tasks: Tasks) -> Self {
         Self { kinds, nodes, tasks }
     }

@@ -31,7 +31,7 @@ pub(crate) fn is_resource_metrics(resource: &Resource) -> bool {
     resource.def().group == kybern_api::kinds::metrics::GROUP
 }
 
-/// Answers a request for the usage of nodes or pods.
+/// Handles a request for the usage of nodes or pods.
 pub(crate) async fn run(
     server: &ServerState,
     resource: &Resource,

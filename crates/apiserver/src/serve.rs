@@ -189,7 +189,7 @@ where
     let (server, client) = (&state.server, &state.client);
     let header_timeout = server.config.header_timeout;
     // `FuturesUnordered` polls a future only after it was woken. Otherwise, every read and write on the connection
-    // would lock all of these tokens, one of which all connections share.
+    // would lock each of these cancellation tokens, including the drain token that all connections share.
     let mut last_request = FuturesUnordered::new();
     last_request.push(async move {
         tokio::select! {
@@ -213,7 +213,7 @@ where
 }
 
 /// The events on a connection that determine how long it stays open. Each token is cancelled when its event happens. An
-/// unauthenticated client cannot hold a connection open, neither by staying silent nor by never closing its end.
+/// unauthenticated client cannot hold a connection open by staying silent or by never closing its end.
 #[derive(Default)]
 struct ClientState {
     /// The client has sent a request.
@@ -225,7 +225,7 @@ struct ClientState {
     /// A call of the node protocol was rejected as unauthenticated. A joining node retries for a short time, because
     /// the cluster may have just started.
     grpc_rejected: CancellationToken,
-    /// The client has read a file of the console, which a browser does several times before its user logs in.
+    /// The client has requested a console file, which a browser does several times before its user logs in.
     console_requested: CancellationToken,
 }
 

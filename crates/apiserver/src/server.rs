@@ -1,4 +1,4 @@
-//! Creates a server from its parts, and starts its tasks. No other module depends on this one.
+//! Creates a server from its dependencies, and starts its tasks. No other module depends on this one.
 
 use crate::access::Access;
 use crate::admission::Admission;
@@ -44,7 +44,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The parts that a server is created from.
+/// Everything that is needed to create a server.
 pub struct Dependencies {
     /// Limits and identities.
     pub config: Config,

@@ -1,6 +1,6 @@
 //! Admission control: built-in plugins, policies and webhooks.
 //!
-//! `steps` runs the admission steps and documents their order. `webhooks` calls webhooks and `policies` evaluates
+//! `stages` runs the admission steps and documents their order. `webhooks` calls webhooks and `policies` evaluates
 //! policies. `webhook_cache` caches the compiled webhooks, and `matching` finds the webhooks and policies that match a
 //! request. `review` encodes AdmissionReviews and decodes their responses, and `object` converts and patches the object
 //! under admission. `reinvocation` decides which mutating webhooks and policies are called twice.

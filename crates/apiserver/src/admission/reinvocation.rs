@@ -14,7 +14,7 @@ pub(super) struct PolicyCall(pub(super) [String; 3]);
 pub(crate) struct MutationRounds {
     /// The webhooks. They are loaded once, so that both rounds use the same list.
     pub(super) webhooks: Option<Arc<[Webhook]>>,
-    /// The calls of webhooks, which are identified by their indexes.
+    /// Tracks webhook calls. A webhook is identified by its index in `webhooks`.
     pub(super) webhook_calls: Reinvocation<usize>,
     pub(super) policy_calls: Reinvocation<PolicyCall>,
 }
@@ -31,11 +31,11 @@ pub(super) struct Reinvocation<K> {
     /// Number of rounds that have started.
     rounds: usize,
     is_needed: bool,
-    /// Reinvocable webhooks that were called since the last change by a webhook.
+    /// Reinvocable webhooks or policies that were called since the object last changed.
     called: BTreeSet<K>,
-    /// Webhooks to call in the second round.
+    /// Webhooks or policies to call in the second round.
     due: BTreeSet<K>,
-    /// The object after the last webhook of the first round.
+    /// The object at the end of the first round.
     output: Option<Value>,
 }
 

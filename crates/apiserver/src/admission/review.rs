@@ -76,7 +76,7 @@ impl ReviewRequest {
         [&self.object, &self.old_object, &self.attributes, parameter, namespace]
     }
 
-    /// Returns the AdmissionReview's JSON.
+    /// Encodes the AdmissionReview as JSON.
     pub(super) fn encode(&self, version: &str, uid: &str) -> Result<Vec<u8>, String> {
         #[derive(Serialize)]
         #[serde(rename_all = "camelCase")]
@@ -226,7 +226,7 @@ impl PatchBytes {
 }
 
 impl ReceivedResponse {
-    /// Validates a response by the rules of version v1. `kind` contains the API version and kind of the review.
+    /// Validates an `admission.k8s.io/v1` response. `kind` contains the API version and kind of the review.
     fn check(&self, uid: &str, kind: (String, String), may_patch: bool) -> Result<(), String> {
         if self.uid != uid {
             return Err(format!("expected response.uid={uid:?}, got {:?}", self.uid));
@@ -258,10 +258,10 @@ fn read_patch(patch: PatchBytes) -> Result<Option<Value>, String> {
 }
 
 impl Response {
-    /// Reads the response to the request `uid`.
+    /// Decodes and validates the response to the request with this `uid`.
     ///
     /// # Errors
-    /// If it is invalid. In version v1beta1, kind, uid and patch type may be absent.
+    /// If the response is invalid. In v1beta1, the kind, uid and patch type may be absent.
     pub(super) fn read(body: &[u8], uid: &str, version: &str, may_patch: bool) -> Result<Self, String> {
         let invalid = |cause: String| format!("received invalid webhook response: {cause}");
         let review: ReceivedReview = serde_json::from_slice(body)

@@ -46,8 +46,8 @@ impl AdmissionPipeline<'_> {
         self.validate(operation, name, obj.as_deref(), old).await
     }
 
-    /// Runs mutating admission, and repeats it once if a policy or a webhook has changed the object. Returns true in
-    /// that case, because the object may then contain arbitrary content.
+    /// Runs mutating admission, and repeats it once if a policy or a webhook has changed the object. Returns true if
+    /// the object was changed in this way, because it may then contain arbitrary content.
     pub async fn mutate(
         &self,
         operation: Operation,
@@ -143,8 +143,8 @@ impl AdmissionPipeline<'_> {
         result
     }
 
-    /// Runs a stage of the built-in plugins, and repeats it after the external calls that it depends on. Sets
-    /// `awaits_object` if a plugin rejected the request because an object that will exist soon is still missing.
+    /// Runs a stage of the built-in plugins, and runs it again after any external calls that it queued have completed.
+    /// Sets `awaits_object` if a plugin rejected the request because an object that will exist soon is still missing.
     ///
     /// # Errors
     /// If a plugin rejects the request.
@@ -198,7 +198,7 @@ fn request_for_review<'r>(request: &Request<'r>) -> Request<'r> {
     Request { old: request.old.filter(|_| request.operation != Operation::Create), ..*request }
 }
 
-/// Returns true if the rejection may be caused by a cache that lacks a recent write through another server.
+/// Returns true if the rejection may be caused by a cache that has not yet seen a write made through another server.
 fn may_be_caused_by_stale_cache(status: &Status) -> bool {
     matches!(status.reason, Reason::NotFound | Reason::Forbidden | Reason::Invalid)
 }

@@ -169,7 +169,7 @@ impl AdmissionPipeline<'_> {
             "could not create admission objects: webhook does not accept known AdmissionReview versions (v1, v1beta1)",
         )?;
         let uid = self.server.ids.uid();
-        let body = review.write(version, &uid).map_err(failed)?;
+        let body = review.encode(version, &uid).map_err(failed)?;
         let body = self.server.webhook_client.post(&call.webhook.connections, &hook.endpoint, body).await;
         let body = body.map_err(failed)?;
         Response::read(&body, &uid, version, call.stage == "mutation")

@@ -1,7 +1,7 @@
 //! Checks the servers of APIServices, and updates the condition `Available`.
 //!
-//! A check follows each change of the APIService, its Service and its EndpointSlices. In addition, every server is
-//! checked every 30 seconds, as in Kubernetes.
+//! A check runs whenever the APIService, its Service or its EndpointSlices change. In addition, every server is checked
+//! every 30 seconds, as in Kubernetes.
 
 use super::client::ExtensionServer;
 use super::services::AVAILABLE;
@@ -113,7 +113,7 @@ fn condition(service: &APIService) -> Option<APIServiceCondition> {
     conditions.iter().find(|condition| condition.type_ == AVAILABLE).cloned()
 }
 
-/// Returns a path that the server must serve.
+/// Returns the path of the group version's discovery document.
 fn discovery_path(spec: &APIServiceSpec) -> String {
     let version = spec.version.as_deref().unwrap_or_default();
     match spec.group.as_deref().unwrap_or_default() {
@@ -188,7 +188,7 @@ impl Check {
         }
     }
 
-    /// Watches the Service, or its EndpointSlices.
+    /// Starts an informer for the target's Service if `by_name` is true, or else for its EndpointSlices.
     fn start_informer(
         &self,
         resource: Resource,

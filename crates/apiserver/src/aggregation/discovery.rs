@@ -54,16 +54,16 @@ pub(crate) fn complete_aggregated(
     document
 }
 
-/// Adds the group versions of extension API servers and sorts all of them. `name` is the JSON pointer to a group's
-/// name.
+/// Adds the group versions of extension API servers, then sorts all groups and versions by priority. `name_pointer` is
+/// the JSON pointer to a group's name.
 fn add_versions(
     groups: &mut Vec<Value>,
-    name: &str,
+    name_pointer: &str,
     services: &ApiServices,
     new_group: impl Fn(&str) -> Value,
     new_version: impl Fn(&RemoteApi) -> Value,
 ) {
-    let name_of = |group: &Value| group.pointer(name).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let name_of = |group: &Value| group.pointer(name_pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
     for api in services.remote() {
         let index = groups.iter().position(|group| name_of(group) == api.group).unwrap_or_else(|| {
             groups.push(new_group(&api.group));

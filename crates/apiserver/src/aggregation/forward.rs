@@ -20,8 +20,8 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// Forwards a request with the audit ID `audit_id`. If the extension API server does not respond, the client receives
-/// 503 with the reason as text, as in Kubernetes.
+/// Forwards a request to an extension API server. If that server does not respond, the client receives 503 with the
+/// reason as text, as in Kubernetes.
 pub(crate) async fn forward(
     server: &ServerState,
     api: &RemoteApi,

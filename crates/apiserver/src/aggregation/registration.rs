@@ -71,9 +71,9 @@ struct Registration<'a> {
     storage: &'a Storage,
     client: &'a dyn Transport,
     informer: &'a Informer,
-    /// The label's value.
+    /// The value of the `automanaged` label on the APIServices that this registration manages.
     label: &'static str,
-    /// The leader's term, or 0.
+    /// The leader's term, or 0 if the writes do not require leadership.
     term: u64,
 }
 

@@ -149,7 +149,7 @@ impl RemoteClient<'_> {
     }
 }
 
-/// Returns true if the server does not have the object or collection, or does not support the method on it.
+/// Returns true if the object or collection does not exist, or the server does not support the method for it.
 fn is_unsupported(status: &Status) -> bool {
     matches!(status.reason, Reason::NotFound | Reason::MethodNotAllowed)
 }

@@ -20,7 +20,7 @@ const MAX_TEXT: usize = 1024;
 /// Maximum length of an annotation from admission, in bytes. Longer values are truncated.
 const MAX_ANNOTATION: usize = 100 << 10;
 
-/// The data of a request at one stage.
+/// An audit event: what is known about a request at one stage.
 #[derive(Debug, Clone, Default)]
 pub struct Event {
     pub(super) level: Level,
@@ -71,7 +71,7 @@ impl Event {
     pub(super) fn write_json(&self, out: &mut Vec<u8>) {
         let mut is_truncated = false;
         let [request_object, response_object] = [&self.request_object, &self.response_object].map(|bytes| {
-            let object = self.object(bytes.as_ref()?);
+            let object = self.parse_object(bytes.as_ref()?);
             is_truncated |= object.is_none();
             object
         });
@@ -109,7 +109,7 @@ impl Event {
         event.finish();
     }
 
-    /// Writes the annotations of admission and authorization, if there are any.
+    /// Writes the annotations from admission and authorization, if there are any.
     fn write_annotations(&self, event: &mut ObjectWriter<'_>, is_truncated: bool) {
         let from_admission = self.details.annotations_at(self.level);
         let mut annotations: BTreeMap<&str, &str> = BTreeMap::new();
@@ -180,7 +180,7 @@ impl Event {
         write_value(out, &status);
     }
 
-    fn object(&self, bytes: &[u8]) -> Option<Value> {
+    fn parse_object(&self, bytes: &[u8]) -> Option<Value> {
         let mut object: Value = serde_json::from_slice(bytes).ok()?;
         if self.omit_managed_fields {
             let strip_managed_fields = |o: &mut Value| {

@@ -1,5 +1,5 @@
-//! Writes the JSON of audit events. Nearly every request produces an event, and serde would scan every field name and
-//! every value byte by byte for characters to escape.
+//! A fast JSON writer for audit events. Nearly every request produces an event, and serde is slower because it scans
+//! every field name and every value byte by byte for characters to escape.
 
 use serde::Serialize;
 
@@ -59,7 +59,7 @@ impl<'a> ObjectWriter<'a> {
 
 /// Appends a string.
 pub(super) fn write_string(out: &mut Vec<u8>, text: &str) {
-    // Without an early exit, the compiler checks many bytes at once.
+    // `fold` has no early exit, unlike `any`, so the compiler can vectorize the loop.
     let needs_escaping =
         text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'));
     if needs_escaping {

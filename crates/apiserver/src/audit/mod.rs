@@ -230,7 +230,7 @@ impl AuditRecord {
     }
 }
 
-/// Holds the record of a request whose connection is upgraded to another protocol. The request is complete when the
+/// Holds the record of a request whose connection is upgraded to another protocol. The final event is emitted when the
 /// last clone is dropped.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RecordSlot(Arc<Mutex<Option<AuditRecord>>>);

@@ -175,7 +175,7 @@ impl Policy {
         self.evaluate_for(&a.user, a)
     }
 
-    /// Like [`Self::evaluate`], for attributes that do not contain their user yet.
+    /// Like [`Self::evaluate`], but takes the user separately, because the attributes may not contain it yet.
     pub(super) fn evaluate_for(&self, user: &UserInfo, a: &Attributes) -> RequestAuditConfig {
         let none = RequestAuditConfig { level: Level::None, omit_stages: self.omit_stages, omit_managed_fields: false };
         self.rules.iter().find(|rule| rule.matches(user, a)).map_or(none, |rule| rule.config)

@@ -1,4 +1,4 @@
-//! The files of the audit log: the current one, and its rotated predecessors.
+//! The files of the audit log: the current file and the rotated ones.
 
 use super::log::LogSettings;
 use jiff::{SignedDuration, Timestamp};
@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The current file and its rotated predecessors.
+/// A log file that is rotated when it reaches its maximum size.
 pub(super) struct RotatingFile {
     settings: LogSettings,
     clock: Arc<dyn Clock>,
@@ -110,8 +110,8 @@ impl RotatingFile {
     }
 }
 
-/// Splits the text at line ends into a first chunk of at most `first_limit` bytes and further chunks of at most `later_limit` bytes.
-/// A line that exceeds the limit gets its own chunk.
+/// Splits the text at line ends into a first chunk of at most `first_limit` bytes and further chunks of at most
+/// `later_limit` bytes. A line that exceeds the limit gets its own chunk.
 fn split_lines(lines: &[u8], first_limit: u64, later_limit: u64) -> Vec<&[u8]> {
     let (mut out, mut start, mut limit) = (Vec::new(), 0, first_limit);
     let mut end = 0;

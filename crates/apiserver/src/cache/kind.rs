@@ -22,12 +22,13 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Returns the objects whose suffix starts with `prefix`, beginning at `start` if it is set.
+    /// Returns the objects whose key suffix (namespace and name) starts with `prefix`, beginning at `start` if it is
+    /// set.
     pub fn range<'a>(&'a self, prefix: &'a str, start: Option<&[u8]>) -> impl Iterator<Item = (&'a Bytes, &'a Object)> {
         self.objects.range(prefix, start)
     }
 
-    /// Returns the objects of the range that match a selector.
+    /// Returns the objects whose key suffix starts with `prefix` and that match a selector.
     pub fn selected<'a>(&'a self, prefix: &'a str, selector: &'a Selector) -> impl Iterator<Item = &'a Object> {
         let candidates = self.objects.candidates(prefix, None, selector).map(|(_, object)| object);
         candidates.filter(|object| selector.matches(&object.metadata))
@@ -47,7 +48,7 @@ pub struct KindCache {
     indexed_field: Option<usize>,
     bounds: Bounds,
     state: RwLock<State>,
-    /// Revision of the last change. Written while `state` is locked, so that a reader never sees an older state than
+    /// Revision of the last change. Written while `state` is locked, so that a reader never sees a state older than
     /// this revision.
     changed: AtomicU64,
     /// Notified after changes were appended, and when the cache was reset.
@@ -63,7 +64,8 @@ impl std::fmt::Debug for KindCache {
 }
 
 impl KindCache {
-    /// Creates an empty cache for the objects under `keys`. `indexed_field` is the kind's indexed field.
+    /// Creates an empty cache for the objects under `keys`. `indexed_field` is the position of the selectable field to
+    /// index.
     pub fn new(keys: Keys, indexed_field: Option<usize>, bounds: Bounds) -> Self {
         let state = State { objects: Objects::new(indexed_field), window: Window::new(0, 0, bounds), filled_at: 0 };
         Self {
@@ -158,8 +160,8 @@ impl KindCache {
         self.state.read().objects.get(suffix).cloned()
     }
 
-    /// Returns the current state. `applied` is the common revision of all caches, and must be read *before* this call:
-    /// the state contains every change up to it, and possibly later changes of this kind.
+    /// Returns the current state. `applied` is the revision that all caches have reached, and must be read *before*
+    /// this call: the state contains every change up to it, and possibly later changes of this kind.
     pub fn snapshot(&self, applied: u64) -> Snapshot {
         let s = self.state.read();
         Snapshot { revision: applied.max(self.changed_at()), objects: s.objects.clone() }
@@ -197,7 +199,7 @@ impl KindCache {
         (Snapshot { revision: applied.max(self.changed_at()), objects: s.objects.clone() }, s.window.end())
     }
 
-    /// Copies up to `limit` changes from `position` on. Returns false if they were dropped.
+    /// Copies up to `limit` changes, starting at `position`. Returns false if they were dropped.
     pub(super) fn read(&self, position: u64, limit: usize, out: &mut Vec<Arc<Change>>) -> bool {
         self.state.read().window.read(position, limit, out)
     }

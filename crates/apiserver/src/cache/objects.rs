@@ -1,4 +1,4 @@
-//! The objects of a kind in key order, and an index of the field that is selected most often.
+//! The objects of a kind in key order, with an index on the field that selectors use most often.
 
 use crate::cache::selector::Selector;
 use bytes::Bytes;
@@ -7,8 +7,8 @@ use kybern_api::object::Object;
 use smol_str::SmolStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// An object with a Bloom filter of its labels, in which each label sets two bits. The filters are close to each other
-/// in memory, so a label selector can skip objects without reading their metadata.
+/// An object with a Bloom filter of its labels, in which each label sets two bits. The filters are stored inline in the
+/// map, so a label selector can skip objects without reading their metadata.
 #[derive(Debug, Clone)]
 struct ObjectEntry {
     label_bloom: u64,
@@ -33,7 +33,7 @@ fn bloom_bits<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> u64 {
     })
 }
 
-/// Objects by key suffix (namespace, then name). A clone is a few pointer copies.
+/// Objects by key suffix (namespace, then name). Cloning is cheap: it only copies a few pointers.
 #[derive(Debug, Clone, Default)]
 pub struct Objects {
     all: OrdMap<Bytes, ObjectEntry>,
@@ -48,7 +48,7 @@ impl Objects {
         Self { indexed_field, ..Self::default() }
     }
 
-    /// Returns the object with this suffix.
+    /// Returns the object with this key suffix.
     pub fn get(&self, suffix: &[u8]) -> Option<&Object> {
         self.all.get(suffix).map(|entry| &entry.object)
     }
@@ -84,7 +84,7 @@ impl Objects {
         }
     }
 
-    /// Returns the objects whose suffix starts with `prefix`, beginning at `start` if it is set.
+    /// Returns the objects whose key suffix starts with `prefix`, beginning at `start` if it is set.
     pub fn range<'a>(
         &'a self,
         prefix: &'a str,
@@ -185,6 +185,6 @@ mod tests {
             (pods_on(&objects, "n1", "", None), pods_on(&objects, "n2", "", None)),
             ("a/1".into(), "b/1 b/2".into())
         );
-        assert_eq!(pods_on(&before, "n1", "", None), "a/1 a/2 b/1", "a snapshot stays as it was");
+        assert_eq!(pods_on(&before, "n1", "", None), "a/1 a/2 b/1", "a clone is not affected by later changes");
     }
 }

@@ -49,7 +49,7 @@ impl PastRevisions {
     }
 }
 
-/// The caches of all kinds and their common revision.
+/// The caches of all kinds, and the revision that all of them have reached.
 pub struct Caches {
     table: ArcSwap<Table>,
     applied: watch::Sender<u64>,
@@ -125,7 +125,8 @@ impl Caches {
         self.applied.subscribe().wait_for(|r| *r >= revision).await.ok();
     }
 
-    /// Watches the store from `loaded_revision` on until it stops. Reloads the caches if the watch falls behind.
+    /// Applies all changes after the revision `loaded_revision` until the store stops. Reloads the caches if the watch
+    /// falls behind.
     pub async fn run(&self, store: Arc<dyn Store>, loaded_revision: u64) {
         let mut from = loaded_revision;
         loop {
@@ -138,15 +139,15 @@ impl Caches {
     }
 
     /// Fills all caches for the first time and returns the revision they are at. This is the oldest revision in the
-    /// store's history, so that clients can resume their watches after a server restart. If that revision is
-    /// unavailable, it is the current one.
+    /// store's history, so that clients can resume their watches after a server restart. Falls back to the current
+    /// revision if the oldest one is unavailable.
     pub fn load(&self, store: &dyn Store) -> u64 {
         self.fill(store.view_at(store.oldest()).unwrap_or_else(|_| store.view()).as_ref())
     }
 
-    /// Fills all caches from a view and returns its revision. After the reflector has fallen behind, the view must be
-    /// the current one: under load, the oldest revision would be dropped by the next commit, and it is older than what
-    /// clients have already been served.
+    /// Fills all caches from a view and returns its revision. After the reflector has fallen behind, pass the current
+    /// view, not the oldest: under load, the next commit would drop the oldest revision, and clients have already been
+    /// served newer state.
     fn fill(&self, view: &dyn View) -> u64 {
         let revision = view.revision();
         for entry in self.table.load().values() {
@@ -159,8 +160,8 @@ impl Caches {
     async fn follow(&self, store: &dyn Store, start_revision: u64) -> Error {
         let mut watch = match store.watch(Bytes::from_static(ROOT), start_revision + 1) {
             Ok(w) => w,
-            // There was no write after `start_revision`, so watch from the next write. If one has slipped in just now, the watch
-            // would miss it, so the caches must be reloaded.
+            // There was no write after `start_revision`, so watch from the next write. If a write has happened in the
+            // meantime, the watch would miss it, so the caches must be reloaded.
             Err(Error::Future(_)) => match store.watch(Bytes::from_static(ROOT), 0) {
                 Ok(_) if store.view().revision() > start_revision => return Error::Lagged,
                 Ok(w) => w,

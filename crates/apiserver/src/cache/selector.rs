@@ -30,7 +30,7 @@ impl Selector {
         Ok(Self { labels, fields })
     }
 
-    /// Returns true if it selects all objects.
+    /// Returns true if the selector matches all objects.
     pub fn is_everything(&self) -> bool {
         self.labels.is_none() && self.fields.is_none()
     }

@@ -24,14 +24,15 @@ pub enum WatcherEvent {
     Initial(Object),
     /// A change, with its type for this watch.
     Change(EventType, Arc<Change>),
-    /// All changes up to this revision were delivered. The flag is true for the end of the initial objects.
+    /// All changes up to this revision were delivered. The flag is true if the bookmark marks the end of the initial
+    /// objects.
     Bookmark(u64, bool),
 }
 
 /// The start of a watch.
 #[derive(Debug, Clone)]
 pub enum WatchStart {
-    /// Starts with the current state. If true, its objects are sent first.
+    /// Starts at the current state. If the flag is true, the existing objects are sent first.
     Snapshot(bool),
     /// Starts with the changes after a revision.
     After(u64),
@@ -56,7 +57,7 @@ pub struct WatcherOptions {
     pub stop: tokio_util::sync::CancellationToken,
 }
 
-struct Initial {
+struct InitialObjects {
     snapshot: Snapshot,
     next: Option<Bytes>,
 }
@@ -67,7 +68,7 @@ pub struct Watcher {
     cache: Arc<KindCache>,
     subscription: Arc<Subscription>,
     options: WatcherOptions,
-    initial: Option<Initial>,
+    initial: Option<InitialObjects>,
     position: u64,
     start_revision: u64,
     delivered_revision: u64,
@@ -103,7 +104,7 @@ impl Watcher {
                 let (snapshot, position) = cache.snapshot_and_position(caches.applied());
                 let revision = snapshot.revision;
                 let next = Some(Bytes::copy_from_slice(options.prefix.as_bytes()));
-                (with_objects.then_some(Initial { snapshot, next }), position, revision)
+                (with_objects.then_some(InitialObjects { snapshot, next }), position, revision)
             }
             WatchStart::After(revision) => {
                 let position = cache.position_after(revision);
@@ -213,8 +214,8 @@ impl Watcher {
         }
     }
 
-    /// Delivers the pending changes, or, if there are none, a bookmark with the common revision of all caches. Changes
-    /// make the bookmark unnecessary because they carry a revision too.
+    /// Delivers the pending changes, or, if there are none, a bookmark with the revision that all caches have reached.
+    /// Changes make the bookmark unnecessary because they carry a revision too.
     fn bookmark(&mut self, out: &mut Vec<WatcherEvent>) -> Result<(), Status> {
         let applied = self.caches.applied();
         self.take_changes(out)?;

@@ -25,7 +25,7 @@ pub struct Change {
 pub struct FrameKey {
     /// The type of the event for the watcher.
     pub kind: EventType,
-    /// Index of the requested resource (two API groups may share a storage).
+    /// Index of the requested resource (two API groups may share the same stored objects).
     pub resource: u32,
     /// Index of the served version.
     pub version: u8,
@@ -82,7 +82,7 @@ impl Default for Bounds {
 /// encode the changes again. This avoids holding five minutes of changes in memory twice.
 const MAX_CHANGES_WITH_FRAMES: usize = 256;
 
-/// The changes after `base`, oldest first. Their indexes increase forever.
+/// The changes after the revision `base`, oldest first. Each change has an index, and indexes are never reused.
 #[derive(Debug)]
 pub struct Window {
     changes: VecDeque<(i64, Arc<Change>)>,
@@ -93,7 +93,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Creates an empty window that starts at `base`.
+    /// Creates an empty window that starts at the revision `base`. `first` is the index that its first change will get.
     pub fn new(base: u64, first: u64, bounds: Bounds) -> Self {
         Self { changes: VecDeque::new(), first, base, bytes: 0, bounds }
     }
@@ -137,7 +137,7 @@ impl Window {
             .then(|| self.first + self.changes.partition_point(|(_, c)| c.revision <= revision) as u64)
     }
 
-    /// Copies up to `limit` changes from index `from` on. Returns false if they were dropped.
+    /// Copies up to `limit` changes, starting at index `from`. Returns false if they were dropped.
     pub fn read(&self, from: u64, limit: usize, out: &mut Vec<Arc<Change>>) -> bool {
         let Some(skip) = from.checked_sub(self.first) else { return false };
         out.extend(self.changes.iter().skip(skip as usize).take(limit).map(|(_, c)| c.clone()));

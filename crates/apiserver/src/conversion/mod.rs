@@ -27,8 +27,8 @@ use webhook::Conversion;
 
 /// Maximum number of objects in a call. Webhooks take a few milliseconds per object.
 const MAX_OBJECTS: usize = 500;
-/// Maximum total size of the objects in a call, in bytes. A larger object has its own call. A response may be
-/// several times as large.
+/// Maximum total size of the objects in a call, in bytes. A larger object is sent in a call of its own. A response may
+/// be several times as large.
 const MAX_BYTES: usize = 1 << 20;
 /// Maximum number of concurrent calls for one request.
 const MAX_CONCURRENT: usize = 4;

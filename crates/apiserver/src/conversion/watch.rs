@@ -9,11 +9,11 @@ use kybern_api::object::Object;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// The watch of a resource in one version.
+/// Watches a resource in one API version.
 pub struct ResourceWatcher {
     /// Watches the stored objects.
     watcher: Watcher,
-    /// Converts and selects the objects if only a webhook can convert them.
+    /// Converts and filters the objects. Set only for kinds that have a conversion webhook.
     conversion: Option<WatchConversion>,
 }
 
@@ -24,7 +24,7 @@ impl std::fmt::Debug for ResourceWatcher {
 }
 
 impl ResourceWatcher {
-    /// Creates a watch. With a conversion, `watcher` must select all objects.
+    /// Creates a watch. If `conversion` is set, `watcher` must select all objects.
     pub(crate) fn new(watcher: Watcher, conversion: Option<WatchConversion>) -> Self {
         Self { watcher, conversion }
     }

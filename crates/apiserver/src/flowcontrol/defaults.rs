@@ -3,8 +3,8 @@
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration};
 use serde_json::{Value, json};
 
-/// Name, shares, lendable percentage, queues and hand size. With a hand size of 0, requests are rejected
-/// instead of queued.
+/// The default priority levels of type Limited: name, shares, lendable percentage, queues and hand size. A level with
+/// no queues rejects requests instead of queuing them.
 const LIMITED: [(&str, u32, u32, u32, u32); 7] = [
     ("system", 30, 33, 64, 6),
     ("node-high", 40, 25, 64, 6),

@@ -4,7 +4,7 @@
 use http::HeaderValue;
 use k8s_openapi::api::flowcontrol::v1::PriorityLevelConfiguration;
 
-/// A PriorityLevelConfiguration, converted to this server's seats.
+/// A PriorityLevelConfiguration whose shares have been converted to seats on this server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct PriorityLevel {
     pub(super) name: String,

@@ -1,7 +1,7 @@
 //! API Priority and Fairness (KEP-1040): decides which requests run, wait or are rejected under overload.
 //!
 //! FlowSchemas and PriorityLevelConfigurations are read from this server's cache, and take effect immediately.
-//! This module is independent of how requests are handled.
+//! This module does not depend on the request handlers.
 
 mod defaults;
 mod level;
@@ -138,8 +138,8 @@ impl FlowController {
         rules.clone()
     }
 
-    /// Waits for a seat for a request, or returns `None` if it needs none. `classification` is set to the request's
-    /// classification, even if it is rejected.
+    /// Waits for a seat for a request, or returns `None` if it needs none. Fills in `classification` even if the
+    /// request is rejected.
     ///
     /// # Errors
     /// If the request would have to wait too long.

@@ -183,7 +183,7 @@ impl Seats {
         state.drop_removed_levels();
     }
 
-    /// Requests a seat of a level for a request of a flow.
+    /// Requests a seat in a priority level. `flow` is the name of the request's flow schema and its flow distinguisher.
     pub(super) fn request_seat(self: &Arc<Self>, level: &str, flow: (&str, &str)) -> SeatDecision {
         let mut state = self.state.lock();
         let Some(queue_set) = state.levels.get(level) else { return SeatDecision::Reject("concurrency-limit") };
@@ -241,7 +241,7 @@ fn hash(flow: (&str, &str)) -> u64 {
     hasher.finish()
 }
 
-/// Deals a flow its hand of distinct queue indexes (shuffle sharding, KEP-1040).
+/// Picks `hand_size` distinct queue indexes from the hash of a flow (shuffle sharding, KEP-1040).
 fn deal_hand(mut flow_hash: u64, queues: usize, hand_size: usize) -> Vec<usize> {
     let mut dealt: Vec<usize> = Vec::with_capacity(hand_size);
     for remaining in ((queues - hand_size + 1)..=queues).rev() {
@@ -326,11 +326,11 @@ mod tests {
     fn light_flow_is_not_starved_by_a_heavy_flow() {
         let seats = Seats::new(1);
         seats.configure_levels(&[level("a", 1, 1, 100)]);
-        let first = expect_seat(seats.request_seat("a", ("s", "loud")));
-        let mut heavy: Vec<_> = (0..50).map(|_| expect_queued(seats.request_seat("a", ("s", "loud")))).collect();
-        let light = (0..).map(|i| format!("quiet{i}")).find(|name| {
+        let first = expect_seat(seats.request_seat("a", ("s", "heavy")));
+        let mut heavy: Vec<_> = (0..50).map(|_| expect_queued(seats.request_seat("a", ("s", "heavy")))).collect();
+        let light = (0..).map(|i| format!("light{i}")).find(|name| {
             let hand = |flow: &str| deal_hand(hash(("s", flow)), 8, 2);
-            !hand(name).iter().any(|q| hand("loud").contains(q))
+            !hand(name).iter().any(|q| hand("heavy").contains(q))
         });
         let mut light = expect_queued(seats.request_seat("a", ("s", &light.expect("a flow with disjoint queues"))));
         drop(first);
@@ -338,7 +338,7 @@ mod tests {
         while light.try_recv().is_err() {
             let seat = heavy.iter_mut().find_map(|l| l.try_recv().ok()).expect("a request gets a seat");
             served += 1;
-            assert!(served < 4, "the quiet flow waits behind the loud one");
+            assert!(served < 4, "the light flow waits behind the heavy one");
             drop(seat);
         }
     }

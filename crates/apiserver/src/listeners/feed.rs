@@ -18,7 +18,7 @@ use tonic::Streaming;
 /// Maximum number of queued events across all subscriptions. A node that reads slowly delays its watches, which then
 /// fall out of the event window and restart with a list.
 const QUEUE_LENGTH: usize = 256;
-/// Maximum number of subscriptions per node. Each config map and secret of its pods has one.
+/// Maximum number of subscriptions per node. A node needs one for each ConfigMap and Secret that its pods use.
 const MAX_SUBSCRIPTIONS: usize = 4096;
 /// Delay before a watch that ended is reopened. If all watches ended because the server lost its quorum, this gives the
 /// node time to notice and connect to another server.
@@ -61,7 +61,7 @@ pub(super) fn run(
     (ReceiverStream::new(events), task)
 }
 
-/// The node has disconnected and receives no more events.
+/// The error for an event that cannot be sent because the node has disconnected.
 struct Disconnected;
 
 enum WatchEnd {

@@ -33,7 +33,7 @@ use tower_service::Service;
 const MAX_MESSAGE: usize = 4 << 20;
 /// Maximum size of a response to an agent: a page of objects.
 const MAX_RESPONSE: usize = 32 << 20;
-/// The field manager of the agents' writes.
+/// The user agent of the agents' requests, and the field manager of their writes.
 const AGENT: &str = "kybern-agent";
 /// Time within which an agent must identify itself on a reverse stream.
 const HELLO_DEADLINE: Duration = Duration::from_secs(10);
@@ -115,7 +115,7 @@ fn http_request(call: Request<CallRequest>) -> Result<http::Request<Body>, tonic
     request.map_err(|e| tonic::Status::invalid_argument(e.to_string()))
 }
 
-/// Converts a Status into gRPC's status.
+/// Converts a Status into a gRPC status.
 pub(super) fn to_grpc(status: Status) -> tonic::Status {
     let code = match status.reason {
         Reason::Unauthorized => tonic::Code::Unauthenticated,

@@ -42,7 +42,7 @@ struct Response {
     output: VerbOutput,
     /// The requested resource. None if an extension API server has served the request.
     resource: Option<ServedResource>,
-    /// Reports the response as complete when it is dropped.
+    /// The audit record. Dropping it emits the ResponseComplete event.
     record: Option<AuditRecord>,
 }
 
@@ -75,9 +75,9 @@ impl LocalTransport {
         result.map(|(output, resource)| Response { output, resource, record })
     }
 
-    /// Returns true if a deletion without a name means all objects in the namespace. The namespace controller sends
-    /// such a deletion for the resources that it does not watch: those of extension API servers, and those whose
-    /// objects expire. For all other resources, a missing name is an error.
+    /// Returns true if this delete has no name and should delete all objects in the namespace. The namespace controller
+    /// sends such a delete for resources that it does not watch: resources of extension API servers, and resources
+    /// whose objects expire. For all other resources, a missing name is an error.
     fn is_delete_collection(&self, target: &Target) -> bool {
         let server = &self.server;
         let services = server.connections.aggregator.services(&server.storage.kinds);

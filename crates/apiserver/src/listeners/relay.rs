@@ -21,7 +21,7 @@ impl Relay for RelayService {
     type OpenStream = BoxStream<'static, Result<FromNode, tonic::Status>>;
 
     async fn open(&self, request: Request<Streaming<RelayFrame>>) -> Result<Response<Self::OpenStream>, tonic::Status> {
-        // A token has whatever groups its issuer claims, so only a client certificate is accepted here.
+        // A token issuer can claim any group, so only a client certificate is accepted here.
         let has_token = request.metadata().contains_key("authorization");
         let user = self.0.authenticate(&request, "/kybern.node.v1.Relay/Open").await?;
         if has_token || !user.is_in(SERVERS) {

@@ -251,7 +251,8 @@ fn push_json(out: &mut String, value: &Value) {
     }
 }
 
-/// Marks an element with children as a member itself. An element without children is a member anyway.
+/// Adds `.` to an element with children, which makes the element itself a member of the set. An element without
+/// children is always a member.
 fn with_self(mut children: Map<String, Value>) -> Value {
     if !children.is_empty() {
         children.insert(".".to_owned(), Value::Object(Map::new()));

@@ -4,8 +4,8 @@
 //! set item. An element without children is a member of the set. An element with children is a member only if it has
 //! the child `.`.
 //!
-//! Elements are sorted by name, so an operation on two sets walks both in step, and copies a subtree that only one set
-//! has in one piece.
+//! Elements are sorted by name, so an operation on two sets is a merge walk. A subtree that only one set has is copied
+//! without being parsed.
 
 use kybern_api::codec::{Member, members};
 use serde_json::{Map, Value};
@@ -14,7 +14,7 @@ use std::cmp::Ordering;
 const SELF: &str = ".";
 /// The element `.`, which comes before all others.
 const SELF_ELEMENT: &str = r#"".":{}"#;
-/// An element with no other child than `.`.
+/// An element whose only child is `.`.
 const ONLY_SELF: &str = r#"{".":{}}"#;
 const EMPTY: &str = "{}";
 /// Initial capacity in bytes, which is enough for most updates.
@@ -270,7 +270,7 @@ impl FieldSetBuilder {
         self.begin(element);
         self.0.push_str(SELF_ELEMENT);
     }
-    /// Ends an element. Without children, it is a member itself.
+    /// Ends an element. An element without children is itself a member of the set.
     pub(super) fn end(&mut self) {
         if self.0.ends_with(&ONLY_SELF[..ONLY_SELF.len() - 1]) {
             let length = self.0.len() - SELF_ELEMENT.len();
@@ -278,7 +278,7 @@ impl FieldSetBuilder {
         }
         self.0.push('}');
     }
-    /// Ends an element that is not a member itself. Without children, it is removed.
+    /// Ends an element that is not a member itself. Removes the element if it has no children.
     pub(super) fn end_nested(&mut self, start: usize) {
         if self.0.ends_with('{') {
             self.0.truncate(start);

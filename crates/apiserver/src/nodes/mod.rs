@@ -39,7 +39,7 @@ pub struct NodeChannel {
 impl NodeChannel {
     /// Returns the data of the channel's only stream. The stream ends after the first error.
     pub(crate) fn bytes(self) -> impl Stream<Item = Result<Bytes, ChannelError>> + Send + 'static {
-        // Keeps the sender alive: without it the channel would be closed.
+        // The state holds the whole channel, because dropping its sender would close it.
         futures::stream::unfold(Some(self.channel), |channel| async move {
             let mut channel = channel?;
             loop {
@@ -78,7 +78,7 @@ pub struct NodeLink {
 }
 
 impl Nodes {
-    /// Creates an empty set without peers.
+    /// Creates an empty set of nodes, without peers.
     pub fn new() -> Arc<Self> {
         Arc::new(Self::default())
     }
@@ -117,7 +117,7 @@ impl Nodes {
     /// Opens a channel to a node, directly or through another server.
     ///
     /// # Errors
-    /// 503 with the node's name if no server has a stream to it, or the node's error.
+    /// 503 with the node's name if no server has a stream to it; otherwise the error that the node returned.
     pub async fn open(&self, node: &str, request: open::What) -> Result<NodeChannel, Status> {
         if let Some(channel) = self.open_local(node, request.clone()).await? {
             return Ok(channel);

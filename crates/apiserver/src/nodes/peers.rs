@@ -35,7 +35,7 @@ pub struct GrpcPeers {
 }
 
 impl GrpcPeers {
-    /// Creates the peers. `own_id` is this server's ID in `servers`.
+    /// Creates a client for the other servers. `own_id` is this server's ID in `servers`.
     pub fn new(own_id: u64, servers: watch::Receiver<Vec<Server>>, connect: Connect) -> Self {
         Self { own_id, servers, connect, channels: Mutex::new(HashMap::new()) }
     }

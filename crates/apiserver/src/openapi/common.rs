@@ -1,4 +1,4 @@
-//! Parts that the documents of all versions have in common.
+//! Helpers that the v2 and v3 documents have in common.
 
 use crate::discovery::{group_version, group_versions};
 use kybern_api::kind::KindDef;

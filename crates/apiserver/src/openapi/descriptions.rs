@@ -24,8 +24,8 @@ impl Descriptions {
         Self { text }
     }
 
-    /// Returns the field descriptions of each definition. The empty name holds the definition's own
-    /// description.
+    /// Returns the field descriptions of each definition. The description of the definition itself has an empty field
+    /// name.
     pub(super) fn by_definition(&self) -> BTreeMap<&str, BTreeMap<&str, String>> {
         let mut all: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
         let mut current = "";

@@ -22,7 +22,7 @@ impl Piece {
     pub(super) fn new(text: &[u8]) -> Self {
         let mut encoder = Compress::new(Compression::default(), false);
         let mut deflated = Vec::with_capacity(text.len() / 8 + MIN_FREE_SPACE);
-        // The flush is complete when it leaves space in the buffer.
+        // The flush is complete once the encoder no longer fills the buffer.
         loop {
             let consumed = encoder.total_in() as usize;
             let result = encoder.compress_vec(&text[consumed..], &mut deflated, FlushCompress::Sync);

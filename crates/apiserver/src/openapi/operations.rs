@@ -255,7 +255,7 @@ fn meta_definition(name: &str) -> Option<String> {
     Some(format!("io.k8s.apimachinery.pkg.apis.meta.v1.{name}"))
 }
 
-/// Returns a group as one word: `core`, `apps`, `rbacAuthorization`.
+/// Returns a group's name in camel case: `core`, `apps`, `rbacAuthorization`.
 fn group_name(group: &str) -> String {
     let mut labels = group.trim_end_matches(".k8s.io").split('.');
     let first = labels.next().filter(|g| !g.is_empty()).unwrap_or("core");
@@ -266,7 +266,7 @@ fn tag(group: &str, version: &str) -> String {
     format!("{}_{version}", group_name(group))
 }
 
-/// Returns the definition of this kind.
+/// Returns the name of this kind's definition.
 fn definition_of(group: &str, version: &str, kind: &str) -> Option<String> {
     let has_gvk = |d: &&schema::Definition| {
         d.gvk.as_ref().is_some_and(|g| g.group == group && g.version == version && g.kind == kind)

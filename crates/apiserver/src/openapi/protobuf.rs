@@ -1,7 +1,7 @@
 //! Encodes the v2 document as the message `openapi.v2.Document`, which older clients request.
 //!
-//! Each message is a table: JSON key, field number and encoding. Keys that are missing from the tables and
-//! begin with `x-` become vendor extensions, whose values are written as YAML (JSON is YAML). Fields that these
+//! Each message is described by a table of JSON key, field number and encoding. Keys that are missing from the tables
+//! and begin with `x-` become vendor extensions, whose values are written as YAML (JSON is YAML). Fields that these
 //! documents never use are left out.
 
 use prost::encoding::{WireType, encode_key, encode_varint};

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 static TEXT: &str = include_str!("values.txt");
 
-/// The lines of one definition.
+/// The lines of `values.txt` that belong to one definition.
 #[derive(Clone, Copy)]
 pub(super) struct FieldValues(&'static str);
 
@@ -23,7 +23,7 @@ impl FieldValues {
         Self(lines.split("\n=").next().unwrap_or_default())
     }
 
-    /// Returns a part of a field's line.
+    /// Returns the part of a field's line that starts with `prefix`, without that prefix.
     fn part(self, field: &str, prefix: &str) -> Option<&'static str> {
         let strip_field_name = |line: &'static str| line.strip_prefix(' ')?.strip_prefix(field)?.strip_prefix('\t');
         self.0.lines().find_map(strip_field_name)?.split('\t').find_map(|text| text.strip_prefix(prefix))

@@ -91,8 +91,8 @@ fn applied_entry(
     entry
 }
 
-/// Takes the changed fields away from the other managers. Without `force` this is a conflict, except for the fields
-/// that `exempt_fields` returns.
+/// Takes ownership of the changed fields from the other managers. Without `force` this is a conflict, except for the
+/// fields that `exempt_fields` returns.
 fn resolve_conflicts(
     others: &mut [ManagedFieldsEntry],
     changes: &Changes,
@@ -264,7 +264,7 @@ fn prune_object(node: &SchemaNode, object: &mut Subtree, previous: &Subtree, sti
 /// Prunes the contents of a value. Returns true if the value itself must be removed.
 fn prune_value(node: &SchemaNode, value: &mut Value, previously_owned: &Value, still_owned: Option<&Subtree>) -> bool {
     let Some(previous_children) = previously_owned.as_object() else { return false };
-    // A value that is still owned, but none of whose members are, is kept as it is only if it is atomic.
+    // The value itself is still owned, but none of its members are. Keep it intact only if it is atomic.
     if still_owned.is_some_and(Subtree::is_empty) && node.is_atomic() {
         return false;
     }

@@ -45,7 +45,8 @@ impl DepthEstimate {
             return true;
         }
         self.0 = depth(tree);
-        // Require half of the limit, or a tree just below the limit would be measured again after every operation.
+        // Require half of the limit; otherwise a tree just below the limit would be measured again after every
+        // operation.
         self.0 <= MAX_LEVELS / 2
     }
 }

@@ -33,7 +33,7 @@ fn strategic_merge() {
 }
 
 #[derive(Deserialize)]
-struct Apply {
+struct ApplyCase {
     name: String,
     live: Option<Value>,
     config: Value,
@@ -48,7 +48,7 @@ struct Apply {
 
 #[test]
 fn server_side_apply() {
-    let cases: Vec<Apply> = serde_saphyr::from_str(include_str!("../../cases/apply.yaml")).unwrap();
+    let cases: Vec<ApplyCase> = serde_saphyr::from_str(include_str!("../../cases/apply.yaml")).unwrap();
     let (def, node) = deployment();
     for case in cases {
         let manager = case.manager.as_deref().unwrap_or("me");

@@ -64,7 +64,7 @@ fn slices(kinds: &Kinds, service: &Object) -> Result<Vec<EndpointSlice>, Status>
     let selector = Selector::parse(&kind.def, &labels, "")?;
     let snapshot = kind.cache.snapshot(0);
     let prefix = kind.cache.keys().namespace(Some(&service.metadata.namespace));
-    snapshot.selected(&prefix, &selector).map(view).collect()
+    snapshot.selected(&prefix, &selector).map(deserialize_object).collect()
 }
 
 /// Returns the name of the requested port, because EndpointSlices identify ports by name.

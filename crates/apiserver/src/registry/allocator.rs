@@ -44,7 +44,7 @@ impl<'a> Owner<'a> {
         format!("{}/{}", self.namespace, self.name)
     }
 
-    /// Returns true if the owner holds the value that is recorded in the entry.
+    /// Returns true if the allocation that `entry` records belongs to this owner.
     pub(super) fn owns(&self, pool: Pool, entry: &KeyValue) -> bool {
         match pool {
             Pool::NodePort => entry.value == self.port_owner(),
@@ -100,7 +100,7 @@ impl<'a> Owner<'a> {
         address
     }
 
-    /// Returns the keys of those requested values that are allocated to this owner.
+    /// Returns the keys of the requested values that are already allocated to this owner.
     fn allocated_keys(&self, storage: &Storage, requests: &[AllocationRequest]) -> Vec<Bytes> {
         let view = storage.store.view();
         let owned_key = |request: &AllocationRequest| {
@@ -240,7 +240,8 @@ impl<'a> Allocations<'a> {
         Ok((guards, ops))
     }
 
-    /// Handles the failure of the guard at `index`. It is not an error unless the object requested that specific value.
+    /// Handles the failure of the guard at `index`. This is an error only if the object requested that specific value;
+    /// otherwise the caller can choose another value.
     ///
     /// # Errors
     /// 422 if the object requested this value.

@@ -19,10 +19,10 @@ pub enum Expect {
     Revision(u64),
 }
 
-/// The change of the object.
+/// The change to the object.
 #[derive(Debug)]
 pub enum Mutation {
-    /// Its new state. The parsed metadata is not used.
+    /// The object is created or replaced with this state. The parsed metadata is not used.
     Put(Box<Encoded>),
     /// The object is deleted.
     Delete,
@@ -94,7 +94,8 @@ pub async fn commit(storage: &Storage, resource: &Resource, proposal: Proposal) 
     }
 }
 
-/// The prefix of the live servers' leases: each key is a server's advertised address, its value the member id.
+/// The key prefix of the live servers' leases. Each key ends in a server's advertised address, and its value is the
+/// server's member ID.
 pub const SERVER_LEASES: &[u8] = b"/servers/";
 
 /// Renews this server's lease, which expires after `ttl` seconds.

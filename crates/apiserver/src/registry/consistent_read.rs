@@ -29,8 +29,8 @@ impl ObjectWriter<'_> {
         self.read(name).await?.ok_or_else(|| Status::not_found(&def.group, &def.plural, name))
     }
 
-    /// Re-reads the object after an error that [`may_be_outdated`]. Returns the newest object if it differs from
-    /// `checked_object`, and otherwise the error.
+    /// Re-reads the object after an error for which [`may_be_outdated`] is true. Returns the newest object if it
+    /// differs from `checked_object`; otherwise returns the error.
     pub(super) async fn read_if_changed(
         &self,
         checked_object: &Object,

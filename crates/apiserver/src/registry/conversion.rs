@@ -1,8 +1,8 @@
 //! Writes custom resources that only a webhook can convert.
 //!
-//! A write works in the version of its request, and stores the object in the storage version. A tree that has an
-//! `apiVersion` is unconverted and still in that version. Deletions use such trees: they only change metadata, so they
-//! work even while the webhook is unavailable.
+//! A write is processed in the version of its request, and the object is stored in the storage version. A tree that has
+//! an `apiVersion` has not been converted and is still in that version. Deletions use such trees: they only change
+//! metadata, so they work even while the webhook is unavailable.
 
 use crate::conversion::conversion_error;
 use crate::conversion::webhook::Conversion;

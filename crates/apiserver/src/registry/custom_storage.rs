@@ -9,8 +9,8 @@ use serde_json::Value;
 
 /// The stored form of one custom resource.
 ///
-/// Objects are read in the storage version. Those that only a webhook can convert keep the version in which they
-/// are stored.
+/// Objects are read in the storage version, except that objects that only a webhook can convert keep the version in
+/// which they were stored.
 pub(crate) struct CustomStorage {
     format: StorageFormat,
     /// Objects that were written up to this revision may follow an older schema.
@@ -64,7 +64,7 @@ impl CustomStorage {
         Ok(self.strip_version_unless_converted(&entry.value))
     }
 
-    /// Returns the object, with its `apiVersion` if a webhook may have to convert it.
+    /// Removes the `apiVersion` from a stored object, unless a webhook may have to convert the object.
     fn strip_version_unless_converted(&self, stored: &Bytes) -> Bytes {
         if self.format.has_webhook { stored.clone() } else { without_api_version(stored) }
     }

@@ -10,7 +10,7 @@ use kybern_api::error::Status;
 use kybern_api::object::Object;
 use serde_json::Value;
 
-/// Maximum number of attempts, each with the newest object.
+/// Maximum number of attempts to delete an object. Each attempt uses its newest state.
 const MAX_ATTEMPTS: usize = 20;
 
 /// The effect of a deletion on the current object.
@@ -35,7 +35,7 @@ impl ObjectWriter<'_> {
         let mut has_reread = false;
         for _ in 0..MAX_ATTEMPTS {
             if self.options.dry_run {
-                // The result of a dry run is not stored, so it could not be converted like a stored object.
+                // A dry run stores nothing that could be converted afterwards, so convert the object first.
                 self.convert_stored(&mut stored).await?;
             }
             let checked_object = stored.object.clone();
@@ -52,8 +52,8 @@ impl ObjectWriter<'_> {
         Err(retry_later())
     }
 
-    /// Makes one attempt. Admission runs each time, because the newest object may be a different one with the same
-    /// name.
+    /// Makes one attempt to delete the object. Admission runs each time, because the object may have been recreated
+    /// with the same name.
     async fn delete_once(
         &self,
         name: &str,

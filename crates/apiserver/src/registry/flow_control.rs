@@ -42,7 +42,7 @@ pub(super) async fn restore(kinds: &Kinds, client: &dyn Transport) -> Result<(),
                 term: 0,
             };
             match client.write(&target, write).await {
-                // Another writer was faster. The next check handles the result.
+                // Another writer changed or deleted the object. The next check will handle it.
                 Err(e) if matches!(e.reason, Reason::Conflict | Reason::NotFound) => {}
                 Err(e) => return Err(bootstrap_error(&resource, &body, e)),
                 Ok(_) => {}
@@ -52,7 +52,7 @@ pub(super) async fn restore(kinds: &Kinds, client: &dyn Transport) -> Result<(),
     Ok(())
 }
 
-/// Returns the pending writes of a kind's objects, by name.
+/// Returns the writes that restore the defaults of a kind, each with its object's name.
 fn changes(kind: &Kind, defaults: &[Value]) -> Vec<(String, Write)> {
     let snapshot = kind.cache.snapshot(0);
     let pending_write = |object: &kybern_api::object::Object| {

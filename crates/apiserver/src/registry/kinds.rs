@@ -28,7 +28,7 @@ pub struct Kind {
     pub decoder: Arc<ObjectDecoder>,
     /// Converts the kind's objects between versions if that requires a webhook.
     pub(crate) conversion: Option<Arc<Conversion>>,
-    /// A unique number, which keeps apart the encoded watch frames of kinds that share a cache.
+    /// A unique number that distinguishes the encoded watch frames of kinds that share a cache.
     pub number: u32,
     /// The UID and generation of the CustomResourceDefinition that declares the kind; empty for a built-in kind.
     pub declared: SmolStr,
@@ -156,8 +156,8 @@ impl Kinds {
     }
 
     /// Replaces the served versions of a custom resource with the versions of `kind`, preferred first. `declared` is
-    /// [`Kind::declared`]. If `objects_unaffected` is true, the change of the definition does not affect objects: they are
-    /// decoded as before, and watches continue.
+    /// [`Kind::declared`]. If `objects_unaffected` is true, the change to the definition does not affect stored
+    /// objects: they are decoded as before, and watches continue.
     pub(crate) fn replace(&self, kind: CustomKind, declared: &SmolStr, objects_unaffected: bool, store: &dyn Store) {
         let CustomKind { defs, storage, conversion } = kind;
         let Some(first) = defs.first() else { return };
@@ -234,7 +234,8 @@ impl Kinds {
         self.table.load().by_group.get(group)?.get(plural)?.first().cloned()
     }
 
-    /// Returns the revision of the last change of a kind's objects; 0 for an unknown kind. Requests call this often.
+    /// Returns the revision of the last change to a kind's objects; 0 for an unknown kind. This is on the hot path of
+    /// requests.
     pub fn changed_at(&self, group: &str, plural: &str) -> u64 {
         let table = self.table.load();
         let kind = table.by_group.get(group).and_then(|kinds| kinds.get(plural)?.first());

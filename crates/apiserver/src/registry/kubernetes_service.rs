@@ -102,8 +102,8 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
                 deleted?;
                 objects.create_missing(store.as_ref(), client).await?;
             }
-            deleted = next_change(&mut endpoint_watches) => {
-                let at = Instant::now() + if deleted? { Duration::ZERO } else { REPAIR_DELAY };
+            is_deletion = next_change(&mut endpoint_watches) => {
+                let at = Instant::now() + if is_deletion? { Duration::ZERO } else { REPAIR_DELAY };
                 repair_at = Some(repair_at.map_or(at, |earlier| earlier.min(at)));
             }
             _ = flow_control.tick() => {

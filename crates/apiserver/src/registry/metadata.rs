@@ -1,5 +1,5 @@
-//! Pure functions for object metadata: the fields that the system sets, the fields that clients set, and deletion
-//! marks.
+//! Pure functions for object metadata: the fields that the system sets, the fields that clients set, and the fields
+//! that mark a deletion.
 
 use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
@@ -112,7 +112,7 @@ pub fn time(at: jiff::Timestamp) -> String {
 /// Checks that the body names the object of the URL, and sets its namespace.
 ///
 /// # Errors
-/// 400 with Kubernetes' messages when the body names another object, or none.
+/// 400 with Kubernetes' messages when the body names another object or has no name.
 pub fn match_object(tree: &mut Value, namespace: &str, name: &str) -> Result<(), Status> {
     let in_body = text(tree, "name");
     let message = if in_body.is_empty() {

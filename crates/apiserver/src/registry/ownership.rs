@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 const MANAGED_FIELDS: &str = "metadata.managedFields";
 
-/// Assigns the fields that a write other than apply changed to its manager.
+/// Makes the manager of a write the owner of the fields that it changed. Not used for server-side apply.
 ///
 /// # Errors
 /// 500 for a kind without a schema.

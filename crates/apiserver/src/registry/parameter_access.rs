@@ -102,7 +102,7 @@ fn required_for_binding(
     Some(RequiredAccess { access, field: "spec.paramRef", message })
 }
 
-/// Returns the attributes for access to the objects of a kind. Whatever is unknown about the kind becomes `*`.
+/// Returns the attributes for access to the objects of a kind. An unknown group, version or resource becomes `*`.
 fn access(kinds: &Kinds, user: &UserInfo, verb: &str, kind: Option<&Value>) -> Attributes {
     let all = || "*".to_owned();
     let (group, version, resource) = match kind.map(|kind| (text(kind, "apiVersion"), text(kind, "kind"))) {

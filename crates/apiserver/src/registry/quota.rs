@@ -33,10 +33,10 @@ fn counter_prefix(namespace: &str, quota: &Quota) -> String {
     format!("/quota/{namespace}/{}/", quota.uid)
 }
 
-/// The change of one counter by a write.
+/// The change that a write makes to one counter.
 #[derive(Debug)]
 struct CounterChange {
-    quota: usize,
+    quota_index: usize,
     resource_name: SmolStr,
     key: Bytes,
     delta: i64,
@@ -44,12 +44,12 @@ struct CounterChange {
     max: i64,
 }
 
-/// The usage that one write charges to its namespace's quotas, and releases.
+/// The usage that one write charges to its namespace's quotas or releases from them.
 #[derive(Debug, Default)]
 pub struct QuotaDelta {
     quotas: Vec<Arc<Quota>>,
     changes: Vec<CounterChange>,
-    /// Changes of a quota's own counters, when the written object is a quota.
+    /// Operations on the quota's own counters, if the written object is itself a quota.
     own_counters: Vec<Op>,
 }
 
@@ -100,7 +100,7 @@ impl QuotaDelta {
                 let max = if delta > 0 { to_counter(resource_name, *hard) } else { i64::MAX };
                 let key = Bytes::from(format!("{prefix}{resource_name}"));
                 self.changes.push(CounterChange {
-                    quota: self.quotas.len(),
+                    quota_index: self.quotas.len(),
                     resource_name: resource_name.clone(),
                     key,
                     delta,
@@ -145,10 +145,10 @@ impl QuotaDelta {
     /// Returns the error for the quota of `change`. It lists the limit of `change` and every other exceeded limit of
     /// that quota.
     fn exceeded(&self, view: &dyn View, change: &CounterChange, def: &KindDef, name: &str) -> Status {
-        let quota = &self.quotas[change.quota];
+        let quota = &self.quotas[change.quota_index];
         let is_over_limit = |c: &&CounterChange| {
             let exceeds = c.delta > 0 && read_counter(view, &c.key).saturating_add(c.delta) > c.max;
-            c.quota == change.quota && (exceeds || c.key == change.key)
+            c.quota_index == change.quota_index && (exceeds || c.key == change.key)
         };
         let exceeded: Vec<&CounterChange> = self.changes.iter().filter(is_over_limit).collect();
         let hard = |c: &CounterChange| quota.hard.get(&c.resource_name).copied().unwrap_or(Quantity::ZERO);

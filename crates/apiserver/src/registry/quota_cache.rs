@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub struct QuotaCache(Mutex<HashMap<Bytes, (u64, Arc<Quota>)>>);
 
 impl QuotaCache {
-    /// Maximum number of entries, which few clusters reach. A full cache is cleared.
+    /// Maximum number of entries; few clusters reach it. A full cache is cleared.
     const MAX_ENTRIES: usize = 4096;
 
     /// Returns the quota of a stored entry.

@@ -160,7 +160,8 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// Returns false if a guard failed. The state has then changed, so a watch event will follow.
+    /// Commits a repair. Returns false if a guard failed, which means that the state has changed and a watch event will
+    /// follow.
     async fn commit_repair(&self, guards: Vec<Guard>, op: Op) -> Result<bool, Status> {
         commit_repair(self.storage(), Txn { guards, ops: vec![op], term: self.term }).await
     }
@@ -204,7 +205,7 @@ impl Repair<'_> {
 /// The problem with an address or port of a Service.
 #[derive(Debug, Clone, Copy)]
 enum AllocationError {
-    /// It was not allocated, so another Service could have taken it.
+    /// The value was not allocated, so another Service could have taken it.
     NotAllocated,
     OutOfRange,
     AlreadyAllocated,

@@ -47,7 +47,7 @@ pub(crate) fn scale_from_tree(def: &KindDef, tree: &Value) -> Result<Value, Stat
         Some(s) if s.get("matchLabels").is_some() || s.get("matchExpressions").is_some() => {
             Selector::from_object(Some(s)).map_err(Status::internal)?.to_string()
         }
-        // Old kinds select by a plain map of labels.
+        // Older kinds, such as ReplicationController, use a plain map of labels as their selector.
         other => Selector::from_map(other).to_string(),
     };
     let meta = &tree["metadata"];

@@ -72,8 +72,8 @@ pub fn reset_fields(def: &KindDef, subresource: &str, obj: &mut Value, old: &Val
     }
 }
 
-/// For an apply to the status subresource, removes the metadata fields that it cannot change from the configuration, so
-/// that its manager does not come to own them.
+/// Removes the metadata fields that the status subresource cannot change from an apply configuration for that
+/// subresource, so that its manager does not take ownership of them.
 pub fn remove_kept_metadata(def: &KindDef, subresource: &str, config: &mut Value) {
     if let Some(metadata) = config.get_mut("metadata").filter(|_| subresource == "status") {
         def.strategy.metadata_kept_by_status().iter().for_each(|key| drop(tree::remove(metadata, key)));

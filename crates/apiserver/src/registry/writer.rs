@@ -43,7 +43,7 @@ pub enum WriteOutcome {
 /// The result of a write.
 #[derive(Debug, Clone)]
 pub struct WrittenObject {
-    /// The object after the write, or the last state of a deleted one.
+    /// The object after the write, or its last state if it was deleted.
     pub object: Object,
     /// The outcome.
     pub outcome: WriteOutcome,
@@ -61,7 +61,7 @@ pub struct StoredObject {
 /// Returns the new state of an object. Its argument is the stored object, or `None` if there is none.
 pub type UpdateFn<'a> = dyn FnMut(Option<&StoredObject>) -> Result<Value, Status> + Send + 'a;
 
-/// Maximum number of attempts for an update, each with the newest object.
+/// Maximum number of attempts to update an object. Each attempt uses its newest state.
 const MAX_UPDATE_ATTEMPTS: usize = 20;
 /// Maximum size of an object including its managed fields, in bytes. The rest of the transaction limit is left for
 /// keys.
@@ -168,7 +168,8 @@ impl ObjectWriter<'_> {
             let (mut encoded, unconverted) = (self.encode_within_limit(obj).await?, self.encode_unconverted(obj));
             let meta = std::mem::take(&mut encoded.head);
             // A tree is much cheaper to free now than after the commit, when it has left the CPU cache. If the commit
-            // fails, the tree is rebuilt from its bytes. Those of a custom resource may be in another version.
+            // fails, the tree is rebuilt from its bytes. That does not work for a custom resource, whose bytes may be
+            // in another version.
             let can_drop_tree = allocations.allocates_nothing() && !self.resource.def().is_custom();
             let tree_bytes = can_drop_tree.then(|| encoded.bytes.clone());
             if can_drop_tree {
@@ -222,8 +223,8 @@ impl ObjectWriter<'_> {
         status
     }
 
-    /// Updates one object. `change` is called again with the newest object after a conflict. If there is no
-    /// object, it is called with `None` and returns one to create, if the kind allows that.
+    /// Updates one object. `change` is called again with the newest object after a conflict. If the object does not
+    /// exist, `change` is called with `None` and returns the object to create, if the kind allows that.
     pub async fn update(&self, name: &str, change: &mut UpdateFn<'_>) -> Result<WrittenObject, Status> {
         let mut stored = self.read(name).await?;
         let mut has_reread = false;
@@ -305,8 +306,8 @@ impl ObjectWriter<'_> {
             && !self.resource.def().strategy.blocks_deletion(obj)
     }
 
-    /// Proposes a new state of a stored object. `has_revision_precondition` means that the client specified a resource version, so a
-    /// conflict is returned to the client instead of being retried.
+    /// Proposes a new state of a stored object. `has_revision_precondition` means that the client specified a resource
+    /// version, so a conflict is returned to the client instead of being retried.
     ///
     /// Trees are dropped as early as possible: a tree takes ten times the memory of its text, and many writes may
     /// wait for the store at the same time.
@@ -359,7 +360,8 @@ impl ObjectWriter<'_> {
         }
     }
 
-    /// Proposes the deletion of a stored object. `final_state` is its last state if that differs from the stored one.
+    /// Proposes the deletion of a stored object. `final_state` is its last state if that differs from the stored
+    /// object.
     pub(super) async fn commit_delete(
         &self,
         final_state: Option<Value>,
@@ -590,11 +592,11 @@ fn append_charges(charges: &quota::QuotaDelta, guards: &[Guard], mut ops: Vec<Op
     (first_quota_index, ops)
 }
 
-/// The result of one attempt.
+/// The result of one attempt to write an object.
 pub(crate) enum WriteAttempt {
     /// The write is complete.
     Done(Box<WrittenObject>),
-    /// Another write was faster. Contains the stored entry.
+    /// Another write changed the object first. Contains the current entry, or `None` if the object was deleted.
     Conflict(Option<KeyValue>),
 }
 

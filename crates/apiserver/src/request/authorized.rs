@@ -88,7 +88,7 @@ impl Feedback {
 struct Private;
 
 impl AuthorizedRequest {
-    /// Adds texts for the Warning header.
+    /// Adds warnings for the response's Warning header.
     pub fn warn(&self, texts: impl IntoIterator<Item = String>) {
         let mut texts = texts.into_iter().peekable();
         if texts.peek().is_some() {

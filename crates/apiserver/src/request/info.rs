@@ -107,7 +107,7 @@ impl RequestInfo {
         subresource: &str,
         query: Query,
     ) -> Self {
-        // As in a path, the namespace of a Namespace object is the object itself.
+        // As in a URL path, the namespace attribute of a Namespace object is its own name.
         let is_namespace = resource.group.is_empty() && resource.plural == NAMESPACES && !name.is_empty();
         let parts = ResourcePath {
             group: resource.group.clone(),

@@ -7,8 +7,8 @@
 //! 5. The verb
 //!
 //! [`run_http`] serves HTTP requests and the calls of node agents, which the gRPC listener converts into HTTP requests.
-//! [`run_in_process`] serves components of this process and the watches of node agents. Their caller is already
-//! authenticated, so it starts at step 3.
+//! [`run_in_process`] serves components of this process and the watches of node agents. Their callers are already
+//! authenticated, so these requests start at step 3.
 
 pub(crate) mod http_steps;
 
@@ -58,8 +58,8 @@ pub(crate) async fn run_http(
     context: &mut RequestContext,
 ) -> Result<Response<Body>, Status> {
     let (mut parts, body) = request.into_parts();
-    if let Some(file) = console::serve(server, &parts) {
-        return Ok(file);
+    if let Some(console_file) = console::serve(server, &parts) {
+        return Ok(console_file);
     }
     let token = bearer::take_subprotocol(&mut parts.headers);
     let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query())?;

@@ -64,7 +64,7 @@ impl Query {
         let Some(text) = self.first(key) else { return Ok(None) };
         text.parse()
             .map(Some)
-            .map_err(|_| Status::bad_request(format!("invalid value for {key}: \"{text}\" is no integer")))
+            .map_err(|_| Status::bad_request(format!("invalid value for {key}: \"{text}\" is not an integer")))
     }
 }
 

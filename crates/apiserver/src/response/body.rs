@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 pub const CHUNK_SIZE: usize = 192 << 10;
 /// Minimum size of compressed chunks.
 const MIN_GZIP_CHUNK: usize = 16 << 10;
-/// Spare capacity for the item that fills a chunk.
+/// Extra capacity for the last item of a chunk, which may extend beyond `CHUNK_SIZE`.
 const CHUNK_HEADROOM: usize = 16 << 10;
 
 /// A list of unknown size counts as long if it has more items than this.
@@ -101,7 +101,7 @@ impl Body {
         Self { _record: Some(Box::new(record)), ..self }
     }
     /// Attaches the request's flow control seat. Sending a long response is most of the work, so the request keeps its
-    /// seat until the body has been sent, but at most for `timeout`, since a client may stop reading.
+    /// seat until the body has been sent, but no longer than `timeout`, since a client may stop reading.
     pub(crate) fn with_seat(self, seat: Option<Seat>, timeout: Duration) -> Self {
         let is_long = match &self.kind {
             Kind::Items(items) => items.is_long(),
@@ -128,7 +128,7 @@ pub struct ListBody {
     items: std::vec::IntoIter<Object>,
     is_first_item: bool,
     write: WriteItem,
-    /// Remaining bytes, where known in advance.
+    /// Remaining bytes, if the size is known in advance.
     remaining_bytes: Option<u64>,
     ended: bool,
 }

@@ -91,7 +91,7 @@ pub async fn render_protobuf(
                 .map_err(|e| Status::internal(format!("cannot encode the list: {e}")))?
         }
     });
-    // Two groups per core, so that no core has to wait for its next group.
+    // Two batches per core, so that no core has to wait for its next batch.
     let concurrency = 2 * std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let mut pieces: Vec<Bytes> = parts.buffered(concurrency).try_collect().await?;
     let length = header.len() + pieces.iter().map(Bytes::len).sum::<usize>();

@@ -222,7 +222,7 @@ impl<'a> Clause<'a> {
             }
             _ => return None,
         };
-        // Metadata has a protobuf message for every kind.
+        // Only full objects need the kind's own protobuf message. PartialObjectMetadata has one for every kind.
         if media == MediaType::Protobuf
             && offer == (Offer::Objects { protobuf: false })
             && representation == Representation::Object

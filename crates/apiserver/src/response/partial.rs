@@ -7,7 +7,7 @@ use kybern_api::error::Status;
 use kybern_api::object::Object;
 use serde_json::{Value, json};
 
-/// Returns the JSON before the metadata.
+/// Returns the JSON text that precedes the metadata value.
 fn opening(version: MetaVersion) -> &'static str {
     match version {
         MetaVersion::V1 => r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1","metadata":"#,
@@ -54,7 +54,7 @@ pub fn metadata(object: &Object) -> Result<&str, Status> {
     codec::first_value(metadata_bytes(object))
 }
 
-/// Returns the object's bytes from its metadata on. Every stored object begins with its metadata.
+/// Returns the object's bytes, starting at its metadata value. Every stored object begins with its metadata.
 fn metadata_bytes(object: &Object) -> &[u8] {
     object.bytes.strip_prefix(br#"{"metadata":"#).unwrap_or_default()
 }

@@ -195,7 +195,7 @@ impl State {
         Self { watcher, encoder, items: Vec::new(), ended: false }
     }
 
-    /// Waits for items. None means that the watch has ended; an error holds its last frame.
+    /// Waits for items. None means that the watch has ended; `Err` holds the final ERROR frame.
     async fn next_items(&mut self) -> Option<Result<(), Bytes>> {
         while !self.ended {
             match self.watcher.next(&mut self.items).await {

@@ -58,7 +58,7 @@ pub(crate) fn switching_protocols(headers: HeaderMap, record: &RecordSlot) -> Re
     response
 }
 
-/// Returns 400 for a request without an upgrade, or with an unknown one.
+/// Returns 400 for a request that asks for no protocol upgrade, or for an unknown protocol.
 pub(crate) fn not_upgradable(error: Error) -> Status {
     Status::bad_request(error.to_string())
 }

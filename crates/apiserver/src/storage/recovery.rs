@@ -41,7 +41,8 @@ impl Recovery {
     }
 }
 
-/// Completes a first read barrier of the store, waits for the caches to reach its revision, and ends the recovery.
+/// Waits for the first successful read barrier and for the caches to reach its revision, then marks the recovery as
+/// done.
 pub(crate) async fn run(recovery: Arc<Recovery>, store: Arc<dyn Store>, caches: Arc<Caches>) {
     let mut leadership = store.leadership();
     loop {

@@ -102,7 +102,7 @@ enum BudgetDecision {
     AllowedIfUnchanged(Option<String>),
 }
 
-/// Checks the budgets, adds the DisruptionTarget condition and deletes the pod. Makes one attempt.
+/// Makes one attempt to evict the pod: checks the budgets, adds the DisruptionTarget condition and deletes the pod.
 async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOptions) -> Result<(), EvictionError> {
     let decision = match budget_exemption(&pod.tree) {
         Some(BudgetExemption::Terminating) => BudgetDecision::Allowed,
@@ -192,12 +192,12 @@ async fn check_budgets(writer: &ObjectWriter<'_>, pod: &StoredObject) -> Result<
     let (group, version, plural) = BUDGETS;
     let resource = server.storage.kinds.find(group, version, plural).ok_or_else(crate::error::no_such_path)?;
     let name = &budget.metadata.name;
-    let budgets = ObjectWriter {
+    let budget_writer = ObjectWriter {
         subresource: "status",
         admitted: true,
         ..create::object_writer(server, auth, &resource, writer.options)
     };
-    let current = budgets.read_existing(name).await?;
+    let current = budget_writer.read_existing(name).await?;
     if !is_ready(&pod.tree) && allows_unhealthy(&current.tree) {
         return Ok(BudgetDecision::AllowedIfUnchanged(Some(name.to_string())));
     }
@@ -205,7 +205,7 @@ async fn check_budgets(writer: &ObjectWriter<'_>, pod: &StoredObject) -> Result<
         let stored = stored.ok_or_else(|| Status::not_found(group, plural, name))?;
         check_and_decrement(&stored.tree, &pod.object.metadata.name, auth.now)
     };
-    budgets.update(name, &mut change).await.map(|_| BudgetDecision::Allowed)
+    budget_writer.update(name, &mut change).await.map(|_| BudgetDecision::Allowed)
 }
 
 fn is_ready(pod: &Value) -> bool {

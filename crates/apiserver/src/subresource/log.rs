@@ -140,7 +140,7 @@ mod tests {
             ("sinceSeconds=0", "sinceSeconds: Invalid value: 0: must be greater than 0"),
             ("sinceSeconds=1&sinceTime=2024-01-01T00:00:00Z", "at most one of"),
             ("sinceTime=yesterday", "is not an RFC 3339 timestamp"),
-            ("tailLines=x", "is no integer"),
+            ("tailLines=x", "is not an integer"),
             ("stream=Stdin", "Unsupported value: \"Stdin\""),
             ("container=x", "container x is not valid for pod web"),
         ];

@@ -48,7 +48,8 @@ pub(crate) async fn connect(
     let mut options = connect_options::read(&auth)?;
     let pipeline = AdmissionPipeline::new(server, &auth, resource);
     pipeline.admit(Operation::Connect, auth.name(), Some(&mut options), None).await?;
-    // Apply any changes that admission made to the options. The query of a proxied request belongs to its target.
+    // Apply any changes that admission made to the options. The query of a proxied request is meant for its target, so
+    // it stays unchanged.
     if subresource == "proxy" {
         auth.subpath = connect_options::proxied_path(&options, &auth.subpath);
     } else {

@@ -69,8 +69,8 @@ pub(super) fn named_ports(query: &Query) -> Result<Vec<u16>, Status> {
     query.values("ports").flat_map(|value| value.split(',')).map(port).collect()
 }
 
-/// Returns the ports that the request names. WebSocket channels require at least one, and each port uses two
-/// channels.
+/// Returns the requested ports, validated for the framing. With WebSocket channels, at least one port is required, and
+/// each port uses two channels.
 fn ports(query: &Query, framing: Framing) -> Result<Vec<u16>, Status> {
     let ports = named_ports(query)?;
     let Framing::Channels(protocol) = framing else { return Ok(ports) };

@@ -105,7 +105,7 @@ impl TargetPod {
             waiting: status.waiting(),
         })
     }
-    /// Returns the requested container, or the only one.
+    /// Returns the requested container, or the pod's only container if none was requested.
     pub(crate) fn container(&self, requested: Option<&str>) -> Result<String, Status> {
         if let Some(name) = requested {
             let all = self.containers.iter().chain(&self.init_containers).chain(&self.ephemeral_containers);
@@ -127,7 +127,7 @@ impl TargetPod {
             }
         }
     }
-    /// Returns an error if the container has not started yet, because it has no log.
+    /// Returns an error if the container has not started yet and therefore has no log.
     pub(crate) fn check_started(&self, container: &str) -> Result<(), Status> {
         let Some((_, reason)) = self.waiting.iter().find(|(name, _)| name == container) else { return Ok(()) };
         let detail = match reason.as_str() {

@@ -40,7 +40,7 @@ pub async fn run(
             let options = &options;
             async move {
                 match writer.delete(&object.metadata.name, options).await {
-                    // Another client was faster.
+                    // Another client has already deleted the object.
                     Err(e) if e.reason == Reason::NotFound => Ok(()),
                     result => result.map(drop),
                 }

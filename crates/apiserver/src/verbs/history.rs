@@ -27,7 +27,8 @@ const MAX_BYTES: usize = 2 << 20;
 /// Maximum number of attempts to read the window. A read fails if the oldest changes are dropped in the meantime.
 const MAX_ATTEMPTS: usize = 5;
 
-/// A state of the object, and the change that led to it. None stands for the state before the first known change.
+/// A state of the object, and the type of the change that led to it. The type is `None` for the state before the first
+/// known change.
 type PastState = (Option<EventType>, Object);
 
 /// Returns true if a GET requests past states.

@@ -13,7 +13,7 @@ use crate::verbs::get::REVISION_TIMEOUT;
 use crate::verbs::list_options::{ListOptions, ResourceVersionMatch, encode_continue};
 use kybern_api::error::{Reason, Status};
 
-/// Runs the verb, which returns one page.
+/// Handles a list request and returns one page.
 pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequest) -> Result<VerbOutput, Status> {
     list(server, resource, &auth).await.map(VerbOutput::List)
 }

@@ -47,8 +47,8 @@ struct ContinueToken {
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 
-/// Returns the token of a page that begins at `start`. Revision -1 means the newest revision, so the pages are no
-/// longer consistent with each other.
+/// Returns the continue token for a page that begins at `start`. Revision -1 continues at the newest revision, in which
+/// case the pages are no longer consistent with each other.
 pub fn encode_continue(revision: i64, start: &str) -> String {
     let token = ContinueToken { v: TOKEN_VERSION.into(), rv: revision, start: start.into() };
     URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).unwrap_or_default())

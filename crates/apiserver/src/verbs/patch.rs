@@ -43,7 +43,7 @@ pub async fn run(
 }
 
 /// Removes the `resourceVersion` if it equals the stored object's, so that a concurrent write causes a retry instead of
-/// a conflict. If the patch itself sets that version, the retry detects that it is outdated.
+/// a conflict. If the patch itself sets that version, the retry still detects that it is outdated.
 fn clear_stored_revision(mut tree: Value, stored: Option<&StoredObject>) -> Value {
     let revision = stored.map(|s| s.object.revision.to_string()).unwrap_or_default();
     if metadata::text(&tree, "resourceVersion") == revision {
@@ -82,7 +82,7 @@ fn patch_object(
     let stored = stored.ok_or_else(|| Status::not_found(&def.group, &def.plural, auth.name()))?;
     let mut current = stored.tree.clone();
     if !kind.may_need_managed_fields(&payload.bytes) {
-        // The result then gets the managed fields of the stored object.
+        // Leave out the managed fields. The writer restores them from the stored object.
         take_managed_fields(&mut current);
     }
     let current = codec::served_tree(def, served, current);

@@ -104,8 +104,8 @@ impl AdmissionPipeline<'_> {
             current = load();
             matching = self.find_invocations(&current, request, Some(obj)).await;
         }
-        // As in Kubernetes, all configuration errors are listed before mutation errors. Validating policies differ
-        // here.
+        // As in Kubernetes, all configuration errors are listed before mutation errors. (Validating policies report
+        // errors in evaluation order.)
         let (mut invocations, mut denials) = (Vec::new(), Vec::new());
         for invocation in matching {
             match invocation {

@@ -97,7 +97,7 @@ impl AdmissionPipeline<'_> {
     }
 }
 
-/// Returns the names of a policy and its binding for messages.
+/// Returns the phrase that identifies a policy and its binding in messages.
 fn names(policy: &Policy, binding: &Binding) -> String {
     format!("ValidatingAdmissionPolicy '{}' with binding '{}'", policy.name, binding.name)
 }

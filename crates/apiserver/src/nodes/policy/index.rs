@@ -1,5 +1,5 @@
-//! The pods, namespaces and policies that network policies depend on, and the address sets derived from them.
-//! Each change updates the affected sets and returns the nodes whose view may have changed.
+//! Indexes NetworkPolicies, the pods and namespaces that they select, and the address sets derived from them. Each
+//! change updates the affected sets and returns the nodes whose view may have changed.
 
 use super::spec::{NamespaceScope, Policy, SetDef};
 use super::view::{Members, NodePolicies};
@@ -244,7 +244,7 @@ impl PolicyIndex {
         }
     }
 
-    /// Returns the sets that contain a pod, with its elements.
+    /// Returns the sets that contain a pod, each with the pod's elements in that set.
     fn memberships(&self, pod: &Pod) -> Memberships {
         let found = self.sets.iter().map(|(id, set)| (id.clone(), self.elements(&set.def, pod)));
         found.filter(|(_, elements)| !elements.is_empty()).collect()

@@ -24,7 +24,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, mpsc, watch};
 use view::NodePolicies;
 
-/// Number of queued updates. Later updates for a slow node are merged.
+/// Maximum number of queued updates. If a node is slow, further changes are merged into its next update.
 const QUEUE_LENGTH: usize = 1;
 const GROUP: &str = "networking.k8s.io";
 

@@ -17,7 +17,8 @@ pub(super) enum NamespaceScope {
     Matching(Selector),
 }
 
-/// Defines a set of pod addresses. If `port` is set, it contains only the pods with that named port, with its number.
+/// Defines a set of pod addresses. If `port` is set, the set contains only the pods that have that named port, each
+/// with its port number.
 #[derive(Debug, Clone)]
 pub(super) struct SetDef {
     pub(super) scope: NamespaceScope,

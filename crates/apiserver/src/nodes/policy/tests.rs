@@ -61,7 +61,7 @@ fn apply_object(index: &mut PolicyIndex, tree: &Value, is_deleted: bool, revisio
     nodes.into_iter().map(String::from).collect()
 }
 
-/// The state of a node after applying all updates, as text.
+/// The state of a node after it has applied all updates.
 #[derive(Default)]
 struct ReceivedState {
     pods: BTreeMap<String, Vec<String>>,

@@ -85,8 +85,8 @@ impl<'a> HtmlScanner<'a> {
             }
         }
     }
-    /// Returns the tag's next attribute with a value: its name and the range of the value. None means that the
-    /// tag has ended.
+    /// Returns the name and the value range of the tag's next attribute that has a value. None means that the tag has
+    /// ended.
     fn next_attribute(&mut self) -> Option<(&'a [u8], usize, usize)> {
         loop {
             self.take_while(|b| b.is_ascii_whitespace() || b == b'/');
