@@ -138,13 +138,13 @@ fn root_paths(kinds: &[&KindDef], services: &ApiServices) -> Value {
 
 async fn serve_openapi_v2(openapi: OpenApi, parts: &Parts) -> Result<Response<Body>, Status> {
     let protobuf = wants_protobuf(&header_text(parts, header::ACCEPT));
-    let document = run_blocking(move || openapi.serve_openapi_v2(protobuf)).await?;
+    let document = run_blocking(move || openapi.v2(protobuf)).await?;
     Ok(document_response(&document, parts))
 }
 
 async fn serve_openapi_v3(openapi: OpenApi, path: String, parts: &Parts) -> Option<Result<Response<Body>, Status>> {
     let (task_path, hash) = (path.clone(), openapi.hash(&path));
-    let document = match run_blocking(move || openapi.serve_openapi_v3(&task_path)).await {
+    let document = match run_blocking(move || openapi.v3(&task_path)).await {
         Ok(document) => document?,
         Err(status) => return Some(Err(status)),
     };

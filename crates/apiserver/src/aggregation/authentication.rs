@@ -81,7 +81,7 @@ async fn sync_config_map(
         term,
     };
     let patch = json!({"data": data}).to_string();
-    client.sync_config_map(&target, Write::Patch(MERGE_PATCH, patch.into())).await.map(drop)
+    client.write(&target, Write::Patch(MERGE_PATCH, patch.into())).await.map(drop)
 }
 
 fn data(authorities: &ClientAuthorities, stored: &BTreeMap<String, String>) -> BTreeMap<&'static str, String> {

@@ -338,9 +338,8 @@ mod tests {
 
     #[test]
     fn policy_cases_from_yaml() {
-        let policy_cases_from_yaml: Vec<Case> =
-            serde_saphyr::from_str(include_str!("../../cases/audit-policy.yaml")).expect("cases");
-        for case in policy_cases_from_yaml {
+        let cases: Vec<Case> = serde_saphyr::from_str(include_str!("../../cases/audit-policy.yaml")).expect("cases");
+        for case in cases {
             let text = match case.policy.as_str() {
                 Some("standard") => include_str!("default-policy.yaml").to_owned(),
                 _ => case.policy.to_string(),

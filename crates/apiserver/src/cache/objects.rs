@@ -151,7 +151,7 @@ mod tests {
             let selector = Selector::parse(def, labels, "").expect("a selector");
             let candidates: Vec<_> =
                 objects.candidates("n/", None, &selector).map(|(_, o)| o.metadata.clone()).collect();
-            (candidates.iter().filter(|entry| selector.matches(entry)).count(), candidates.len())
+            (candidates.iter().filter(|metadata| selector.matches(metadata)).count(), candidates.len())
         };
         assert_eq!(matches_and_candidates("tier=web"), (1000, 1000));
         assert_eq!(matches_and_candidates("app in (a1,a2)"), (20, 1000));

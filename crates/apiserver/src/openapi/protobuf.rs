@@ -151,7 +151,7 @@ pub(super) fn document(tree: &Value) -> Vec<u8> {
     encode_message(&DOCUMENT, tree)
 }
 
-/// Encodes some of the entries of the document's map `write_field`.
+/// Encodes some of the entries of the document's map `field`.
 pub(super) fn entries_of(field: &str, map: &Value) -> Vec<u8> {
     match DOCUMENT.fields.iter().find(|(name, ..)| *name == field) {
         Some((_, _, FieldType::Entries(descriptor))) => encode_entries(1, descriptor, map),
@@ -160,7 +160,7 @@ pub(super) fn entries_of(field: &str, map: &Value) -> Vec<u8> {
     }
 }
 
-/// Encodes the header of the document's map `write_field`, whose entries have `length` bytes in total.
+/// Encodes the header of the document's map `field`, whose entries have `length` bytes in total.
 pub(super) fn map_header(field: &str, length: usize) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some((_, number, _)) = DOCUMENT.fields.iter().find(|(name, ..)| *name == field) {

@@ -61,11 +61,11 @@ impl CustomStorage {
         if entry.mod_revision <= self.old_schema_until || !is_current {
             return self.apply_current_schema(entry);
         }
-        Ok(self.strip_version_unless_converted(&entry.value))
+        Ok(self.strip_unneeded_version(&entry.value))
     }
 
     /// Removes the `apiVersion` from a stored object, unless a webhook may have to convert the object.
-    fn strip_version_unless_converted(&self, stored: &Bytes) -> Bytes {
+    fn strip_unneeded_version(&self, stored: &Bytes) -> Bytes {
         if self.format.has_webhook { stored.clone() } else { without_api_version(stored) }
     }
 
@@ -73,15 +73,15 @@ impl CustomStorage {
     fn apply_current_schema(&self, entry: &KeyValue) -> Result<Bytes, String> {
         let def = &self.format.def;
         let Some(custom) = &def.stored_version().custom else {
-            return Ok(self.strip_version_unless_converted(&entry.value));
+            return Ok(self.strip_unneeded_version(&entry.value));
         };
         let stored: Value = serde_json::from_slice(&entry.value).map_err(|e| e.to_string())?;
         let mut tree = stored.clone();
         custom.refresh(&mut tree);
         if tree == stored {
-            return Ok(self.strip_version_unless_converted(&entry.value));
+            return Ok(self.strip_unneeded_version(&entry.value));
         }
         let bytes = codec::stamp(&self.encode(&tree, &self.format.api_version), entry.mod_revision);
-        Ok(self.strip_version_unless_converted(&bytes))
+        Ok(self.strip_unneeded_version(&bytes))
     }
 }

@@ -113,13 +113,13 @@ mod tests {
         let mut labelled = object("1", 1);
         labelled["metadata"]["labels"] = json!({"a": "b"});
         assert!(!is_unchanged(&labelled, &object("1", 1)));
-        let mut packed = object("1", 1);
-        codec::pack_managed_fields(&mut packed);
-        assert!(is_unchanged(&packed, &object("2", 1)), "packed and expanded managed fields are equal");
-        codec::expand_managed_fields(&mut packed);
-        packed["metadata"]["managedFields"][0]["manager"] = json!("other");
-        assert!(!is_unchanged(&packed, &object("1", 1)));
-        packed["metadata"]["managedFields"] = json!([]);
-        assert!(!is_unchanged(&packed, &object("1", 1)));
+        let mut modified = object("1", 1);
+        codec::pack_managed_fields(&mut modified);
+        assert!(is_unchanged(&modified, &object("2", 1)), "packed and expanded managed fields are equal");
+        codec::expand_managed_fields(&mut modified);
+        modified["metadata"]["managedFields"][0]["manager"] = json!("other");
+        assert!(!is_unchanged(&modified, &object("1", 1)));
+        modified["metadata"]["managedFields"] = json!([]);
+        assert!(!is_unchanged(&modified, &object("1", 1)));
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 #[derive(Deserialize)]
 struct File {
     objects: Vec<Value>,
-    network_policy_cases_from_yaml: Vec<Case>,
+    cases: Vec<Case>,
 }
 
 #[derive(Deserialize)]
@@ -141,7 +141,7 @@ impl ReceivedState {
 fn network_policy_cases_from_yaml() {
     let text = include_str!("../../../cases/network-policy.yaml");
     let file: File = serde_saphyr::from_str(text).expect("cases");
-    for case in file.network_policy_cases_from_yaml {
+    for case in file.cases {
         let (mut index, mut revision) = (PolicyIndex::default(), 0);
         for tree in file.objects.iter().chain(&case.objects) {
             revision += 1;
