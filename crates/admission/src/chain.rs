@@ -56,9 +56,9 @@ impl Chain {
     pub fn new(options: &ChainOptions) -> Result<Self, Error> {
         let all_plugins: Vec<(Arc<dyn Plugin>, bool)> =
             TABLE.iter().map(|(make, is_default)| (make(options), *is_default)).collect();
-        let named = options.enable.iter().chain(&options.disable);
+        let requested_names = options.enable.iter().chain(&options.disable);
         if let Some(unknown) =
-            named.into_iter().find(|name| !all_plugins.iter().any(|(p, _)| p.name() == name.as_str()))
+            requested_names.into_iter().find(|name| !all_plugins.iter().any(|(p, _)| p.name() == name.as_str()))
         {
             return Err(Error::UnknownPlugin(unknown.clone()));
         }

@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// A pod of realistic size: about 2.9 KB with its managed fields.
 fn pod(name: &str) -> Value {
@@ -144,8 +144,9 @@ async fn requests() {
     }
     if is_selected("list") {
         measure("list all pods", 20, async |_| send(&server, "GET", PODS, "", Bytes::new()).await).await;
-        let none = format!("{PODS}?labelSelector=app%3Dnone");
-        measure("list none of all pods", 50, async |_| send(&server, "GET", &none, "", Bytes::new()).await).await;
+        let no_match_path = format!("{PODS}?labelSelector=app%3Dnone");
+        measure("list none of all pods", 50, async |_| send(&server, "GET", &no_match_path, "", Bytes::new()).await)
+            .await;
     }
 }
 
@@ -155,7 +156,7 @@ async fn watches() {
     let test_server = TestServer::start().await;
     let mut watchers = Vec::new();
     for _ in 0..WATCHERS {
-        let request = http::Request::get(format!("{MAPS}?watch=true"))
+        let request = http::Request::get(format!("{CONFIG_MAPS}?watch=true"))
             .header("authorization", "Bearer admin")
             .body(http_body_util::Empty::<Bytes>::new())
             .expect("a request");
@@ -176,7 +177,7 @@ async fn watches() {
     let start = Instant::now();
     for i in 0..EVENTS {
         let map = objects::config_map(&format!("m{i}"), &"x".repeat(512));
-        assert_eq!(test_server.call("POST", MAPS, &map).await.code, 201);
+        assert_eq!(test_server.call("POST", CONFIG_MAPS, &map).await.code, 201);
     }
     let mut chunks = 0;
     for watcher in watchers {
@@ -192,9 +193,9 @@ fn stage<T: Clone, R>(label: &str, input: &T, work: impl Fn(&mut T) -> R) {
     let mut elapsed = Duration::ZERO;
     for _ in 0..count {
         let mut input = input.clone();
-        let start = Instant::now();
+        let started_at = Instant::now();
         let result = black_box(work(&mut input));
-        elapsed += start.elapsed();
+        elapsed += started_at.elapsed();
         drop(result);
     }
     print(label, elapsed, count);
@@ -307,8 +308,8 @@ impl Stages {
     /// Measures the additional steps of a merge patch, and their sum. The API server keeps the managed fields as JSON
     /// text. For comparison, the sum is also measured with the managed fields parsed into trees.
     fn patch(&self, bytes: &Bytes) {
-        let decode = |bytes: &Bytes, is_text: bool| {
-            let decode = if is_text { codec::decode_for_update } else { codec::decode_stored };
+        let decode = |bytes: &Bytes, fields_as_text: bool| {
+            let decode = if fields_as_text { codec::decode_for_update } else { codec::decode_stored };
             decode(bytes, self.def).expect("a pod")
         };
         let track_fields = |stored: &Value, pod: &mut Value| {
@@ -319,11 +320,11 @@ impl Stages {
         stage("patch: apply and decode", &stored, |stored| self.patch_label(stored, true));
         let patched = self.patch_label(&stored, true);
         stage("patch: managed fields", &patched, |pod| track_fields(&stored, pod));
-        let patch = |bytes: &Bytes, is_text: bool| {
-            let stored = decode(bytes, is_text);
-            let mut pod = self.patch_label(&stored, is_text);
+        let patch = |bytes: &Bytes, fields_as_text: bool| {
+            let stored = decode(bytes, fields_as_text);
+            let mut pod = self.patch_label(&stored, fields_as_text);
             track_fields(&stored, &mut pod);
-            if !is_text {
+            if !fields_as_text {
                 codec::expand_managed_fields(&mut pod);
             }
             codec::encode(self.def, &pod).bytes
@@ -333,11 +334,11 @@ impl Stages {
         stage("patch: sum, fields as trees", bytes, |bytes| patch(bytes, false));
     }
 
-    /// Applies a merge patch that sets a label. `is_text` is true if the managed fields are kept as JSON text.
-    fn patch_label(&self, stored: &Value, is_text: bool) -> Value {
+    /// Applies a merge patch that sets a label. `fields_as_text` is true if the managed fields are kept as JSON text.
+    fn patch_label(&self, stored: &Value, fields_as_text: bool) -> Value {
         let served = self.def.stored_version();
         let mut current = stored.clone();
-        if let Some(metadata) = current["metadata"].as_object_mut().filter(|_| is_text) {
+        if let Some(metadata) = current["metadata"].as_object_mut().filter(|_| fields_as_text) {
             metadata.remove("managedFields");
         }
         let current = codec::served_tree(self.def, served, current);

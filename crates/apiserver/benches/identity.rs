@@ -29,7 +29,7 @@ fn main() {
         return;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let signature = signature();
+    let signature = signature_cost();
     print_row("a signature of the crypto library (P-256)", signature, "");
     runtime.block_on(async {
         let fixture = Fixture::new().await;
@@ -49,7 +49,7 @@ fn cpu_time() -> Duration {
 }
 
 /// Returns the CPU time of one round of `work`, in microseconds.
-fn cost(rounds: usize, mut work: impl FnMut()) -> f64 {
+fn cpu_micros_per_round(rounds: usize, mut work: impl FnMut()) -> f64 {
     work();
     let start = cpu_time();
     (0..rounds).for_each(|_| work());
@@ -64,12 +64,12 @@ fn print_row(label: &str, us: f64, target: &str) {
     println!("{label:<58} {us:>10.2} us   {target}");
 }
 
-fn signature() -> f64 {
+fn signature_cost() -> f64 {
     let pem = kybern_authn::pki::new_key_pem().expect("a key");
     let der = rustls::pki_types::pem::PemObject::from_pem_slice(pem.as_bytes()).expect("a key");
     let key = rustls::crypto::aws_lc_rs::sign::any_ecdsa_type(&der).expect("a key");
     let signer = key.choose_scheme(&[rustls::SignatureScheme::ECDSA_NISTP256_SHA256]).expect("a scheme");
-    cost(10_000, || drop(black_box(signer.sign(b"a test message").expect("signed"))))
+    cpu_micros_per_round(10_000, || drop(black_box(signer.sign(b"a test message").expect("signed"))))
 }
 
 /// A cluster's keys and a test server with a service account and roles.
@@ -100,8 +100,8 @@ impl Fixture {
         let test_server = Builder::default().issuer(authentication.issuer.clone()).start().await;
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
         create(&test_server, accounts, &json!({"metadata": {"name": "web"}})).await;
-        let minted = create(&test_server, &format!("{accounts}/web/token"), &json!({"spec": {}})).await;
-        let token = minted["status"]["token"].as_str().expect("a token").to_owned();
+        let token_request = create(&test_server, &format!("{accounts}/web/token"), &json!({"spec": {}})).await;
+        let token = token_request["status"]["token"].as_str().expect("a token").to_owned();
         let rules = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list"]}]);
         create(&test_server, &format!("{RBAC}/clusterroles"), &json!({"metadata": {"name": "reader"}, "rules": rules}))
             .await;
@@ -114,7 +114,7 @@ impl Fixture {
     }
 
     /// Authenticates the credentials and checks that their user may list pods.
-    fn decide(&self, authorizer: &UnionAuthorizer, credentials: &Credentials<'_>) {
+    fn authenticate_and_authorize(&self, authorizer: &UnionAuthorizer, credentials: &Credentials<'_>) {
         let AuthOutcome::Authenticated(user) =
             self.authentication.authenticator.authenticate(credentials, self.objects.as_ref())
         else {
@@ -132,14 +132,14 @@ impl Fixture {
         let credentials = Credentials { chain: &chain, now: self.now, path: "/api", ..Credentials::default() };
         print_row(
             "authenticate and authorise: certificate, warm",
-            cost(ROUNDS, || self.decide(&authorizer, &credentials)),
+            cpu_micros_per_round(ROUNDS, || self.authenticate_and_authorize(&authorizer, &credentials)),
             "<= 15 us",
         );
         let credentials =
             Credentials { bearer: Some(&self.token), now: self.now, path: "/api", ..Credentials::default() };
         print_row(
             "authenticate and authorise: token, warm",
-            cost(ROUNDS, || self.decide(&authorizer, &credentials)),
+            cpu_micros_per_round(ROUNDS, || self.authenticate_and_authorize(&authorizer, &credentials)),
             "<= 40 us",
         );
     }
@@ -160,7 +160,7 @@ impl Fixture {
             let is_allowed = || matches!(authorizer.authorize(&attributes, self.objects.as_ref()), Decision::Allow(_));
             assert_eq!(is_allowed(), allowed);
             let label = if allowed { "allowed" } else { "denied" };
-            let us = cost(ROUNDS, || _ = black_box(is_allowed()));
+            let us = cpu_micros_per_round(ROUNDS, || _ = black_box(is_allowed()));
             print_row(&format!("RBAC with {BINDINGS} bindings: {label}"), us, "<= 5 us");
         }
     }

@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_server_accepts_a_token_without_the_hash() {
+    fn parse_for_cluster_accepts_a_token_without_the_ca_hash() {
         let token = JoinToken::generate(b"a CA").unwrap();
         for text in [token.to_string(), token.bearer()] {
             assert_eq!(JoinToken::parse_for_cluster(&text, b"a CA").unwrap(), token);

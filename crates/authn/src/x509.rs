@@ -136,18 +136,18 @@ impl X509Authenticator {
 
 impl Authenticator for X509Authenticator {
     fn authenticate(&self, credentials: &Credentials<'_>, objects: &dyn Lister) -> AuthOutcome {
-        let Some((leaf, rest)) = credentials.chain.split_first() else { return AuthOutcome::NoOpinion };
+        let Some((leaf, chain_rest)) = credentials.chain.split_first() else { return AuthOutcome::NoOpinion };
         let trust = self.trust.load();
         if let Some(user) = self.cached_user(leaf, trust.generation, credentials.now) {
             return self.check_revocation(user, objects);
         }
-        match verify_chain(&trust, leaf, rest, credentials.now, credentials.now) {
+        match verify_chain(&trust, leaf, chain_rest, credentials.now, credentials.now) {
             Ok(verified) => {
                 let user = verified.user.clone();
                 self.add_to_cache(leaf, verified, credentials.now);
                 self.check_revocation(user, objects)
             }
-            Err(reason) => match verify_expired(&trust, leaf, rest, credentials.now) {
+            Err(reason) => match verify_expired(&trust, leaf, chain_rest, credentials.now) {
                 Some((user, end)) => match crate::expired_node::authenticate_expired_node(user, end, objects) {
                     AuthOutcome::Authenticated(user) => self.check_revocation(user, objects),
                     outcome => outcome,
@@ -170,10 +170,10 @@ fn anchors(authorities: &[CertificateDer<'_>]) -> Result<Vec<(TrustAnchor<'stati
 }
 
 /// Returns the user and the expiration time of a certificate that has expired but is otherwise valid.
-fn verify_expired(trust: &CaSet, leaf: &[u8], rest: &[Vec<u8>], now: i64) -> Option<(UserInfo, i64)> {
+fn verify_expired(trust: &CaSet, leaf: &[u8], chain_rest: &[Vec<u8>], now: i64) -> Option<(UserInfo, i64)> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     let end = ValidityPeriod::of(&parsed).end;
-    let verified = (end < now).then(|| verify_chain(trust, leaf, rest, end, now).ok()).flatten()?;
+    let verified = (end < now).then(|| verify_chain(trust, leaf, chain_rest, end, now).ok()).flatten()?;
     Some((verified.user, end))
 }
 
@@ -181,13 +181,14 @@ fn verify_expired(trust: &CaSet, leaf: &[u8], rest: &[Vec<u8>], now: i64) -> Opt
 fn verify_chain(
     trust: &CaSet,
     leaf: &[u8],
-    rest: &[Vec<u8>],
+    chain_rest: &[Vec<u8>],
     verify_at: i64,
     now: i64,
 ) -> std::result::Result<VerifiedCertificate, String> {
     let (_, parsed) = X509Certificate::from_der(leaf).map_err(|e| e.to_string())?;
     let mut period = ValidityPeriod::of(&parsed);
-    let intermediates: Vec<CertificateDer<'_>> = rest.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
+    let intermediates: Vec<CertificateDer<'_>> =
+        chain_rest.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
     for der in &intermediates {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|e| e.to_string())?;
         // The client may send the CA's certificate too. It need not be part of the path.
@@ -246,7 +247,7 @@ mod tests {
     use crate::testing::NoObjects;
 
     #[test]
-    fn the_size_of_cached_certificates_is_limited() {
+    fn large_certificates_are_not_cached() {
         let (start, hour) =
             ("2026-01-01T00:00:00Z".parse::<jiff::Timestamp>().expect("a time"), jiff::SignedDuration::from_hours(1));
         let keys = ClusterKeys::create(start).expect("keys");

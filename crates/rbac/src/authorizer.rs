@@ -188,10 +188,10 @@ impl Authorizer for UnionAuthorizer {
                 paths.push(json!({ "verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls }));
             }
         }
-        let webhook =
+        let webhook_error =
             self.webhook().map(|w| format!("webhook authorizer {} does not support user rule resolution", w.name()));
-        let node = (!complete).then(|| "node authorizer does not support user rule resolution".to_owned());
-        let errors: Vec<String> = node.into_iter().chain(webhook).collect();
+        let node_error = (!complete).then(|| "node authorizer does not support user rule resolution".to_owned());
+        let errors: Vec<String> = node_error.into_iter().chain(webhook_error).collect();
         let mut status =
             json!({ "resourceRules": resources, "nonResourceRules": paths, "incomplete": !errors.is_empty() });
         if !errors.is_empty() {

@@ -42,7 +42,7 @@ impl Grant {
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     current: ArcSwapOption<Snapshot>,
-    parsed: Mutex<Parsed>,
+    parsed: Mutex<ParsedObjects>,
 }
 
 #[derive(Debug, Default)]
@@ -124,7 +124,7 @@ impl Grants {
 
 /// The parsed objects by namespace and name, with the revision from which they were parsed.
 #[derive(Debug, Default)]
-struct Parsed {
+struct ParsedObjects {
     cluster_roles: Cache<Role>,
     roles: Cache<Role>,
     cluster_bindings: Cache<Binding>,
@@ -134,30 +134,30 @@ struct Parsed {
 /// Ordered by key, so that the objects of a namespace are adjacent.
 type Cache<T> = BTreeMap<(SmolStr, SmolStr), (u64, Arc<T>)>;
 
-impl Parsed {
+impl ParsedObjects {
     /// Applies the changes since `previous` was built.
     fn build(&mut self, revisions: [u64; 4], previous: Option<&Snapshot>, objects: &dyn Lister) -> Snapshot {
         let list = |i: usize| {
             let has_changed = previous.is_none_or(|previous| previous.revisions[i] != revisions[i]);
             has_changed.then(|| objects.list(GROUP, RESOURCES[i], None))
         };
-        let cluster_roles = refresh(&mut self.cluster_roles, list(0), Role::parse);
-        let cluster_bindings = refresh(&mut self.cluster_bindings, list(1), Binding::parse);
-        let mut namespaces = refresh(&mut self.roles, list(2), Role::parse);
-        namespaces.append(&mut refresh(&mut self.bindings, list(3), Binding::parse));
+        let changed_cluster_roles = refresh(&mut self.cluster_roles, list(0), Role::parse);
+        let changed_cluster_bindings = refresh(&mut self.cluster_bindings, list(1), Binding::parse);
+        let mut changed_namespaces = refresh(&mut self.roles, list(2), Role::parse);
+        changed_namespaces.append(&mut refresh(&mut self.bindings, list(3), Binding::parse));
         let mut next = Snapshot { revisions, ..Snapshot::default() };
         // Any binding may refer to a ClusterRole.
-        match previous.filter(|_| cluster_roles.is_empty()) {
+        match previous.filter(|_| changed_cluster_roles.is_empty()) {
             Some(previous) => {
                 next.cluster = previous.cluster.clone();
                 next.namespaces = previous.namespaces.clone();
             }
-            None => namespaces.extend(self.bindings.keys().map(|(namespace, _)| namespace.clone())),
+            None => changed_namespaces.extend(self.bindings.keys().map(|(namespace, _)| namespace.clone())),
         }
-        if !cluster_roles.is_empty() || !cluster_bindings.is_empty() {
+        if !changed_cluster_roles.is_empty() || !changed_cluster_bindings.is_empty() {
             next.cluster = Arc::new(self.grants(self.cluster_bindings.values()));
         }
-        for namespace in namespaces {
+        for namespace in changed_namespaces {
             let first_key = (namespace.clone(), SmolStr::default());
             let in_namespace = self.bindings.range(first_key..).take_while(|((n, _), _)| *n == namespace);
             let grants = self.grants(in_namespace.map(|(_, binding)| binding));

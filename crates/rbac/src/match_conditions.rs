@@ -170,8 +170,8 @@ mod tests {
         ] {
             assert_eq!(matches(&[source], &attributes), Ok(expected), "{source}");
         }
-        let path = Attributes { path: "/metrics".into(), verb: "get".into(), ..Attributes::default() };
-        assert_eq!(matches(&["request.nonResourceAttributes.path == '/metrics'"], &path), Ok(true));
+        let non_resource_request = Attributes { path: "/metrics".into(), verb: "get".into(), ..Attributes::default() };
+        assert_eq!(matches(&["request.nonResourceAttributes.path == '/metrics'"], &non_resource_request), Ok(true));
     }
 
     #[test]

@@ -72,7 +72,7 @@ enum Scope {
     /// Pods bound to the node.
     Pods,
     /// The cluster-scoped object with the node's name.
-    Own,
+    OwnObject,
     /// The node's own lease.
     Lease,
     /// A token for the service account of one of the node's pods, or of the node's Ingress proxy.
@@ -95,9 +95,9 @@ static SCOPED: &[(&str, &str, &str, Scope)] = &[
     ("", "pods", "", Scope::Pods),
     ("", "pods", "status", Scope::Pods),
     ("", "pods", "eviction", Scope::Pods),
-    ("", "nodes", "", Scope::Own),
-    ("", "nodes", "status", Scope::Own),
-    ("storage.k8s.io", "csinodes", "", Scope::Own),
+    ("", "nodes", "", Scope::OwnObject),
+    ("", "nodes", "status", Scope::OwnObject),
+    ("storage.k8s.io", "csinodes", "", Scope::OwnObject),
     ("storage.k8s.io", "volumeattachments", "", Scope::Attachment),
     ("coordination.k8s.io", "leases", "", Scope::Lease),
     ("resource.k8s.io", "resourceclaims", "", Scope::Referenced(Referenced::ResourceClaim)),
@@ -145,7 +145,7 @@ impl NodeAuthorizer {
                 self.references(node, Referenced::Claim, &namespace, &claim, objects)
             }),
             Scope::Pods => return check_pods(node, request, objects),
-            Scope::Own => return check_own_object(node, request),
+            Scope::OwnObject => return check_own_object(node, request),
             Scope::Lease => return check_lease(node, request),
             Scope::Attachment => attached_to(objects, &request.name).is_some_and(|target| target == node),
             Scope::Devices => {
@@ -161,11 +161,11 @@ impl NodeAuthorizer {
 
     /// Returns true if the node needs a Secret for an Ingress that it serves, or to mount a volume of its pods.
     fn needs_secret(&self, node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
-        let uses = |claim: &volumes::Reference| {
+        let is_used_on_node = |claim: &volumes::Reference| {
             self.references(node, Referenced::Claim, &claim.namespace, &claim.name, objects)
         };
         ingress::references_certificate(node, namespace, name, objects)
-            || volumes::claims_with_secret(objects, namespace, name).iter().any(uses)
+            || volumes::claims_with_secret(objects, namespace, name).iter().any(is_used_on_node)
     }
 
     /// Returns true if a pod on the node references the object.

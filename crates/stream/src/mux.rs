@@ -159,7 +159,7 @@ impl Link {
             let Some(entry) = channels.as_ref().and_then(|c| c.get(&id)) else { return };
             match body {
                 FrameBody::Data(data) => entry.data(data),
-                FrameBody::Credit(more) => entry.add_credit(more),
+                FrameBody::Credit(amount) => entry.add_credit(amount),
                 FrameBody::Close(text) => {
                     drop(channels);
                     return self.end(id, (!text.is_empty()).then_some(ChannelError::Remote(text)));
@@ -210,11 +210,11 @@ impl Entry {
         }
     }
 
-    fn add_credit(&self, more: u32) -> Result<(), &'static str> {
-        if self.credit.available_permits() + more as usize > 2 * CREDIT as usize {
+    fn add_credit(&self, amount: u32) -> Result<(), &'static str> {
+        if self.credit.available_permits() + amount as usize > 2 * CREDIT as usize {
             return Err("more credit than can be used");
         }
-        self.credit.add_permits(more as usize);
+        self.credit.add_permits(amount as usize);
         Ok(())
     }
     /// Ends the channel with an optional error. The receiver gets the error after the queued data.
@@ -292,9 +292,9 @@ impl Receiver {
     fn return_credit(&mut self, bytes: u32) {
         self.consumed += bytes;
         if self.consumed >= CREDIT / 2 {
-            let more = std::mem::take(&mut self.consumed);
-            *lock(&self.peer_credit) += i64::from(more);
-            (self.handle.link.out)(self.handle.id, FrameBody::Credit(more));
+            let amount = std::mem::take(&mut self.consumed);
+            *lock(&self.peer_credit) += i64::from(amount);
+            (self.handle.link.out)(self.handle.id, FrameBody::Credit(amount));
         }
     }
 }
@@ -380,7 +380,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn the_credit_may_be_spent_on_single_bytes() {
+    async fn credit_can_be_used_by_single_byte_frames() {
         let (a, b) = pair();
         let (local, mut remote) = (a.register(1).expect("a"), b.register(1).expect("b"));
         for _ in 0..20_000 {
@@ -413,7 +413,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn an_error_is_returned_after_a_full_queue() {
+    async fn error_is_returned_after_the_queued_data() {
         let link = Link::new(Box::new(|_, _| true));
         let mut channel = link.register(1).expect("channel");
         for _ in 0..MAX_QUEUED {

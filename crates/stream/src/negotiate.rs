@@ -205,7 +205,7 @@ mod tests {
     const WEBSOCKET: &str = "Connection: Upgrade\nUpgrade: websocket\nSec-WebSocket-Version: 13\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==";
 
     #[test]
-    fn offers_of_kubectl_are_accepted() {
+    fn protocols_offered_by_kubectl_are_accepted() {
         let ws = |p: &str| format!("{WEBSOCKET}\nSec-WebSocket-Protocol: {p}");
         let spdy = "Connection: Upgrade\nUpgrade: SPDY/3.1\nX-Stream-Protocol-Version: ";
         let exec: &[(String, Option<Framing>)] = &[
@@ -259,9 +259,9 @@ mod tests {
     /// The key and the response are the example of RFC 6455, section 1.3.
     #[test]
     fn accept_header_is_derived_from_the_key() {
-        let a = remote_command(&headers(WEBSOCKET)).expect("accepted");
-        assert_eq!(a.headers[SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
-        assert!(!a.headers.contains_key(SEC_WEBSOCKET_PROTOCOL));
+        let upgrade = remote_command(&headers(WEBSOCKET)).expect("accepted");
+        assert_eq!(upgrade.headers[SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        assert!(!upgrade.headers.contains_key(SEC_WEBSOCKET_PROTOCOL));
     }
 
     #[test]

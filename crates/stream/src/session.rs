@@ -12,7 +12,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_util::sync::CancellationToken;
 
 /// Time within which the peer must open the streams that its request announced.
-const STREAMS_DEADLINE: Duration = Duration::from_secs(30);
+const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A stream of a remote command. Its number is the WebSocket channel and the stream number in `node.proto`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -171,7 +171,7 @@ impl Session {
             }
             Ok(())
         };
-        tokio::time::timeout(STREAMS_DEADLINE, accept_all)
+        tokio::time::timeout(STREAMS_TIMEOUT, accept_all)
             .await
             .map_err(|_| Error::TimedOut("the client's streams"))??;
         connection.stop_accepting();

@@ -86,7 +86,7 @@ async fn a_command_runs_over_every_framing() {
 }
 
 #[tokio::test]
-async fn a_terminal_has_sizes_and_no_stderr() {
+async fn tty_session_has_a_resize_stream_and_no_stderr() {
     for framing in [Framing::Spdy, Framing::Channels(Subprotocol::V5)] {
         let (mut client, mut server) = sessions(framing, TTY).await;
         // Streams are independent of each other, so the size is read before any input can overtake it.
@@ -115,9 +115,9 @@ async fn data_larger_than_all_buffers_arrives_intact() {
     for framing in FRAMINGS {
         let (mut client, mut server) = sessions(framing, ALL).await;
         let data: Vec<u8> = (0..3_000_000_u32).map(|i| (i % 251) as u8).collect();
-        let sent = Bytes::from(data.clone());
+        let payload = Bytes::from(data.clone());
         let server = tokio::spawn(async move {
-            for chunk in sent.chunks(30_000) {
+            for chunk in payload.chunks(30_000) {
                 server.sender.send(Channel::Stdout, Bytes::copy_from_slice(chunk)).await.expect("send");
             }
             server.close().await;
@@ -195,7 +195,7 @@ async fn count_bytes(stream: &mut Stream) -> usize {
 /// Writing to a peer that has closed its socket resets the connection. Data that the peer sent earlier must still be
 /// readable.
 #[tokio::test]
-async fn a_failed_write_loses_nothing_that_was_received() {
+async fn failed_write_does_not_lose_received_data() {
     let (mut connection, mut peer) = Peer::connect(Role::Server);
     peer.send_frame(Frame::SynStream { id: 1, fin: false, unidirectional: false, headers: Headers::default() }).await;
     let mut stream = connection.accept().await.expect("accept").expect("stream");
@@ -252,7 +252,7 @@ async fn a_slow_reader_gets_everything() {
 }
 
 #[tokio::test]
-async fn a_vanished_client_ends_the_session() {
+async fn client_disconnect_ends_the_session() {
     for framing in FRAMINGS {
         let (client, mut server) = sessions(framing, StreamOptions { stdout: true, ..StreamOptions::default() }).await;
         drop(client);
@@ -268,7 +268,7 @@ async fn a_vanished_client_ends_the_session() {
 
 /// While the receiver reads nothing, the sender fills the receiver's window and then blocks.
 #[tokio::test(start_paused = true)]
-async fn a_reader_that_does_not_read_stops_the_sender() {
+async fn sender_blocks_when_the_receiver_does_not_read() {
     let (client, server) = duplex(4096);
     let limits = Limits { window: 10_000, ..Limits::default() };
     let client = Connection::new(client, Role::Client, limits).expect("client");
@@ -411,7 +411,7 @@ async fn each_port_of_a_websocket_has_a_channel_for_data_and_one_for_errors() {
 }
 
 #[tokio::test]
-async fn output_comes_in_messages_until_it_ends() {
+async fn output_is_sent_as_messages_and_then_closed() {
     let cases = [
         (Format::Binary, Message::binary(&b"a\n"[..])),
         (Format::Text, Message::text("a\n")),
@@ -477,15 +477,15 @@ async fn garbage_ends_the_connection() {
             let (mut client, server) = duplex(1 << 16);
             client.write_all(garbage).await.expect("write");
             client.shutdown().await.expect("shutdown");
-            let drained = tokio::spawn(drain(client));
-            let served = async {
+            let drain_task = tokio::spawn(drain(client));
+            let serve = async {
                 let mut session = Session::accept(server, framing, ALL).await?;
                 while session.receiver.next().await?.is_some() {}
                 Ok::<_, Error>(())
             };
-            let result = tokio::time::timeout(Duration::from_secs(31), served).await;
+            let result = tokio::time::timeout(Duration::from_secs(31), serve).await;
             assert!(result.is_ok(), "{framing:?} hangs on {garbage:?}");
-            drained.await.expect("drain");
+            drain_task.await.expect("drain");
         }
     }
 }

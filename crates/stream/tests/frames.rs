@@ -78,7 +78,7 @@ fn frames_may_arrive_in_any_pieces() {
 
 /// A data frame may announce 16 MiB. The decoder returns the available bytes and buffers no more.
 #[test]
-fn long_data_comes_in_pieces() {
+fn long_data_frame_is_returned_in_pieces() {
     let mut bytes = hex::decode("0000000101020000").expect("hex");
     bytes.extend(vec![b'x'; 0x020000]);
     let frames = decode_all(&bytes).expect("decode");
@@ -108,8 +108,8 @@ fn broken_frames_are_errors() {
         let raw = hex::decode(bytes).expect("hex");
         // ASCII text looks like the header of a long data frame, so it is not an error, but it may only produce
         // data.
-        let ok = decode_all(&raw).map(|f| f.iter().all(|f| matches!(f, Frame::Data { .. })));
-        assert!(name.starts_with("HTTP") == ok.is_ok(), "{name}: {ok:?}");
+        let result = decode_all(&raw).map(|f| f.iter().all(|f| matches!(f, Frame::Data { .. })));
+        assert!(name.starts_with("HTTP") == result.is_ok(), "{name}: {result:?}");
     }
 }
 

@@ -22,8 +22,8 @@ impl Plugin for LimitRanger {
         let limits = limits(req, env);
         let mut notes = Vec::new();
         for limit in limits.iter().filter(|limit| text(limit, "/type") == "Container") {
-            for (kind, container_type) in [("containers", "container"), ("initContainers", "init container")] {
-                let containers = pod.pointer_mut(&format!("/spec/{kind}")).and_then(Value::as_array_mut);
+            for (list_name, container_type) in [("containers", "container"), ("initContainers", "init container")] {
+                let containers = pod.pointer_mut(&format!("/spec/{list_name}")).and_then(Value::as_array_mut);
                 notes.extend(containers.into_iter().flatten().flat_map(|c| apply_defaults(c, limit, container_type)));
             }
         }

@@ -13,7 +13,7 @@ type IsNeeded = fn(&Value, &Value) -> bool;
 /// The node features in Kubernetes v1.36 that a pod update can need.
 const FEATURES: [(&str, IsNeeded); 3] = [
     ("GuaranteedQoSPodCPUResize", resizes_guaranteed_cpu),
-    ("InPlacePodLevelResourcesVerticalScaling", resizes_whole_pod),
+    ("InPlacePodLevelResourcesVerticalScaling", resizes_pod_level_resources),
     ("InPlacePodVerticalScalingInitContainers", resizes_init_container),
 ];
 
@@ -71,7 +71,7 @@ fn resizes_guaranteed_cpu(old: &Value, new: &Value) -> bool {
     text(old, "/status/qosClass") == "Guaranteed" && containers.any(|(old, new)| cpu(old) != cpu(new))
 }
 
-fn resizes_whole_pod(old: &Value, new: &Value) -> bool {
+fn resizes_pod_level_resources(old: &Value, new: &Value) -> bool {
     tree::at(old, "spec.resources") != tree::at(new, "spec.resources")
 }
 

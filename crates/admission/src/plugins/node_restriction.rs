@@ -50,7 +50,7 @@ impl Plugin for NodeRestriction {
         } else if req.is("coordination.k8s.io", "leases") {
             node_request.lease(obj)
         } else if req.is("storage.k8s.io", "csinodes") {
-            node_request.require_node_name(obj, "CSINode")
+            node_request.require_own_name(obj, "CSINode")
         } else if req.is("certificates.k8s.io", "certificatesigningrequests") {
             node_request.certificate_request(obj)
         } else if req.is("", "persistentvolumeclaims") {
@@ -74,7 +74,7 @@ impl NodeRequest<'_> {
         }
     }
 
-    fn require_node_name(&self, obj: Option<&Value>, kind: &str) -> Result<(), Status> {
+    fn require_own_name(&self, obj: Option<&Value>, kind: &str) -> Result<(), Status> {
         if self.object_name(obj) == self.node {
             Ok(())
         } else {
@@ -86,7 +86,7 @@ impl NodeRequest<'_> {
         if self.req.namespace != LEASE_NAMESPACE {
             return self.deny(&format!("can only access leases in the \"{LEASE_NAMESPACE}\" system namespace"));
         }
-        self.require_node_name(obj, "a lease")
+        self.require_own_name(obj, "a lease")
     }
 
     /// A node may only request certificates for its own name.

@@ -118,16 +118,16 @@ fn cve_2025_5187_node_cannot_modify_its_owner_references() {
 fn a_node_reports_only_the_expansion_of_a_claim() {
     let status = json!({ "phase": "Bound", "capacity": { "storage": "1Gi" } });
     let old = json!({ "metadata": { "name": "data" }, "status": status });
-    let with = |pointer: &str, value: Value| {
+    let with_field = |pointer: &str, value: Value| {
         let mut new = old.clone();
         *new.pointer_mut(pointer).expect("a field") = value;
         new
     };
     for (case, subresource, new, allowed) in [
-        ("its size", "status", with("/status/capacity", json!({ "storage": "2Gi" })), true),
-        ("its phase", "status", with("/status/phase", json!("Lost")), false),
-        ("its labels", "status", with("/metadata", json!({ "name": "data", "labels": { "a": "b" } })), false),
-        ("the claim itself", "", with("/status/capacity", json!({ "storage": "2Gi" })), false),
+        ("its size", "status", with_field("/status/capacity", json!({ "storage": "2Gi" })), true),
+        ("its phase", "status", with_field("/status/phase", json!("Lost")), false),
+        ("its labels", "status", with_field("/metadata", json!({ "name": "data", "labels": { "a": "b" } })), false),
+        ("the claim itself", "", with_field("/status/capacity", json!({ "storage": "2Gi" })), false),
     ] {
         let (resource, operation, old) = ("persistentvolumeclaims", Update, Some(old.clone()));
         let call = Call { resource, subresource, name: "data", operation, old, ..Call::default() };
@@ -248,7 +248,7 @@ fn node_may_only_write_pods_bound_to_it() {
 #[test]
 fn pod_status_update_cannot_change_labels_or_resource_claims() {
     let old = json!({ "metadata": { "labels": { "a": "b" } }, "spec": { "nodeName": "n1" }, "status": {} });
-    let with = |pointer: &str, value: Value| {
+    let update_field = |pointer: &str, value: Value| {
         let mut new = old.clone();
         *new.pointer_mut(pointer).expect("a field") = value;
         send(
@@ -256,12 +256,12 @@ fn pod_status_update_cannot_change_labels_or_resource_claims() {
             new,
         )
     };
-    assert_eq!(with("/status", json!({ "phase": "Running" })), Ok(()));
-    assert!(with("/metadata/labels", json!({ "a": "c" })).is_err());
-    assert!(with("/metadata", json!({})).is_err(), "labels removed");
+    assert_eq!(update_field("/status", json!({ "phase": "Running" })), Ok(()));
+    assert!(update_field("/metadata/labels", json!({ "a": "c" })).is_err());
+    assert!(update_field("/metadata", json!({})).is_err(), "labels removed");
     // CVE-2025-4563: a claim in the status would give the node access to it.
-    assert!(with("/status", json!({ "resourceClaimStatuses": [{ "name": "r" }] })).is_err());
-    assert!(with("/status", json!({ "extendedResourceClaimStatus": { "resourceClaimName": "r" } })).is_err());
+    assert!(update_field("/status", json!({ "resourceClaimStatuses": [{ "name": "r" }] })).is_err());
+    assert!(update_field("/status", json!({ "extendedResourceClaimStatus": { "resourceClaimName": "r" } })).is_err());
 }
 
 #[test]

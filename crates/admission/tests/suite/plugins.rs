@@ -22,22 +22,22 @@ fn spec(lister: &FakeLister, pod: Value) -> Value {
 #[test]
 fn objects_cannot_be_created_in_a_missing_or_terminating_namespace() {
     let lister = FakeLister::new();
-    let config = |namespace: &'static str, operation| {
+    let send_config_map = |namespace: &'static str, operation| {
         let call = Call { resource: "configmaps", namespace, operation, old: Some(json!({})), ..Call::default() };
         call.send(&lister, json!({ "metadata": { "name": "x" } }))
     };
-    assert!(config("ns", Operation::Create).is_ok());
-    let missing = config("missing", Operation::Create).expect_err("refused");
+    assert!(send_config_map("ns", Operation::Create).is_ok());
+    let missing = send_config_map("missing", Operation::Create).expect_err("refused");
     assert_eq!((missing.code, missing.message.as_str()), (404, "namespaces \"missing\" not found"));
-    assert_eq!(config("missing", Operation::Update).expect_err("refused").code, 404);
-    assert!(config("missing", Operation::Delete).is_ok());
-    let terminating = config("dying", Operation::Create).expect_err("refused");
+    assert_eq!(send_config_map("missing", Operation::Update).expect_err("refused").code, 404);
+    assert!(send_config_map("missing", Operation::Delete).is_ok());
+    let terminating = send_config_map("dying", Operation::Create).expect_err("refused");
     assert_eq!(terminating.reason, Reason::Forbidden);
     let text = "unable to create new content in namespace dying because it is being terminated";
     assert!(terminating.message.contains(text), "{}", terminating.message);
     assert_eq!(terminating.details.expect("details").causes[0].reason, "NamespaceTerminating");
-    assert!(config("dying", Operation::Update).is_ok());
-    assert!(config("dying", Operation::Delete).is_ok());
+    assert!(send_config_map("dying", Operation::Update).is_ok());
+    assert!(send_config_map("dying", Operation::Delete).is_ok());
     let review = Call {
         group: "authorization.k8s.io",
         resource: "localsubjectaccessreviews",
@@ -154,7 +154,7 @@ fn system_priority_classes_cannot_be_deleted() {
 
 #[test]
 fn priority_is_resolved_from_the_priority_class() {
-    let with = |fields: Value| {
+    let pod_with = |fields: Value| {
         let mut pod = plain_pod();
         pod["spec"].as_object_mut().expect("spec").extend(fields.as_object().expect("fields").clone());
         pod
@@ -171,7 +171,7 @@ fn priority_is_resolved_from_the_priority_class() {
         (json!({ "priorityClassName": "ghost" }), Err("no PriorityClass with name ghost was found")),
     ];
     for (fields, expected) in cases {
-        match (Call::default().send(&classes(), with(fields.clone())), expected) {
+        match (Call::default().send(&classes(), pod_with(fields.clone())), expected) {
             (Ok(pod), Ok((value, policy))) => {
                 assert_eq!(
                     (&pod["spec"]["priority"], &pod["spec"]["preemptionPolicy"]),
@@ -334,18 +334,18 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
         fields["image"] = "i".into();
         fields
     };
-    let with = |field: &str, value: Value| {
+    let pod_with = |field: &str, value: Value| {
         let mut spec = json!({ "serviceAccountName": "bounded", "containers": [{ "name": "m", "image": "i" }] });
         spec[field] = value;
         pod(spec)
     };
     let pods_using = |s: &str| {
         [
-            with("volumes", json!([{ "name": "v", "secret": { "secretName": s } }])),
-            with("containers", json!([container(env(s))])),
-            with("containers", json!([container(env_from(s))])),
-            with("initContainers", json!([container(env(s))])),
-            with("initContainers", json!([container(env_from(s))])),
+            pod_with("volumes", json!([{ "name": "v", "secret": { "secretName": s } }])),
+            pod_with("containers", json!([container(env(s))])),
+            pod_with("containers", json!([container(env_from(s))])),
+            pod_with("initContainers", json!([container(env(s))])),
+            pod_with("initContainers", json!([container(env_from(s))])),
         ]
     };
     for (listed, unlisted) in pods_using("own").into_iter().zip(pods_using("foreign")) {
@@ -358,16 +358,17 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
         let call = Call {
             subresource: "ephemeralcontainers",
             operation: Operation::Update,
-            old: Some(with("volumes", json!([]))),
+            old: Some(pod_with("volumes", json!([]))),
             ..Call::default()
         };
-        let error =
-            call.send(&lister, with("ephemeralContainers", json!([container(debug_container)]))).expect_err("refused");
+        let error = call
+            .send(&lister, pod_with("ephemeralContainers", json!([container(debug_container)])))
+            .expect_err("refused");
         assert!(error.message.contains("ephemeral container c with env"), "{error}");
     }
-    let pull =
-        Call::default().send(&lister, with("imagePullSecrets", json!([{ "name": "own" }]))).expect_err("refused");
-    assert!(pull.message.contains("imagePullSecrets[0].name=\"own\" is not allowed"), "{pull}");
+    let pull_error =
+        Call::default().send(&lister, pod_with("imagePullSecrets", json!([{ "name": "own" }]))).expect_err("refused");
+    assert!(pull_error.message.contains("imagePullSecrets[0].name=\"own\" is not allowed"), "{pull_error}");
     let mut unrestricted = pods_using("foreign")[2].clone();
     unrestricted["spec"]["serviceAccountName"] = "default".into();
     Call::default().send(&lister, unrestricted).expect("another account is not restricted");

@@ -43,7 +43,7 @@ fn missing(features: &str, node: &str) -> Result<(), Rejection> {
 }
 
 #[test]
-fn resize_requires_the_features_that_the_node_declares() {
+fn resize_is_rejected_if_the_node_lacks_a_required_feature() {
     assert_eq!(resize("new", "1500m", "1"), Ok(()));
     assert_eq!(resize("new", "1", "2"), missing("InPlacePodVerticalScalingInitContainers", "new"));
     assert_eq!(resize("static-cpus", "2", "1"), missing("GuaranteedQoSPodCPUResize", "static-cpus"));

@@ -143,10 +143,10 @@ fn updates_are_checked_if_they_change_relevant_fields() {
     let lister = enforced("baseline:latest");
     let update =
         |old: Value, subresource| Call { operation: Operation::Update, old: Some(old), subresource, ..Call::default() };
-    let mut other = privileged();
-    other["metadata"]["labels"] = json!({"a": "b"});
-    other["spec"]["activeDeadlineSeconds"] = json!(60);
-    update(privileged(), "").send(&lister, other).expect("labels and the deadline are not checked");
+    let mut harmless_update = privileged();
+    harmless_update["metadata"]["labels"] = json!({"a": "b"});
+    harmless_update["spec"]["activeDeadlineSeconds"] = json!(60);
+    update(privileged(), "").send(&lister, harmless_update).expect("labels and the deadline are not checked");
     for containers in ["containers", "initContainers"] {
         let mut old = privileged();
         old["spec"]["initContainers"] = json!([{"name": "first", "image": "i"}]);
@@ -166,7 +166,7 @@ fn namespace(labels: &Value) -> Value {
 }
 
 #[test]
-fn labels_must_be_levels_and_versions() {
+fn namespace_labels_must_have_valid_levels_and_versions() {
     let create = || Call { resource: "namespaces", namespace: "", name: "ns", ..Call::default() };
     let key = |k: &str| format!("pod-security.kubernetes.io/{k}");
     let invalid = namespace(&json!({key("enforce"): "strict", key("warn-version"): "1.30", key("audit"): "baseline"}));

@@ -31,14 +31,14 @@ impl FakeLister {
     /// Adds an object.
     pub fn put(&mut self, group: &str, resource: &str, namespace: &str, name: &str, body: Value) {
         let uid = body.pointer("/metadata/uid").and_then(Value::as_str).unwrap_or_default().into();
-        let deleting = body.pointer("/metadata/deletionTimestamp").map(|_| 1);
+        let deletion_timestamp = body.pointer("/metadata/deletionTimestamp").map(|_| 1);
         let labels = body.pointer("/metadata/labels").and_then(Value::as_object).into_iter().flatten();
         let labels = labels.map(|(key, value)| (key.into(), value.as_str().unwrap_or_default().into())).collect();
         let metadata = ObjectMeta {
             name: name.into(),
             namespace: namespace.into(),
             uid,
-            deletion_timestamp: deleting,
+            deletion_timestamp,
             labels,
             ..ObjectMeta::default()
         };

@@ -37,7 +37,7 @@ impl Authorizer for CallingAuthorizer {
     }
 }
 
-fn is_allowed(verb: &str) -> String {
+fn access_check_expression(verb: &str) -> String {
     format!("authorizer.requestResource.check('{verb}').allowed()")
 }
 
@@ -55,19 +55,20 @@ async fn create_policy(server: &TestServer, kind: &str, mut spec: Value, binding
 #[tokio::test]
 async fn expressions_wait_for_the_result_of_an_access_check() {
     let server = Builder::default().authorizer(Arc::new(CallingAuthorizer::default())).start().await;
-    let label_value = format!("{} ? 'yes' : 'no'", is_allowed("change-more"));
+    let label_value = format!("{} ? 'yes' : 'no'", access_check_expression("change-more"));
     let label = format!("Object{{metadata: Object.metadata{{labels: {{'allowed': {label_value}}}}}}}");
     let mutating = json!({
         "reinvocationPolicy": "Never",
-        "matchConditions": [{"name": "may", "expression": is_allowed("change")}],
+        "matchConditions": [{"name": "may", "expression": access_check_expression("change")}],
         "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": label}}],
     });
     create_policy(&server, "mutatingadmission", mutating, json!({"policyName": "checked"})).await;
-    let validating = json!({"validations": [{"expression": is_allowed("accept")}]});
+    let validating = json!({"validations": [{"expression": access_check_expression("accept")}]});
     let binding = json!({"policyName": "checked", "validationActions": ["Deny"]});
     create_policy(&server, "validatingadmission", validating, binding).await;
     let reviewer = Reviewer::start(|_, _| Reply::Deny("called")).await;
-    let conditions = json!({"matchConditions": [{"name": "not", "expression": format!("!{}", is_allowed("review"))}]});
+    let conditions =
+        json!({"matchConditions": [{"name": "not", "expression": format!("!{}", access_check_expression("review"))}]});
     configure(&server, "Validating", vec![reviewer.hook("review", conditions)]).await;
 
     let created = server.call("POST", MAPS, &json!({"metadata": {"name": "a"}})).await;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const ADDRESSES: &str = "/apis/networking.k8s.io/v1/ipaddresses";
-const RANGES: &str = "/apis/networking.k8s.io/v1/servicecidrs";
+const SERVICE_CIDRS: &str = "/apis/networking.k8s.io/v1/servicecidrs";
 
 fn service(name: &str, address: &str) -> Value {
     let mut service = objects::service(name);
@@ -81,7 +81,7 @@ async fn new_service_cidr_is_usable_immediately_and_deleted_one_is_not() {
     let response = server.call("POST", SERVICES, &service("early", "10.99.0.5")).await;
     assert_eq!(code_and_reason(&response), "422 Invalid");
     let range = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.99.0.0/29"]}});
-    assert_eq!(server.call("POST", RANGES, &range).await.code, 201);
+    assert_eq!(server.call("POST", SERVICE_CIDRS, &range).await.code, 201);
     assert_eq!(server.call("POST", SERVICES, &service("web", "10.99.0.5")).await.code, 201);
     for edge in ["10.99.0.0", "10.99.0.7"] {
         assert_eq!(
@@ -90,8 +90,8 @@ async fn new_service_cidr_is_usable_immediately_and_deleted_one_is_not() {
             "{edge}"
         );
     }
-    assert_eq!(server.call("DELETE", &format!("{RANGES}/more"), &Value::Null).await.code, 200);
-    let terminating = get(&server, &format!("{RANGES}/more")).await;
+    assert_eq!(server.call("DELETE", &format!("{SERVICE_CIDRS}/more"), &Value::Null).await.code, 200);
+    let terminating = get(&server, &format!("{SERVICE_CIDRS}/more")).await;
     assert_eq!(terminating["metadata"]["finalizers"], json!(["networking.k8s.io/service-cidr-finalizer"]));
     assert_eq!(code_and_reason(&server.call("POST", SERVICES, &service("late", "10.99.0.6")).await), "422 Invalid");
 }

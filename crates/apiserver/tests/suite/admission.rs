@@ -97,19 +97,20 @@ fn binding(pod: &str) -> Value {
 #[tokio::test]
 async fn a_node_cannot_mint_a_token_that_is_not_bound_to_its_own_pod() {
     let server = server_with_two_nodes().await;
-    let (mine, theirs) = (uid(&server, "mine").await, uid(&server, "theirs").await);
-    let bound = |kind: &str, name: &str, uid: &str| json!({"kind": kind, "apiVersion": "v1", "name": name, "uid": uid});
+    let (own_pod_uid, other_pod_uid) = (uid(&server, "mine").await, uid(&server, "theirs").await);
+    let bound_ref =
+        |kind: &str, name: &str, uid: &str| json!({"kind": kind, "apiVersion": "v1", "name": name, "uid": uid});
     let cases = [
-        ("default", bound("Pod", "mine", &mine), json!([]), 201),
+        ("default", bound_ref("Pod", "mine", &own_pod_uid), json!([]), 201),
         ("default", no_body(), json!([]), 403),
-        ("default", bound("Secret", "mine", &mine), json!([]), 403),
-        ("default", bound("Node", "n1", ""), json!([]), 403),
-        ("default", bound("Pod", "theirs", &theirs), json!([]), 403),
-        ("default", bound("Pod", "missing", &mine), json!([]), 403),
-        ("default", bound("Pod", "mine", ""), json!([]), 403),
-        ("default", bound("Pod", "mine", &theirs), json!([]), 403),
-        ("default", bound("Pod", "mine", &mine), json!(["vault"]), 403),
-        ("builder", bound("Pod", "mine", &mine), json!([]), 403),
+        ("default", bound_ref("Secret", "mine", &own_pod_uid), json!([]), 403),
+        ("default", bound_ref("Node", "n1", ""), json!([]), 403),
+        ("default", bound_ref("Pod", "theirs", &other_pod_uid), json!([]), 403),
+        ("default", bound_ref("Pod", "missing", &own_pod_uid), json!([]), 403),
+        ("default", bound_ref("Pod", "mine", ""), json!([]), 403),
+        ("default", bound_ref("Pod", "mine", &other_pod_uid), json!([]), 403),
+        ("default", bound_ref("Pod", "mine", &own_pod_uid), json!(["vault"]), 403),
+        ("builder", bound_ref("Pod", "mine", &own_pod_uid), json!([]), 403),
     ];
     for (account, reference, audiences, expected) in cases {
         let path = format!("/api/v1/namespaces/default/serviceaccounts/{account}/token");
@@ -140,22 +141,23 @@ async fn a_node_cannot_bind_pods_or_connect_to_them() {
         let response = server.call_as(NODE, method, &path, &body).await;
         assert_eq!(code_and_reason(&response), "403 Forbidden", "{method} {path}: {}", response.text());
     }
-    let free = server.call("GET", &format!("{PODS}/free"), &no_body()).await.json();
-    assert_eq!(free["spec"].get("nodeName"), None);
+    let unbound_pod = server.call("GET", &format!("{PODS}/free"), &no_body()).await.json();
+    assert_eq!(unbound_pod["spec"].get("nodeName"), None);
 }
 
 #[tokio::test]
 async fn node_evicts_and_deletes_only_its_own_pods() {
     let server = server_with_two_nodes().await;
     let evict = |pod: &str| json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
-    let foreign = server.call_as(NODE, "POST", &format!("{PODS}/theirs/eviction"), &evict("theirs")).await;
-    assert_eq!(code_and_reason(&foreign), "403 Forbidden");
-    let all = server.call_as(NODE, "DELETE", &format!("{PODS}?fieldSelector=metadata.name%3Dtheirs"), &no_body()).await;
-    assert_eq!(code_and_reason(&all), "403 Forbidden", "each object of a collection passes admission");
-    let theirs = server.call("GET", &format!("{PODS}/theirs"), &no_body()).await.json();
-    assert_eq!(theirs["metadata"].get("deletionTimestamp"), None);
-    let own = server.call_as(NODE, "POST", &format!("{PODS}/mine/eviction"), &evict("mine")).await;
-    assert_eq!(own.code, 201, "{}", own.text());
+    let other_eviction = server.call_as(NODE, "POST", &format!("{PODS}/theirs/eviction"), &evict("theirs")).await;
+    assert_eq!(code_and_reason(&other_eviction), "403 Forbidden");
+    let delete_collection =
+        server.call_as(NODE, "DELETE", &format!("{PODS}?fieldSelector=metadata.name%3Dtheirs"), &no_body()).await;
+    assert_eq!(code_and_reason(&delete_collection), "403 Forbidden", "each object of a collection passes admission");
+    let other_pod = server.call("GET", &format!("{PODS}/theirs"), &no_body()).await.json();
+    assert_eq!(other_pod["metadata"].get("deletionTimestamp"), None);
+    let own_eviction = server.call_as(NODE, "POST", &format!("{PODS}/mine/eviction"), &evict("mine")).await;
+    assert_eq!(own_eviction.code, 201, "{}", own_eviction.text());
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ fn map(name: &str, value: &str) -> Value {
 }
 
 #[tokio::test]
-async fn reinvoked_webhook_sees_plugin_defaults_for_a_webhook_change() {
+async fn reinvoked_webhook_sees_plugin_defaults_on_a_container_added_by_a_webhook() {
     let server = TestServer::start().await;
     let limits = json!({"limits": [{"type": "Container", "default": {"cpu": "1"}}]});
     create(&server, &format!("{CORE}/limitranges"), &json!({"metadata": {"name": "l"}, "spec": limits})).await;
@@ -50,7 +50,7 @@ async fn reinvoked_webhook_sees_plugin_defaults_for_a_webhook_change() {
 }
 
 #[tokio::test]
-async fn a_review_is_sent_once_however_its_connection_ends() {
+async fn review_is_not_resent_when_the_webhook_closes_the_connection() {
     let server = TestServer::start().await;
     let reviewer = Reviewer::start(|_, request| match request["name"].as_str() {
         Some("b") => Reply::HangUp,
@@ -217,7 +217,7 @@ async fn connect_requests_are_reviewed_with_their_options() {
 }
 
 #[tokio::test]
-async fn changes_of_webhooks_have_no_field_manager() {
+async fn fields_set_by_a_webhook_have_no_field_manager() {
     let server = TestServer::start().await;
     let reviewer = Reviewer::start(|_, request| {
         let value = request["operation"].clone();

@@ -39,7 +39,7 @@ async fn start_webhook() -> HttpsServer {
     HttpsServer::start(handler).await
 }
 
-fn map(name: &str) -> Value {
+fn config_map(name: &str) -> Value {
     json!({"metadata": {"name": name}, "data": {"a": "b"}})
 }
 
@@ -48,20 +48,20 @@ async fn webhooks_mutate_deny_and_warn() {
     let (server, webhook) = (TestServer::start().await, start_webhook().await);
     configure(&server, "Mutating", vec![hook(&webhook, "mutate", json!({}))]).await;
     configure(&server, "Validating", vec![hook(&webhook, "validate", json!({}))]).await;
-    let created = server.call("POST", MAPS, &map("good")).await;
+    let created = server.call("POST", MAPS, &config_map("good")).await;
     assert_eq!(
         (created.code, &created.json()["metadata"]["labels"]["mutate"]),
         (201, &json!("yes")),
         "{}",
         created.text()
     );
-    let rejected = server.call("POST", MAPS, &map("bad")).await;
+    let rejected = server.call("POST", MAPS, &config_map("bad")).await;
     let message = r#"admission webhook "mutate.example.com" denied the request: it is bad"#;
     assert_eq!(
         (rejected.code, &rejected.json()["message"], &rejected.json()["reason"]),
         (403, &json!(message), &json!("Forbidden"))
     );
-    let odd = server.call("POST", MAPS, &map("odd")).await;
+    let odd = server.call("POST", MAPS, &config_map("odd")).await;
     assert!(odd.headers.get_all("warning").iter().any(|w| w == "299 - \"this is odd\""), "{:?}", odd.headers);
     let deleted = server.call("DELETE", &format!("{MAPS}/good"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
@@ -75,7 +75,7 @@ async fn webhooks_mutate_deny_and_warn() {
 #[tokio::test]
 async fn delete_with_a_failed_uid_precondition_is_not_reviewed() {
     let server = TestServer::start().await;
-    assert_eq!(server.call("POST", MAPS, &map("a")).await.code, 201);
+    assert_eq!(server.call("POST", MAPS, &config_map("a")).await.code, 201);
     let reviewer = Reviewer::start(|_, _| Reply::Deny("no")).await;
     let rule = json!({"operations": ["DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
     configure(&server, "Validating", vec![reviewer.hook("review", json!({"rules": [rule]}))]).await;
@@ -88,26 +88,26 @@ async fn delete_with_a_failed_uid_precondition_is_not_reviewed() {
 #[tokio::test]
 async fn failing_webhook_is_handled_by_its_failure_policy() {
     let (server, webhook) = (TestServer::start().await, start_webhook().await);
-    let only = |name: &str| json!({"matchConditions": [{"name": "n", "expression": format!("object.metadata.name == '{name}'")}]});
-    let ignored = |name: &str| json!({"failurePolicy": "Ignore", "matchConditions": only(name)["matchConditions"]});
+    let only_for = |name: &str| json!({"matchConditions": [{"name": "n", "expression": format!("object.metadata.name == '{name}'")}]});
+    let ignored = |name: &str| json!({"failurePolicy": "Ignore", "matchConditions": only_for(name)["matchConditions"]});
     configure(
         &server,
         "Validating",
         vec![
-            hook(&webhook, "garbage", only("garbage")),
-            hook(&webhook, "error", only("error")),
+            hook(&webhook, "garbage", only_for("garbage")),
+            hook(&webhook, "error", only_for("error")),
             hook(&webhook, "silent", ignored("ignored")),
         ],
     )
     .await;
     for name in ["garbage", "error"] {
-        let failed = server.call("POST", MAPS, &map(name)).await;
+        let failed = server.call("POST", MAPS, &config_map(name)).await;
         let text = format!("Internal error occurred: failed calling webhook \"{name}.example.com\": ");
         assert_eq!(failed.code, 500);
         assert!(failed.json()["message"].as_str().is_some_and(|m| m.starts_with(&text)), "{}", failed.text());
     }
-    assert_eq!(server.call("POST", MAPS, &map("ignored")).await.code, 201);
-    assert_eq!(server.call("POST", MAPS, &map("other")).await.code, 201);
+    assert_eq!(server.call("POST", MAPS, &config_map("ignored")).await.code, 201);
+    assert_eq!(server.call("POST", MAPS, &config_map("other")).await.code, 201);
 }
 
 #[tokio::test]
@@ -116,7 +116,7 @@ async fn webhook_is_reinvoked_after_later_changes_if_needed() {
     let reinvoked = json!({"reinvocationPolicy": "IfNeeded",
         "matchConditions": [{"name": "n", "expression": "has(object.metadata.labels)"}]});
     configure(&server, "Mutating", vec![hook(&webhook, "again", reinvoked), hook(&webhook, "mutate", json!({}))]).await;
-    let mut labelled = map("a");
+    let mut labelled = config_map("a");
     labelled["metadata"]["labels"] = json!({"x": "y"});
     let created = server.call("POST", MAPS, &labelled).await.json();
     assert_eq!(created["metadata"]["labels"], json!({"x": "y", "again": "yes", "mutate": "yes"}), "{created}");
@@ -156,15 +156,15 @@ async fn validating_policy_denies_using_variables_and_parameters() {
         "paramRef": parameters}),
     )
     .await;
-    let map = |name: &str, data: Value| json!({"metadata": {"name": name}, "data": data});
-    let response = server.call("POST", MAPS, &map("a", json!({"a": "", "b": "", "c": ""}))).await;
+    let config_map_with_data = |name: &str, data: Value| json!({"metadata": {"name": name}, "data": data});
+    let response = server.call("POST", MAPS, &config_map_with_data("a", json!({"a": "", "b": "", "c": ""}))).await;
     let message = "configmaps \"a\" is forbidden: ValidatingAdmissionPolicy 'few' with binding 'few-here' denied \
                    request: has 3 entries";
     assert_eq!(
         (response.code, &response.json()["message"], &response.json()["reason"]),
         (422, &json!(message), &json!("Invalid"))
     );
-    assert_eq!(server.call("POST", MAPS, &map("a", json!({"a": ""}))).await.code, 201);
+    assert_eq!(server.call("POST", MAPS, &config_map_with_data("a", json!({"a": ""}))).await.code, 201);
     let bad =
         json!({"spec": {"matchConstraints": {"resourceRules": rules}, "validations": [{"expression": "nothing"}]}});
     let path = format!("{CONFIGURATIONS}/validatingadmissionpolicies");
@@ -180,10 +180,10 @@ async fn misconfigured_policy_denies_only_after_earlier_policies_pass() {
         "validations": [{"expression": "object.metadata.name != 'a'", "message": "another name"}]});
     let second = json!({"matchConstraints": {"resourceRules": rules},
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "validations": [{"expression": "true"}]});
-    let absent = json!({"name": "none", "namespace": "default", "parameterNotFoundAction": "Deny"});
+    let missing_param_ref = json!({"name": "none", "namespace": "default", "parameterNotFoundAction": "Deny"});
     let bindings = [
         json!({"policyName": "first", "validationActions": ["Deny"]}),
-        json!({"policyName": "second", "validationActions": ["Deny"], "paramRef": absent}),
+        json!({"policyName": "second", "validationActions": ["Deny"], "paramRef": missing_param_ref}),
     ];
     for (name, (policy, binding)) in ["first", "second"].into_iter().zip([first, second].into_iter().zip(bindings)) {
         create_policy(&server, "validatingadmissionpolicies", name, policy).await;
@@ -192,7 +192,7 @@ async fn misconfigured_policy_denies_only_after_earlier_policies_pass() {
     let no_parameter =
         "failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction";
     for (name, policy, reason) in [("a", "first", "another name"), ("b", "second", no_parameter)] {
-        let response = server.call("POST", MAPS, &map(name)).await;
+        let response = server.call("POST", MAPS, &config_map(name)).await;
         let message = format!(
             "configmaps \"{name}\" is forbidden: ValidatingAdmissionPolicy '{policy}' with binding '{policy}' denied \
              request: {reason}"

@@ -25,7 +25,7 @@ const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const PATH: &str = "/apis/wardle.example.com/v1alpha1";
 const NAME: &str = "v1alpha1.wardle.example.com";
 const THINGS: &str = "/apis/wardle.example.com/v1alpha1/namespaces/default/things";
-const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 fn api_service(name: &str, ca: &str) -> Value {
     let (version, group) = name.split_once('.').expect("a version and a group");
@@ -87,8 +87,8 @@ async fn requests_arrive_with_their_user_and_without_credentials() {
         [&["jane"], &["system:authenticated"], &[], &[], &["a-b-c"], &["extension.default.svc:443"]];
     assert_eq!(headers.map(|name| received.header(name)), expected.map(<[&str]>::to_vec));
 
-    let posted = request("POST", THINGS).header("content-type", "application/json");
-    let response = send_request(&served, posted, "{\"a\":1}").await;
+    let post = request("POST", THINGS).header("content-type", "application/json");
+    let response = send_request(&served, post, "{\"a\":1}").await;
     assert_eq!((response.code, response.text().as_str()), (201, "{\"a\":1}"), "{}", response.text());
     assert_eq!(extension.take_requests().pop().expect("a request").body, "{\"a\":1}");
     let missing = send_request(&served, request("GET", &format!("{PATH}/others")), "").await;
@@ -122,7 +122,7 @@ async fn watches_and_upgrades_pass_through() {
     }
     let response = open(&served, &format!("{THINGS}/a/echo"), "echo").await;
     assert_eq!((response.status().as_u16(), &response.headers()["upgrade"]), (101, &"echo".parse().expect("a value")));
-    use_echo(response).await;
+    assert_echo(response).await;
 }
 
 /// Opens a connection for one request, which requests a protocol upgrade unless `upgrade` is empty.
@@ -138,7 +138,7 @@ async fn open(served: &Served, path: &str, upgrade: &str) -> Response<Incoming> 
 }
 
 /// Sends a word over an upgraded connection. The extension API server echoes it in upper case and closes.
-async fn use_echo(response: Response<Incoming>) {
+async fn assert_echo(response: Response<Incoming>) {
     let mut io = TokioIo::new(hyper::upgrade::on(response).await.expect("upgraded"));
     io.write_all(b"hello").await.expect("written");
     let mut echo = String::new();
@@ -158,7 +158,7 @@ async fn an_upgraded_connection_is_audited_as_complete_when_it_ends() {
     let response = open(&served, &format!("{THINGS}/a/echo"), "echo").await;
     assert_eq!(response.status(), 101);
     assert_eq!(stages(&sink.take()), ["RequestReceived"]);
-    use_echo(response).await;
+    assert_echo(response).await;
     let event = wait_until("the last event", async || sink.take().pop().ok_or(Value::Null)).await;
     assert_eq!((&event["stage"], &event["responseStatus"]["code"]), (&json!("ResponseComplete"), &json!(101)));
 }
@@ -184,14 +184,14 @@ async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
     let served = serve(server).await;
     let other_ca = crate::https_server::HttpsServer::start(|_, _| (200, String::new())).await.ca;
     register(server, &api_service(NAME, &other_ca)).await;
-    let unavailable = async |cause: &str| {
+    let assert_unavailable = async |cause: &str| {
         let message = wait_for_condition(server, NAME, "FailedDiscoveryCheck", cause).await;
         let url = "https://extension.default.svc:443/apis/wardle.example.com/v1alpha1";
         assert!(message.starts_with(&format!("failing or missing response from {url}: ")), "{message}");
         let response = send_request(&served, request("GET", THINGS), "").await;
         assert_eq!((response.code, response.text().as_str()), (503, "service unavailable\n"));
     };
-    unavailable("x509: certificate signed by unknown authority").await;
+    assert_unavailable("x509: certificate signed by unknown authority").await;
 
     let path = format!("{API_SERVICES}/{NAME}");
     let spec = |ca: Value, insecure: bool| json!({"spec": {"caBundle": ca, "insecureSkipTLSVerify": insecure}});
@@ -201,7 +201,7 @@ async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
 
     extension.set_mode(Mode::Down);
     trigger_refresh(server, "down").await;
-    unavailable("connection refused").await;
+    assert_unavailable("connection refused").await;
     wait_until("the metrics", async || {
         let metrics = server.call("GET", "/metrics", &no_body()).await.text();
         let sample = |name: &str, reason: &str| format!("aggregator_unavailable_{name}{{name=\"{NAME}\"{reason}}} 1\n");
@@ -214,7 +214,7 @@ async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
     wait_for_reason(server, NAME, "Passed").await;
     extension.set_mode(Mode::Hangs);
     trigger_refresh(server, "hangs").await;
-    unavailable("context deadline exceeded").await;
+    assert_unavailable("context deadline exceeded").await;
 
     let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/extension";
     assert_eq!(server.call("DELETE", slices, &no_body()).await.code, 200);
@@ -232,7 +232,7 @@ async fn get_document(served: &Served, path: &str, accept: &str) -> Value {
 
 /// Returns the version's entry in the aggregated discovery document.
 async fn discovered_version(served: &Served) -> Value {
-    let document = get_document(served, "/apis", AGGREGATED).await;
+    let document = get_document(served, "/apis", AGGREGATED_DISCOVERY).await;
     let groups = document["items"].as_array().cloned().unwrap_or_default();
     let group = groups.into_iter().find(|group| group["metadata"]["name"] == "wardle.example.com").unwrap_or_default();
     group["versions"][0].clone()
@@ -401,14 +401,14 @@ async fn automanaged_label(server: &TestServer, name: &str) -> Value {
 async fn local_apis_are_registered_as_api_services() {
     let server = TestServer::start().await;
     let served = serve(&server).await;
-    let has_label = async |name: &str, label: Value| {
+    let wait_for_label = async |name: &str, label: Value| {
         wait_until(name, async || {
             let found = automanaged_label(&server, name).await;
             if found == label { Ok(()) } else { Err(found) }
         })
         .await;
     };
-    has_label("v1.storage.k8s.io", json!("onstart")).await;
+    wait_for_label("v1.storage.k8s.io", json!("onstart")).await;
     let apps = server.call("GET", &format!("{API_SERVICES}/v1.apps"), &no_body()).await.json();
     assert_eq!((&apps["spec"]["groupPriorityMinimum"], &apps["spec"]["versionPriority"]), (&json!(17800), &json!(15)));
     assert_eq!(apps["status"]["conditions"][0]["reason"], "Local");
@@ -419,7 +419,7 @@ async fn local_apis_are_registered_as_api_services() {
     let definition = crate::custom_resources::definition();
     crate::custom_resources::declare(&server, &definition).await;
     let name = "v1.stable.example.com";
-    has_label(name, json!("true")).await;
+    wait_for_label(name, json!("true")).await;
     let path = format!("{API_SERVICES}/{name}");
     let uid = async || server.call("GET", &path, &no_body()).await.json()["metadata"]["uid"].clone();
     let before = uid().await;
@@ -440,7 +440,7 @@ async fn local_apis_are_registered_as_api_services() {
     let finalizers = json!({"metadata": {"finalizers": null}});
     server.call("DELETE", crd, &no_body()).await;
     server.call("PATCH", crd, &finalizers).await;
-    has_label(name, Value::Null).await;
+    wait_for_label(name, Value::Null).await;
     served.end().await;
 }
 

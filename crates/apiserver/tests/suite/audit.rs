@@ -72,18 +72,18 @@ async fn request_is_audited_at_each_stage() {
 #[tokio::test]
 async fn object_ref_is_filled_in_from_the_request_body() {
     let (server, sink) = audited_server(json!([{"level": "Metadata"}]), json!(["RequestReceived"])).await;
-    let object = async |method: &str, path: &str, body: &Value| {
+    let send = async |method: &str, path: &str, body: &Value| {
         let response = server.call(method, path, body).await;
         (response.json()["metadata"].clone(), sink.take().remove(0)["objectRef"].take())
     };
-    let (created, object_ref) = object("POST", MAPS, &json!({"metadata": {"generateName": "a-"}})).await;
+    let (created, object_ref) = send("POST", MAPS, &json!({"metadata": {"generateName": "a-"}})).await;
     assert_eq!((&object_ref["name"], &object_ref["uid"]), (&created["name"], &Value::Null), "the generated name");
     let path = format!("{MAPS}/{}", created["name"].as_str().expect("a name"));
-    let (_, object_ref) = object("PUT", &path, &json!({"metadata": created})).await;
+    let (_, object_ref) = send("PUT", &path, &json!({"metadata": created})).await;
     for key in ["name", "uid", "resourceVersion"] {
         assert_eq!(object_ref[key], created[key], "{key}");
     }
-    let (_, object_ref) = object("POST", MAPS, &json!({"metadata": {"name": "A"}})).await;
+    let (_, object_ref) = send("POST", MAPS, &json!({"metadata": {"name": "A"}})).await;
     assert_eq!(object_ref["name"], "A", "a rejected object");
 }
 
@@ -228,7 +228,7 @@ async fn upgraded_connection_is_audited_as_complete_when_it_closes() {
     let served = serve(&server).await;
     let is_upgrade = |event: &Value| event["responseStatus"]["code"] == 101;
     let next_stage = async || {
-        let found = async {
+        let find_stage = async {
             loop {
                 if let Some(event) = sink.take().into_iter().find(is_upgrade) {
                     return event["stage"].clone();
@@ -236,7 +236,7 @@ async fn upgraded_connection_is_audited_as_complete_when_it_closes() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), found).await.expect("an event")
+        tokio::time::timeout(Duration::from_secs(20), find_stage).await.expect("an event")
     };
     for path in [&format!("{MAPS}?watch=1"), "/api/v1/namespaces/default/pods/web/portforward?ports=80"] {
         let headers = [("authorization", "Bearer admin"), ("sec-websocket-protocol", "v4.channel.k8s.io")];

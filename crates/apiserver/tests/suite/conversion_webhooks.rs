@@ -60,12 +60,12 @@ impl Webhook {
         std::mem::take(&mut *self.calls.lock())
     }
 
-    fn break_with(&self, fault: Fault) {
+    fn inject_fault(&self, fault: Fault) {
         *self.fault.lock() = Some(fault);
     }
 
     fn go_down(&self) {
-        self.break_with(|reply| *reply = "down".into());
+        self.inject_fault(|reply| *reply = "down".into());
     }
 
     fn recover(&self) {
@@ -328,20 +328,20 @@ async fn list_watch_and_get_share_one_webhook_call() {
 }
 
 #[tokio::test]
-async fn selectors_see_the_version_of_the_request() {
+async fn field_selectors_use_the_version_of_the_request() {
     let fixture = Fixture::start("v1").await;
     fixture.create(V1, &v1("a", "h:1")).await;
     fixture.create(V1, &v1("b", "h:2")).await;
-    let in_v2 = format!("{V2}?fieldSelector=spec.host%3Dh,spec.port%3D1");
-    let in_v1 = format!("{V1}?fieldSelector=spec.hostPort%3Dh:1");
-    for path in [&in_v1, &in_v2] {
+    let v2_selector = format!("{V2}?fieldSelector=spec.host%3Dh,spec.port%3D1");
+    let v1_selector = format!("{V1}?fieldSelector=spec.hostPort%3Dh:1");
+    for path in [&v1_selector, &v2_selector] {
         assert_eq!(names(&fixture.get(path).await), ["a"], "{path}");
     }
     let unknown = fixture.call("GET", &format!("{V2}?fieldSelector=spec.hostPort%3Dh:1"), &no_body()).await;
     assert_eq!((unknown.code, &unknown.json()["message"]), (400, &json!("field label not supported: spec.hostPort")));
     let revision = fixture.get(V1).await["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned();
     let mut watches = Vec::new();
-    for path in [&in_v1, &in_v2] {
+    for path in [&v1_selector, &v2_selector] {
         watches.push(fixture.watch(&format!("{path}&watch=1&resourceVersion={revision}")).await);
     }
     for (name, port) in [("b", "3"), ("b", "1"), ("a", "9")] {
@@ -358,7 +358,7 @@ async fn selectors_see_the_version_of_the_request() {
             assert_eq!(object["spec"].get("hostPort").is_some(), version == "v1", "{event}");
         }
     }
-    let deleted = fixture.call("DELETE", &in_v2, &no_body()).await.json();
+    let deleted = fixture.call("DELETE", &v2_selector, &no_body()).await.json();
     assert_eq!((names(&deleted).len(), names(&fixture.get(V1).await)), (0, vec!["a".to_owned()]));
     fixture.end().await;
 }
@@ -426,7 +426,7 @@ async fn invalid_webhook_responses_fail_the_request_with_the_reason() {
         (|reply| *reply = "down".into(), "failed: the server rejected our request", "failed: the server rejected"),
     ];
     for (fault, get_error, list_error) in table {
-        fixture.webhook.break_with(fault);
+        fixture.webhook.inject_fault(fault);
         for (path, expected) in [(format!("{V2}/a"), get_error), (V2.to_owned(), list_error)] {
             let failed = fixture.call("GET", &path, &no_body()).await;
             let message = failed.json()["message"].as_str().unwrap_or_default().to_owned();
@@ -539,7 +539,7 @@ async fn webhook_call_times_out_after_thirty_seconds() {
 }
 
 #[tokio::test]
-async fn admission_sees_the_version_that_it_matches() {
+async fn admission_receives_objects_in_the_version_that_its_rules_match() {
     let fixture = Fixture::start("v1").await;
     let admission = HttpsServer::start(|_, review| {
         let request = &review["request"];
@@ -552,9 +552,9 @@ async fn admission_sees_the_version_that_it_matches() {
     .await;
     let rules = json!([{"operations": ["CREATE"], "apiGroups": ["example.com"], "apiVersions": ["v2"], "resources": ["backends"]}]);
     let configurations = "/apis/admissionregistration.k8s.io/v1";
-    let post = async |resource: &str, name: &str, rest: Value| {
+    let post = async |resource: &str, name: &str, fields: Value| {
         let mut body = json!({"metadata": {"name": name}});
-        body.as_object_mut().expect("an object").extend(rest.as_object().expect("an object").clone());
+        body.as_object_mut().expect("an object").extend(fields.as_object().expect("an object").clone());
         fixture.create(&format!("{configurations}/{resource}"), &body).await;
     };
     let hook = json!({"name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "rules": rules,

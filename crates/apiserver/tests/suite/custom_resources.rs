@@ -119,7 +119,7 @@ async fn status_scale_columns_and_selectors_work() {
 }
 
 #[tokio::test]
-async fn a_write_of_the_status_changes_no_metadata() {
+async fn status_write_does_not_change_metadata() {
     let server = server_with_crontabs().await;
     let mut object = tab("a", json!({"cronSpec": "*"}));
     object["metadata"]["finalizers"] = json!(["example.com/keep"]);
@@ -250,12 +250,12 @@ async fn webhooks_do_not_block_cleanup_of_a_deleted_crd() {
         let request = http::Request::delete(format!("{CRONTABS}/a")).header("authorization", format!("Bearer {user}"));
         server.http(request.body("".into()).expect("a request")).await.code
     };
-    let finalizer = "system:serviceaccount:kube-system:crd-finalizer";
-    assert_eq!(delete(finalizer).await, 500, "the CRD is not being deleted yet");
-    let definition = format!("{DEFINITIONS}/crontabs.stable.example.com");
-    assert_eq!(server.call("DELETE", &definition, &none()).await.code, 200);
+    let finalizer_user = "system:serviceaccount:kube-system:crd-finalizer";
+    assert_eq!(delete(finalizer_user).await, 500, "the CRD is not being deleted yet");
+    let crd_path = format!("{DEFINITIONS}/crontabs.stable.example.com");
+    assert_eq!(server.call("DELETE", &crd_path, &none()).await.code, 200);
     assert_eq!(delete("admin").await, 500);
-    assert_eq!(delete(finalizer).await, 200);
+    assert_eq!(delete(finalizer_user).await, 200);
 }
 
 #[tokio::test]
@@ -291,9 +291,9 @@ async fn quotas_count_objects_of_every_version() {
     let created = server.call("POST", "/api/v1/namespaces/default/resourcequotas", &quota).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let create = async |version: &str, name: &str| {
-        let mut tab = tab(name, json!({"cronSpec": "*"}));
-        tab["apiVersion"] = format!("stable.example.com/{version}").into();
-        server.call("POST", &CRONTABS.replace("/v1/", &format!("/{version}/")), &tab).await.code
+        let mut object = tab(name, json!({"cronSpec": "*"}));
+        object["apiVersion"] = format!("stable.example.com/{version}").into();
+        server.call("POST", &CRONTABS.replace("/v1/", &format!("/{version}/")), &object).await.code
     };
     assert_eq!([create("v2", "a").await, create("v2", "b").await, create("v1", "c").await], [201, 403, 403]);
 }

@@ -4,7 +4,7 @@ use crate::helpers::{code_and_reason, names, no_body};
 use kybern_testkit::TestServer;
 use serde_json::{Value, json};
 
-const GROUP: &str = "/apis/resource.k8s.io/v1";
+const API_PATH: &str = "/apis/resource.k8s.io/v1";
 const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
 
 fn claim(name: &str, request: &Value) -> Value {
@@ -14,7 +14,7 @@ fn claim(name: &str, request: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn claims_are_checked_defaulted_and_allocated() {
+async fn claims_are_validated_defaulted_and_allocated() {
     let server = TestServer::start().await;
     let selectors = |source: &str| json!({"selectors": [{"cel": {"expression": source}}]});
     let created = server.call("POST", CLAIMS, &claim("a", &selectors("device.driver == 'gpu.example.com'"))).await;
@@ -42,7 +42,7 @@ async fn claims_are_checked_defaulted_and_allocated() {
 #[tokio::test]
 async fn slices_are_found_by_node_and_driver() {
     let server = TestServer::start().await;
-    let path = format!("{GROUP}/resourceslices");
+    let path = format!("{API_PATH}/resourceslices");
     for (name, node, driver) in
         [("a", "n1", "gpu.example.com"), ("b", "n2", "gpu.example.com"), ("c", "n1", "nic.example.com")]
     {

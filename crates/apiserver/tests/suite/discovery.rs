@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 /// The reference data, which the tests of the kind table also use: `group/version plural kind scope verbs |
 /// subresources | short names | categories`.
 const REFERENCE_DATA: &str = include_str!("../../../api/tests/data/resources.txt");
-const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// A line of the reference data.
 struct ReferenceEntry {
@@ -82,7 +82,7 @@ fn add_names(entry: &mut Value, reference: &ReferenceEntry) {
 }
 
 /// Returns the entry of a kind in `/apis/GROUP/VERSION`.
-fn legacy(reference: &ReferenceEntry) -> Vec<Value> {
+fn legacy_entries(reference: &ReferenceEntry) -> Vec<Value> {
     let mut entry = json!({
         "name": reference.plural, "singularName": reference.kind.to_lowercase(), "namespaced": reference.namespaced,
         "kind": reference.kind, "verbs": reference.verbs,
@@ -104,7 +104,7 @@ fn legacy(reference: &ReferenceEntry) -> Vec<Value> {
 }
 
 /// Returns the entry of a kind in the aggregated document.
-fn aggregated(reference: &ReferenceEntry) -> Value {
+fn aggregated_entry(reference: &ReferenceEntry) -> Value {
     let mut entry = json!({
         "resource": reference.plural, "singularResource": reference.kind.to_lowercase(), "verbs": reference.verbs,
         "responseKind": {"group": "", "version": "", "kind": reference.kind},
@@ -141,8 +141,8 @@ fn without_hash(entry: &Value) -> Value {
 #[tokio::test]
 async fn discovery_matches_the_reference_data() {
     let server = TestServer::start().await;
-    let core = document(&server, "/api", AGGREGATED).await;
-    let groups = document(&server, "/apis", AGGREGATED).await;
+    let core = document(&server, "/api", AGGREGATED_DISCOVERY).await;
+    let groups = document(&server, "/apis", AGGREGATED_DISCOVERY).await;
     let mut served_count = 0;
     for reference in reference_entries() {
         let path = match reference.group {
@@ -151,7 +151,8 @@ async fn discovery_matches_the_reference_data() {
         };
         let list = document(&server, &path, "application/json").await;
         let (plural, subresource_prefix) = (reference.plural, format!("{}/", reference.plural));
-        let found = entries(&list["resources"], "name", |name| name == plural || name.starts_with(&subresource_prefix));
+        let legacy_matches =
+            entries(&list["resources"], "name", |name| name == plural || name.starts_with(&subresource_prefix));
         let items = if reference.group.is_empty() { &core["items"] } else { &groups["items"] };
         let group = items
             .as_array()
@@ -160,15 +161,16 @@ async fn discovery_matches_the_reference_data() {
             .find(|i| i["metadata"]["name"].as_str().unwrap_or("") == reference.group);
         let version =
             group.and_then(|g| entries(&g["versions"], "version", |v| v == reference.version).first().copied());
-        let in_version = version.map(|v| entries(&v["resources"], "resource", |r| r == plural)).unwrap_or_default();
+        let aggregated_matches =
+            version.map(|v| entries(&v["resources"], "resource", |r| r == plural)).unwrap_or_default();
         if kind_def(&reference).support == Support::NotServed {
-            assert!(found.is_empty() && in_version.is_empty(), "{plural} is served");
+            assert!(legacy_matches.is_empty() && aggregated_matches.is_empty(), "{plural} is served");
             continue;
         }
         served_count += 1;
-        let found: Vec<Value> = found.into_iter().map(without_hash).collect();
-        assert_eq!(found, legacy(&reference), "{path} {plural}");
-        assert_eq!(in_version, [&aggregated(&reference)], "{plural} {}", reference.version);
+        let legacy_matches: Vec<Value> = legacy_matches.into_iter().map(without_hash).collect();
+        assert_eq!(legacy_matches, legacy_entries(&reference), "{path} {plural}");
+        assert_eq!(aggregated_matches, [&aggregated_entry(&reference)], "{plural} {}", reference.version);
         assert_eq!(version.expect("a version")["freshness"], "Current");
     }
     let expected_count: usize =

@@ -206,7 +206,7 @@ async fn create_service(server: &TestServer) {
         ("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice),
     ] {
         let created = server.call("POST", path, &body).await;
-        assert_eq!(created.code, 201, "{}", created.text());
+        assert_eq!(created.code, 201, "{}", created.response_with());
     }
 }
 
@@ -243,7 +243,7 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
     let mode = *state.mode.lock();
     match mode {
         Mode::Hangs => return std::future::pending().await,
-        Mode::Garbage => return text(200, "<html>"),
+        Mode::Garbage => return response_with(200, "<html>"),
         Mode::Healthy | Mode::Down | Mode::NoCollections => {}
     }
     if let Some(upgrade) = upgrade {
@@ -263,40 +263,41 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
     }
     let things = format!("{}/namespaces/default/things", state.path);
     match (parts.method, path.as_str()) {
-        (Method::GET, path) if path == state.path => text(200, &resources(mode).to_string()),
+        (Method::GET, path) if path == state.path => response_with(200, &resources(mode).to_string()),
         (Method::GET, "/openapi/v2") => {
             // Each response has a new ETag.
             let count = state.requests.lock().iter().filter(|request| request.path == "/openapi/v2").count();
-            let mut response = text(200, &openapi(&state.path).to_string());
+            let mut response = response_with(200, &openapi(&state.path).to_string());
             response.headers_mut().insert("etag", format!("\"{count}\"").parse().expect("a value"));
             response
         }
-        (Method::DELETE, path) if path == things && mode == Mode::NoCollections => text(404, "not here"),
-        (Method::DELETE, path) if path == format!("{things}/a") => text(200, "{}"),
-        (Method::GET, path) if path == things => {
-            text(200, r#"{"kind":"ThingList","metadata":{"resourceVersion":"7"},"items":[{"metadata":{"name":"a"}}]}"#)
-        }
-        (Method::POST | Method::DELETE, path) if path == things => text(201, &String::from_utf8_lossy(&body)),
+        (Method::DELETE, path) if path == things && mode == Mode::NoCollections => response_with(404, "not here"),
+        (Method::DELETE, path) if path == format!("{things}/a") => response_with(200, "{}"),
+        (Method::GET, path) if path == things => response_with(
+            200,
+            r#"{"kind":"ThingList","metadata":{"resourceVersion":"7"},"items":[{"metadata":{"name":"a"}}]}"#,
+        ),
+        (Method::POST | Method::DELETE, path) if path == things => response_with(201, &String::from_utf8_lossy(&body)),
         (_, path) if path.ends_with("/redirect") => {
             let response = Response::builder().status(302).header("location", "https://elsewhere.example");
             response.body(Full::default().boxed_unsync()).expect("a response")
         }
-        _ => text(404, "not here"),
+        _ => response_with(404, "not here"),
     }
 }
 
 /// Streams the event lines that are sent from now on. An empty line ends the stream.
 fn events(state: &State) -> impl futures::Stream<Item = Bytes> + Send + 'static {
     let mut events = state.events.subscribe();
-    let sent = events.borrow_and_update().len();
-    tokio_stream::wrappers::WatchStream::from_changes(events).scan(sent, |sent, events| {
-        let new = events[*sent..].concat();
-        *sent = events.len();
+    let sent_count = events.borrow_and_update().len();
+    tokio_stream::wrappers::WatchStream::from_changes(events).scan(sent_count, |sent_count, events| {
+        let new = events[*sent_count..].concat();
+        *sent_count = events.len();
         std::future::ready((!new.trim().is_empty()).then(|| Bytes::from(new)))
     })
 }
 
-fn text(code: u16, body: &str) -> Response<ResponseBody> {
+fn response_with(code: u16, body: &str) -> Response<ResponseBody> {
     let response = Response::builder().status(code).header("content-type", "application/json").header("x-own", "1");
     response.body(Full::new(Bytes::from(body.to_owned())).boxed_unsync()).expect("a response")
 }

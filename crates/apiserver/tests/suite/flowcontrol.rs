@@ -70,25 +70,25 @@ async fn default_flow_schemas_are_reconciled() {
     while schema("catch-all").await.code != 200 {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    let untouched = schema("global-default").await.json();
+    let global_default = schema("global-default").await.json();
     for (name, auto_update) in [("service-accounts", "true"), ("kube-scheduler", "false")] {
         let annotations = json!({"apf.kubernetes.io/autoupdate-spec": auto_update});
         let change = json!({"metadata": {"annotations": annotations}, "spec": {"matchingPrecedence": 77}});
         assert_eq!(server.call("PATCH", &format!("{SCHEMAS}/{name}"), &change).await.code, 200);
     }
-    let mut obsolete = untouched.clone();
+    let mut obsolete = global_default.clone();
     obsolete["metadata"] = json!({"name": "of-an-older-version", "annotations": obsolete["metadata"]["annotations"]});
     create(&server, SCHEMAS, obsolete).await;
     tokio::time::sleep(Duration::from_secs(130)).await;
     let precedence = async |name: &str| schema(name).await.json()["spec"]["matchingPrecedence"].clone();
     assert_eq!((precedence("service-accounts").await, precedence("kube-scheduler").await), (json!(9000), json!(77)));
     assert_eq!(schema("of-an-older-version").await.code, 404);
-    assert_eq!(schema("global-default").await.json(), untouched, "a correct schema is not rewritten");
+    assert_eq!(schema("global-default").await.json(), global_default, "a correct schema is not rewritten");
     served.end().await;
 }
 
 #[tokio::test]
-async fn level_without_queues_rejects_and_reports_schema_and_level() {
+async fn level_without_queues_rejects_excess_requests_and_reports_schema_and_level() {
     let server = Builder::default().configure(|c| c.max_requests = 6).start().await;
     let (level, schema) = create_level_for_jane(&server, json!({"type": "Reject"})).await;
     let blocking_request = occupy_seat(&server).await;
@@ -139,7 +139,7 @@ async fn a_deleted_level_has_no_metrics() {
 }
 
 #[tokio::test]
-async fn a_level_with_queues_lets_requests_wait() {
+async fn level_with_queues_queues_excess_requests() {
     let test_server = Builder::default().configure(|c| c.max_requests = 6).start().await;
     create_level_for_jane(
         &test_server,

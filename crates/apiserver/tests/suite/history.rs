@@ -31,17 +31,20 @@ async fn past_states_are_returned_newest_first() {
     set_value(&server, "a", "2").await;
     set_value(&server, "ab", "other").await;
     set_value(&server, "a", "3").await;
-    let found = history(&server, "a").await;
-    assert_eq!((&found["kind"], &found["apiVersion"]), (&json!("ObjectHistory"), &json!("kybern.io/v1")));
-    assert_eq!(states(&found), ["MODIFIED 3", "MODIFIED 2", "ADDED x"]);
+    let object_history = history(&server, "a").await;
+    assert_eq!(
+        (&object_history["kind"], &object_history["apiVersion"]),
+        (&json!("ObjectHistory"), &json!("kybern.io/v1"))
+    );
+    assert_eq!(states(&object_history), ["MODIFIED 3", "MODIFIED 2", "ADDED x"]);
     let newest = server.call("GET", &format!("{MAPS}/a"), &no_body()).await.json();
-    assert_eq!(found["items"][0]["object"], newest);
+    assert_eq!(object_history["items"][0]["object"], newest);
 
     server.call("DELETE", &format!("{MAPS}/a"), &no_body()).await;
-    let found = history(&server, "a").await;
-    assert_eq!(states(&found)[..2], ["DELETED 3", "MODIFIED 3"]);
+    let object_history = history(&server, "a").await;
+    assert_eq!(states(&object_history)[..2], ["DELETED 3", "MODIFIED 3"]);
     let revision = |index: usize| -> u64 {
-        let text = found["items"][index]["object"]["metadata"]["resourceVersion"].as_str();
+        let text = object_history["items"][index]["object"]["metadata"]["resourceVersion"].as_str();
         text.and_then(|text| text.parse().ok()).expect("a revision")
     };
     assert!(revision(0) > revision(1));
@@ -66,19 +69,19 @@ async fn long_history_is_paginated() {
     for value in &values {
         set_value(&server, "a", value).await;
     }
-    let (mut next, mut found) = (String::new(), Vec::new());
+    let (mut continue_token, mut all_states) = (String::new(), Vec::new());
     for page_number in 0.. {
-        let path = format!("{MAPS}/a?history=true&continue={next}");
+        let path = format!("{MAPS}/a?history=true&continue={continue_token}");
         let page = server.call("GET", &path, &no_body()).await.json();
-        found.extend(states(&page));
+        all_states.extend(states(&page));
         let Some(token) = page["metadata"]["continue"].as_str() else {
             assert!(page_number > 0, "there are several pages");
             break;
         };
-        token.clone_into(&mut next);
+        token.clone_into(&mut continue_token);
     }
     let expected = values.iter().rev().map(|value| format!("MODIFIED {value}")).chain(["ADDED x".to_owned()]);
-    assert!(found == expected.collect::<Vec<_>>(), "each state once: {}", found.len());
+    assert!(all_states == expected.collect::<Vec<_>>(), "each state once: {}", all_states.len());
     let expired = server.call("GET", &format!("{MAPS}/a?history=true&continue=1"), &no_body()).await;
     assert_eq!(code_and_reason(&expired), "410 Expired");
 }

@@ -14,7 +14,7 @@ const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
 const JSON: &str = "application/json";
 const YAML: &str = "application/yaml";
 const MERGE: &str = "application/merge-patch+json";
-const PATCH: &str = "application/json-patch+json";
+const JSON_PATCH: &str = "application/json-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 
@@ -35,7 +35,7 @@ fn nested(levels: usize) -> String {
     format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels))
 }
 
-fn revision(data: &str) -> String {
+fn controller_revision(data: &str) -> String {
     format!(r#"{{"metadata":{{"name":"r"}},"revision":1,"data":{data}}}"#)
 }
 
@@ -50,7 +50,7 @@ fn alias_bomb() -> String {
 }
 
 /// Returns 100,000 different items followed by `last`, which the server rejects.
-fn many(item: impl Fn(usize) -> String, last: &str) -> String {
+fn many_items(item: impl Fn(usize) -> String, last: &str) -> String {
     let mut items: Vec<String> = (0..100_000).map(item).collect();
     items.push(last.to_owned());
     items.join(",")
@@ -58,7 +58,7 @@ fn many(item: impl Fn(usize) -> String, last: &str) -> String {
 
 /// Returns an apply configuration of a deployment whose container has many variables.
 fn deployment_with_many_variables() -> String {
-    let env = many(|i| format!(r#"{{"name":"E{i}"}}"#), r#"{"name":"="}"#);
+    let env = many_items(|i| format!(r#"{{"name":"E{i}"}}"#), r#"{"name":"="}"#);
     let spec = format!(r#"{{"containers":[{{"name":"main","env":[{env}]}}]}}"#);
     format!(r#"{{"apiVersion":"apps/v1","kind":"Deployment","spec":{{"template":{{"spec":{spec}}}}}}}"#)
 }
@@ -92,18 +92,19 @@ async fn hostile_bodies_are_rejected() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["here"]).await;
     let served = serve(&server).await;
-    assert_eq!(send(&served, "POST", REVISIONS, JSON, revision("{}")).await.code, 201);
+    assert_eq!(send(&served, "POST", REVISIONS, JSON, controller_revision("{}")).await.code, 201);
     assert_eq!(server.call("POST", DEPLOYMENTS, &objects::deployment("web", 1)).await.code, 201);
     let (map_path, revision_path, deployment_path) =
         (format!("{MAPS}/here"), format!("{REVISIONS}/r"), format!("{DEPLOYMENTS}/web"));
     let (map_apply_path, deployment_apply_path) =
         (format!("{map_path}?fieldManager=me"), format!("{deployment_path}?fieldManager=me"));
-    let keys = map(&format!("{{{}}}", many(|i| format!(r#""k{i}":"""#), r#""..":"""#)));
-    let finalizers = many(|i| format!(r#""a.b/{i}""#), r#""-""#);
+    let keys = map(&format!("{{{}}}", many_items(|i| format!(r#""k{i}":"""#), r#""..":"""#)));
+    let finalizers = many_items(|i| format!(r#""a.b/{i}""#), r#""-""#);
     let finalizers = format!(r#"{{"metadata":{{"finalizers":[{finalizers}]}}}}"#);
     let annotated = json!({"metadata": {"name": "x", "annotations": {"a": "x".repeat(257 << 10)}}}).to_string();
     let yaml_deep = format!("metadata: {{name: x}}\ndata: {}{}", "[".repeat(10_000), "]".repeat(10_000));
-    let flow = format!("revision: 1\nmetadata: {{name: s}}\ndata: {}1{}", "{a: ".repeat(110), "}".repeat(110));
+    let yaml_flow_maps =
+        format!("revision: 1\nmetadata: {{name: s}}\ndata: {}1{}", "{a: ".repeat(110), "}".repeat(110));
     let cases: &[(&str, &str, &str, &str, String, &str)] = &[
         ("aliases", "POST", MAPS, YAML, alias_bomb(), "400 BadRequest"),
         ("aliases in an apply", "PATCH", &map_apply_path, APPLY, alias_bomb(), "400 BadRequest"),
@@ -111,8 +112,15 @@ async fn hostile_bodies_are_rejected() {
         ("10,000 levels of YAML", "POST", MAPS, YAML, yaml_deep, "400 BadRequest"),
         ("10,000 open brackets", "POST", MAPS, JSON, "[".repeat(10_000), "400 BadRequest"),
         ("10,000 levels in a patch", "PATCH", &map_path, MERGE, nested(10_000), "400 BadRequest"),
-        ("more levels than can be stored", "POST", REVISIONS, JSON, revision(&nested(110)), "400 BadRequest"),
-        ("the same in YAML", "POST", REVISIONS, YAML, flow, "400 BadRequest"),
+        (
+            "more levels than can be stored",
+            "POST",
+            REVISIONS,
+            JSON,
+            controller_revision(&nested(110)),
+            "400 BadRequest",
+        ),
+        ("the same in YAML", "POST", REVISIONS, YAML, yaml_flow_maps, "400 BadRequest"),
         (
             "the same by a patch",
             "PATCH",
@@ -121,7 +129,14 @@ async fn hostile_bodies_are_rejected() {
             format!(r#"{{"data":{}}}"#, nested(110)),
             "422 Invalid",
         ),
-        ("a patch that keeps adding levels", "PATCH", &revision_path, PATCH, deepening_patch("/data"), "422 Invalid"),
+        (
+            "a patch that keeps adding levels",
+            "PATCH",
+            &revision_path,
+            JSON_PATCH,
+            deepening_patch("/data"),
+            "422 Invalid",
+        ),
         ("a lone surrogate", "POST", MAPS, JSON, map(r#"{"a":"\ud800"}"#), "400 BadRequest"),
         ("NaN", "POST", MAPS, JSON, map(r#"{"a":NaN}"#), "400 BadRequest"),
         (
@@ -166,11 +181,18 @@ async fn hostile_bodies_are_rejected() {
             deployment_with_many_variables(),
             "422 Invalid",
         ),
-        ("10,001 operations", "PATCH", &map_path, PATCH, many_operations(10_001), "413 RequestEntityTooLarge"),
-        ("copies of 4 MB", "PATCH", &map_path, PATCH, copying_patch(), "422 Invalid"),
+        ("10,001 operations", "PATCH", &map_path, JSON_PATCH, many_operations(10_001), "413 RequestEntityTooLarge"),
+        ("copies of 4 MB", "PATCH", &map_path, JSON_PATCH, copying_patch(), "422 Invalid"),
         ("a patch that is not an object", "PATCH", &map_path, MERGE, "[]".into(), "400 BadRequest"),
-        ("a JSON patch that is not a list", "PATCH", &map_path, PATCH, "{}".into(), "400 BadRequest"),
-        ("an unknown operation", "PATCH", &map_path, PATCH, r#"[{"op":"burn","path":"/data"}]"#.into(), "422 Invalid"),
+        ("a JSON patch that is not a list", "PATCH", &map_path, JSON_PATCH, "{}".into(), "400 BadRequest"),
+        (
+            "an unknown operation",
+            "PATCH",
+            &map_path,
+            JSON_PATCH,
+            r#"[{"op":"burn","path":"/data"}]"#.into(),
+            "422 Invalid",
+        ),
     ];
     let mut failures = Vec::new();
     for (description, method, path, media, body, expected) in cases {

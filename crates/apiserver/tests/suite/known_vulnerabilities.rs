@@ -41,7 +41,7 @@ async fn cluster_scoped_objects_are_not_reached_through_a_namespace() {
 /// CVE-2015-5305, CVE-2022-3162: a name or namespace that is a prefix of another, or that contains a disguised
 /// path.
 #[tokio::test]
-async fn no_name_crosses_into_another_namespace_or_kind() {
+async fn names_cannot_reach_objects_of_another_namespace_or_kind() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["ours"]).await;
     for namespace in ["def", "defaults"] {
@@ -50,8 +50,8 @@ async fn no_name_crosses_into_another_namespace_or_kind() {
         assert_eq!(server.call("POST", &path, &objects::config_map("theirs", "x")).await.code, 201);
     }
     assert_eq!(names(&server.call("GET", MAPS, &no_body()).await.json()), ["ours"]);
-    let def = server.call("GET", "/api/v1/namespaces/def/configmaps", &no_body()).await.json();
-    assert_eq!(names(&def), ["theirs"]);
+    let prefix_namespace_list = server.call("GET", "/api/v1/namespaces/def/configmaps", &no_body()).await.json();
+    assert_eq!(names(&prefix_namespace_list), ["theirs"]);
     let disguised = ["..%2Fdefaults%2Ftheirs", "%2E%2E%2Fdefaults%2Ftheirs", "..", "theirs%00", "%2F", "ours%2F"];
     for name in disguised {
         let response = server.call("GET", &format!("{MAPS}/{name}"), &no_body()).await;
@@ -75,10 +75,10 @@ async fn permission_for_one_object_does_not_expose_others() {
         assert_eq!(response.code, 200, "{path}: {}", response.text());
         assert!(response.text().contains("ours") && !response.text().contains("theirs"), "{path}: {}", response.text());
     }
-    let other = get_as_jane(&format!("{watch}&fieldSelector=metadata.name%3Dtheirs")).await;
-    assert!(!other.text().contains("theirs\""), "{}", other.text());
-    for wider in ["/theirs", "", "?fieldSelector=metadata.namespace!%3Dx%5C,metadata.name%3Dours"] {
-        assert_eq!(get_as_jane(&format!("{MAPS}{wider}")).await.code, 403, "{wider}");
+    let other_response = get_as_jane(&format!("{watch}&fieldSelector=metadata.name%3Dtheirs")).await;
+    assert!(!other_response.text().contains("theirs\""), "{}", other_response.text());
+    for suffix in ["/theirs", "", "?fieldSelector=metadata.namespace!%3Dx%5C,metadata.name%3Dours"] {
+        assert_eq!(get_as_jane(&format!("{MAPS}{suffix}")).await.code, 403, "{suffix}");
     }
 }
 
@@ -95,10 +95,10 @@ async fn read_permission_does_not_allow_exec_or_attach() {
     pod["spec"]["nodeName"] = "n1".into();
     server.call("POST", pods, &pod).await;
     assert_eq!(server.call_as("jane", "GET", &format!("{pods}/p"), &no_body()).await.code, 200);
-    for sub in ["exec?command=id&stdout=true", "attach?stdout=true"] {
+    for subresource in ["exec?command=id&stdout=true", "attach?stdout=true"] {
         for method in ["GET", "POST"] {
-            let response = server.call_as("jane", method, &format!("{pods}/p/{sub}"), &no_body()).await;
-            assert_eq!(response.code, 403, "{method} {sub}: {}", response.text());
+            let response = server.call_as("jane", method, &format!("{pods}/p/{subresource}"), &no_body()).await;
+            assert_eq!(response.code, 403, "{method} {subresource}: {}", response.text());
         }
     }
 }
@@ -111,8 +111,8 @@ async fn ephemeral_containers_are_admitted_like_the_pod() {
     let mut pod = objects::pod("p");
     pod["spec"]["nodeName"] = "n1".into();
     assert_eq!(server.call("POST", pods, &pod).await.code, 201);
-    let strict = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
-    assert_eq!(server.call("PATCH", "/api/v1/namespaces/default", &strict).await.code, 200);
+    let enforce_baseline = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
+    assert_eq!(server.call("PATCH", "/api/v1/namespaces/default", &enforce_baseline).await.code, 200);
     // Admission uses the server's caches, which lag behind the store.
     let mut privileged = objects::pod("q");
     privileged["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});

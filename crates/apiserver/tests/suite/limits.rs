@@ -20,7 +20,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
 /// Number of stalled connections that are open at the same time.
-const STALLED: usize = 300;
+const STALLED_CONNECTIONS: usize = 300;
 
 /// Returns a server with short timeouts for the handshake and the headers.
 async fn with_short_timeouts() -> TestServer {
@@ -43,7 +43,7 @@ async fn read_until_closed(stream: &mut (impl AsyncRead + Unpin)) -> String {
 }
 
 /// Sends `GET /healthz` on an open connection and returns the response.
-async fn health(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> String {
+async fn get_healthz(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> String {
     stream
         .write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\nauthorization: Bearer admin\r\nconnection: close\r\n\r\n")
         .await
@@ -55,12 +55,12 @@ async fn health(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> String {
 async fn incomplete_headers_time_out_without_delaying_other_clients() {
     let served = serve(&with_short_timeouts().await).await;
     let mut stalled = Vec::new();
-    for _ in 0..STALLED {
+    for _ in 0..STALLED_CONNECTIONS {
         let mut stream = TcpStream::connect(served.address).await.expect("connected");
         stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: ").await.expect("sent");
         stalled.push(stream);
     }
-    let response = health(TcpStream::connect(served.address).await.expect("connected")).await;
+    let response = get_healthz(TcpStream::connect(served.address).await.expect("connected")).await;
     assert!(response.starts_with("HTTP/1.1 200 OK") && response.ends_with("ok"), "{response}");
     for mut stream in stalled {
         let received = read_until_closed(&mut stream).await;
@@ -84,9 +84,9 @@ async fn oversized_headers_are_rejected() {
 #[tokio::test]
 async fn unread_list_response_is_not_buffered_in_the_connection() {
     // More than the kernel buffers for a slow client.
-    const MAPS_LISTED: usize = 8;
+    const CONFIG_MAP_COUNT: usize = 8;
     let test_server = TestServer::start().await;
-    for i in 0..MAPS_LISTED {
+    for i in 0..CONFIG_MAP_COUNT {
         let map = kybern_testkit::objects::config_map(&format!("m{i}"), &"x".repeat(1_000_000));
         assert_eq!(test_server.call("POST", MAPS, &map).await.code, 201);
     }
@@ -133,7 +133,7 @@ async fn incomplete_handshakes_time_out_without_delaying_other_clients() {
     let mut client = rustls::ClientConnection::new(connector.config().clone(), localhost).expect("a client");
     client.write_tls(&mut client_hello).expect("written");
     let mut stalled = Vec::new();
-    for i in 0..STALLED {
+    for i in 0..STALLED_CONNECTIONS {
         let mut stream = TcpStream::connect(address).await.expect("connected");
         // Nothing, an incomplete record, or a complete ClientHello without the rest of the handshake.
         let prefix = [&[], &client_hello[..6], &client_hello[..]][i % 3];
@@ -142,7 +142,7 @@ async fn incomplete_handshakes_time_out_without_delaying_other_clients() {
     }
     let tcp = TcpStream::connect(address).await.expect("connected");
     let tls = connector.connect(ServerName::try_from("localhost").expect("a name"), tcp).await.expect("a handshake");
-    let response = health(tls).await;
+    let response = get_healthz(tls).await;
     assert!(response.starts_with("HTTP/1.1 200 OK"), "{response}");
     for mut stream in stalled {
         read_until_closed(&mut stream).await;
@@ -221,7 +221,7 @@ async fn rapid_stream_resets_do_not_delay_other_clients() {
         request_task.abort();
     }
     let start = tokio::time::Instant::now();
-    let received = health(TcpStream::connect(served.address).await.expect("a connection")).await;
+    let received = get_healthz(TcpStream::connect(served.address).await.expect("a connection")).await;
     assert!(received.starts_with("HTTP/1.1 200") && received.ends_with("ok"), "{received}");
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
     drop(client);

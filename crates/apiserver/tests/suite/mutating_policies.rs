@@ -36,7 +36,7 @@ fn json_patch(expression: &str) -> Value {
 }
 
 /// Creates a policy and the binding `NAME-binding`.
-async fn bind(server: &TestServer, name: &str, spec: Value, binding: Value) {
+async fn create_bound_policy(server: &TestServer, name: &str, spec: Value, binding: Value) {
     let created = post(server, "mutatingadmissionpolicies", name, spec).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let mut binding_spec = json!({"policyName": name});
@@ -47,12 +47,12 @@ async fn bind(server: &TestServer, name: &str, spec: Value, binding: Value) {
     assert_eq!(created.code, 201, "{}", created.text());
 }
 
-fn map(name: &str) -> Value {
+fn config_map(name: &str) -> Value {
     json!({"metadata": {"name": name}, "data": {"a": "b"}})
 }
 
 #[tokio::test]
-async fn configurations_merge_by_the_schema_and_get_defaults() {
+async fn apply_configuration_is_merged_by_the_schema_and_defaulted() {
     let server = TestServer::start().await;
     let expression = "Object{metadata: Object.metadata{annotations: {'scaled': 'yes'}}, spec: Object.spec{replicas: 1337, \
                       template: Object.spec.template{spec: Object.spec.template.spec{initContainers: \
@@ -61,7 +61,7 @@ async fn configurations_merge_by_the_schema_and_get_defaults() {
     let second = "[JSONPatch{op: 'add', path: '/metadata/annotations/pull', \
                   value: object.spec.template.spec.initContainers[0].imagePullPolicy}]";
     let mutations = json!([apply_configuration(expression), json_patch(second)]);
-    bind(&server, "scale", policy(("apps", "deployments"), mutations, json!({})), json!({})).await;
+    create_bound_policy(&server, "scale", policy(("apps", "deployments"), mutations, json!({})), json!({})).await;
     let created = server.call("POST", DEPLOYMENTS, &objects::deployment("d", 1)).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let created = created.json();
@@ -79,7 +79,13 @@ async fn json_patches_escape_keys_and_stop_at_failed_tests() {
                       JSONPatch{op: 'add', path: '/metadata/annotations/' + jsonpatch.escapeKey('x.y/z'), \
                       value: variables.name}]";
     let variables = json!({"variables": [{"name": "name", "expression": "object.metadata.name + '!'"}]});
-    bind(&server, "patch", policy(("", "configmaps"), json!([json_patch(expression)]), variables), json!({})).await;
+    create_bound_policy(
+        &server,
+        "patch",
+        policy(("", "configmaps"), json!([json_patch(expression)]), variables),
+        json!({}),
+    )
+    .await;
     for (value, expected) in [("b", json!({"c": "d", "x.y/z": "b!"})), ("other", json!({"c": "d"}))] {
         let object = json!({"metadata": {"name": value, "annotations": {"c": "d"}}, "data": {"a": value}});
         let created = server.call("POST", MAPS, &object).await;
@@ -112,15 +118,15 @@ async fn mutation_errors_follow_the_failure_policy() {
     for (mutation, cause) in cases {
         let path = format!("{CONFIGURATIONS}/mutatingadmissionpolicies/p");
         let spec = |failure: &str| policy(("", "configmaps"), json!([mutation]), json!({"failurePolicy": failure}));
-        bind(&server, "p", spec("Fail"), json!({})).await;
-        let rejected = server.call("POST", MAPS, &map("a")).await;
+        create_bound_policy(&server, "p", spec("Fail"), json!({})).await;
+        let rejected = server.call("POST", MAPS, &config_map("a")).await;
         let message = format!("policy 'p' with binding 'p-binding' denied request: {cause}");
         let status = rejected.json();
         assert_eq!((rejected.code, &status["reason"], &status["message"]), (403, &json!("Invalid"), &json!(message)));
         assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
         let created = post(&server, "mutatingadmissionpolicies", "p", spec("Ignore")).await;
         assert_eq!(created.code, 201, "{}", created.text());
-        assert_eq!(server.call("POST", &format!("{MAPS}?dryRun=All"), &map("a")).await.code, 201);
+        assert_eq!(server.call("POST", &format!("{MAPS}?dryRun=All"), &config_map("a")).await.code, 201);
         assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
         let binding = format!("{CONFIGURATIONS}/mutatingadmissionpolicybindings/p-binding");
         assert_eq!(server.call("DELETE", &binding, &no_body()).await.code, 200);
@@ -132,7 +138,7 @@ async fn atomic_values_are_not_replaced() {
     let server = TestServer::start().await;
     let selector = "Object{spec: Object.spec{selector: Object.spec.selector{matchLabels: {'a': 'b'}}}}";
     let policy = policy(("apps", "deployments"), json!([apply_configuration(selector)]), json!({}));
-    bind(&server, "p", policy, json!({})).await;
+    create_bound_policy(&server, "p", policy, json!({})).await;
     let response = server.call("POST", DEPLOYMENTS, &objects::deployment("d", 1)).await;
     let message = "policy 'p' with binding 'p-binding' denied request: error applying patch: invalid \
                    ApplyConfiguration: may not mutate atomic arrays, maps or structs: .spec.selector";
@@ -145,13 +151,15 @@ async fn policies_are_reinvoked_if_needed() {
     let record_labels = "Object{metadata: Object.metadata{annotations: {'NAME': string(has(object.metadata.labels))}}}";
     let record_labels = |name: &str| json!([apply_configuration(&record_labels.replace("NAME", name))]);
     let reinvoked = json!({"reinvocationPolicy": "IfNeeded"});
-    bind(&server, "a-again", policy(("", "configmaps"), record_labels("again"), reinvoked), json!({})).await;
-    bind(&server, "a-once", policy(("", "configmaps"), record_labels("once"), json!({})), json!({})).await;
+    create_bound_policy(&server, "a-again", policy(("", "configmaps"), record_labels("again"), reinvoked), json!({}))
+        .await;
+    create_bound_policy(&server, "a-once", policy(("", "configmaps"), record_labels("once"), json!({})), json!({}))
+        .await;
     let reply =
         |_: &str, _: &Value| Reply::Patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}]));
     let reviewer = Reviewer::start(reply).await;
     configure(&server, "Mutating", vec![reviewer.hook("label", json!({}))]).await;
-    let created = server.call("POST", MAPS, &map("a")).await.json();
+    let created = server.call("POST", MAPS, &config_map("a")).await.json();
     assert_eq!(created["metadata"]["annotations"], json!({"again": "true", "once": "false"}), "{created}");
     let reviewed = &reviewer.take("label")[0]["object"]["metadata"]["annotations"];
     assert_eq!(reviewed, &json!({"again": "false", "once": "false"}), "webhooks come after policies");
@@ -166,7 +174,8 @@ async fn parameters_and_match_conditions_select_the_mutations() {
     let reference = json!({"selector": {"matchLabels": {"parameter": "yes"}}, "parameterNotFoundAction": "Deny"});
     let binding =
         json!({"paramRef": reference, "matchResources": {"objectSelector": {"matchLabels": {"mutate": "yes"}}}});
-    bind(&server, "p", policy(("", "configmaps"), json!([apply_configuration(label)]), extra), binding).await;
+    create_bound_policy(&server, "p", policy(("", "configmaps"), json!([apply_configuration(label)]), extra), binding)
+        .await;
     let labelled = |name: &str| json!({"metadata": {"name": name, "labels": {"mutate": "yes"}}});
     let rejected = server.call("POST", MAPS, &labelled("a")).await;
     let message = "policy 'p' with binding 'p-binding' denied request: failed to configure binding: no params \
@@ -187,11 +196,11 @@ async fn parameters_and_match_conditions_select_the_mutations() {
 }
 
 #[tokio::test]
-async fn custom_resources_are_changed_by_their_own_schema() {
+async fn custom_resources_are_mutated_using_their_schema() {
     let server = server_with_crontabs().await;
     let image = "Object{spec: Object.spec{image: 'set'}}";
     let policy = policy(("stable.example.com", "crontabs"), json!([apply_configuration(image)]), json!({}));
-    bind(&server, "p", policy, json!({})).await;
+    create_bound_policy(&server, "p", policy, json!({})).await;
     let created = server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*"}))).await;
     assert_eq!(created.json()["spec"], json!({"cronSpec": "*", "image": "set", "replicas": 1}), "{}", created.text());
 }
@@ -201,7 +210,7 @@ async fn policies_are_served_and_validated_but_never_mutated() {
     let server = TestServer::start().await;
     let expression = "Object{metadata: Object.metadata{labels: {'a': 'b'}}}";
     let match_all = policy(("*", "*"), json!([apply_configuration(expression)]), json!({}));
-    bind(&server, "all", match_all, json!({})).await;
+    create_bound_policy(&server, "all", match_all, json!({})).await;
     let path = format!("{CONFIGURATIONS}/mutatingadmissionpolicies");
     let stored = server.call("GET", &format!("{path}/all"), &no_body()).await.json();
     assert_eq!((&stored["metadata"]["generation"], &stored["spec"]["failurePolicy"]), (&json!(1), &json!("Fail")));
@@ -220,17 +229,17 @@ async fn policies_are_served_and_validated_but_never_mutated() {
 
 #[tokio::test]
 async fn referring_to_parameters_requires_permission_to_read_them() {
-    const GROUP: &str = "/apis/rbac.authorization.k8s.io/v1";
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
     let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
     let rules = json!([{"apiGroups": ["admissionregistration.k8s.io"], "resources": ["*"], "verbs": ["*"]}]);
     let role = json!({"metadata": {"name": "policies"}, "rules": rules});
-    assert_eq!(server.call("POST", &format!("{GROUP}/clusterroles"), &role).await.code, 201);
+    assert_eq!(server.call("POST", &format!("{RBAC}/clusterroles"), &role).await.code, 201);
     let binding = json!({"metadata": {"name": "b"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "policies"},
         "subjects": [{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "jane"}]});
-    assert_eq!(server.call("POST", &format!("{GROUP}/clusterrolebindings"), &binding).await.code, 201);
-    let kind = json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}});
-    let spec = policy(("", "configmaps"), json!([apply_configuration("Object{}")]), kind);
+    assert_eq!(server.call("POST", &format!("{RBAC}/clusterrolebindings"), &binding).await.code, 201);
+    let param_kind = json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}});
+    let spec = policy(("", "configmaps"), json!([apply_configuration("Object{}")]), param_kind);
     let reference = json!({"name": "s", "namespace": "default", "parameterNotFoundAction": "Allow"});
     let cases = [
         ("mutatingadmissionpolicies", spec, "spec.paramKind"),

@@ -11,50 +11,50 @@ async fn create_quota(server: &TestServer, name: &str, spec: Value) {
     assert_eq!(response.code, 201, "{}", response.text());
 }
 
-async fn pod(server: &TestServer, name: &str) -> TestResponse {
-    server.call("POST", PODS, &objects::pod(name)).await
+async fn create_pod(server: &TestServer, name: &str) -> TestResponse {
+    server.call("POST", PODS, &objects::create_pod(name)).await
 }
 
 #[tokio::test]
 async fn exceeded_quota_is_reported_with_the_kubernetes_message() {
     let server = TestServer::start().await;
     create_quota(&server, "q", json!({"hard": {"pods": "2", "count/pods": "9"}})).await;
-    assert_eq!((pod(&server, "a").await.code, pod(&server, "b").await.code), (201, 201));
-    let response = pod(&server, "c").await;
+    assert_eq!((create_pod(&server, "a").await.code, create_pod(&server, "b").await.code), (201, 201));
+    let response = create_pod(&server, "c").await;
     assert_eq!(response.code, 403);
     let text = "pods \"c\" is forbidden: exceeded quota: q, requested: pods=1, used: pods=2, limited: pods=2";
     assert_eq!((&response.json()["message"], &response.json()["reason"]), (&json!(text), &json!("Forbidden")));
 
     // Deleted and finished objects release their usage.
     assert_eq!(server.call("DELETE", &format!("{PODS}/a"), &Value::Null).await.code, 200);
-    assert_eq!(pod(&server, "c").await.code, 201);
-    assert_eq!(pod(&server, "d").await.code, 403);
+    assert_eq!(create_pod(&server, "c").await.code, 201);
+    assert_eq!(create_pod(&server, "d").await.code, 403);
     let succeeded = json!({"status": {"phase": "Succeeded"}});
     assert_eq!(server.call("PATCH", &format!("{PODS}/b/status"), &succeeded).await.code, 200);
-    assert_eq!(pod(&server, "d").await.code, 201);
+    assert_eq!(create_pod(&server, "d").await.code, 201);
 }
 
 #[tokio::test]
 async fn amounts_are_summed_and_the_error_lists_every_exceeded_resource() {
     let server = TestServer::start().await;
     create_quota(&server, "q", json!({"hard": {"requests.cpu": "1", "requests.memory": "1Gi"}})).await;
-    let sized = |name: &str, cpu: &str, memory: &str| {
-        let mut pod = objects::pod(name);
+    let pod_requesting = |name: &str, cpu: &str, memory: &str| {
+        let mut pod = objects::create_pod(name);
         pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": cpu, "memory": memory}});
         pod
     };
-    assert_eq!(server.call("POST", PODS, &sized("a", "600m", "512Mi")).await.code, 201);
-    let response = server.call("POST", PODS, &sized("b", "600m", "768Mi")).await;
+    assert_eq!(server.call("POST", PODS, &pod_requesting("a", "600m", "512Mi")).await.code, 201);
+    let response = server.call("POST", PODS, &pod_requesting("b", "600m", "768Mi")).await;
     let text = "pods \"b\" is forbidden: exceeded quota: q, requested: requests.cpu=600m,requests.memory=768Mi, used: requests.cpu=600m,requests.memory=512Mi, limited: requests.cpu=1,requests.memory=1Gi";
     assert_eq!(response.json()["message"], text);
-    assert_eq!(server.call("POST", PODS, &sized("b", "400m", "512Mi")).await.code, 201);
+    assert_eq!(server.call("POST", PODS, &pod_requesting("b", "400m", "512Mi")).await.code, 201);
 }
 
 #[tokio::test]
 async fn quota_error_names_the_generate_name_prefix() {
     let server = TestServer::start().await;
     create_quota(&server, "q", json!({"hard": {"pods": "0"}})).await;
-    let mut pod = objects::pod("");
+    let mut pod = objects::create_pod("");
     pod["metadata"] = json!({"generateName": "web-7c6b87dc-"});
     let status = server.call("POST", PODS, &pod).await.json();
     let message = status["message"].as_str().unwrap_or_default();
@@ -74,7 +74,7 @@ async fn concurrent_writers_on_three_servers_use_exactly_the_quota() {
     let tasks: Vec<_> = (0..30)
         .map(|i| {
             let server = servers[i % 3].clone();
-            tokio::spawn(async move { pod(&server, &format!("p{i}")).await.code })
+            tokio::spawn(async move { create_pod(&server, &format!("p{i}")).await.code })
         })
         .collect();
     let mut codes = Vec::new();
@@ -89,23 +89,23 @@ async fn concurrent_writers_on_three_servers_use_exactly_the_quota() {
 async fn new_quota_counts_existing_objects_and_raised_quota_admits_more() {
     let server = TestServer::start().await;
     for name in ["a", "b", "c"] {
-        assert_eq!(pod(&server, name).await.code, 201);
+        assert_eq!(create_pod(&server, name).await.code, 201);
     }
     create_quota(&server, "q", json!({"hard": {"pods": "2"}})).await;
-    let response = pod(&server, "d").await;
+    let response = create_pod(&server, "d").await;
     assert!(response.text().contains("used: pods=3, limited: pods=2"), "{}", response.text());
     let raised = json!({"spec": {"hard": {"pods": "4", "count/configmaps": "1"}}});
     assert_eq!(server.call("PATCH", &format!("{QUOTAS}/q"), &raised).await.code, 200);
-    assert_eq!((pod(&server, "d").await.code, pod(&server, "e").await.code), (201, 403));
-    let maps = "/api/v1/namespaces/default/configmaps";
-    assert_eq!(server.call("POST", maps, &objects::config_map("m", "v")).await.code, 201);
-    assert_eq!(server.call("POST", maps, &objects::config_map("n", "v")).await.code, 403);
+    assert_eq!((create_pod(&server, "d").await.code, create_pod(&server, "e").await.code), (201, 403));
+    let config_maps = "/api/v1/namespaces/default/configmaps";
+    assert_eq!(server.call("POST", config_maps, &objects::config_map("m", "v")).await.code, 201);
+    assert_eq!(server.call("POST", config_maps, &objects::config_map("n", "v")).await.code, 403);
     assert_eq!(server.call("DELETE", &format!("{QUOTAS}/q"), &Value::Null).await.code, 200);
-    assert_eq!(server.call("POST", maps, &objects::config_map("n", "v")).await.code, 201);
+    assert_eq!(server.call("POST", config_maps, &objects::config_map("n", "v")).await.code, 201);
     // A new quota with the same name does not inherit the old quota's counters.
     create_quota(&server, "q", json!({"hard": {"count/configmaps": "3"}})).await;
-    assert_eq!(server.call("POST", maps, &objects::config_map("o", "v")).await.code, 201);
-    assert_eq!(server.call("POST", maps, &objects::config_map("p", "v")).await.code, 403);
+    assert_eq!(server.call("POST", config_maps, &objects::config_map("o", "v")).await.code, 201);
+    assert_eq!(server.call("POST", config_maps, &objects::config_map("p", "v")).await.code, 403);
 }
 
 #[tokio::test]
@@ -117,11 +117,11 @@ async fn status_write_corrects_counters_that_missed_objects() {
         Builder::default().store(server.store.clone()).without_plugins(&["ServiceAccount", "ResourceQuota"]);
     let without_quota = without_quota.empty().start().await;
     for name in ["a", "b"] {
-        assert_eq!(pod(&without_quota, name).await.code, 201);
+        assert_eq!(create_pod(&without_quota, name).await.code, 201);
     }
     let observed_usage = json!({"status": {"hard": {"pods": "2"}, "used": {"pods": "2"}}});
     assert_eq!(server.call("PATCH", &format!("{QUOTAS}/q/status"), &observed_usage).await.code, 200);
-    let response = pod(&server, "c").await;
+    let response = create_pod(&server, "c").await;
     assert!(response.text().contains("used: pods=2, limited: pods=2"), "{}", response.text());
 }
 
@@ -129,12 +129,12 @@ async fn status_write_corrects_counters_that_missed_objects() {
 async fn dry_runs_are_checked_and_use_no_quota() {
     let server = TestServer::start().await;
     create_quota(&server, "q", json!({"hard": {"pods": "1"}})).await;
-    let dry = format!("{PODS}?dryRun=All");
+    let dry_run_path = format!("{PODS}?dryRun=All");
     for _ in 0..2 {
-        assert_eq!(server.call("POST", &dry, &objects::pod("x")).await.code, 201);
+        assert_eq!(server.call("POST", &dry_run_path, &objects::create_pod("x")).await.code, 201);
     }
-    assert_eq!(pod(&server, "a").await.code, 201);
-    assert_eq!(server.call("POST", &dry, &objects::pod("x")).await.code, 403);
+    assert_eq!(create_pod(&server, "a").await.code, 201);
+    assert_eq!(server.call("POST", &dry_run_path, &objects::create_pod("x")).await.code, 403);
 }
 
 #[tokio::test]
@@ -156,8 +156,8 @@ async fn changing_a_service_to_node_port_is_charged() {
 }
 
 #[tokio::test]
-async fn with_the_plugin_off_nothing_is_counted() {
+async fn quota_is_not_enforced_when_the_plugin_is_disabled() {
     let server = Builder::default().without_plugins(&["ServiceAccount", "ResourceQuota"]).start().await;
     create_quota(&server, "q", json!({"hard": {"pods": "0"}})).await;
-    assert_eq!(pod(&server, "a").await.code, 201);
+    assert_eq!(create_pod(&server, "a").await.code, 201);
 }

@@ -54,7 +54,7 @@ impl Store for CountingStore {
     }
     async fn read_barrier(&self) -> Result<Revision, Error> {
         self.barriers.fetch_add(1, Ordering::Relaxed);
-        self.caught_up.subscribe().wait_for(|yes| *yes).await.expect("the store owns the sender");
+        self.caught_up.subscribe().wait_for(|is_caught_up| *is_caught_up).await.expect("the store owns the sender");
         self.set_stale_view(None);
         self.store.read_barrier().await
     }
@@ -118,15 +118,16 @@ async fn unauthenticated_clients_share_read_barriers() {
     for request in requests.collect::<Vec<_>>() {
         assert_eq!(request.await.expect("the request ran"), 401);
     }
-    let rounds = store.barriers.load(Ordering::Relaxed) - before;
-    assert!((1..=2).contains(&rounds), "{rounds} barriers for 200 concurrent unknown tokens");
+    let barrier_count = store.barriers.load(Ordering::Relaxed) - before;
+    assert!((1..=2).contains(&barrier_count), "{barrier_count} barriers for 200 concurrent unknown tokens");
 }
 
 #[tokio::test]
 async fn new_token_is_valid_immediately_on_every_server() {
-    let (store, identity) = (MemoryStore::new(), new_authentication());
-    let issuing_server = Builder::default().store(store.clone()).issuer(identity.issuer.clone()).start().await;
-    let other_server = Builder::default().store(store).authenticator(identity.authenticator).empty().start().await;
+    let (store, authentication) = (MemoryStore::new(), new_authentication());
+    let issuing_server = Builder::default().store(store.clone()).issuer(authentication.issuer.clone()).start().await;
+    let other_server =
+        Builder::default().store(store).authenticator(authentication.authenticator).empty().start().await;
     for i in 0..20 {
         let name = format!("account-{i}");
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
@@ -146,16 +147,16 @@ async fn no_write_is_checked_against_stale_state() {
     create_config_maps(&other_server, &["a"]).await;
     let path = format!("{MAPS}/a");
     let first = stale_server.call("GET", &path, &no_body()).await.json();
-    let key = |value: &str| json!({"data": {"key": value}});
+    let set_key = |value: &str| json!({"data": {"key": value}});
 
     store.set_stale_view(Some(store.store.view()));
-    assert_eq!(other_server.call("PATCH", &path, &key("2")).await.code, 200);
+    assert_eq!(other_server.call("PATCH", &path, &set_key("2")).await.code, 200);
     let reverted = stale_server.call("PATCH", &path, &json!({"data": first["data"]})).await;
     assert_eq!((reverted.code, &reverted.json()["data"]), (200, &first["data"]), "the patch is not a no-op");
     assert_eq!(other_server.call("GET", &path, &no_body()).await.json()["data"], first["data"]);
 
     store.set_stale_view(Some(store.store.view()));
-    let newest = other_server.call("PATCH", &path, &key("3")).await.json()["metadata"]["resourceVersion"].clone();
+    let newest = other_server.call("PATCH", &path, &set_key("3")).await.json()["metadata"]["resourceVersion"].clone();
     let options = json!({"preconditions": {"resourceVersion": newest}});
     let deleted = stale_server.call("DELETE", &path, &options).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
@@ -258,7 +259,7 @@ async fn only_health_checks_are_answered_before_the_store_has_caught_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_quorum_shows_in_readiness_and_not_in_liveness() {
+async fn lost_quorum_fails_readiness_but_not_liveness() {
     let store = CountingStore::new(true);
     let server = Builder::default().store(store.clone()).start().await;
     store.caught_up.send_replace(false);
@@ -309,10 +310,10 @@ async fn committed_crd_is_reported_as_created_despite_lost_quorum() {
 async fn server_without_quorum_closes_its_watches() {
     let store = CountingStore::new(true);
     let server = Builder::default().store(store.clone()).start().await;
-    let (client, maps) = (server.admin(), Resource::new("", "v1", "configmaps"));
-    let all = Selection::default();
-    let list = client.list(&maps, &all).await.expect("a list");
-    let watch = || client.watch(&maps, &all, list.revision);
+    let (client, config_maps) = (server.admin(), Resource::new("", "v1", "configmaps"));
+    let selection = Selection::default();
+    let list = client.list(&config_maps, &selection).await.expect("a list");
+    let watch = || client.watch(&config_maps, &selection, list.revision);
     let mut stream = watch().await.expect("a watch");
     store.caught_up.send_replace(false);
     let start = tokio::time::Instant::now();

@@ -30,7 +30,7 @@ async fn pages_share_one_revision() {
 }
 
 #[tokio::test]
-async fn the_pages_of_a_kind_that_does_not_change_expire_too() {
+async fn continue_token_expires_even_if_the_kind_has_not_changed() {
     const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let server = TestServer::start().await;
     for name in ["a", "b"] {
@@ -38,15 +38,15 @@ async fn the_pages_of_a_kind_that_does_not_change_expire_too() {
         assert_eq!(response.code, 201, "{}", response.text());
     }
     let first = server.call("GET", &format!("{LEASES}?limit=1"), &no_body()).await.json();
-    let next = async |list: &serde_json::Value| {
+    let next_page = async |list: &serde_json::Value| {
         let token = list["metadata"]["continue"].as_str().expect("more to come");
         server.call("GET", &format!("{LEASES}?continue={token}"), &no_body()).await
     };
-    assert_eq!(names(&next(&first).await.json()), ["b"]);
+    assert_eq!(names(&next_page(&first).await.json()), ["b"]);
     expire_changes(&server, &["a", "b", "c"]).await;
-    let expired = next(&first).await;
+    let expired = next_page(&first).await;
     assert_eq!(code_and_reason(&expired), "410 Expired");
-    let rest = next(&expired.json()).await.json();
+    let rest = next_page(&expired.json()).await.json();
     assert_eq!(names(&rest), ["b"]);
     assert_ne!(rest["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
 }
@@ -82,7 +82,7 @@ async fn label_and_field_selectors_filter_lists() {
 }
 
 #[tokio::test]
-async fn lists_at_a_revision() {
+async fn list_honours_the_requested_resource_version() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
     let old = server.call("GET", MAPS, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
@@ -107,7 +107,7 @@ async fn list_at_a_future_revision_times_out() {
 }
 
 #[tokio::test]
-async fn items_carry_no_kind_and_single_objects_do() {
+async fn list_items_have_no_kind() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
     let list = server.call("GET", MAPS, &no_body()).await.json();
@@ -141,9 +141,9 @@ async fn objects_are_returned_as_table_partial_metadata_and_yaml() {
     assert_eq!(partial["items"][0]["metadata"]["name"], "a");
     assert!(partial["items"][0].get("data").is_none());
 
-    for (accepted, kind) in [("Table", "Table"), ("PartialObjectMetadataList", "PartialObjectMetadataList")] {
-        let older = format!("application/json;as={accepted};v=v1beta1;g=meta.k8s.io");
-        let list = get_accepting(&server, MAPS, &older).await.json();
+    for (requested_kind, kind) in [("Table", "Table"), ("PartialObjectMetadataList", "PartialObjectMetadataList")] {
+        let v1beta1_accept = format!("application/json;as={requested_kind};v=v1beta1;g=meta.k8s.io");
+        let list = get_accepting(&server, MAPS, &v1beta1_accept).await.json();
         assert_eq!((&list["kind"], &list["apiVersion"]), (&json!(kind), &json!("meta.k8s.io/v1beta1")));
         let row = if kind == "Table" { &list["rows"][0]["object"] } else { &list["items"][0] };
         assert_eq!(row["apiVersion"], "meta.k8s.io/v1beta1");
@@ -189,8 +189,12 @@ async fn component_statuses_are_served() {
     let path = "/api/v1/componentstatuses";
     let list = server.call("GET", path, &no_body()).await.json();
     assert_eq!(names(&list), ["scheduler", "controller-manager", "etcd-0"]);
-    let store = server.call("GET", &format!("{path}/etcd-0"), &no_body()).await.json();
-    assert_eq!(store["conditions"], json!([{"type": "Healthy", "status": "True", "message": "ok"}]), "{store}");
+    let etcd_status = server.call("GET", &format!("{path}/etcd-0"), &no_body()).await.json();
+    assert_eq!(
+        etcd_status["conditions"],
+        json!([{"type": "Healthy", "status": "True", "message": "ok"}]),
+        "{etcd_status}"
+    );
     assert_eq!(code_and_reason(&server.call("GET", &format!("{path}/none"), &no_body()).await), "404 NotFound");
     let selected =
         server.call("GET", &format!("{path}?fieldSelector=metadata.name%3Dscheduler"), &no_body()).await.json();
@@ -208,10 +212,10 @@ async fn discovery_negotiates_the_media_type() {
         ("/version", "application/yaml", 406, "application/yaml"),
         ("/version", "*/*", 200, "application/json"),
     ];
-    for (path, accepted, code, media) in cases {
-        let response = get_accepting(&server, path, accepted).await;
+    for (path, accept, code, media) in cases {
+        let response = get_accepting(&server, path, accept).await;
         let actual = (response.code, response.headers["content-type"].to_str().expect("text"));
-        assert_eq!(actual, (code, media), "{path} {accepted}: {}", response.text());
+        assert_eq!(actual, (code, media), "{path} {accept}: {}", response.text());
     }
 }
 
@@ -288,18 +292,18 @@ async fn no_op_write_re_encrypts_a_secret_with_the_new_key() {
     let server = kybern_testkit::Builder::default().encryptor(encryptor.clone()).start().await;
     let secrets = "/api/v1/namespaces/default/secrets";
     server.call("POST", secrets, &kybern_testkit::objects::secret("s", "aGVsbG8=")).await;
-    let revision = async || {
+    let write_and_get_revision = async || {
         let written = server.call("PATCH", &format!("{secrets}/s"), &serde_json::json!({})).await;
         assert_eq!((written.code, &written.json()["data"]["key"]), (200, &serde_json::json!("aGVsbG8=")));
         written.json()["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned()
     };
-    let first = revision().await;
-    assert_eq!(revision().await, first, "a no-op write stores nothing");
+    let first = write_and_get_revision().await;
+    assert_eq!(write_and_get_revision().await, first, "a no-op write stores nothing");
     let switched = ring.announced().expect("announced").switched();
     *encryptor.0.lock() = switched.clone();
-    let second = revision().await;
+    let second = write_and_get_revision().await;
     assert_ne!(second, first);
-    assert_eq!(revision().await, second, "the secret is re-encrypted only once");
+    assert_eq!(write_and_get_revision().await, second, "the secret is re-encrypted only once");
     *encryptor.0.lock() = switched.without_old();
     let stored = server.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
     assert!(encryptor.decrypt(b"/registry/core/secrets/default/s", &stored.value).is_ok(), "the old key is not needed");

@@ -21,7 +21,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Description, method, path, media type, body, `code reason`, and a part of the message.
 type Row<'a> = (&'a str, &'a str, String, &'a str, String, &'a str, &'a str);
 
-async fn check(served: &Served, rows: &[Row<'_>]) {
+async fn assert_rejected(served: &Served, rows: &[Row<'_>]) {
     let mut failures = Vec::new();
     for (description, method, path, media, body, expected, message_part) in rows {
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, send(served, method, path, media, body.clone())).await;
@@ -169,7 +169,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "Request entity too large",
         ),
     ];
-    check(&served, &rows).await;
+    assert_rejected(&served, &rows).await;
     assert_eq!(server.call("GET", PODS, &no_body()).await.json()["items"], json!([]), "no pod was stored");
     served.end().await;
 }
@@ -260,7 +260,7 @@ async fn each_rejection_has_its_specific_message() {
             "metadata.managedFields must be nil",
         ),
     ];
-    check(&served, &rows).await;
+    assert_rejected(&served, &rows).await;
     let terminating =
         send(&served, "POST", "/api/v1/namespaces/ending/configmaps", JSON, objects::config_map("x", "1").to_string())
             .await;
@@ -379,6 +379,6 @@ async fn patches_are_validated_like_other_writes() {
             "",
         ),
     ];
-    check(&served, &rows).await;
+    assert_rejected(&served, &rows).await;
     served.end().await;
 }

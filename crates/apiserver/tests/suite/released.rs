@@ -12,7 +12,7 @@ const RESOURCES: &str = include_str!("../../../kybern/src/released/resources.txt
 const METRICS: &str = include_str!("../../../kybern/src/released/metrics.txt");
 
 /// Returns the entries of a list that a standalone API server serves.
-fn served(list: &str) -> impl Iterator<Item = &str> {
+fn served_entries(list: &str) -> impl Iterator<Item = &str> {
     list.lines().filter_map(|line| line.strip_suffix(" served"))
 }
 
@@ -21,7 +21,7 @@ async fn released_routes_are_served() {
     let config = TokenConfig::for_domain("cluster.local");
     let issuer = Issuer::new(&config.issuer, &config.audiences, &[new_key_pem().expect("a key")]).expect("an issuer");
     let server = Builder::default().issuer(Arc::new(issuer)).start().await;
-    for path in served(ROUTES) {
+    for path in served_entries(ROUTES) {
         let response = server.call("GET", path, &Value::Null).await;
         assert_eq!(response.code, 200, "{path}");
     }
@@ -51,7 +51,7 @@ async fn released_metrics_are_served() {
     assert_eq!(server.call("GET", "/api/v1/namespaces", &Value::Null).await.code, 200);
     let text = server.call("GET", "/metrics", &Value::Null).await.text();
     let names: Vec<&str> = text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
-    for metric in served(METRICS) {
+    for metric in served_entries(METRICS) {
         assert!(names.iter().any(|name| name.trim_end_matches("_bucket") == metric), "{metric} is not served");
     }
 }

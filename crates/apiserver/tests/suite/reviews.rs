@@ -49,16 +49,17 @@ async fn token_is_reviewed_for_the_requested_audiences() {
     let resource = Resource::new("", "v1", "serviceaccounts");
     post(&admin, resource, ("default", "", ""), &json!({"metadata": {"name": "web"}})).await;
     let api_audience = "https://kubernetes.default.svc.cluster.local";
-    let (plain, vault) = (token(&admin, &json!([])).await, token(&admin, &json!(["vault", "backup"])).await);
+    let (default_token, vault_token) =
+        (token(&admin, &json!([])).await, token(&admin, &json!(["vault", "backup"])).await);
     let cases = [
-        (&plain, json!([]), Some(json!([api_audience]))),
-        (&plain, json!([api_audience]), Some(json!([api_audience]))),
-        (&plain, json!(["vault"]), None),
-        (&plain, json!(["vault", api_audience]), Some(json!([api_audience]))),
-        (&vault, json!([]), None),
-        (&vault, json!(["vault"]), Some(json!(["vault"]))),
-        (&vault, json!(["other", "backup", "vault"]), Some(json!(["backup", "vault"]))),
-        (&vault, json!(["other"]), None),
+        (&default_token, json!([]), Some(json!([api_audience]))),
+        (&default_token, json!([api_audience]), Some(json!([api_audience]))),
+        (&default_token, json!(["vault"]), None),
+        (&default_token, json!(["vault", api_audience]), Some(json!([api_audience]))),
+        (&vault_token, json!([]), None),
+        (&vault_token, json!(["vault"]), Some(json!(["vault"]))),
+        (&vault_token, json!(["other", "backup", "vault"]), Some(json!(["backup", "vault"]))),
+        (&vault_token, json!(["other"]), None),
     ];
     for (token, audiences, valid_audiences) in cases {
         let status = review(&admin, token, &audiences).await;
@@ -73,7 +74,7 @@ async fn token_is_reviewed_for_the_requested_audiences() {
             }
         }
     }
-    let forged = format!("{}x", &plain[..plain.len() - 1]);
+    let forged = format!("{}x", &default_token[..default_token.len() - 1]);
     assert_eq!(review(&admin, &forged, &json!([])).await["authenticated"], false);
 }
 

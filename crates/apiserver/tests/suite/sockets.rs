@@ -113,7 +113,7 @@ impl Lines {
 }
 
 #[tokio::test]
-async fn a_watch_streams_and_ends_with_the_server() {
+async fn watch_streams_events_and_ends_on_shutdown() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
     let served = serve(&server).await;
@@ -154,23 +154,23 @@ async fn health_version_and_metrics_endpoints_are_served() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
     let served = serve(&server).await;
-    let text = async |path: &str| {
+    let get_text = async |path: &str| {
         let response = client(false).request(get(&served, path)).await.expect("a response");
         let code = response.status().as_u16();
         let bytes = response.into_body().collect().await.expect("a body").to_bytes();
         (code, String::from_utf8_lossy(&bytes).into_owned())
     };
     for path in ["/healthz", "/livez", "/readyz", "/readyz/etcd", "/livez/ping"] {
-        assert_eq!(text(path).await, (200, "ok".to_owned()), "{path}");
+        assert_eq!(get_text(path).await, (200, "ok".to_owned()), "{path}");
     }
-    let (_, verbose) = text("/readyz?verbose").await;
+    let (_, verbose) = get_text("/readyz?verbose").await;
     assert!(verbose.contains("[+]etcd ok") && verbose.ends_with("readyz check passed\n"), "{verbose}");
-    assert_eq!(text("/readyz/unheard").await.0, 404);
-    let (_, version) = text("/version").await;
+    assert_eq!(get_text("/readyz/unheard").await.0, 404);
+    let (_, version) = get_text("/version").await;
     assert!(version.contains("\"gitVersion\": \"v1.36."), "{version}");
-    let (_, metrics) = text("/metrics").await;
+    let (_, metrics) = get_text("/metrics").await;
     assert!(metrics.contains("apiserver_request_total{"), "{metrics}");
-    let (_, checks) = text("/metrics/slis").await;
+    let (_, checks) = get_text("/metrics/slis").await;
     assert!(checks.contains(r#"kubernetes_healthcheck{name="etcd",type="healthz"} 1"#), "{checks}");
     assert!(
         checks.contains(r#"kubernetes_healthchecks_total{name="ping",type="livez",status="success"} 1"#),
@@ -220,17 +220,17 @@ async fn running_server_maintains_the_kubernetes_service() {
 async fn deleted_system_objects_are_restored() {
     let server = TestServer::start().await;
     let served = serve(&server).await;
-    let flow = "/apis/flowcontrol.apiserver.k8s.io/v1";
+    let flow_control = "/apis/flowcontrol.apiserver.k8s.io/v1";
     let paths = [
         "/api/v1/namespaces/default/services/kubernetes".to_owned(),
         "/api/v1/namespaces/default/endpoints/kubernetes".to_owned(),
         "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes".to_owned(),
         "/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical".to_owned(),
-        format!("{flow}/flowschemas/catch-all"),
-        format!("{flow}/prioritylevelconfigurations/global-default"),
+        format!("{flow_control}/flowschemas/catch-all"),
+        format!("{flow_control}/prioritylevelconfigurations/global-default"),
     ];
     let wait_for_uid = async |path: &str, other_than: &str| {
-        let found = async {
+        let poll_uid = async {
             loop {
                 let uid = server.call("GET", path, &Value::Null).await.json()["metadata"]["uid"].clone();
                 match uid.as_str() {
@@ -239,7 +239,7 @@ async fn deleted_system_objects_are_restored() {
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), found).await.unwrap_or_else(|_| panic!("{path} is missing"))
+        tokio::time::timeout(Duration::from_secs(30), poll_uid).await.unwrap_or_else(|_| panic!("{path} is missing"))
     };
     for path in &paths {
         let first = wait_for_uid(path, "").await;
@@ -276,7 +276,7 @@ async fn discovery_and_openapi_are_served() {
 async fn connection_of_an_unresponsive_client_is_closed() {
     let server = TestServer::start().await;
     let served = serve(&server).await;
-    let mut wire = TcpStream::connect(served.address).await.expect("connected");
+    let mut tcp = TcpStream::connect(served.address).await.expect("connected");
     let (client_end, mut proxy_end) = tokio::io::duplex(1 << 16);
     let handshake_result = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client_end)).await;
     let (mut client, connection) = handshake_result.expect("a client");
@@ -285,11 +285,11 @@ async fn connection_of_an_unresponsive_client_is_closed() {
         response = client.send_request(get(&served, "/version")) => {
             assert_eq!(response.expect("a response").status(), 200);
         }
-        _ = tokio::io::copy_bidirectional(&mut proxy_end, &mut wire) => panic!("the connection broke"),
+        _ = tokio::io::copy_bidirectional(&mut proxy_end, &mut tcp) => panic!("the connection broke"),
     }
     // From here on, the client does not respond to anything that the server sends.
     tokio::time::pause();
     let mut rest = Vec::new();
-    let closed = tokio::time::timeout(Duration::from_secs(120), wire.read_to_end(&mut rest)).await;
+    let closed = tokio::time::timeout(Duration::from_secs(120), tcp.read_to_end(&mut rest)).await;
     assert!(closed.is_ok(), "still open");
 }

@@ -11,7 +11,7 @@ type Case = (&'static str, &'static str, &'static str, &'static str, &'static st
 
 const JSON: &str = "application/json";
 const MERGE: &str = "application/merge-patch+json";
-const PATCH: &str = "application/json-patch+json";
+const JSON_PATCH: &str = "application/json-patch+json";
 
 const CASES: &[Case] = &[
     ("POST", "", JSON, "{", "400 BadRequest"),
@@ -73,8 +73,8 @@ const CASES: &[Case] = &[
     ("PATCH", "/here", MERGE, r#"{"metadata":{"resourceVersion":"1"}}"#, "409 Conflict"),
     ("PATCH", "/here", MERGE, r#"{"data":5}"#, "422 Invalid"),
     ("PATCH", "/here?force=true", MERGE, "{}", "422 Invalid"),
-    ("PATCH", "/here", PATCH, r#"[{"op":"remove","path":"/nowhere"}]"#, "422 Invalid"),
-    ("PATCH", "/here", PATCH, r#"[{"op":"test","path":"/data/key","value":"z"}]"#, "422 Invalid"),
+    ("PATCH", "/here", JSON_PATCH, r#"[{"op":"remove","path":"/nowhere"}]"#, "422 Invalid"),
+    ("PATCH", "/here", JSON_PATCH, r#"[{"op":"test","path":"/data/key","value":"z"}]"#, "422 Invalid"),
     ("PATCH", "/here", "application/apply-patch+yaml", "apiVersion: v1\nkind: ConfigMap\n", "422 Invalid"),
     ("PATCH", "/missing", MERGE, "{}", "404 NotFound"),
 ];
@@ -146,7 +146,7 @@ async fn unauthenticated_requests_are_refused() {
 }
 
 #[tokio::test]
-async fn requests_beyond_the_roles_are_forbidden() {
+async fn request_without_a_matching_role_is_forbidden() {
     let authorizer = std::sync::Arc::new(kybern_rbac::UnionAuthorizer::default());
     let server = kybern_testkit::Builder::default().authorizer(authorizer).start().await;
     let get = |user: &str| {

@@ -57,7 +57,7 @@ async fn new_objects_have_a_status() {
 
 /// Go's types do not keep these zero values, so such a client's write must not count as a change.
 #[tokio::test]
-async fn an_update_by_a_client_in_go_changes_nothing() {
+async fn update_does_not_change_a_spec_created_with_zero_values() {
     let server = TestServer::start().await;
     let path = "/apis/apps/v1/namespaces/default/deployments";
     let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template()});
@@ -82,26 +82,29 @@ async fn namespace_is_cleared_on_cluster_scoped_objects() {
 }
 
 #[tokio::test]
-async fn system_metadata_of_clients_is_kept_ignored_or_refused_as_in_kubernetes() {
+async fn client_supplied_system_metadata_is_handled_as_in_kubernetes() {
     let server = TestServer::start().await;
-    let map = |metadata: Value| {
-        let mut map = objects::config_map("a", "1");
-        map["metadata"].as_object_mut().expect("a map").extend(metadata.as_object().expect("a map").clone());
-        map
+    let config_map = |metadata: Value| {
+        let mut config_map = objects::config_map("a", "1");
+        config_map["metadata"].as_object_mut().expect("a map").extend(metadata.as_object().expect("a map").clone());
+        config_map
     };
-    assert_eq!(server.call("POST", MAPS, &map(json!({"generation": -1}))).await.code, 422);
-    let dry = server.call("POST", &format!("{MAPS}?dryRun=All"), &map(json!({"resourceVersion": "5"}))).await;
-    assert_eq!(dry.code, 201);
+    assert_eq!(server.call("POST", MAPS, &config_map(json!({"generation": -1}))).await.code, 422);
+    let dry_run =
+        server.call("POST", &format!("{MAPS}?dryRun=All"), &config_map(json!({"resourceVersion": "5"}))).await;
+    assert_eq!(dry_run.code, 201);
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u"});
-    let created =
-        server.call("POST", MAPS, &map(json!({"generation": 5, "ownerReferences": [owner, owner]}))).await.json();
+    let created = server
+        .call("POST", MAPS, &config_map(json!({"generation": 5, "ownerReferences": [owner, owner]})))
+        .await
+        .json();
     assert_eq!(
         (&created["metadata"]["generation"], &created["metadata"]["ownerReferences"]),
         (&json!(5), &json!([owner]))
     );
     let path = format!("{MAPS}/a");
-    let put = server.call("PUT", &path, &map(json!({"generateName": "x-", "generation": -1}))).await.json();
+    let put = server.call("PUT", &path, &config_map(json!({"generateName": "x-", "generation": -1}))).await.json();
     assert_eq!((&put["metadata"]["generateName"], &put["metadata"]["generation"]), (&json!("x-"), &json!(5)));
-    let terminating = map(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}));
+    let terminating = config_map(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}));
     assert_eq!(server.call("PUT", &path, &terminating).await.code, 422);
 }

@@ -186,7 +186,7 @@ async fn in_process_reads_fail_as_over_http_and_grpc() {
 #[tokio::test]
 async fn in_process_watches_match_http_and_grpc() {
     let clients = Clients::start().await;
-    for (resource, object) in [(config_maps(), MAPS), (crontabs(), CRONTABS), (events(), EVENTS)] {
+    for (resource, object_or_path) in [(config_maps(), MAPS), (crontabs(), CRONTABS), (events(), EVENTS)] {
         let selection = in_namespace("default");
         let revision = clients.local.list(&resource, &selection).await.expect("a list").revision;
         let path = format!("{}?watch=true&resourceVersion={revision}", resource.path("default"));
@@ -196,14 +196,14 @@ async fn in_process_watches_match_http_and_grpc() {
         let mut feed = clients.subscribe(&resource, "default", revision).await;
 
         let labels = json!({"metadata": {"labels": {"a": "b"}}});
-        let patched = clients.test_server.call("PATCH", &format!("{object}/a"), &labels).await;
+        let patched = clients.test_server.call("PATCH", &format!("{object_or_path}/a"), &labels).await;
         assert_eq!(patched.code, 200, "{}", patched.text());
         let line = lines.next().await.expect("an event");
         let expected = without_type(line["object"].clone());
         assert_eq!((&line["type"], &expected["metadata"]["labels"]["a"]), (&json!("MODIFIED"), &json!("b")), "{line}");
         match watch.next().await {
-            Some(Ok(WatchEvent::Object(kind, object))) => {
-                assert_eq!((kind.as_str(), object.tree().expect("JSON")), ("MODIFIED", expected.clone()));
+            Some(Ok(WatchEvent::Object(kind, object_or_path))) => {
+                assert_eq!((kind.as_str(), object_or_path.tree().expect("JSON")), ("MODIFIED", expected.clone()));
             }
             other => panic!("expected a change, got {other:?}"),
         }

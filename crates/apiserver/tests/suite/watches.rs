@@ -13,12 +13,16 @@ fn config_maps() -> Resource {
     Resource::new("", "v1", "configmaps")
 }
 
-async fn next(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> String {
-    match watch.next().await {
+async fn next_event(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> String {
+    match watch.next_event().await {
         Some(Ok(WatchEvent::Object(kind, object))) => {
             let tree = object.tree().expect("JSON");
-            let stamp = tree["metadata"]["resourceVersion"].as_str();
-            assert_eq!(stamp, Some(object.revision.to_string().as_str()), "the bytes carry the revision of the event");
+            let resource_version = tree["metadata"]["resourceVersion"].as_str();
+            assert_eq!(
+                resource_version,
+                Some(object.revision.to_string().as_str()),
+                "the bytes carry the revision of the event"
+            );
             format!("{} {}", kind.as_str(), object.metadata.name)
         }
         Some(Ok(WatchEvent::Bookmark(_))) => "BOOKMARK".into(),
@@ -37,15 +41,15 @@ async fn a_watch_continues_where_a_list_ended() {
     assert_eq!(list.items.len(), 1);
     create_config_maps(&server, &["b"]).await;
     let mut watch = client.watch(&config_maps(), &selection, list.revision).await.expect("a watch");
-    assert_eq!(next(&mut watch).await, "ADDED b");
+    assert_eq!(next_event(&mut watch).await, "ADDED b");
     server.call("PATCH", &format!("{MAPS}/a"), &json!({"data": {"key": "2"}})).await;
     server.call("DELETE", &format!("{MAPS}/b"), &no_body()).await;
-    assert_eq!(next(&mut watch).await, "MODIFIED a");
-    assert_eq!(next(&mut watch).await, "DELETED b");
+    assert_eq!(next_event(&mut watch).await, "MODIFIED a");
+    assert_eq!(next_event(&mut watch).await, "DELETED b");
 }
 
 #[tokio::test]
-async fn selectors_see_the_old_and_the_new_object() {
+async fn selector_matches_against_the_old_and_the_new_object() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
     let client = server.admin();
@@ -58,7 +62,7 @@ async fn selectors_see_the_old_and_the_new_object() {
     }
     server.call("DELETE", &path, &no_body()).await;
     for expected in ["ADDED a", "MODIFIED a", "DELETED a", "ADDED a", "DELETED a"] {
-        assert_eq!(next(&mut watch).await, expected);
+        assert_eq!(next_event(&mut watch).await, expected);
     }
 }
 
@@ -69,11 +73,11 @@ async fn watch_from_a_compacted_revision_is_expired() {
     let client = server.admin();
     let list = client.list(&config_maps(), &Selection::default()).await.expect("a list");
     let mut watch = client.watch(&config_maps(), &Selection::default(), 1).await.expect("a watch");
-    assert_eq!(next(&mut watch).await, format!("{:?}", Reason::Expired));
-    assert_eq!(next(&mut watch).await, "end");
+    assert_eq!(next_event(&mut watch).await, format!("{:?}", Reason::Expired));
+    assert_eq!(next_event(&mut watch).await, "end");
     let mut fresh = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
     create_config_maps(&server, &["e"]).await;
-    assert_eq!(next(&mut fresh).await, "ADDED e");
+    assert_eq!(next_event(&mut fresh).await, "ADDED e");
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,7 +91,7 @@ async fn bookmarks_report_the_revision_of_an_idle_watch() {
         server.call("POST", "/api/v1/namespaces", &kybern_testkit::objects::namespace("elsewhere")).await.json();
     let newer_revision: u64 =
         newer_revision["metadata"]["resourceVersion"].as_str().and_then(|r| r.parse().ok()).expect("a revision");
-    match watch.next().await {
+    match watch.next_event().await {
         Some(Ok(WatchEvent::Bookmark(revision))) => assert_eq!(revision, newer_revision),
         other => panic!("expected a bookmark, got {other:?}"),
     }
@@ -116,7 +120,7 @@ async fn every_event_comes_once_and_in_order() {
     });
     let mut last = list.revision;
     for i in 0..600 {
-        match watch.next().await {
+        match watch.next_event().await {
             Some(Ok(WatchEvent::Object(EventType::Added, object))) => {
                 assert_eq!(object.metadata.name, format!("m{i:03}"));
                 assert!(object.revision > last);

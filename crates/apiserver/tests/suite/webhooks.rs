@@ -75,15 +75,15 @@ async fn escalation_check_also_calls_the_webhook() {
         json!({"allowed": verb == "create" || (verb == "bind" && spec["user"] == "binder")})
     })
     .await;
-    const GROUP: &str = "/apis/rbac.authorization.k8s.io/v1";
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
     let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]);
     let role = json!({"metadata": {"name": "reader"}, "rules": rules});
-    assert_eq!(server.call("POST", &format!("{GROUP}/clusterroles"), &role).await.code, 201);
+    assert_eq!(server.call("POST", &format!("{RBAC}/clusterroles"), &role).await.code, 201);
     let binding = json!({
         "metadata": {"name": "b"}, "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "reader"},
         "subjects": [{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "eve"}],
     });
-    let path = format!("{GROUP}/namespaces/default/rolebindings");
+    let path = format!("{RBAC}/namespaces/default/rolebindings");
     assert_eq!(server.call_as("eve", "POST", &path, &binding).await.code, 403);
     let bound = server.call_as("binder", "POST", &path, &binding).await;
     assert_eq!(bound.code, 201, "{}", bound.text());
@@ -105,16 +105,16 @@ async fn failing_webhook_denies_or_defers_to_the_next_authoriser() {
             ));
             let authorizer = UnionAuthorizer::with(vec![first, AuthorizerKind::Node, AuthorizerKind::Rbac]);
             let server = Builder::default().authorizer(Arc::new(authorizer)).start().await;
-            const GROUP: &str = "/apis/rbac.authorization.k8s.io/v1";
+            const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
             let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["list"]}]);
             let role = json!({"metadata": {"name": "reader"}, "rules": rules});
-            server.call("POST", &format!("{GROUP}/clusterroles"), &role).await;
+            server.call("POST", &format!("{RBAC}/clusterroles"), &role).await;
             let binding = json!({
                 "metadata": {"name": "b"},
                 "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "reader"},
                 "subjects": [{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "jane"}],
             });
-            let bound = server.call("POST", &format!("{GROUP}/clusterrolebindings"), &binding).await;
+            let bound = server.call("POST", &format!("{RBAC}/clusterrolebindings"), &binding).await;
             assert_eq!(bound.code, 201, "masters are never locked out: {}", bound.text());
             let response = server.call_as("jane", "GET", MAPS, &no_body()).await;
             assert_eq!(response.code, code, "{} {fails_closed}: {}", https_server.url, response.text());
@@ -178,7 +178,7 @@ async fn image_policy_webhook_allows_and_denies_images() {
 }
 
 #[tokio::test]
-async fn failing_image_policy_webhook_falls_back_to_default_allow() {
+async fn failing_image_policy_webhook_follows_the_default_allow_setting() {
     let (malformed, _) = HttpsServer::webhook(|_| json!({})).await;
     for https_server in [malformed, HttpsServer::silent().await] {
         let code = async |settings| {

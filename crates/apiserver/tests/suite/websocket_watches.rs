@@ -51,7 +51,7 @@ fn token_protocol(text: &str) -> String {
     format!("base64url.bearer.authorization.k8s.io.{}", URL_SAFE_NO_PAD.encode(text))
 }
 
-async fn event(socket: &mut WebSocketStream<TokioIo<Upgraded>>) -> (String, String) {
+async fn next_event(socket: &mut WebSocketStream<TokioIo<Upgraded>>) -> (String, String) {
     let message = socket.next().await.expect("open").expect("a message");
     let Message::Text(text) = message else { panic!("expected text, got {message:?}") };
     let event: Value = serde_json::from_str(&text).expect("one event");
@@ -70,11 +70,11 @@ async fn a_watch_sends_each_event_as_a_message() {
     assert_eq!((code, selected_protocol.as_str()), (101, "base64.binary.k8s.io"), "the token is not sent back");
     let mut socket = socket.expect("a WebSocket");
     let added = |name: &str| ("ADDED".to_owned(), name.to_owned());
-    assert_eq!(event(&mut socket).await, added("a"));
-    assert_eq!(event(&mut socket).await, added("b"));
+    assert_eq!(next_event(&mut socket).await, added("a"));
+    assert_eq!(next_event(&mut socket).await, added("b"));
     socket.send(Message::text("ignored")).await.expect("sent");
     create_config_maps(&server, &["c"]).await;
-    assert_eq!(event(&mut socket).await, added("c"));
+    assert_eq!(next_event(&mut socket).await, added("c"));
     let shutdown = tokio::spawn(served.end());
     assert!(socket.next().await.expect("a close message").expect("a message").is_close());
     assert!(socket.next().await.is_none());

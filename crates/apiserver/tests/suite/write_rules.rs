@@ -61,7 +61,7 @@ async fn apply_empties_lists_that_others_filled() {
             "/subjects",
         ),
     ];
-    for (kind, group, collection, mut filled, mut emptied, list) in cases {
+    for (kind, group, collection, mut filled, mut emptied, list_pointer) in cases {
         for body in [&mut filled, &mut emptied] {
             body["kind"] = kind.into();
             body["apiVersion"] = group.trim_start_matches("/apis/").into();
@@ -73,11 +73,11 @@ async fn apply_empties_lists_that_others_filled() {
         let path = format!("{collection}/c?fieldManager=me");
         let response = patch(&server, APPLY, &path, &emptied).await;
         assert_eq!(code_and_reason(&response), "409 Conflict", "{kind}: {}", response.text());
-        assert_eq!(response.json()["details"]["causes"][0]["field"], list.replace('/', "."), "{kind}");
+        assert_eq!(response.json()["details"]["causes"][0]["field"], list_pointer.replace('/', "."), "{kind}");
         let forced = patch(&server, APPLY, &format!("{path}&force=true"), &emptied).await;
         assert_eq!(forced.code, 200, "{kind}: {}", forced.text());
         let stored = server.call("GET", &format!("{collection}/c"), &no_body()).await.json();
-        let remaining_count = stored.pointer(list).and_then(Value::as_array).map_or(0, Vec::len);
+        let remaining_count = stored.pointer(list_pointer).and_then(Value::as_array).map_or(0, Vec::len);
         assert_eq!(remaining_count, 0, "{kind}: {stored}");
         let again = patch(&server, APPLY, &path, &emptied).await.json();
         assert_eq!(again["metadata"]["resourceVersion"], stored["metadata"]["resourceVersion"], "{kind}");
@@ -118,7 +118,7 @@ async fn apply_rejects_unknown_fields_and_a_missing_name() {
 }
 
 #[tokio::test]
-async fn a_body_has_to_name_the_object_that_it_changes() {
+async fn request_body_must_name_the_object_that_it_changes() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["m"]).await;
     server.call("POST", PODS, &objects::pod("p")).await;
@@ -137,7 +137,7 @@ async fn a_body_has_to_name_the_object_that_it_changes() {
         ("PATCH", format!("{MAPS}/m"), unnamed),
         ("PATCH", format!("{DEPLOYMENTS}/d/scale"), unnamed),
     ];
-    let read = async || {
+    let read_objects = async || {
         let objects = [format!("{MAPS}/m"), format!("{PODS}/p"), format!("{DEPLOYMENTS}/d")];
         let mut found = Vec::new();
         for path in objects {
@@ -145,14 +145,14 @@ async fn a_body_has_to_name_the_object_that_it_changes() {
         }
         found
     };
-    let before = read().await;
+    let before = read_objects().await;
     for (method, path, text) in cases {
         let body = if method == "PATCH" { json!({"metadata": {"name": null}}) } else { json!({}) };
         let response = server.call(method, &path, &body).await;
         assert_eq!(code_and_reason(&response), "400 BadRequest", "{method} {path}: {}", response.text());
         assert!(response.text().contains(text), "{method} {path}: {}", response.text());
     }
-    assert_eq!(read().await, before);
+    assert_eq!(read_objects().await, before);
 }
 
 #[tokio::test]
@@ -316,7 +316,7 @@ async fn refused_requests_carry_their_warnings() {
 }
 
 #[tokio::test]
-async fn a_scale_is_checked_like_any_body() {
+async fn scale_body_is_validated_like_other_bodies() {
     let server = TestServer::start().await;
     server.call("POST", DEPLOYMENTS, &objects::deployment("d", 3)).await;
     let path = format!("{DEPLOYMENTS}/d/scale");

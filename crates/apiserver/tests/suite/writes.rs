@@ -112,9 +112,9 @@ async fn finalizers_hold_a_deletion_until_they_are_gone() {
     body["metadata"]["finalizers"] = json!(["example.org/hold"]);
     server.call("POST", MAPS, &body).await;
     let path = format!("{MAPS}/held");
-    let lingering = server.call("DELETE", &path, &no_body()).await.json();
-    assert_eq!(lingering["metadata"]["deletionTimestamp"], kybern_testkit::START);
-    assert_eq!(lingering["metadata"]["deletionGracePeriodSeconds"], 0);
+    let terminating = server.call("DELETE", &path, &no_body()).await.json();
+    assert_eq!(terminating["metadata"]["deletionTimestamp"], kybern_testkit::START);
+    assert_eq!(terminating["metadata"]["deletionGracePeriodSeconds"], 0);
     let add_finalizer = json!({"metadata": {"finalizers": ["example.org/hold", "example.org/more"]}});
     assert_eq!(code_and_reason(&server.call("PATCH", &path, &add_finalizer).await), "422 Invalid");
     let last = server.call("PATCH", &path, &json!({"metadata": {"finalizers": null}})).await;
@@ -353,7 +353,7 @@ async fn apply_conflicts_with_another_manager_unless_forced() {
 /// The client that creates a volume for a claim sets the claim's name in `claimRef`, and the volume controller adds the
 /// UID. Neither overwrites the other's fields, although other object references are atomic.
 #[tokio::test]
-async fn a_volume_applied_again_keeps_its_binding() {
+async fn reapplied_volume_keeps_its_claim_ref_uid() {
     let server = TestServer::start().await;
     let volume = "/api/v1/persistentvolumes/v";
     let apply = async || {
@@ -374,7 +374,7 @@ async fn a_volume_applied_again_keeps_its_binding() {
 }
 
 #[tokio::test]
-async fn applying_a_scale_owns_the_replicas() {
+async fn apply_to_scale_takes_ownership_of_replicas() {
     let server = TestServer::start().await;
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     server.call("POST", deployments, &objects::deployment("web", 3)).await;

@@ -80,9 +80,9 @@ mod tests {
     fn every_server_derives_the_same_ca() {
         let keys = ClusterKeys::create(at(0)).unwrap();
         let authorities = keys.front_proxy_authorities().unwrap();
-        let joined = ClusterKeys::from_bundle(&keys.to_bundle().unwrap()).unwrap();
-        assert_eq!(joined.front_proxy_authorities().unwrap(), authorities);
-        assert!(is_trusted(&joined, &authorities));
+        let joined_keys = ClusterKeys::from_bundle(&keys.to_bundle().unwrap()).unwrap();
+        assert_eq!(joined_keys.front_proxy_authorities().unwrap(), authorities);
+        assert!(is_trusted(&joined_keys, &authorities));
         let other = ClusterKeys::create(at(0)).unwrap();
         assert!(!is_trusted(&other, &authorities), "another cluster's CA has another key");
         assert!(!is_trusted(&keys, &keys.client_ca.certificate_pem()), "the client CA does not sign for the proxy");
@@ -92,11 +92,11 @@ mod tests {
     fn the_next_ca_is_trusted_before_it_signs() {
         let keys = ClusterKeys::create(at(0)).unwrap();
         let announced = keys.announce("ca:1", at(10)).unwrap();
-        let both = announced.front_proxy_authorities().unwrap();
+        let both_cas = announced.front_proxy_authorities().unwrap();
         let switched = announced.switch().unwrap();
-        assert!(is_trusted(&announced, &both) && is_trusted(&switched, &both));
+        assert!(is_trusted(&announced, &both_cas) && is_trusted(&switched, &both_cas));
         assert!(!is_trusted(&switched, &keys.front_proxy_authorities().unwrap()));
-        assert_eq!(certificates(&both).unwrap().len(), 2);
+        assert_eq!(certificates(&both_cas).unwrap().len(), 2);
         assert_eq!(certificates(&switched.drop_old().unwrap().front_proxy_authorities().unwrap()).unwrap().len(), 1);
     }
 }

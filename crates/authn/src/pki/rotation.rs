@@ -80,8 +80,8 @@ impl ClusterKeys {
         self.require_phase(RotationPhase::Idle)?;
         let [client, server, peer] = self.authorities().map(|(purpose, old)| {
             let new = new_authority(purpose, now)?;
-            let both = Authority::from_pem(&(old.issuing_pem() + &new.issuing_pem()), &old.key_pem())?;
-            Ok::<_, Error>((both, PemPair::of(&new)))
+            let trusting_both = Authority::from_pem(&(old.issuing_pem() + &new.issuing_pem()), &old.key_pem())?;
+            Ok::<_, Error>((trusting_both, PemPair::of(&new)))
         });
         let ((client_ca, client), (server_ca, server), (peer_ca, peer)) = (client?, server?, peer?);
         let rotation = Rotation { request: request.to_owned(), ..self.next_rotation(false) };

@@ -8,37 +8,37 @@ const KEY_PURPOSE: [u8; 7] = [0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03];
 /// The meaning of a usage name: a bit of keyUsage (counted from the most significant one) or an extended key
 /// usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Meaning {
+enum UsageEncoding {
     Bit(u8),
     Purpose(u8),
     /// anyExtendedKeyUsage, and Microsoft's and Netscape's server gated crypto.
     Oid(&'static [u8]),
 }
 
-const NAMES: &[(&str, Meaning)] = &[
-    ("signing", Meaning::Bit(0)),
-    ("digital signature", Meaning::Bit(0)),
-    ("content commitment", Meaning::Bit(1)),
-    ("key encipherment", Meaning::Bit(2)),
-    ("data encipherment", Meaning::Bit(3)),
-    ("key agreement", Meaning::Bit(4)),
-    ("cert sign", Meaning::Bit(5)),
-    ("crl sign", Meaning::Bit(6)),
-    ("encipher only", Meaning::Bit(7)),
-    ("decipher only", Meaning::Bit(8)),
-    ("any", Meaning::Oid(&[0x55, 0x1d, 0x25, 0x00])),
-    ("server auth", Meaning::Purpose(1)),
-    ("client auth", Meaning::Purpose(2)),
-    ("code signing", Meaning::Purpose(3)),
-    ("email protection", Meaning::Purpose(4)),
-    ("s/mime", Meaning::Purpose(4)),
-    ("ipsec end system", Meaning::Purpose(5)),
-    ("ipsec tunnel", Meaning::Purpose(6)),
-    ("ipsec user", Meaning::Purpose(7)),
-    ("timestamping", Meaning::Purpose(8)),
-    ("ocsp signing", Meaning::Purpose(9)),
-    ("microsoft sgc", Meaning::Oid(&[0x2b, 0x06, 0x01, 0x04, 0x01, 0x82, 0x37, 0x0a, 0x03, 0x03])),
-    ("netscape sgc", Meaning::Oid(&[0x60, 0x86, 0x48, 0x01, 0x86, 0xf8, 0x42, 0x04, 0x01])),
+const NAMES: &[(&str, UsageEncoding)] = &[
+    ("signing", UsageEncoding::Bit(0)),
+    ("digital signature", UsageEncoding::Bit(0)),
+    ("content commitment", UsageEncoding::Bit(1)),
+    ("key encipherment", UsageEncoding::Bit(2)),
+    ("data encipherment", UsageEncoding::Bit(3)),
+    ("key agreement", UsageEncoding::Bit(4)),
+    ("cert sign", UsageEncoding::Bit(5)),
+    ("crl sign", UsageEncoding::Bit(6)),
+    ("encipher only", UsageEncoding::Bit(7)),
+    ("decipher only", UsageEncoding::Bit(8)),
+    ("any", UsageEncoding::Oid(&[0x55, 0x1d, 0x25, 0x00])),
+    ("server auth", UsageEncoding::Purpose(1)),
+    ("client auth", UsageEncoding::Purpose(2)),
+    ("code signing", UsageEncoding::Purpose(3)),
+    ("email protection", UsageEncoding::Purpose(4)),
+    ("s/mime", UsageEncoding::Purpose(4)),
+    ("ipsec end system", UsageEncoding::Purpose(5)),
+    ("ipsec tunnel", UsageEncoding::Purpose(6)),
+    ("ipsec user", UsageEncoding::Purpose(7)),
+    ("timestamping", UsageEncoding::Purpose(8)),
+    ("ocsp signing", UsageEncoding::Purpose(9)),
+    ("microsoft sgc", UsageEncoding::Oid(&[0x2b, 0x06, 0x01, 0x04, 0x01, 0x82, 0x37, 0x0a, 0x03, 0x03])),
+    ("netscape sgc", UsageEncoding::Oid(&[0x60, 0x86, 0x48, 0x01, 0x86, 0xf8, 0x42, 0x04, 0x01])),
 ];
 
 /// A validated set of usages.
@@ -57,23 +57,23 @@ impl Usages {
         let mut usages = Self::default();
         for name in names {
             let name = name.as_ref();
-            let (_, meaning) = NAMES
+            let (_, encoding) = NAMES
                 .iter()
                 .find(|(usage_name, _)| *usage_name == name)
                 .ok_or_else(|| Error::Refused(format!("unrecognized key usage \"{name}\"")))?;
-            usages.add(*meaning);
+            usages.add(*encoding);
         }
         Ok(usages)
     }
 
-    fn add(&mut self, meaning: Meaning) {
-        let purpose = match meaning {
-            Meaning::Bit(bit) => {
+    fn add(&mut self, encoding: UsageEncoding) {
+        let purpose = match encoding {
+            UsageEncoding::Bit(bit) => {
                 self.bits |= 0x8000 >> bit;
                 return;
             }
-            Meaning::Purpose(number) => [&KEY_PURPOSE[..], &[number]].concat(),
-            Meaning::Oid(oid) => oid.to_vec(),
+            UsageEncoding::Purpose(number) => [&KEY_PURPOSE[..], &[number]].concat(),
+            UsageEncoding::Oid(oid) => oid.to_vec(),
         };
         if !self.purposes.contains(&purpose) {
             self.purposes.push(purpose);

@@ -101,14 +101,14 @@ fn broken_certificates_are_refused() {
 }
 
 #[test]
-fn the_ca_set_changes_while_connections_are_open() {
+fn replacing_the_cas_takes_effect_for_cached_certificates() {
     let cluster = Cluster::new();
     let next = ClusterKeys::create(at(0)).expect("keys");
     let old = cluster.keys.admin_certificate(at(0)).expect("issued").chain;
     let new = next.admin_certificate(at(0)).expect("issued").chain;
     expect_user(cluster.certificate(&old, 1));
-    let both = [cluster.keys.client_ca.trusted(), next.client_ca.trusted()].concat();
-    cluster.authentication.x509.set_authorities(&both).expect("set");
+    let both_cas = [cluster.keys.client_ca.trusted(), next.client_ca.trusted()].concat();
+    cluster.authentication.x509.set_authorities(&both_cas).expect("set");
     expect_user(cluster.certificate(&old, 1));
     expect_user(cluster.certificate(&new, 1));
     cluster.authentication.x509.set_authorities(next.client_ca.trusted()).expect("set");

@@ -140,7 +140,7 @@ async fn peers_can_connect_at_every_step_of_a_rotation() {
 async fn pinned_client_only_trusts_the_ca_with_its_hash() {
     let (cluster, now) = keys();
     let (foreign, _) = keys();
-    let pin = |keys: &ClusterKeys| {
+    let pinned_client = |keys: &ClusterKeys| {
         let token = kybern_authn::join::JoinToken::generate(keys.server_ca.der()).expect("token");
         tls::pinned_client(token.ca_hash).expect("client")
     };
@@ -148,20 +148,20 @@ async fn pinned_client_only_trusts_the_ca_with_its_hash() {
         let issued = keys.serving_certificate("s1", &[], "cluster.local", now).expect("issued");
         tls::api_server(identity(&issued)).expect("server")
     };
-    assert_eq!(connect(pin(&cluster), server(&cluster), "localhost").await, Ok(0));
-    assert!(connect(pin(&cluster), server(&foreign), "localhost").await.is_err());
-    assert!(connect(pin(&cluster), server(&cluster), "example.com").await.is_err(), "the name is checked");
+    assert_eq!(connect(pinned_client(&cluster), server(&cluster), "localhost").await, Ok(0));
+    assert!(connect(pinned_client(&cluster), server(&foreign), "localhost").await.is_err());
+    assert!(connect(pinned_client(&cluster), server(&cluster), "example.com").await.is_err(), "the name is checked");
     // A man in the middle sends the real CA's certificate with its own leaf.
     let mut forged = foreign.serving_certificate("s1", &[], "cluster.local", now).expect("issued");
     forged.chain.push_str(&cluster.server_ca.certificate_pem());
     let impostor = tls::api_server(identity(&forged)).expect("server");
-    assert!(connect(pin(&cluster), impostor, "localhost").await.is_err());
+    assert!(connect(pinned_client(&cluster), impostor, "localhost").await.is_err());
     // A node's client certificate is not valid for a server.
     let sans = [San::host("localhost")];
     let subject = Subject { common_name: "system:node:n1", sans: &sans, client: true, ..Subject::default() };
     let client_only = cluster.server_ca.issue(&subject, now, jiff::SignedDuration::from_hours(1)).expect("issued");
     let misused = tls::api_server(identity(&client_only)).expect("server");
-    assert!(connect(pin(&cluster), misused, "localhost").await.is_err());
+    assert!(connect(pinned_client(&cluster), misused, "localhost").await.is_err());
 }
 
 #[test]

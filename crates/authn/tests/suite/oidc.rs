@@ -154,12 +154,12 @@ async fn claims_become_a_user() {
     assert_eq!(user.extra["example.com/team"], ["red"]);
     assert_eq!(user.extra["authentication.kubernetes.io/credential-id"], ["JTI=t1"]);
     assert!(!user.extra.contains_key("example.com/none"));
-    let with = |name: &str, value: Value| {
+    let claims_with = |name: &str, value: Value| {
         let mut claims = claims(valid.clone());
         claims[name] = value;
         claims
     };
-    let single_group = expect_user(fixture.authenticate(&key.sign(&with("roles", json!("a"))), 0).await);
+    let single_group = expect_user(fixture.authenticate(&key.sign(&claims_with("roles", json!("a"))), 0).await);
     assert_eq!(single_group.groups, ["g:a", "system:authenticated"]);
     let invalid = [
         ("hd", json!("evil.example")),
@@ -179,10 +179,10 @@ async fn claims_become_a_user() {
         ("nbf", json!(START + 301)),
     ];
     for (claim, value) in invalid {
-        expect_rejection(fixture.authenticate(&key.sign(&with(claim, value.clone())), 0).await);
+        expect_rejection(fixture.authenticate(&key.sign(&claims_with(claim, value.clone())), 0).await);
     }
     for (claim, value) in [("aud", json!(["x", "other"])), ("nbf", json!(START + 299)), ("exp", json!(START + 1))] {
-        expect_user(fixture.authenticate(&key.sign(&with(claim, value)), 0).await);
+        expect_user(fixture.authenticate(&key.sign(&claims_with(claim, value)), 0).await);
     }
 }
 
@@ -212,7 +212,7 @@ async fn unverified_email_address_is_rejected_as_username() {
 }
 
 /// Returns a configuration that only uses expressions.
-fn expressions() -> AuthenticationConfiguration {
+fn expression_config() -> AuthenticationConfiguration {
     let text = format!(
         "apiVersion: apiserver.config.k8s.io/v1
 kind: AuthenticationConfiguration
@@ -240,19 +240,19 @@ jwt:
 
 #[tokio::test]
 async fn expressions_map_claims_and_check_claims_and_user() {
-    let (fixture, key) = (Fixture::new(expressions()), Key::new("k1"));
+    let (fixture, key) = (Fixture::new(expression_config()), Key::new("k1"));
     publish(&fixture.web, &[&key]);
-    let with = |extra: Value| {
+    let token_with = |extra: Value| {
         let good = json!({"nbf": START, "roles": "a,,b", "kubernetes.io": {"name": "jane"}, "teams": ["blue", ""]});
         let mut claims = claims(good);
         claims.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
         key.sign(&claims)
     };
-    let user = expect_user(fixture.authenticate(&with(json!({})), 0).await);
+    let user = expect_user(fixture.authenticate(&token_with(json!({})), 0).await);
     assert_eq!((user.name.as_str(), user.uid.as_str()), ("jane@example", "jane"));
     assert_eq!(user.groups, ["a", "b", "system:authenticated"]);
     assert_eq!(user.extra["example.com/teams"], ["blue"]);
-    let rejection = async |extra: Value| match fixture.authenticate(&with(extra.clone()), 0).await {
+    let rejection = async |extra: Value| match fixture.authenticate(&token_with(extra.clone()), 0).await {
         AuthOutcome::Rejected(reason) => reason,
         other => panic!("{extra}: {other:?}"),
     };
@@ -295,19 +295,19 @@ async fn es512_signatures_are_verified() {
     let (untrusted, _) = es512(&claims(json!({})));
     expect_rejection(fixture.authenticate(&untrusted, 0).await);
     let (other, _) = es512(&claims(json!({"sub": "root"})));
-    let (parts, others): (Vec<&str>, Vec<&str>) = (token.split('.').collect(), other.split('.').collect());
-    expect_rejection(fixture.authenticate(&[parts[0], others[1], parts[2]].join("."), 0).await);
+    let (parts, other_parts): (Vec<&str>, Vec<&str>) = (token.split('.').collect(), other.split('.').collect());
+    expect_rejection(fixture.authenticate(&[parts[0], other_parts[1], parts[2]].join("."), 0).await);
 }
 
 #[tokio::test]
 async fn distributed_groups_claim_is_fetched_from_its_source() {
     const GRAPH: &str = "https://graph.example";
-    let (fixture, key, other) =
+    let (fixture, key, source_key) =
         (Fixture::new(config("    groups: { claim: groups, prefix: 'g:' }")), Key::new("k1"), Key::new("g"));
     publish(&fixture.web, &[&key]);
     let discovery = json!({"issuer": GRAPH, "jwks_uri": format!("{GRAPH}/keys")});
     fixture.web.put(&format!("{GRAPH}/.well-known/openid-configuration"), Ok(discovery));
-    fixture.web.put(&format!("{GRAPH}/keys"), Ok(json!({"keys": [other.jwk()]})));
+    fixture.web.put(&format!("{GRAPH}/keys"), Ok(json!({"keys": [source_key.jwk()]})));
     let source = json!({"s": {"endpoint": format!("{GRAPH}/jane"), "access_token": "ticket"}});
     let token = key.sign(&claims(json!({"_claim_names": {"groups": "s"}, "_claim_sources": source})));
     let source_claims = |extra: Value| {
@@ -318,13 +318,13 @@ async fn distributed_groups_claim_is_fetched_from_its_source() {
     let serve = |token: String| fixture.web.put(&format!("{GRAPH}/jane"), Ok(token.into()));
 
     expect_rejection(fixture.authenticate(&token, 0).await);
-    serve(other.sign(&source_claims(json!({"groups": ["a", "b"]}))));
+    serve(source_key.sign(&source_claims(json!({"groups": ["a", "b"]}))));
     assert_eq!(expect_user(fixture.authenticate(&token, 1).await).groups, ["g:a", "g:b", "system:authenticated"]);
     assert!(fixture.web.requests.lock().expect("lock").contains(&format!("{GRAPH}/jane as ticket")));
     fixture.web.take_request_count();
     expect_user(fixture.authenticate(&token, 10).await);
     assert_eq!(fixture.web.take_request_count(), 0, "the groups are cached for ten seconds");
-    serve(other.sign(&source_claims(json!({"groups": "c"}))));
+    serve(source_key.sign(&source_claims(json!({"groups": "c"}))));
     assert_eq!(expect_user(fixture.authenticate(&token, 11).await).groups, ["g:c", "system:authenticated"]);
     for (index, invalid) in [
         source_claims(json!({})),
@@ -335,7 +335,7 @@ async fn distributed_groups_claim_is_fetched_from_its_source() {
     .into_iter()
     .enumerate()
     {
-        serve(other.sign(&invalid));
+        serve(source_key.sign(&invalid));
         let outcome = fixture.authenticate(&token, 60 + 20 * i64::try_from(index).expect("small")).await;
         assert!(matches!(outcome, AuthOutcome::Rejected(_)), "{invalid}: {outcome:?}");
     }

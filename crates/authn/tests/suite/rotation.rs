@@ -56,8 +56,8 @@ fn steps_out_of_order_are_refused() {
     assert!(s.announced.announce("ca:2", at(11)).is_err() && s.announced.drop_old().is_err());
     assert!(s.announced.renew_leaves("leaves:2").is_err());
     assert!(s.switched.announce("ca:2", at(11)).is_err() && s.switched.switch().is_err());
-    let again = s.dropped.announce("ca:2", at(DAY)).expect("a second rotation").switch().expect("switched");
-    assert_eq!(again.drop_old().expect("dropped").rotation.retired.len(), 2);
+    let second_rotation = s.dropped.announce("ca:2", at(DAY)).expect("a second rotation").switch().expect("switched");
+    assert_eq!(second_rotation.drop_old().expect("dropped").rotation.retired.len(), 2);
 }
 
 #[test]

@@ -228,8 +228,8 @@ fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
         .output()
         .expect("openssl runs");
     let rsa = String::from_utf8(rsa.stdout).expect("PEM");
-    let both = [rsa.clone(), cluster.keys.service_account.0[0].clone()];
-    let next = Issuer::new(&config.issuer, &config.audiences, &both).expect("issuer");
+    let both_keys = [rsa.clone(), cluster.keys.service_account.0[0].clone()];
+    let next = Issuer::new(&config.issuer, &config.audiences, &both_keys).expect("issuer");
     cluster.authentication.tokens.set_issuer(&next).expect("set");
     let new = mint(&next, &[], HOUR);
     expect_user(cluster.bearer(&old, 1));
@@ -281,28 +281,28 @@ fn bootstrap_token_is_validated_against_its_secret() {
         ("auth-extra-groups", "system:bootstrappers:workers"),
         ("expiration", "2027-01-15T09:00:00Z"), // an hour after the start
     ];
-    let with = |key: &'static str, value: Option<&'static str>| {
+    let values_with = |key: &'static str, value: Option<&'static str>| {
         let mut list: Vec<(&str, &str)> = valid.iter().copied().filter(|(k, _)| *k != key).collect();
         list.extend(value.map(|v| (key, v)));
         list
     };
     let cases = [
         ("valid", KIND, valid.to_vec(), true),
-        ("without expiration", KIND, with("expiration", None), true),
-        ("without groups", KIND, with("auth-extra-groups", None), true),
-        ("expired", KIND, with("expiration", Some("2027-01-15T08:00:00Z")), false),
-        ("invalid expiration", KIND, with("expiration", Some("tomorrow")), false),
-        ("another secret", KIND, with("token-secret", Some("0123456789abcdeg")), false),
-        ("empty secret", KIND, with("token-secret", None), false),
-        ("another id", KIND, with("token-id", Some("abcdeg")), false),
-        ("not for authentication", KIND, with("usage-bootstrap-authentication", None), false),
-        ("usage is not true", KIND, with("usage-bootstrap-authentication", Some("yes")), false),
-        ("a group without the prefix", KIND, with("auth-extra-groups", Some("system:masters")), false),
-        ("a prefix without the colon", KIND, with("auth-extra-groups", Some("system:bootstrappersx")), false),
+        ("without expiration", KIND, values_with("expiration", None), true),
+        ("without groups", KIND, values_with("auth-extra-groups", None), true),
+        ("expired", KIND, values_with("expiration", Some("2027-01-15T08:00:00Z")), false),
+        ("invalid expiration", KIND, values_with("expiration", Some("tomorrow")), false),
+        ("another secret", KIND, values_with("token-secret", Some("0123456789abcdeg")), false),
+        ("empty secret", KIND, values_with("token-secret", None), false),
+        ("another id", KIND, values_with("token-id", Some("abcdeg")), false),
+        ("not for authentication", KIND, values_with("usage-bootstrap-authentication", None), false),
+        ("usage is not true", KIND, values_with("usage-bootstrap-authentication", Some("yes")), false),
+        ("a group without the prefix", KIND, values_with("auth-extra-groups", Some("system:masters")), false),
+        ("a prefix without the colon", KIND, values_with("auth-extra-groups", Some("system:bootstrappersx")), false),
         (
             "one good and one bad group",
             KIND,
-            with("auth-extra-groups", Some("system:bootstrappers:a,system:nodes")),
+            values_with("auth-extra-groups", Some("system:bootstrappers:a,system:nodes")),
             false,
         ),
         ("another type of Secret", "Opaque", valid.to_vec(), false),

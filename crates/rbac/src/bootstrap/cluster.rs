@@ -93,7 +93,7 @@ const DISCOVERY: &[Row] =
     &[(PATHS, "/api /api/* /apis /apis/* /healthz /livez /openapi /openapi/* /readyz /version /version/", "get")];
 
 /// Names and rules of the roles without aggregation.
-const PLAIN: &[(&str, &[Row])] = &[
+const PLAIN_ROLES: &[(&str, &[Row])] = &[
     ("cluster-admin", &[("*", "*", "*"), (PATHS, "*", "*")]),
     ("system:discovery", DISCOVERY),
     (
@@ -262,7 +262,7 @@ const USER_FACING_ROLES: [(&str, &[Row], Option<&str>); 3] =
     [("view", VIEW, Some("edit")), ("edit", EDIT, Some("admin")), ("admin", ADMIN, None)];
 
 pub(super) fn roles() -> Vec<Value> {
-    let plain = PLAIN.iter().map(|(name, rows)| cluster_role(name, &rules(rows)));
+    let plain = PLAIN_ROLES.iter().map(|(name, rows)| cluster_role(name, &rules(rows)));
     let user_facing = USER_FACING_ROLES.iter().flat_map(|(name, rows, parent)| aggregated_role(name, rows, *parent));
     plain.chain(user_facing).chain([metrics_reader()]).collect()
 }

@@ -54,8 +54,8 @@ impl Spec {
             return secret_namespace.or(claim_namespace) == Some(namespace);
         }
         let Some(csi) = &self.csi else { return false };
-        let all = [&csi.node_stage_secret_ref, &csi.node_publish_secret_ref, &csi.node_expand_secret_ref];
-        all.into_iter().flatten().any(|secret| secret.namespace == namespace && secret.name == name)
+        let secret_refs = [&csi.node_stage_secret_ref, &csi.node_publish_secret_ref, &csi.node_expand_secret_ref];
+        secret_refs.into_iter().flatten().any(|secret| secret.namespace == namespace && secret.name == name)
     }
 }
 

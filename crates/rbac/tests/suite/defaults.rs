@@ -200,16 +200,19 @@ fn aggregated_roles_are_complete_from_the_start() {
 
 #[test]
 fn aggregation_selects_by_labels() {
-    let labels = |pairs: &[(&str, &str)]| ObjectMeta {
+    let object_meta = |pairs: &[(&str, &str)]| ObjectMeta {
         name: pairs[0].1.into(),
         labels: pairs[1..].iter().map(|(k, v)| ((*k).into(), (*v).into())).collect(),
         ..ObjectMeta::default()
     };
     let role = |resource: &str| json!({ "rules": [{ "verbs": ["get"], "apiGroups": [""], "resources": [resource] }] });
-    let metadata =
-        [labels(&[("", "a"), ("x", "1")]), labels(&[("", "b"), ("x", "2")]), labels(&[("", "self"), ("x", "1")])];
+    let metadata = [
+        object_meta(&[("", "a"), ("x", "1")]),
+        object_meta(&[("", "b"), ("x", "2")]),
+        object_meta(&[("", "self"), ("x", "1")]),
+    ];
     let others: Vec<(&ObjectMeta, Value)> =
-        metadata.iter().zip(["pods", "nodes", "secrets"]).map(|(h, r)| (h, role(r))).collect();
+        metadata.iter().zip(["pods", "nodes", "secrets"]).map(|(meta, r)| (meta, role(r))).collect();
     let select = |selector: Value| {
         let aggregated = json!({ "aggregationRule": { "clusterRoleSelectors": [selector] } });
         let rules = aggregate(&aggregated, "self", &others)?;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const READ: [&str; 3] = ["get", "list", "watch"];
 const WRITE: [&str; 5] = ["create", "update", "patch", "delete", "deletecollection"];
 /// Verbs that only a few resources have.
-const RARE: [&str; 7] = ["impersonate", "approve", "sign", "bind", "escalate", "proxy", "use"];
+const RARE_VERBS: [&str; 7] = ["impersonate", "approve", "sign", "bind", "escalate", "proxy", "use"];
 
 /// `GROUP RESOURCE[/SUBRESOURCE][=NAME]`. The core group is empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +32,7 @@ impl ResourceName {
 
 /// Returns all tested verbs.
 pub fn verbs() -> impl Iterator<Item = &'static str> {
-    READ.into_iter().chain(WRITE).chain(RARE)
+    READ.into_iter().chain(WRITE).chain(RARE_VERBS)
 }
 
 fn lines(text: &str) -> impl Iterator<Item = &str> {
@@ -127,11 +127,11 @@ pub fn request_for(requester: &UserInfo, target: &ResourceName, verb: &str) -> A
 
 #[test]
 fn every_default_role_allows_exactly_the_documented_permissions() {
-    let (expected, resources, all) = (expected(), resources(), objects(&[]));
+    let (expected, resources, default_objects) = (expected(), resources(), objects(&[]));
     let (mut checks, mut mismatches) = (0, Vec::new());
     for (role, expected) in &expected {
         let (authorizer, lister, requester) = (UnionAuthorizer::new(), FakeLister::default(), user("u"));
-        all.iter().filter(|o| o["kind"] == "ClusterRole").for_each(|o| lister.apply(o));
+        default_objects.iter().filter(|o| o["kind"] == "ClusterRole").for_each(|o| lister.apply(o));
         lister.apply(&binding("", "b", &format!("ClusterRole/{role}"), "User:u"));
         for target in &resources {
             for verb in verbs() {

@@ -42,12 +42,12 @@ fn lister() -> FakeLister {
             { "name": "j", "resourceClaimTemplateName": "d-template" },
         ],
     });
-    let mut one = pod("one", "n1", spec);
-    one["status"] = json!({
+    let mut pod_on_n1 = pod("one", "n1", spec);
+    pod_on_n1["status"] = json!({
         "resourceClaimStatuses": [{ "name": "i", "resourceClaimName": "one-i-x" }, { "name": "j" }],
         "extendedResourceClaimStatus": { "resourceClaimName": "one-extended" },
     });
-    lister.put("", "pods", "ns", "one", one);
+    lister.put("", "pods", "ns", "one", pod_on_n1);
     lister.put(
         "",
         "pods",
@@ -238,12 +238,12 @@ fn node_permissions_match_the_case_file_exactly() {
     let (authorizer, lister, node) = (UnionAuthorizer::new(), lister(), user("system:node:n1,system:nodes"));
     let (lines, mut checks, mut mismatches) = (node_lines(), 0, Vec::new());
     let no_access = Line { namespace: "ns", names: [("n1", "-"), ("n2", "-"), ("", "-")] };
-    let served = crate::matrix::resources();
+    let resources = crate::matrix::resources();
     for target in lines.keys() {
-        let is_served = served.iter().any(|w| (w.group.as_str(), w.resource.as_str()) == *target);
+        let is_served = resources.iter().any(|w| (w.group.as_str(), w.resource.as_str()) == *target);
         assert!(is_served, "{target:?} is not served");
     }
-    for target in served {
+    for target in resources {
         let line = lines.get(&(target.group.as_str(), target.resource.as_str())).unwrap_or(&no_access);
         for verb in crate::matrix::verbs() {
             for (name, allowed) in line.names {
@@ -264,7 +264,7 @@ fn node_permissions_match_the_case_file_exactly() {
 }
 
 /// Returns nodes with and without an Ingress proxy, and Ingresses of Kybern's classes and of other classes.
-fn with_ingress() -> FakeLister {
+fn lister_with_ingresses() -> FakeLister {
     let lister = FakeLister::default();
     for (node, labels) in [
         ("edge", json!({ "role": "edge" })),
@@ -317,7 +317,7 @@ const INGRESS: &[(&str, &str, bool)] = &[
 
 #[test]
 fn a_node_reads_the_certificates_of_the_ingresses_it_serves() {
-    let (authorizer, lister) = (UnionAuthorizer::new(), with_ingress());
+    let (authorizer, lister) = (UnionAuthorizer::new(), lister_with_ingresses());
     for (node, request, expected) in INGRESS {
         let node = user(&format!("system:node:{node},system:nodes"));
         let decision = authorizer.authorize(&attributes(&node, request), &lister);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Time within which the second stream of a pair must be opened.
-const PAIR_DEADLINE: Duration = Duration::from_secs(30);
+const PAIR_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of pairs whose second stream is missing.
 const MAX_HALF_PAIRS: usize = 64;
 
@@ -74,7 +74,7 @@ impl StreamPairs {
                 Some(ForwardedConnection { port, data: data.into(), error: error.into() })
             }
             None if self.halves.len() < MAX_HALF_PAIRS => {
-                self.halves.insert(id, HalfPair { stream, is_data, port, deadline: Instant::now() + PAIR_DEADLINE });
+                self.halves.insert(id, HalfPair { stream, is_data, port, deadline: Instant::now() + PAIR_TIMEOUT });
                 None
             }
             _ => None,

@@ -26,7 +26,7 @@ pub(super) fn pod(pod: &Value, limit: &Value) -> Vec<String> {
     match text(limit, "/type") {
         "Container" => {
             let containers =
-                ["containers", "initContainers"].iter().flat_map(|kind| list(pod, &format!("/spec/{kind}")));
+                ["containers", "initContainers"].iter().flat_map(|list_name| list(pod, &format!("/spec/{list_name}")));
             containers
                 .flat_map(|c| check_bounds(&Usage::of(c.get("resources").unwrap_or(&Value::Null)), limit, "Container"))
                 .collect()

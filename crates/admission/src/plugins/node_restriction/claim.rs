@@ -14,7 +14,7 @@ impl NodeRequest<'_> {
         let (Some(new), Some(old)) = (obj.filter(|_| updates_status), self.req.old) else {
             return self.deny("may only update PVC status");
         };
-        if without_expansion(new) == without_expansion(old) {
+        if without_expansion_fields(new) == without_expansion_fields(old) {
             return Ok(());
         }
         self.deny("is not allowed to update fields other than status.quantity and status.conditions")
@@ -22,7 +22,7 @@ impl NodeRequest<'_> {
 }
 
 /// Returns a claim without the fields that a node may change.
-fn without_expansion(claim: &Value) -> Value {
+fn without_expansion_fields(claim: &Value) -> Value {
     let mut rest = claim.clone();
     let changeable = [("metadata", &["resourceVersion", "managedFields"][..]), ("status", &EXPANSION_FIELDS[..])];
     for (part, fields) in changeable {

@@ -80,10 +80,10 @@ fn forbidden_reference(pod: &Value) -> Option<&'static str> {
     if !list(pod, "/spec/resourceClaims").is_empty() {
         return Some("resource claims");
     }
-    let by_volume = list(pod, "/spec/volumes").iter().find_map(volume_reference);
+    let from_volume = list(pod, "/spec/volumes").iter().find_map(volume_reference);
     let kinds = ["containers", "initContainers", "ephemeralContainers"];
     let mut containers = kinds.iter().flat_map(|kind| list(pod, &format!("/spec/{kind}")));
-    by_volume.or_else(|| containers.find_map(env_reference))
+    from_volume.or_else(|| containers.find_map(env_reference))
 }
 
 /// Returns the kind of object that a volume refers to, or `None` if the volume only contains data that the node already
@@ -103,10 +103,10 @@ fn env_reference(container: &Value) -> Option<&'static str> {
         let source = variable.get("valueFrom")?;
         source.get("secretKeyRef").map(|_| "secrets").or(source.get("configMapKeyRef").map(|_| "config maps"))
     });
-    let from_object = || {
+    let from_env_from = || {
         list(container, "/envFrom").iter().find_map(|source| {
             source.get("secretRef").map(|_| "secrets").or(source.get("configMapRef").map(|_| "config maps"))
         })
     };
-    from_variable.or_else(from_object)
+    from_variable.or_else(from_env_from)
 }

@@ -71,11 +71,11 @@ pub(super) fn host_ports(pod: &Pod<'_>) -> Option<Finding> {
         let ports = list(c, "/ports").iter().filter_map(|p| p.get("hostPort")?.as_u64());
         ports.filter(|p| *p != 0).collect()
     };
-    let all = distinct(pod.containers().flat_map(ports).collect());
+    let all_ports = distinct(pod.containers().flat_map(ports).collect());
     let names = pod.containers_where(|c| !ports(c).is_empty());
-    let text = all.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    let text = all_ports.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let verb = if names.len() == 1 { "uses" } else { "use" };
-    let noun = if all.len() == 1 { "hostPort" } else { "hostPorts" };
+    let noun = if all_ports.len() == 1 { "hostPort" } else { "hostPorts" };
     let details = if names.is_empty() {
         Vec::new()
     } else {
@@ -102,11 +102,12 @@ pub(super) fn probe_hosts(pod: &Pod<'_>) -> Option<Finding> {
     let hosts = |c: &Value| -> Vec<String> {
         PROBE_HOSTS.iter().map(|p| text(c, p)).filter(|h| !h.is_empty()).map(str::to_owned).collect()
     };
-    let all = distinct(pod.containers().flat_map(hosts).collect());
+    let all_hosts = distinct(pod.containers().flat_map(hosts).collect());
     let names = pod.containers_where(|c| !hosts(c).is_empty());
     let verb = if names.len() == 1 { "uses" } else { "use" };
-    let noun = if all.len() == 1 { "host" } else { "hosts" };
-    let message = || format!("{} {verb} probe or lifecycle {noun} {}", named("container", &names), quoted(all.iter()));
+    let noun = if all_hosts.len() == 1 { "host" } else { "hosts" };
+    let message =
+        || format!("{} {verb} probe or lifecycle {noun} {}", named("container", &names), quoted(all_hosts.iter()));
     let details = if names.is_empty() { Vec::new() } else { vec![message()] };
     finding("probe or lifecycle host", details, "")
 }
@@ -167,9 +168,9 @@ fn check_se_linux(pod: &Pod<'_>, types: &[&str]) -> Option<Finding> {
     if setters.is_empty() {
         return None;
     }
-    let all = || std::iter::once(&pod_level).chain(pod.containers());
+    let pod_and_containers = || std::iter::once(&pod_level).chain(pod.containers());
     let forbidden_types: Vec<String> =
-        distinct(all().map(|o| option(o, "type")).filter(|t| !types.contains(&t.as_str())).collect());
+        distinct(pod_and_containers().map(|o| option(o, "type")).filter(|t| !types.contains(&t.as_str())).collect());
     let mut options = Vec::new();
     if !forbidden_types.is_empty() {
         options.push(format!(
@@ -179,7 +180,7 @@ fn check_se_linux(pod: &Pod<'_>, types: &[&str]) -> Option<Finding> {
         ));
     }
     for key in ["user", "role"] {
-        if all().any(|o| !option(o, key).is_empty()) {
+        if pod_and_containers().any(|o| !option(o, key).is_empty()) {
             options.push(format!("{key} may not be set"));
         }
     }

@@ -111,7 +111,7 @@ impl Policy {
         let mut labels = Map::from_iter(unrestricted);
         for (key, text) in defaults {
             let (mode, is_valid) = match key.strip_suffix("-version") {
-                Some(mode) => (mode, version(text).is_ok()),
+                Some(mode) => (mode, parse_version(text).is_ok()),
                 None => (key.as_str(), Level::parse(text).is_some()),
             };
             if !MODES.contains(&mode) {
@@ -140,7 +140,7 @@ impl Policy {
 fn standard(labels: Option<&Value>, mode: &str, if_invalid: Level, default: Standard) -> Standard {
     let level = label(labels, mode).map_or(default.level, |text| Level::parse(text).unwrap_or(if_invalid));
     let version =
-        label(labels, &format!("{mode}-version")).map_or(default.version, |text| version(text).ok().flatten());
+        label(labels, &format!("{mode}-version")).map_or(default.version, |text| parse_version(text).ok().flatten());
     Standard { level, version }
 }
 
@@ -149,7 +149,7 @@ fn label<'a>(labels: Option<&'a Value>, mode: &str) -> Option<&'a str> {
 }
 
 /// Parses a version. Returns `None` for `latest`.
-fn version(text: &str) -> Result<Option<u32>, ()> {
+fn parse_version(text: &str) -> Result<Option<u32>, ()> {
     if text == "latest" {
         return Ok(None);
     }
@@ -168,7 +168,7 @@ pub(super) fn validate_labels(namespace: &Field<'_, '_>) -> Causes {
         if level.is_present() && Level::parse(level.text()).is_none() {
             level.invalid("must be one of privileged, baseline, restricted", &mut causes);
         }
-        if version_label.is_present() && version(version_label.text()).is_err() {
+        if version_label.is_present() && parse_version(version_label.text()).is_err() {
             version_label.invalid("must be \"latest\" or \"v1.x\"", &mut causes);
         }
     }

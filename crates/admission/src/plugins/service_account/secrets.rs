@@ -7,7 +7,7 @@ use kybern_api::error::Status;
 use serde_json::Value;
 
 /// If true on a service account, its pods may only use the Secrets that it lists.
-const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
+const ENFORCE_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 
 /// Checks every reference to a Secret in a pod, including ephemeral containers (CVE-2023-2728) and `envFrom`
 /// (CVE-2024-3177).
@@ -15,7 +15,7 @@ pub(super) fn check(req: &Request<'_>, pod: &Value, name: &str, account: &Accoun
     if !account
         .metadata
         .annotations
-        .get(ENFORCE)
+        .get(ENFORCE_ANNOTATION)
         .is_some_and(|v| matches!(v.as_str(), "1" | "t" | "T" | "true" | "TRUE" | "True"))
     {
         return Ok(());

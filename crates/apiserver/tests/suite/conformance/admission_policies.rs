@@ -8,7 +8,7 @@ use kybern_testkit::objects;
 use serde_json::{Value, json};
 
 /// Returns the part of a policy that selects the Deployments of one namespace.
-fn deployments_of(namespace: &str) -> Value {
+fn match_deployments_in(namespace: &str) -> Value {
     json!({
         "resourceRules": [{"operations": ["CREATE", "UPDATE"], "apiGroups": ["apps"], "apiVersions": ["v1"],
             "resources": ["deployments"]}],
@@ -17,9 +17,15 @@ fn deployments_of(namespace: &str) -> Value {
 }
 
 /// Creates a policy, its binding and a namespace, all with the same name. Returns the namespace's `apps/v1` path.
-async fn bind(cluster: &TestCluster, kind: &str, name: &str, mut policy: Value, binding: Value) -> String {
+async fn create_bound_policy(
+    cluster: &TestCluster,
+    kind: &str,
+    name: &str,
+    mut policy: Value,
+    binding: Value,
+) -> String {
     create_namespace(cluster, name).await;
-    policy["matchConstraints"] = deployments_of(name);
+    policy["matchConstraints"] = match_deployments_in(name);
     for (resource, mut spec) in [("policies", policy), ("policybindings", binding)] {
         if resource == "policybindings" {
             spec["policyName"] = name.into();
@@ -33,7 +39,7 @@ async fn bind(cluster: &TestCluster, kind: &str, name: &str, mut policy: Value, 
 /// Creates Deployments with one replica until all servers deny them; no other error may occur. Then checks that a
 /// Deployment with `allowed_replicas` and a ReplicaSet are admitted.
 async fn check_denied(cluster: &TestCluster, name: &str, policy: Value, expected: &str, allowed_replicas: i64) {
-    let apps = bind(cluster, "validating", name, policy, json!({"validationActions": ["Deny"]})).await;
+    let apps = create_bound_policy(cluster, "validating", name, policy, json!({"validationActions": ["Deny"]})).await;
     let deployments = format!("{apps}/deployments");
     on_all_servers("the policy denies", async || {
         let reply = cluster.post(&format!("{deployments}?dryRun=All"), &objects::deployment("marker", 1)).await;
@@ -107,19 +113,19 @@ fn a_binding_matches_equivalent_versions() {
 }
 
 /// Creates Deployments until all servers mutate them.
-async fn check_changed(cluster: &TestCluster, name: &str, expression: &str, is_changed: impl Fn(&Value) -> bool) {
+async fn check_mutated(cluster: &TestCluster, name: &str, expression: &str, is_mutated: impl Fn(&Value) -> bool) {
     let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
     let policy = json!({"reinvocationPolicy": "Never", "mutations": [mutation]});
-    let apps = bind(cluster, "mutating", name, policy, json!({})).await;
+    let apps = create_bound_policy(cluster, "mutating", name, policy, json!({})).await;
     on_all_servers("the policy changes objects", async || {
         let reply = cluster.post(&format!("{apps}/deployments?dryRun=All"), &objects::deployment("marker", 1)).await;
         assert_eq!(reply.code, 201, "{}", reply.json);
-        if is_changed(&reply.json) { Ok(()) } else { Err(reply.json) }
+        if is_mutated(&reply.json) { Ok(()) } else { Err(reply.json) }
     })
     .await;
     let deployments = format!("{apps}/deployments");
     create(cluster, &deployments, &objects::deployment("a", 1)).await;
-    assert!(is_changed(&cluster.get(&format!("{deployments}/a")).await.json));
+    assert!(is_mutated(&cluster.get(&format!("{deployments}/a")).await.json));
     assert_eq!(cluster.delete(&format!("{deployments}/a"), &no_body()).await.code, 200);
 }
 
@@ -127,8 +133,8 @@ async fn check_changed(cluster: &TestCluster, name: &str, expression: &str, is_c
 fn a_mutating_policy_adds_annotations() {
     run(async |cluster| {
         let expression = "Object{metadata: Object.metadata{annotations: {'my-key': 'my-value'}}}";
-        let is_changed = |object: &Value| object["metadata"]["annotations"]["my-key"] == "my-value";
-        check_changed(cluster, "policy-annotations", expression, is_changed).await;
+        let is_mutated = |object: &Value| object["metadata"]["annotations"]["my-key"] == "my-value";
+        check_mutated(cluster, "policy-annotations", expression, is_mutated).await;
     });
 }
 
@@ -136,20 +142,21 @@ fn a_mutating_policy_adds_annotations() {
 fn a_mutating_policy_changes_deployments() {
     run(async |cluster| {
         let expression = "Object{spec: Object.spec{replicas: 1337}}";
-        check_changed(cluster, "policy-scale", expression, |object| object["spec"]["replicas"] == 1337).await;
+        check_mutated(cluster, "policy-scale", expression, |object| object["spec"]["replicas"] == 1337).await;
     });
 }
 
 /// Uses every verb of a resource. `spec` must have no effect.
 async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_status: bool) {
-    let served = cluster.get(CONFIGURATIONS).await.json;
-    let is_served =
-        |name: &str| served["resources"].as_array().expect("resources").iter().any(|resource| resource["name"] == name);
+    let discovery = cluster.get(CONFIGURATIONS).await.json;
+    let is_served = |name: &str| {
+        discovery["resources"].as_array().expect("resources").iter().any(|resource| resource["name"] == name)
+    };
     assert_eq!([is_served(resource), is_served(&format!("{resource}/status"))], [true, has_status]);
 
     let path = format!("{CONFIGURATIONS}/{resource}");
-    let labelled = format!("{path}?labelSelector=test%3D{resource}");
-    let mut lines = cluster.watch(&format!("{labelled}&watch=true")).await;
+    let selector_path = format!("{path}?labelSelector=test%3D{resource}");
+    let mut lines = cluster.watch(&format!("{selector_path}&watch=true")).await;
     let object = json!({"metadata": {"generateName": "verbs-", "labels": {"test": resource}}, "spec": spec});
     let mut created = Vec::new();
     for _ in 0..3 {
@@ -160,45 +167,46 @@ async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_sta
     }
 
     let name = created.remove(0);
-    let first = format!("{path}/{name}");
-    let patched = cluster.merge(&first, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
+    let first_path = format!("{path}/{name}");
+    let patched = cluster.merge(&first_path, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
     assert_eq!(patched.code, 200, "{}", patched.json);
-    let mut stored = cluster.get(&first).await.json;
+    let mut stored = cluster.get(&first_path).await.json;
     stored["metadata"]["annotations"]["updated"] = "yes".into();
-    let updated = cluster.put(&first, &stored).await;
+    let updated = cluster.put(&first_path, &stored).await;
     assert_eq!(updated.code, 200, "{}", updated.json);
     let annotations = json!({"patched": "yes", "updated": "yes"});
-    assert_eq!(cluster.get(&first).await.json["metadata"]["annotations"], annotations);
-    let status = format!("{first}/status");
+    assert_eq!(cluster.get(&first_path).await.json["metadata"]["annotations"], annotations);
+    let status = format!("{first_path}/status");
     assert_eq!(cluster.get(&status).await.code, if has_status { 200 } else { 404 });
     if has_status {
         let condition = json!({"type": "Test", "status": "False", "reason": "ByTest", "message": "changed",
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
         let patched = cluster.merge(&status, &json!({"status": {"conditions": [condition]}})).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
-        assert_eq!(cluster.get(&first).await.json["status"]["conditions"], json!([condition]));
+        assert_eq!(cluster.get(&first_path).await.json["status"]["conditions"], json!([condition]));
     }
-    assert_eq!(cluster.delete(&first, &no_body()).await.code, 200);
+    assert_eq!(cluster.delete(&first_path, &no_body()).await.code, 200);
     for kind in ["MODIFIED", "MODIFIED", "MODIFIED", "DELETED"].iter().skip(usize::from(!has_status)) {
         assert_eq!(type_and_name(&next_event(&mut lines).await), format!("{kind} {name}"));
     }
 
     created.sort();
-    assert_eq!(names(&cluster.get(&labelled).await.json), created);
-    assert_eq!(cluster.delete(&labelled, &no_body()).await.code, 200);
-    assert!(names(&cluster.get(&labelled).await.json).is_empty());
+    assert_eq!(names(&cluster.get(&selector_path).await.json), created);
+    assert_eq!(cluster.delete(&selector_path, &no_body()).await.code, 200);
+    assert!(names(&cluster.get(&selector_path).await.json).is_empty());
 }
 
 #[test]
-fn validating_policies_have_all_verbs() {
+fn validating_policies_support_all_verbs() {
     run(async |cluster| {
-        let spec = json!({"matchConstraints": deployments_of("nowhere"), "validations": [{"expression": "true"}]});
+        let spec =
+            json!({"matchConstraints": match_deployments_in("nowhere"), "validations": [{"expression": "true"}]});
         check_verbs(cluster, "validatingadmissionpolicies", spec, true).await;
     });
 }
 
 #[test]
-fn bindings_of_validating_policies_have_all_verbs() {
+fn validating_policy_bindings_support_all_verbs() {
     run(async |cluster| {
         let spec = json!({"policyName": "none", "validationActions": ["Deny"]});
         check_verbs(cluster, "validatingadmissionpolicybindings", spec, false).await;
@@ -206,17 +214,17 @@ fn bindings_of_validating_policies_have_all_verbs() {
 }
 
 #[test]
-fn mutating_policies_have_all_verbs() {
+fn mutating_policies_support_all_verbs() {
     run(async |cluster| {
         let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{}"}});
-        let spec = json!({"matchConstraints": deployments_of("nowhere"), "reinvocationPolicy": "Never",
+        let spec = json!({"matchConstraints": match_deployments_in("nowhere"), "reinvocationPolicy": "Never",
             "mutations": [mutation]});
         check_verbs(cluster, "mutatingadmissionpolicies", spec, false).await;
     });
 }
 
 #[test]
-fn bindings_of_mutating_policies_have_all_verbs() {
+fn mutating_policy_bindings_support_all_verbs() {
     run(async |cluster| {
         check_verbs(cluster, "mutatingadmissionpolicybindings", json!({"policyName": "none"}), false).await;
     });

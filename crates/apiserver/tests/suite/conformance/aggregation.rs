@@ -67,14 +67,14 @@ fn an_extension_api_server_is_reached_through_every_server() {
         let status = format!("{path}/status");
         let patched = cluster.request("PATCH", &status, "application/strategic-merge-patch+json", patch).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
-        let conditions = cluster.get(&path).await.json;
+        let api_service = cluster.get(&path).await.json;
         for message in ["all checks passed", "Updated", "Patched"] {
-            assert!(messages(&conditions).contains(&message), "{conditions}");
+            assert!(messages(&api_service).contains(&message), "{api_service}");
         }
 
-        let labelled = format!("{API_SERVICES}?labelSelector=patched%3Dyes");
-        assert_eq!(names(&cluster.get(&labelled).await.json), [NAME]);
-        assert_eq!(cluster.delete(&labelled, &no_body()).await.code, 200);
-        assert!(names(&cluster.get(&labelled).await.json).is_empty());
+        let selector_path = format!("{API_SERVICES}?labelSelector=patched%3Dyes");
+        assert_eq!(names(&cluster.get(&selector_path).await.json), [NAME]);
+        assert_eq!(cluster.delete(&selector_path, &no_body()).await.code, 200);
+        assert!(names(&cluster.get(&selector_path).await.json).is_empty());
     });
 }

@@ -40,16 +40,16 @@ fn definitions_are_listed_and_deleted_by_label() {
             crd["metadata"]["labels"] = json!({"test": "listed"});
             create(cluster, DEFINITIONS, &crd).await;
         }
-        let labelled = format!("{DEFINITIONS}?labelSelector=test%3Dlisted");
-        let listed = names(&cluster.get(&labelled).await.json);
+        let selector_path = format!("{DEFINITIONS}?labelSelector=test%3Dlisted");
+        let listed = names(&cluster.get(&selector_path).await.json);
         assert_eq!(listed.len(), 10, "{listed:?}");
-        let deleted = cluster.delete(&labelled, &no_body()).await;
+        let deleted = cluster.delete(&selector_path, &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
         for name in listed {
             finish_deletion(cluster, &format!("{DEFINITIONS}/{name}")).await;
         }
         for _ in 0..3 {
-            assert!(names(&cluster.get(&labelled).await.json).is_empty());
+            assert!(names(&cluster.get(&selector_path).await.json).is_empty());
         }
     });
 }
@@ -99,8 +99,9 @@ fn discovery_lists_custom_resource_definitions() {
 fn defaults_are_set_when_objects_are_read_and_written() {
     run(async |cluster| {
         const GROUP: &str = "defaults.example.com";
-        let text = json!({"type": "string"});
-        let schema = json!({"type": "object", "properties": {"a": text, "b": text, "c": text}});
+        let string_schema = json!({"type": "string"});
+        let schema =
+            json!({"type": "object", "properties": {"a": string_schema, "b": string_schema, "c": string_schema}});
         let path = define(cluster, &definition(GROUP, &[("v1", schema)])).await;
         let collection = things(GROUP, "v1");
         create(cluster, &collection, &thing(GROUP, "v1", "old", json!({}))).await;
@@ -109,28 +110,28 @@ fn defaults_are_set_when_objects_are_read_and_written() {
             let changed = cluster.request("PATCH", &path, JSON_PATCH, patch.to_string()).await;
             assert_eq!(changed.code, 200, "{}", changed.json);
         };
-        let wait_for = async |name: &str, expected: Value| {
+        let wait_for_defaults = async |name: &str, expected: Value| {
             on_all_servers("the defaults", async || {
                 let object = cluster.get(&format!("{collection}/{name}")).await.json;
                 if json!(fields(&object)) == expected { Ok(()) } else { Err(object) }
             })
             .await;
         };
-        let field = |name: &str| format!("/spec/versions/0/schema/openAPIV3Schema/properties/{name}/default");
+        let default_pointer = |name: &str| format!("/spec/versions/0/schema/openAPIV3Schema/properties/{name}/default");
         change_schema(json!([
-            {"op": "add", "path": field("a"), "value": "A"}, {"op": "add", "path": field("b"), "value": "B"},
+            {"op": "add", "path": default_pointer("a"), "value": "A"}, {"op": "add", "path": default_pointer("b"), "value": "B"},
         ]))
         .await;
-        wait_for("old", json!(["A", "B", null])).await;
+        wait_for_defaults("old", json!(["A", "B", null])).await;
         let new = create(cluster, &collection, &thing(GROUP, "v1", "new", json!({}))).await;
         assert_eq!(fields(&new), [json!("A"), json!("B"), Value::Null]);
         change_schema(json!([
-            {"op": "remove", "path": field("a")}, {"op": "remove", "path": field("b")},
-            {"op": "add", "path": field("c"), "value": "C"},
+            {"op": "remove", "path": default_pointer("a")}, {"op": "remove", "path": default_pointer("b")},
+            {"op": "add", "path": default_pointer("c"), "value": "C"},
         ]))
         .await;
-        wait_for("new", json!(["A", "B", "C"])).await;
-        wait_for("old", json!([null, null, "C"])).await;
+        wait_for_defaults("new", json!(["A", "B", "C"])).await;
+        wait_for_defaults("old", json!([null, null, "C"])).await;
     });
 }
 

@@ -5,35 +5,36 @@ use crate::helpers::{names, no_body};
 use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
 
-const GROUP: &str = "/apis/resource.k8s.io/v1";
+const API_PATH: &str = "/apis/resource.k8s.io/v1";
 
 /// Creates, lists, watches, changes and deletes objects of a resource.
 async fn check_verbs(cluster: &TestCluster, collection: &str, spec: &Value) {
-    let (first, labelled) = (format!("{collection}/first"), format!("{collection}?labelSelector=test%3Dverbs"));
-    let mut events = cluster.watch(&format!("{labelled}&watch=true")).await;
+    let (first_path, selector_path) =
+        (format!("{collection}/first"), format!("{collection}?labelSelector=test%3Dverbs"));
+    let mut events = cluster.watch(&format!("{selector_path}&watch=true")).await;
     for name in ["first", "second"] {
         let object = json!({"metadata": {"name": name, "labels": {"test": "verbs"}}, "spec": spec});
         create(cluster, collection, &object).await;
         assert_eq!(type_and_name(&next_event(&mut events).await), format!("ADDED {name}"));
     }
-    assert_eq!(names(&cluster.get(&labelled).await.json), ["first", "second"]);
+    assert_eq!(names(&cluster.get(&selector_path).await.json), ["first", "second"]);
 
-    let patched = cluster.merge(&first, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
+    let patched = cluster.merge(&first_path, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
     assert_eq!(patched.code, 200, "{}", patched.json);
-    let mut stored = cluster.get(&first).await.json;
+    let mut stored = cluster.get(&first_path).await.json;
     stored["metadata"]["annotations"]["updated"] = "yes".into();
-    let updated = cluster.put(&first, &stored).await;
+    let updated = cluster.put(&first_path, &stored).await;
     assert_eq!(updated.code, 200, "{}", updated.json);
     let annotations = json!({"patched": "yes", "updated": "yes"});
-    assert_eq!(cluster.get(&first).await.json["metadata"]["annotations"], annotations);
+    assert_eq!(cluster.get(&first_path).await.json["metadata"]["annotations"], annotations);
 
-    assert_eq!(cluster.delete(&first, &no_body()).await.code, 200);
+    assert_eq!(cluster.delete(&first_path, &no_body()).await.code, 200);
     for kind in ["MODIFIED", "MODIFIED", "DELETED"] {
         assert_eq!(type_and_name(&next_event(&mut events).await), format!("{kind} first"));
     }
     check_patches(cluster, &format!("{collection}/second")).await;
-    assert_eq!(cluster.delete(&labelled, &no_body()).await.code, 200);
-    assert!(names(&cluster.get(&labelled).await.json).is_empty());
+    assert_eq!(cluster.delete(&selector_path, &no_body()).await.code, 200);
+    assert!(names(&cluster.get(&selector_path).await.json).is_empty());
 }
 
 /// Sends patches that include the object's kind and UID, with strict field validation, as the conformance suite does.
@@ -56,49 +57,49 @@ async fn check_patches(cluster: &TestCluster, path: &str) {
     }
 }
 
-fn one_device() -> Value {
+fn claim_spec() -> Value {
     json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}})
 }
 
 /// "CRUD operations for deviceclasses"
 #[test]
-fn device_classes_have_all_verbs() {
+fn device_classes_support_all_verbs() {
     run(async |cluster| {
         let spec = json!({"selectors": [{"cel": {"expression": "device.driver == 'gpu.example.com'"}}]});
-        check_verbs(cluster, &format!("{GROUP}/deviceclasses"), &spec).await;
+        check_verbs(cluster, &format!("{API_PATH}/deviceclasses"), &spec).await;
     });
 }
 
 /// "CRUD operations for resoureslices"
 #[test]
-fn resource_slices_have_all_verbs() {
+fn resource_slices_support_all_verbs() {
     run(async |cluster| {
         let pool = json!({"name": "n1", "resourceSliceCount": 1});
         let devices = json!([{"name": "d0"}]);
         let spec = json!({"driver": "gpu.example.com", "nodeName": "n1", "pool": pool, "devices": devices});
-        check_verbs(cluster, &format!("{GROUP}/resourceslices"), &spec).await;
+        check_verbs(cluster, &format!("{API_PATH}/resourceslices"), &spec).await;
     });
 }
 
 /// "CRUD operations for resourceclaimtemplates"
 #[test]
-fn resource_claim_templates_have_all_verbs() {
+fn resource_claim_templates_support_all_verbs() {
     run(async |cluster| {
         create_namespace(cluster, "claim-templates").await;
-        let templates = format!("{GROUP}/namespaces/claim-templates/resourceclaimtemplates");
-        check_verbs(cluster, &templates, &json!({"spec": one_device()})).await;
+        let templates = format!("{API_PATH}/namespaces/claim-templates/resourceclaimtemplates");
+        check_verbs(cluster, &templates, &json!({"spec": claim_spec()})).await;
     });
 }
 
 /// "CRUD operations for resourceclaims"
 #[test]
-fn resource_claims_have_all_verbs_and_a_status() {
+fn resource_claims_support_all_verbs_and_the_status_subresource() {
     run(async |cluster| {
         create_namespace(cluster, "claims").await;
-        let claims = format!("{GROUP}/namespaces/claims/resourceclaims");
-        check_verbs(cluster, &claims, &one_device()).await;
+        let claims = format!("{API_PATH}/namespaces/claims/resourceclaims");
+        check_verbs(cluster, &claims, &claim_spec()).await;
 
-        create(cluster, &claims, &json!({"metadata": {"name": "a"}, "spec": one_device()})).await;
+        create(cluster, &claims, &json!({"metadata": {"name": "a"}, "spec": claim_spec()})).await;
         let status = format!("{claims}/a/status");
         let result = json!({"request": "r", "driver": "gpu.example.com", "pool": "n1", "device": "d0"});
         let allocation = json!({"devices": {"results": [result]}});

@@ -6,13 +6,13 @@ use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
 
 /// The Accept header of specs that read the aggregated documents directly.
-const RAW: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+const RAW_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 /// The Accept header of the Go client library.
-const CLIENT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;\
+const CLIENT_GO_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;\
                       g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
 /// Reads an aggregated document.
-async fn aggregated(cluster: &TestCluster, path: &str, accept: &str) -> Value {
+async fn get_aggregated_discovery(cluster: &TestCluster, path: &str, accept: &str) -> Value {
     let reply = cluster.get_as(path, accept).await;
     let media = reply.headers["content-type"].to_str().expect("text").to_owned();
     assert!(media.contains("as=APIGroupDiscoveryList") && media.contains("v=v2"), "{media}");
@@ -22,9 +22,9 @@ async fn aggregated(cluster: &TestCluster, path: &str, accept: &str) -> Value {
 
 fn check_built_in_groups(accept: &'static str) {
     run(async |cluster| {
-        let core = aggregated(cluster, "/api", accept).await;
+        let core = get_aggregated_discovery(cluster, "/api", accept).await;
         assert_eq!(core["items"][0]["versions"][0]["version"], "v1");
-        let groups = names(&aggregated(cluster, "/apis", accept).await);
+        let groups = names(&get_aggregated_discovery(cluster, "/apis", accept).await);
         for group in ["admissionregistration.k8s.io", "apiextensions.k8s.io", "apiregistration.k8s.io", "apps", "batch"]
         {
             assert!(groups.iter().any(|name| name == group), "{groups:?}");
@@ -34,19 +34,19 @@ fn check_built_in_groups(accept: &'static str) {
 
 #[test]
 fn aggregated_documents_have_the_built_in_groups() {
-    check_built_in_groups(RAW);
+    check_built_in_groups(RAW_ACCEPT);
 }
 
 #[test]
 fn client_libraries_get_aggregated_documents() {
-    check_built_in_groups(CLIENT);
+    check_built_in_groups(CLIENT_GO_ACCEPT);
 }
 
 fn check_new_group(group: &'static str, accept: &'static str) {
     run(async |cluster| {
         define(cluster, &definition(group, &[("v1", any_fields())])).await;
         on_all_servers("the new group", async || {
-            let document = aggregated(cluster, "/apis", accept).await;
+            let document = get_aggregated_discovery(cluster, "/apis", accept).await;
             let mut found = document["items"].as_array().into_iter().flatten();
             let found = found.find(|item| item["metadata"]["name"] == group).ok_or_else(|| document.clone())?;
             let resource = &found["versions"][0]["resources"][0];
@@ -59,12 +59,12 @@ fn check_new_group(group: &'static str, accept: &'static str) {
 
 #[test]
 fn aggregated_documents_have_custom_resources() {
-    check_new_group("aggregated-raw.example.com", RAW);
+    check_new_group("aggregated-raw.example.com", RAW_ACCEPT);
 }
 
 #[test]
 fn client_libraries_find_custom_resources() {
-    check_new_group("aggregated-client.example.com", CLIENT);
+    check_new_group("aggregated-client.example.com", CLIENT_GO_ACCEPT);
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn a_valid_custom_resource_is_applied() {
 }
 
 #[test]
-fn any_fields_are_applied_without_a_schema() {
+fn arbitrary_fields_are_applied_without_a_schema() {
     run(async |cluster| {
         const GROUP: &str = "open.example.com";
         define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;

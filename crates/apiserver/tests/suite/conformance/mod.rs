@@ -137,11 +137,11 @@ fn thing(group: &str, version: &str, name: &str, fields: Value) -> Value {
 async fn define(cluster: &TestCluster, definition: &Value) -> String {
     let created = create(cluster, DEFINITIONS, definition).await;
     let name = created["metadata"]["name"].as_str().expect("a name");
-    let all = cluster.get(DEFINITIONS).await.json;
+    let definitions = cluster.get(DEFINITIONS).await.json;
     let is_other = |other: &&Value| {
         other["spec"]["group"] == created["spec"]["group"] && other["metadata"]["name"] != created["metadata"]["name"]
     };
-    let others = all["items"].as_array().expect("definitions").iter().filter(is_other);
+    let others = definitions["items"].as_array().expect("definitions").iter().filter(is_other);
     let decision = calculate_names(&created, others, "2026-01-01T00:00:00Z");
     let path = format!("{DEFINITIONS}/{name}");
     let status = json!({"status": {"acceptedNames": decision.accepted, "conditions": decision.conditions}});
@@ -151,7 +151,7 @@ async fn define(cluster: &TestCluster, definition: &Value) -> String {
 }
 
 /// Removes the finalizers of a deleted CRD, as the leader's controller does once the CRD's objects are deleted.
-async fn finish_deletion(cluster: &TestCluster, definition: &str) {
-    let response = cluster.merge(definition, &json!({"metadata": {"finalizers": null}})).await;
+async fn finish_deletion(cluster: &TestCluster, crd_path: &str) {
+    let response = cluster.merge(crd_path, &json!({"metadata": {"finalizers": null}})).await;
     assert_eq!(response.code, 200, "{}", response.json);
 }

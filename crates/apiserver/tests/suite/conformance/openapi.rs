@@ -40,7 +40,7 @@ async fn wait_for_definitions(cluster: &TestCluster, times: usize, is_expected: 
 }
 
 /// Returns the name of the OpenAPI definition for [`thing`]s.
-fn model(group: &str, version: &str) -> String {
+fn model_name(group: &str, version: &str) -> String {
     let group: Vec<&str> = group.rsplit('.').collect();
     format!("{}.{version}.Test-Thing", group.join("."))
 }
@@ -49,7 +49,7 @@ fn model(group: &str, version: &str) -> String {
 /// does not exist.
 async fn explain(cluster: &TestCluster, group: &str, version: &str, fields: &[&str]) -> Option<String> {
     let document = cluster.get(&format!("/openapi/v3/apis/{group}/{version}")).await.json;
-    let mut schema = &document["components"]["schemas"][model(group, version)];
+    let mut schema = &document["components"]["schemas"][model_name(group, version)];
     assert_eq!(schema["x-kubernetes-group-version-kind"][0]["kind"], "Test-Thing", "{document}");
     for field in fields {
         let items = if schema["items"].is_object() { &schema["items"] } else { schema };
@@ -70,7 +70,7 @@ fn a_schema_is_published_and_checked() {
     run(async |cluster| {
         const GROUP: &str = "schema.example.com";
         define(cluster, &definition(GROUP, &[("v1", nested_schema())])).await;
-        let name = model(GROUP, "v1");
+        let name = model_name(GROUP, "v1");
         wait_for_definitions(cluster, 10, |definitions| {
             let spec = &definitions[&name]["properties"]["spec"];
             spec["properties"]["bars"]["items"]["required"] == json!(["name"])
@@ -122,7 +122,7 @@ fn a_definition_without_schema_is_published_as_an_object() {
     run(async |cluster| {
         const GROUP: &str = "schemaless.example.com";
         define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
-        let name = model(GROUP, "v1");
+        let name = model_name(GROUP, "v1");
         let kind = json!([{"group": GROUP, "version": "v1", "kind": "Test-Thing"}]);
         let expected = json!({"type": "object", "x-kubernetes-group-version-kind": kind});
         wait_for_definitions(cluster, 3, |definitions| definitions[&name] == expected).await;
@@ -138,7 +138,7 @@ fn unknown_fields_are_kept_at_the_root() {
         let mut schema = nested_schema();
         schema["x-kubernetes-preserve-unknown-fields"] = true.into();
         define(cluster, &definition(GROUP, &[("v1", schema)])).await;
-        let name = model(GROUP, "v1");
+        let name = model_name(GROUP, "v1");
         wait_for_definitions(cluster, 3, |definitions| {
             definitions[&name]["type"] == "object" && definitions[&name]["properties"].is_null()
         })
@@ -155,7 +155,7 @@ fn unknown_fields_are_kept_in_a_nested_object() {
         let mut schema = nested_schema();
         schema["properties"]["spec"]["x-kubernetes-preserve-unknown-fields"] = true.into();
         define(cluster, &definition(GROUP, &[("v1", schema)])).await;
-        let name = model(GROUP, "v1");
+        let name = model_name(GROUP, "v1");
         wait_for_definitions(cluster, 3, |definitions| {
             let fields = &definitions[&name]["properties"];
             fields["spec"].is_object() && fields["spec"]["properties"].is_null() && fields["status"].is_object()
@@ -175,7 +175,7 @@ async fn check_published(cluster: &TestCluster, definitions: Vec<Value>) {
         define(cluster, definition).await;
         let (group, kind) = (definition["spec"]["group"].clone(), definition["spec"]["names"]["kind"].clone());
         for version in definition["spec"]["versions"].as_array().expect("versions") {
-            let model = model(group.as_str().expect("a group"), version["name"].as_str().expect("a name"));
+            let model = model_name(group.as_str().expect("a group"), version["name"].as_str().expect("a name"));
             models.push(model.replace("Test-Thing", kind.as_str().expect("a kind")));
         }
     }
@@ -227,7 +227,7 @@ fn a_renamed_version_is_published_under_its_new_name() {
     run(async |cluster| {
         const GROUP: &str = "renamed.example.com";
         let path = define(cluster, &definition(GROUP, &[("v2", nested_schema()), ("v3", nested_schema())])).await;
-        let [v2, v3, v4] = ["v2", "v3", "v4"].map(|version| model(GROUP, version));
+        let [v2, v3, v4] = ["v2", "v3", "v4"].map(|version| model_name(GROUP, version));
         let contains = |definitions: &Value, name: &str| definitions.get(name).is_some();
         wait_for_definitions(cluster, 3, |all| contains(all, &v2) && contains(all, &v3)).await;
         let pointer = "/spec/versions/1/name";
@@ -250,7 +250,7 @@ fn a_version_that_is_not_served_is_not_published() {
         let updated = cluster.put(&path, &changed).await;
         assert_eq!(updated.code, 200, "{}", updated.json);
         assert!(updated.revision() > before.revision());
-        let [v5, v6] = ["v5", "v6"].map(|version| model(GROUP, version));
+        let [v5, v6] = ["v5", "v6"].map(|version| model_name(GROUP, version));
         wait_for_definitions(cluster, 3, |all| all.get(&v5).is_some() && all.get(&v6).is_none()).await;
     });
 }

@@ -69,7 +69,7 @@ fn check_chain(fixture: &Fixture, chain: &[Vec<u8>]) -> String {
     }
 }
 
-fn token(fixture: &Fixture, bytes: &[u8]) -> String {
+fn check_token(fixture: &Fixture, bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let credentials = Credentials { bearer: Some(&text), now: fixture.now, path: "/api", ..Credentials::default() };
     match fixture.authentication.authenticator.authenticate(&credentials, fixture.objects.as_ref()) {
@@ -140,8 +140,8 @@ async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
     let test_server = Builder::default().issuer(authentication.issuer.clone()).start().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     test_server.call("POST", accounts, &json!({"metadata": {"name": "web"}})).await;
-    let minted = test_server.call("POST", &format!("{accounts}/web/token"), &json!({"spec": {}})).await.json();
-    let minted = minted["status"]["token"].as_str().expect("a token").to_owned();
+    let account_token = test_server.call("POST", &format!("{accounts}/web/token"), &json!({"spec": {}})).await.json();
+    let account_token = account_token["status"]["token"].as_str().expect("a token").to_owned();
 
     let admin = keys.admin_certificate(start).expect("issued");
     let der = certificates(&admin.chain).expect("a chain").remove(0).to_vec();
@@ -159,7 +159,7 @@ async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
         ("a request in DER", REQUEST_DER, request),
         ("certificates", CERTIFICATES, admin.chain.clone().into_bytes()),
         ("a certificate in DER", CHAIN, der),
-        ("a token", token, minted.into_bytes()),
+        ("a token", token, account_token.into_bytes()),
         ("a kubeconfig", KUBECONFIG, kubeconfig.to_text().expect("text").into_bytes()),
         ("a join token", JOIN, join.to_string().into_bytes()),
         ("a server's keys", BUNDLE, keys.to_bundle().expect("a bundle").into_bytes()),
@@ -188,7 +188,9 @@ async fn credentials_are_accepted_or_rejected() {
         let random = &mut run.random;
         match input.target_name {
             "a token" if random.one_in(2) => input.bytes = forged(&input.bytes, random),
-            "a request in DER" if random.one_in(2) => input.bytes = signed_request(|good| mutate::text(good, random)),
+            "a request in DER" if random.one_in(2) => {
+                input.bytes = signed_request(|valid_name| mutate::text(valid_name, random))
+            }
             _ => mutate::bytes(&mut input.bytes, &other.bytes, random),
         }
         let outcome = {

@@ -67,11 +67,11 @@ struct Fixture {
 /// whose decoder replaces it with U+FFFD (see `Unmarshal` in `encoding/json`).
 #[derive(serde::Deserialize)]
 struct Review {
-    status: Verdict,
+    status: ReviewStatus,
 }
 
 #[derive(serde::Deserialize)]
-struct Verdict {
+struct ReviewStatus {
     allowed: bool,
     denied: Option<bool>,
 }
@@ -122,9 +122,9 @@ impl Fixture {
                 self.external_server.set_response("/token", bytes);
                 let audiences = ["api".to_owned()];
                 let url = "https://hook.example/token";
-                let tokens =
+                let authenticator =
                     WebhookAuthenticator::new(url, &audiences, Duration::from_secs(60), self.external_server.clone());
-                self.authenticate(&tokens, "t").await
+                self.authenticate(&authenticator, "t").await
             }
             ResponseKind::Access => self.authorize_by_webhook(bytes).await,
             ResponseKind::Images => {

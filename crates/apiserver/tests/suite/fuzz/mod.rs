@@ -29,17 +29,17 @@ fn run(min_inputs: u64) -> Run<Input> {
 }
 
 #[derive(serde::Deserialize)]
-struct File {
+struct GoldenFile {
     group: String,
     plural: String,
     #[serde(default)]
     base: Option<Value>,
     #[serde(default)]
-    defaulted: Vec<Defaulted>,
+    defaulted: Vec<DefaultingCase>,
 }
 
 #[derive(serde::Deserialize)]
-struct Defaulted {
+struct DefaultingCase {
     from: Value,
     to: Value,
 }
@@ -47,7 +47,7 @@ struct Defaulted {
 /// Returns the objects of the kinds' golden files and cases.
 fn seeds() -> Vec<Input> {
     let tests = Path::new("../api/tests");
-    let mut found = Vec::new();
+    let mut inputs = Vec::new();
     for directory in ["golden", "cases"] {
         let mut paths: Vec<_> = std::fs::read_dir(tests.join(directory))
             .expect("the files of the kinds")
@@ -56,17 +56,17 @@ fn seeds() -> Vec<Input> {
         paths.sort();
         for path in paths {
             let text = std::fs::read_to_string(&path).expect("a file");
-            let file: File = serde_saphyr::from_str(&text).expect("a golden file");
+            let file: GoldenFile = serde_saphyr::from_str(&text).expect("a golden file");
             let Some(def) = kinds::find(&file.group, &file.plural) else { continue };
             if def.support == Support::NotServed {
                 continue;
             }
             let trees = file.base.into_iter().chain(file.defaulted.into_iter().flat_map(|d| [d.from, d.to]));
-            found.extend(trees.map(|tree| input(def, tree)));
+            inputs.extend(trees.map(|tree| input(def, tree)));
         }
     }
-    assert!(found.len() > 100, "{}", found.len());
-    found
+    assert!(inputs.len() > 100, "{}", inputs.len());
+    inputs
 }
 
 fn input(def: &'static KindDef, mut tree: Value) -> Input {

@@ -72,7 +72,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
         let old = cluster.create_config_maps(&["a"]).await;
         let new = cluster.create_config_maps(&["b", "c"]).await;
         let page = cluster.get(&format!("{MAPS}?limit=1")).await;
-        let next = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
+        let token = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
         // The servers write too, so the newest revision may be higher than the last ConfigMap's.
         let latest = new..=new + 100;
         let page_revision = page.revision()..=page.revision();
@@ -85,10 +85,10 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
             (format!("resourceVersion={new}"), ok("a b c", &latest)),
             ("limit=2".into(), ok("a b", &latest)),
             (format!("limit=2&resourceVersion={old}"), ok("a", &old_revision)),
-            (format!("limit=2&continue={next}"), ok("b c", &page_revision)),
-            (format!("limit=2&continue={next}&resourceVersion=0"), ok("b c", &page_revision)),
-            (format!("limit=2&continue={next}&resourceVersion={old}"), error(400)),
-            (format!("limit=2&continue={next}&resourceVersionMatch=Exact"), error(422)),
+            (format!("limit=2&continue={token}"), ok("b c", &page_revision)),
+            (format!("limit=2&continue={token}&resourceVersion=0"), ok("b c", &page_revision)),
+            (format!("limit=2&continue={token}&resourceVersion={old}"), error(400)),
+            (format!("limit=2&continue={token}&resourceVersionMatch=Exact"), error(422)),
             (format!("resourceVersionMatch=Exact&resourceVersion={old}"), ok("a", &old_revision)),
             (format!("resourceVersionMatch=Exact&resourceVersion={old}&limit=5"), ok("a", &old_revision)),
             ("resourceVersionMatch=Exact".into(), error(422)),
@@ -124,10 +124,10 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
 #[tokio::test]
 async fn pages_come_from_any_server_at_one_revision() {
     for cluster in TestCluster::both().await {
-        let all = ["a", "b", "c", "d", "e", "f", "g"];
-        cluster.create_config_maps(&all).await;
+        let all_names = ["a", "b", "c", "d", "e", "f", "g"];
+        cluster.create_config_maps(&all_names).await;
         let mut revision = None;
-        let (mut query, mut listed_names, mut remaining_count) = ("limit=2".to_owned(), Vec::new(), all.len());
+        let (mut query, mut listed_names, mut remaining_count) = ("limit=2".to_owned(), Vec::new(), all_names.len());
         loop {
             let page = cluster.get(&format!("{MAPS}?{query}")).await;
             assert_eq!(page.code, 200, "{}", page.json);
@@ -143,10 +143,12 @@ async fn pages_come_from_any_server_at_one_revision() {
             assert_eq!(remaining.as_u64(), Some(remaining_count as u64));
             query = format!("limit=2&continue={next}");
             // Changes made between requests do not appear in later pages.
-            cluster.delete(&format!("{MAPS}/{}", all[all.len() - 1 - remaining_count % 2]), &super::no_body()).await;
+            cluster
+                .delete(&format!("{MAPS}/{}", all_names[all_names.len() - 1 - remaining_count % 2]), &super::no_body())
+                .await;
             cluster.create_config_maps(&[&format!("aa{remaining_count}")]).await;
         }
-        assert_eq!(listed_names, all);
+        assert_eq!(listed_names, all_names);
         let selected = cluster.get(&format!("{MAPS}?limit=1&labelSelector=!none")).await;
         assert!(selected.json["metadata"]["continue"].is_string());
         assert!(selected.json["metadata"]["remainingItemCount"].is_null(), "there is no count with a selector");
@@ -172,8 +174,8 @@ async fn compacted_revision_is_expired_and_paging_continues_at_the_newest() {
     assert_eq!(exact.message(), "The resourceVersion for the provided list is too old.");
     let expired = cluster.get(&format!("{MAPS}?limit=2&continue={token}")).await;
     assert_eq!(expired.code_and_reason(), "410 Expired");
-    let fresh = expired.json["metadata"]["continue"].as_str().expect("a new continue token").to_owned();
-    let second = cluster.get(&format!("{MAPS}?limit=2&continue={fresh}")).await;
+    let new_token = expired.json["metadata"]["continue"].as_str().expect("a new continue token").to_owned();
+    let second = cluster.get(&format!("{MAPS}?limit=2&continue={new_token}")).await;
     assert_eq!(names(&second.json), ["b", "c"]);
     let next = second.json["metadata"]["continue"].as_str().expect("a continue token");
     let third = cluster.get(&format!("{MAPS}?limit=9&continue={next}")).await;

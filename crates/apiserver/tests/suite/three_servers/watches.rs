@@ -61,10 +61,10 @@ async fn watch_from_a_future_revision_skips_earlier_events() {
 #[tokio::test]
 async fn every_write_through_one_server_reaches_the_others_in_order() {
     for cluster in TestCluster::both().await {
-        let from = cluster.get(MAPS).await.revision();
+        let start_revision = cluster.get(MAPS).await.revision();
         let mut streams = Vec::new();
         for _ in 0..3 {
-            streams.push(cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={from}")).await);
+            streams.push(cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={start_revision}")).await);
         }
         let mut expected_events = Vec::new();
         for round in 0..20 {
@@ -78,7 +78,7 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
             }
         }
         for lines in &mut streams {
-            let mut last = from;
+            let mut last = start_revision;
             for (kind, revision) in &expected_events {
                 let event = lines.next().await.expect("an event");
                 let event_revision: u64 =
@@ -95,8 +95,9 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
 #[tokio::test]
 async fn selector_turns_label_changes_into_added_and_deleted_events() {
     for cluster in TestCluster::both().await {
-        let from = cluster.create_config_maps(&["a"]).await;
-        let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={from}&labelSelector=app%3Dweb")).await;
+        let start_revision = cluster.create_config_maps(&["a"]).await;
+        let mut lines =
+            cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={start_revision}&labelSelector=app%3Dweb")).await;
         let label = |value: &str| json!({"metadata": {"labels": {"app": value}}});
         let path = format!("{MAPS}/a");
         cluster.merge(&path, &label("web")).await;
@@ -200,8 +201,8 @@ async fn expired_revision_is_reported_as_an_error_event() {
 #[tokio::test]
 async fn one_object_is_watched_by_its_name() {
     let cluster = TestCluster::start().await;
-    let from = cluster.create_config_maps(&["a", "b"]).await;
-    let query = format!("watch=1&resourceVersion={from}&fieldSelector=metadata.name%3Db");
+    let start_revision = cluster.create_config_maps(&["a", "b"]).await;
+    let query = format!("watch=1&resourceVersion={start_revision}&fieldSelector=metadata.name%3Db");
     let mut lines = cluster.watch(&format!("{MAPS}?{query}")).await;
     cluster.merge(&format!("{MAPS}/a"), &json!({"data": {"key": "2"}})).await;
     cluster.merge(&format!("{MAPS}/b"), &json!({"data": {"key": "2"}})).await;

@@ -119,15 +119,15 @@ async fn dry_run_returns_the_result_and_stores_nothing() {
         }
         let revision = cluster.create_config_maps(&["kept"]).await;
         let path = format!("{MAPS}/kept");
-        let dry = format!("{path}?dryRun=All");
-        assert_eq!(cluster.put(&dry, &objects::config_map("kept", "2")).await.json["data"]["key"], "2");
-        assert_eq!(cluster.merge(&dry, &json!({"data": {"key": "3"}})).await.json["data"]["key"], "3");
+        let dry_run_path = format!("{path}?dryRun=All");
+        assert_eq!(cluster.put(&dry_run_path, &objects::config_map("kept", "2")).await.json["data"]["key"], "2");
+        assert_eq!(cluster.merge(&dry_run_path, &json!({"data": {"key": "3"}})).await.json["data"]["key"], "3");
         let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: new}, data: {key: x}}";
         assert_eq!(
             cluster.request("PATCH", &format!("{MAPS}/new?dryRun=All&fieldManager=me"), APPLY, apply).await.code,
             201
         );
-        assert_eq!(cluster.delete(&dry, &no_body()).await.code, 200);
+        assert_eq!(cluster.delete(&dry_run_path, &no_body()).await.code, 200);
         assert_eq!(cluster.delete(&path, &json!({"dryRun": ["All"]})).await.code, 200);
         assert_eq!(cluster.delete(&format!("{MAPS}?dryRun=All"), &no_body()).await.code, 200);
         let list = cluster.get(MAPS).await;
@@ -158,9 +158,9 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
     let body =
         |name: &str| format!(r#"{{"metadata":{{"name":"{name}"}},"data":{{"a":"1","a":"2"}},"dta":{{}},"spec":1}}"#);
     let json = "application/json";
-    let quiet = cluster.request("POST", &format!("{MAPS}?fieldValidation=Ignore"), json, body("quiet")).await;
-    assert_eq!((quiet.code, quiet.warnings()), (201, vec![]));
-    assert_eq!((&quiet.json["data"], &quiet.json["dta"]), (&json!({"a": "2"}), &Value::Null));
+    let ignored = cluster.request("POST", &format!("{MAPS}?fieldValidation=Ignore"), json, body("quiet")).await;
+    assert_eq!((ignored.code, ignored.warnings()), (201, vec![]));
+    assert_eq!((&ignored.json["data"], &ignored.json["dta"]), (&json!({"a": "2"}), &Value::Null));
     for (name, query) in [("told", ""), ("warned", "?fieldValidation=Warn")] {
         let warned = cluster.request("POST", &format!("{MAPS}{query}"), json, body(name)).await;
         assert_eq!(warned.code, 201);
@@ -207,8 +207,8 @@ async fn deletion_waits_for_finalizers_and_the_grace_period() {
         map["metadata"]["finalizers"] = json!(["example.com/hold"]);
         assert_eq!(cluster.post(MAPS, &map).await.code, 201);
         let path = format!("{MAPS}/held");
-        let lingering = cluster.delete(&path, &no_body()).await;
-        assert_eq!((lingering.code, &lingering.json["metadata"]["deletionGracePeriodSeconds"]), (200, &json!(0)));
+        let terminating = cluster.delete(&path, &no_body()).await;
+        assert_eq!((terminating.code, &terminating.json["metadata"]["deletionGracePeriodSeconds"]), (200, &json!(0)));
         let finalizer_added =
             cluster.merge(&path, &json!({"metadata": {"finalizers": ["example.com/hold", "example.com/more"]}})).await;
         assert_eq!(finalizer_added.code_and_reason(), "422 Invalid", "no finalizer can be added now");
@@ -254,8 +254,8 @@ async fn names_are_generated_and_put_creates_only_some_kinds() {
     for _ in 0..6 {
         let created = cluster.post(MAPS, &generated).await;
         let name = created.json["metadata"]["name"].as_str().expect("a name").to_owned();
-        let tail = name.strip_prefix("web-").expect("its prefix");
-        assert!(tail.len() == 5 && tail.chars().all(|c| "bcdfghjklmnpqrstvwxz2456789".contains(c)), "{name}");
+        let suffix = name.strip_prefix("web-").expect("its prefix");
+        assert!(suffix.len() == 5 && suffix.chars().all(|c| "bcdfghjklmnpqrstvwxz2456789".contains(c)), "{name}");
         assert_eq!(cluster.get(&format!("{MAPS}/{name}")).await.code, 200);
         seen.insert(name);
     }

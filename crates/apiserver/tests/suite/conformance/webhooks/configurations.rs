@@ -9,8 +9,8 @@ use kybern_testkit::objects;
 use serde_json::{Value, json};
 
 /// Starts a webhook server that denies requests if `kind` is `Validating`, and mutates objects otherwise.
-async fn start(kind: &'static str) -> Reviewer {
-    Reviewer::start(move |_, _| match kind {
+async fn start_webhook(kind: &'static str) -> Reviewer {
+    Reviewer::start_webhook(move |_, _| match kind {
         "Validating" => Reply::Deny("all are refused"),
         _ => Reply::Patch(json!([{"op": "add", "path": "/data/changed", "value": "yes"}])),
     })
@@ -19,9 +19,9 @@ async fn start(kind: &'static str) -> Reviewer {
 
 /// Waits until every server calls the webhooks for new ConfigMaps or, if `are_reviewed` is false, stops calling them.
 async fn wait_for_reviews(cluster: &TestCluster, namespace: &str, are_reviewed: bool) {
-    let maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
+    let config_maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
     on_all_servers(if are_reviewed { "reviews" } else { "no reviews" }, async || {
-        let reply = cluster.post(&maps, &objects::config_map("a", "x")).await;
+        let reply = cluster.post(&config_maps, &objects::config_map("a", "x")).await;
         let is_reviewed = reply.message().contains("all are refused") || reply.json["data"]["changed"] == "yes";
         if is_reviewed == are_reviewed { Ok(()) } else { Err(reply.json) }
     })
@@ -33,7 +33,7 @@ fn check_updated_rules(kind: &'static str) {
     run(async |cluster| {
         let name = format!("{}-rules", kind.to_lowercase());
         create_namespace(cluster, &name).await;
-        let hook = start(kind).await.hook("all", hook_settings(&name, "", &["configmaps"]));
+        let hook = start_webhook(kind).await.hook("all", hook_settings(&name, "", &["configmaps"]));
         let (collection, body) = configuration(kind, &name, vec![hook]);
         create(cluster, &collection, &body).await;
         wait_for_reviews(cluster, &name, true).await;
@@ -65,7 +65,7 @@ fn check_collection(kind: &'static str) {
     run(async |cluster| {
         let namespace = format!("{}-collection", kind.to_lowercase());
         create_namespace(cluster, &namespace).await;
-        let (reviewer, mut collection) = (start(kind).await, String::new());
+        let (reviewer, mut collection) = (start_webhook(kind).await, String::new());
         for number in 0..10 {
             let hook = reviewer.hook("all", hook_settings(&namespace, "", &["configmaps"]));
             let (path, mut body) = configuration(kind, &format!("{namespace}-{number}"), vec![hook]);
@@ -73,12 +73,12 @@ fn check_collection(kind: &'static str) {
             create(cluster, &path, &body).await;
             collection = path;
         }
-        let labelled = format!("{collection}?labelSelector=test%3D{namespace}");
-        assert_eq!(names(&cluster.get(&labelled).await.json).len(), 10);
+        let selector_path = format!("{collection}?labelSelector=test%3D{namespace}");
+        assert_eq!(names(&cluster.get(&selector_path).await.json).len(), 10);
         wait_for_reviews(cluster, &namespace, true).await;
-        let deleted = cluster.delete(&labelled, &no_body()).await;
+        let deleted = cluster.delete(&selector_path, &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
-        assert!(names(&cluster.get(&labelled).await.json).is_empty());
+        assert!(names(&cluster.get(&selector_path).await.json).is_empty());
         wait_for_reviews(cluster, &namespace, false).await;
     });
 }
@@ -160,8 +160,8 @@ fn webhook_configurations_are_never_reviewed() {
     run(async |cluster| {
         const NAME: &str = "webhook-exempt";
         create_namespace(cluster, NAME).await;
-        let validating_webhook = start("Validating").await;
-        let mutating_webhook = Reviewer::start(|_, _| {
+        let validating_webhook = start_webhook("Validating").await;
+        let mutating_webhook = Reviewer::start_webhook(|_, _| {
             Reply::Patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"added": "yes"}}]))
         });
         let mutating_webhook = mutating_webhook.await;

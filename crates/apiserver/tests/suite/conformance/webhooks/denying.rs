@@ -35,10 +35,10 @@ fn discovery_lists_webhook_configurations() {
 }
 
 #[test]
-fn pods_and_config_maps_are_refused() {
+fn webhook_denies_pods_and_config_maps() {
     run(async |cluster| {
         const NAME: &str = "webhook-denies";
-        let core = create_namespace(cluster, NAME).await;
+        let namespace_path = create_namespace(cluster, NAME).await;
         let reviewer = Reviewer::start(|_, request| {
             let object = &request["object"];
             if object["metadata"]["labels"]["unwanted"] == "yes" {
@@ -68,7 +68,7 @@ fn pods_and_config_maps_are_refused() {
         ];
         register(cluster, "Validating", NAME, hooks).await;
 
-        let (pods, maps) = (format!("{core}/pods"), format!("{core}/configmaps"));
+        let (pods, config_maps) = (format!("{namespace_path}/pods"), format!("{namespace_path}/configmaps"));
         let mut pod = objects::pod("a");
         pod["metadata"]["labels"] = json!({"unwanted": "yes"});
         let message = r#"admission webhook "deny.example.com" denied the request: the pod contains unwanted label"#;
@@ -80,24 +80,24 @@ fn pods_and_config_maps_are_refused() {
 
         let bad = json!({"metadata": {"name": "a"}, "data": {"unwanted": "x"}});
         let message = "the configmap contains unwanted key";
-        assert_denied(&cluster.post(&maps, &bad).await, message);
-        create(cluster, &maps, &objects::config_map("a", "x")).await;
-        assert_denied(&cluster.put(&format!("{maps}/a"), &bad).await, message);
-        assert_denied(&cluster.merge(&format!("{maps}/a"), &json!({"data": {"unwanted": "x"}})).await, message);
-        let elsewhere = create_namespace(cluster, "webhook-denies-not").await;
-        create(cluster, &format!("{elsewhere}/configmaps"), &bad).await;
+        assert_denied(&cluster.post(&config_maps, &bad).await, message);
+        create(cluster, &config_maps, &objects::config_map("a", "x")).await;
+        assert_denied(&cluster.put(&format!("{config_maps}/a"), &bad).await, message);
+        assert_denied(&cluster.merge(&format!("{config_maps}/a"), &json!({"data": {"unwanted": "x"}})).await, message);
+        let other_namespace_path = create_namespace(cluster, "webhook-denies-not").await;
+        create(cluster, &format!("{other_namespace_path}/configmaps"), &bad).await;
     });
 }
 
 #[test]
-fn attaching_is_refused() {
+fn webhook_denies_attach() {
     run(async |cluster| {
         const NAME: &str = "webhook-attach";
-        let core = create_namespace(cluster, NAME).await;
+        let namespace_path = create_namespace(cluster, NAME).await;
         create(cluster, "/api/v1/nodes", &objects::node("attached")).await;
         let mut pod = objects::pod("to-be-attached-pod");
         pod["spec"]["nodeName"] = "attached".into();
-        create(cluster, &format!("{core}/pods"), &pod).await;
+        create(cluster, &format!("{namespace_path}/pods"), &pod).await;
         let reviewer = Reviewer::start(|_, request| match request["name"].as_str() {
             Some("to-be-attached-pod") => Reply::Deny("attaching to pod 'to-be-attached-pod' is not allowed"),
             _ => Reply::Allow,
@@ -105,13 +105,14 @@ fn attaching_is_refused() {
         let mut settings = hook_settings(NAME, "", &["pods/attach"]);
         settings["rules"][0]["operations"] = json!(["CONNECT"]);
         register(cluster, "Validating", NAME, vec![reviewer.await.hook("attach", settings)]).await;
-        let response = cluster.get(&format!("{core}/pods/to-be-attached-pod/attach?stdin=true&stdout=true")).await;
+        let response =
+            cluster.get(&format!("{namespace_path}/pods/to-be-attached-pod/attach?stdin=true&stdout=true")).await;
         assert_denied(&response, "attaching to pod 'to-be-attached-pod' is not allowed");
     });
 }
 
 #[test]
-fn writes_of_custom_resources_are_refused() {
+fn webhook_denies_writes_of_custom_resources() {
     run(async |cluster| {
         const NAME: &str = "webhook-custom";
         const GROUP: &str = "denied.example.com";
@@ -147,17 +148,17 @@ fn writes_of_custom_resources_are_refused() {
 fn a_webhook_that_cannot_be_trusted_fails_closed() {
     run(async |cluster| {
         const NAME: &str = "webhook-closed";
-        let core = create_namespace(cluster, NAME).await;
+        let namespace_path = create_namespace(cluster, NAME).await;
         let reviewer = Reviewer::start(|_, _| Reply::Allow).await;
         let hook = without_ca(reviewer.hook("closed", hook_settings(NAME, "", &["configmaps"])));
         register(cluster, "Validating", NAME, vec![hook]).await;
-        let response = cluster.post(&format!("{core}/configmaps"), &objects::config_map("a", "x")).await;
+        let response = cluster.post(&format!("{namespace_path}/configmaps"), &objects::config_map("a", "x")).await;
         assert_eq!(response.code_and_reason(), "500 InternalError", "{}", response.json);
     });
 }
 
 #[test]
-fn custom_resource_definitions_are_refused_by_their_labels() {
+fn webhook_denies_crds_selected_by_label() {
     run(async |cluster| {
         const NAME: &str = "webhook-definitions";
         create_namespace(cluster, NAME).await;
@@ -181,21 +182,21 @@ fn slow_webhooks_are_given_their_configured_timeout() {
             Reply::Allow
         });
         let reviewer = reviewer.await;
-        let case = async |name: &str, fields: Value| {
-            let core = create_namespace(cluster, name).await;
+        let create_secret = async |name: &str, fields: Value| {
+            let namespace_path = create_namespace(cluster, name).await;
             let mut settings = hook_settings(name, "", &["secrets"]);
             settings.as_object_mut().expect("fields").extend(fields.as_object().expect("fields").clone());
             register(cluster, "Validating", name, vec![reviewer.hook("slow", settings)]).await;
-            cluster.post(&format!("{core}/secrets"), &json!({"metadata": {"name": "a"}})).await
+            cluster.post(&format!("{namespace_path}/secrets"), &json!({"metadata": {"name": "a"}})).await
         };
-        let (timed_out, ignored, in_time, by_default) = tokio::join!(
-            case("webhook-slow-fail", json!({"timeoutSeconds": 1})),
-            case("webhook-slow-ignore", json!({"timeoutSeconds": 1, "failurePolicy": "Ignore"})),
-            case("webhook-slow-long", json!({"timeoutSeconds": 10})),
-            case("webhook-slow-default", json!({})),
+        let (timed_out, ignored, in_time, default_timeout) = tokio::join!(
+            create_secret("webhook-slow-fail", json!({"timeoutSeconds": 1})),
+            create_secret("webhook-slow-ignore", json!({"timeoutSeconds": 1, "failurePolicy": "Ignore"})),
+            create_secret("webhook-slow-long", json!({"timeoutSeconds": 10})),
+            create_secret("webhook-slow-default", json!({})),
         );
         assert_denied(&timed_out, "/slow?timeout=1s");
-        for reply in [ignored, in_time, by_default] {
+        for reply in [ignored, in_time, default_timeout] {
             assert_eq!(reply.code, 201, "{}", reply.json);
         }
     });
@@ -205,13 +206,13 @@ fn slow_webhooks_are_given_their_configured_timeout() {
 fn match_conditions_exempt_an_object() {
     run(async |cluster| {
         const NAME: &str = "webhook-condition";
-        let core = create_namespace(cluster, NAME).await;
+        let namespace_path = create_namespace(cluster, NAME).await;
         let reviewer = Reviewer::start(|_, _| Reply::Deny("all are refused")).await;
         let mut settings = hook_settings(NAME, "", &["configmaps"]);
         settings["matchConditions"] = json!([{"name": "skip", "expression": "object.metadata.name != 'skip-me'"}]);
         register(cluster, "Validating", NAME, vec![reviewer.hook("deny", settings)]).await;
-        let maps = format!("{core}/configmaps");
-        assert_denied(&cluster.post(&maps, &objects::config_map("a", "x")).await, "all are refused");
-        create(cluster, &maps, &objects::config_map("skip-me", "x")).await;
+        let config_maps = format!("{namespace_path}/configmaps");
+        assert_denied(&cluster.post(&config_maps, &objects::config_map("a", "x")).await, "all are refused");
+        create(cluster, &config_maps, &objects::config_map("skip-me", "x")).await;
     });
 }

@@ -25,9 +25,9 @@ async fn register(cluster: &TestCluster, kind: &str, namespace: &str, mut hooks:
     hooks.push(marker.hook("marker", settings));
     let (path, body) = configuration(kind, namespace, hooks);
     create(cluster, &path, &body).await;
-    let maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
+    let config_maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
     on_all_servers("a marker is refused", async || {
-        let reply = cluster.post(&maps, &json!({"metadata": {"name": "marker"}})).await;
+        let reply = cluster.post(&config_maps, &json!({"metadata": {"name": "marker"}})).await;
         if reply.code == 201 { Err(reply.json) } else { Ok(()) }
     })
     .await;

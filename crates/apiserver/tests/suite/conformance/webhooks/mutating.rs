@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 /// Starts two webhooks that add a key to an object's `data`. The first acts if the key `start` is set, and the second
 /// if the first has acted.
-async fn two_stages() -> Reviewer {
+async fn start_two_stage_webhooks() -> Reviewer {
     let reviewer = Reviewer::start(|path, request| {
         let (before, after) = if path == "/first" { ("start", "stage-1") } else { ("stage-1", "stage-2") };
         if request["object"]["data"][before] != "yes" {
@@ -22,41 +22,41 @@ async fn two_stages() -> Reviewer {
 
 /// Registers both webhooks for a resource in a namespace.
 async fn register_stages(cluster: &TestCluster, namespace: &str, group: &str, resource: &str) {
-    let reviewer = two_stages().await;
+    let reviewer = start_two_stage_webhooks().await;
     let hooks = ["first", "second"].map(|name| reviewer.hook(name, hook_settings(namespace, group, &[resource])));
     register(cluster, "Mutating", namespace, hooks.into()).await;
 }
 
 /// Returns the data of an object that went through both stages.
-fn both_stages() -> Value {
+fn data_after_both_stages() -> Value {
     json!({"start": "yes", "stage-1": "yes", "stage-2": "yes"})
 }
 
 #[test]
-fn config_maps_are_changed_by_one_webhook_after_the_other() {
+fn config_map_is_mutated_by_webhooks_in_order() {
     run(async |cluster| {
         const NAME: &str = "webhook-stages";
-        let core = create_namespace(cluster, NAME).await;
+        let namespace_path = create_namespace(cluster, NAME).await;
         register_stages(cluster, NAME, "", "configmaps").await;
         let map = json!({"metadata": {"name": "a"}, "data": {"start": "yes"}});
-        create(cluster, &format!("{core}/configmaps"), &map).await;
-        assert_eq!(cluster.get(&format!("{core}/configmaps/a")).await.json["data"], both_stages());
+        create(cluster, &format!("{namespace_path}/configmaps"), &map).await;
+        assert_eq!(cluster.get(&format!("{namespace_path}/configmaps/a")).await.json["data"], data_after_both_stages());
     });
 }
 
 #[test]
-fn changed_pods_get_defaults() {
+fn defaults_are_applied_to_mutated_pods() {
     run(async |cluster| {
         const NAME: &str = "webhook-pods";
-        let core = create_namespace(cluster, NAME).await;
+        let namespace_path = create_namespace(cluster, NAME).await;
         let container = json!({"name": "added", "image": "example.org/added:1"});
         let reviewer = Reviewer::start(move |_, _| {
             Reply::Patch(json!([{"op": "add", "path": "/spec/initContainers", "value": [container]}]))
         });
         let hook = reviewer.await.hook("add", hook_settings(NAME, "", &["pods"]));
         register(cluster, "Mutating", NAME, vec![hook]).await;
-        create(cluster, &format!("{core}/pods"), &objects::pod("a")).await;
-        let stored = cluster.get(&format!("{core}/pods/a")).await.json;
+        create(cluster, &format!("{namespace_path}/pods"), &objects::pod("a")).await;
+        let stored = cluster.get(&format!("{namespace_path}/pods/a")).await.json;
         let added = &stored["spec"]["initContainers"][0];
         assert_eq!((&added["name"], &added["terminationMessagePolicy"]), (&json!("added"), &json!("File")), "{stored}");
     });
@@ -73,14 +73,14 @@ async fn define_with_webhooks(cluster: &TestCluster, name: &str, versions: &[(&s
 }
 
 #[test]
-fn custom_resources_are_changed() {
+fn custom_resources_are_mutated() {
     run(async |cluster| {
         const NAME: &str = "webhook-changes";
         define_with_webhooks(cluster, NAME, &[("v1", any_fields())]).await;
         let group = format!("{NAME}.example.com");
         let collection = format!("/apis/{group}/v1/namespaces/{NAME}/test-things");
         create(cluster, &collection, &thing(&group, "v1", "a", json!({"data": {"start": "yes"}}))).await;
-        assert_eq!(cluster.get(&format!("{collection}/a")).await.json["data"], both_stages());
+        assert_eq!(cluster.get(&format!("{collection}/a")).await.json["data"], data_after_both_stages());
     });
 }
 
@@ -88,9 +88,9 @@ fn custom_resources_are_changed() {
 fn webhook_changes_to_custom_resources_are_pruned() {
     run(async |cluster| {
         const NAME: &str = "webhook-pruned";
-        let text = json!({"type": "string"});
+        let string_schema = json!({"type": "string"});
         let schema = json!({"type": "object", "properties": {"data": {"type": "object",
-            "properties": {"start": text, "stage-1": text}}}});
+            "properties": {"start": string_schema, "stage-1": string_schema}}}});
         define_with_webhooks(cluster, NAME, &[("v1", schema)]).await;
         let group = format!("{NAME}.example.com");
         let collection = format!("/apis/{group}/v1/namespaces/{NAME}/test-things");
@@ -109,8 +109,8 @@ fn custom_resources_are_mutated_after_the_storage_version_changes() {
         let collection = |version: &str| format!("/apis/{group}/{version}/namespaces/{NAME}/test-things");
         create(cluster, &collection("v1"), &thing(&group, "v1", "a", json!({"data": {}}))).await;
         let mut versions = cluster.get(&path).await.json["spec"]["versions"].take();
-        for (index, is_stored) in [(0, false), (1, true)] {
-            versions[index]["storage"] = is_stored.into();
+        for (index, is_storage_version) in [(0, false), (1, true)] {
+            versions[index]["storage"] = is_storage_version.into();
         }
         let patch = json!({"spec": {"versions": versions}}).to_string();
         let changed = cluster.request("PATCH", &path, "application/strategic-merge-patch+json", patch).await;
@@ -120,7 +120,7 @@ fn custom_resources_are_mutated_after_the_storage_version_changes() {
         let patched = cluster.request("PATCH", &format!("{}/a", collection("v2")), JSON_PATCH, patch).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
         for version in ["v1", "v2"] {
-            assert_eq!(cluster.get(&format!("{}/a", collection(version))).await.json["data"], both_stages());
+            assert_eq!(cluster.get(&format!("{}/a", collection(version))).await.json["data"], data_after_both_stages());
         }
     });
 }

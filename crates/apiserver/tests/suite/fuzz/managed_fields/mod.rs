@@ -81,7 +81,7 @@ fn write(def: &KindDef, stored: Option<&Bytes>, new: &Value, writer: &Writer<'_>
     let old = stored.map(|bytes| codec::decode_stored(bytes, def).expect("a stored object"));
     let expected = encode(old, &|old, new| reference::update_managers(def, &node, old, new, writer));
     let old = stored.map(|bytes| codec::decode_for_update(bytes, def).expect("a stored object"));
-    let found = encode(old, &|old, new| update_managers(def, &node, old, new, writer));
-    assert_eq!(String::from_utf8_lossy(&found), String::from_utf8_lossy(&expected));
-    found
+    let actual = encode(old, &|old, new| update_managers(def, &node, old, new, writer));
+    assert_eq!(String::from_utf8_lossy(&actual), String::from_utf8_lossy(&expected));
+    actual
 }

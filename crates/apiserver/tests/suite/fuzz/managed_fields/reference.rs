@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// Maximum number of Update entries of an object; older ones are merged into one.
 const MAX_UPDATE_ENTRIES: usize = 10;
 /// The manager of the merged entry.
-const ANCIENT: &str = "ancient-changes";
+const ANCIENT_CHANGES: &str = "ancient-changes";
 /// Initial capacity in bytes, which is enough for most keys of list items.
 const KEY_CAPACITY: usize = 48;
 
@@ -176,7 +176,7 @@ fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, wri
     match writer_index {
         Some(index) if !changes.touched.is_empty() => {
             let entry = &mut entries[index];
-            entry.fields.unite(changes.touched);
+            entry.fields.union_with(changes.touched);
             entry.time = time::rfc3339(writer.now);
         }
         None => entries.push(ManagedFieldsEntry::new(writer, Operation::Update, changes.touched)),
@@ -189,20 +189,20 @@ fn cap_managers(entries: &mut Vec<ManagedFieldsEntry>) {
     let updates = |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
     while updates(entries) > MAX_UPDATE_ENTRIES {
         let oldest = (0..entries.len())
-            .filter(|i| entries[*i].operation == Operation::Update && entries[*i].manager != ANCIENT)
+            .filter(|i| entries[*i].operation == Operation::Update && entries[*i].manager != ANCIENT_CHANGES)
             .min_by(|a, b| entries[*a].time.cmp(&entries[*b].time));
         let Some(oldest) = oldest else { return };
         let old = entries.remove(oldest);
-        let ancient = entries
-            .iter_mut()
-            .find(|e| e.manager == ANCIENT && e.api_version == old.api_version && e.subresource == old.subresource);
+        let ancient = entries.iter_mut().find(|e| {
+            e.manager == ANCIENT_CHANGES && e.api_version == old.api_version && e.subresource == old.subresource
+        });
         match ancient {
             Some(ancient) => {
-                ancient.fields.unite(old.fields);
+                ancient.fields.union_with(old.fields);
                 ancient.time = ancient.time.clone().max(old.time);
             }
             // Renaming alone does not reduce the number; the next iteration merges into this entry.
-            None => entries.push(ManagedFieldsEntry { manager: ANCIENT.to_owned(), ..old }),
+            None => entries.push(ManagedFieldsEntry { manager: ANCIENT_CHANGES.to_owned(), ..old }),
         }
     }
 }
@@ -243,24 +243,24 @@ fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Ownership
     if old.is_none() {
         codec::normalize_zeros(node, &mut unset);
     }
-    let mut walk = Walk::default();
+    let mut diff = Diff::default();
     let empty = Map::new();
     let (old, new) = (members(Some(old.unwrap_or(&unset))).unwrap_or(&empty), members(Some(new)).unwrap_or(&empty));
     for key in keys(old, new).filter(|key| scope.covers(key)) {
         let (node, is_always_present) = member(node, key);
         let (a, b) = (old.get(key), new.get(key));
         if key == "metadata" {
-            let mut inner = Walk::default();
+            let mut inner = Diff::default();
             let (a, b) = (members(a).unwrap_or(&empty), members(b).unwrap_or(&empty));
             for key in keys(a, b).filter(|k| !UNTRACKED_METADATA.contains(k)) {
                 inner.child(field(key), node.member(key).unwrap_or(&ANY), a.get(key), b.get(key), false);
             }
-            walk.nest(field(key), inner);
+            diff.nest(field(key), inner);
         } else {
-            walk.child(field(key), node, a, b, is_always_present);
+            diff.child(field(key), node, a, b, is_always_present);
         }
     }
-    Changes { touched: FieldSet::from_map(walk.touched), removed: FieldSet::from_map(walk.removed) }
+    Changes { touched: FieldSet::from_map(diff.touched), removed: FieldSet::from_map(diff.removed) }
 }
 
 fn members(tree: Option<&Value>) -> Option<&Map<String, Value>> {
@@ -278,12 +278,12 @@ fn field(name: &str) -> String {
 }
 
 #[derive(Default)]
-struct Walk {
+struct Diff {
     touched: Map<String, Value>,
     removed: Map<String, Value>,
 }
 
-impl Walk {
+impl Diff {
     /// Compares the values of one element. `is_always_present` marks structs that Kubernetes' types always contain: a
     /// manager that sets such a struct owns its members, not the struct itself.
     fn child(
@@ -459,8 +459,8 @@ impl FieldSet {
         Self(map)
     }
     /// Adds all members of `other`.
-    fn unite(&mut self, other: Self) {
-        unite(&mut self.0, other.0);
+    fn union_with(&mut self, other: Self) {
+        union_with(&mut self.0, other.0);
     }
     /// Removes all members of `other`.
     fn subtract(&mut self, other: &Self) {
@@ -486,7 +486,7 @@ fn mark_as_member(map: &mut Map<String, Value>) {
     map.insert(SELF.to_owned(), Value::Object(Map::new()));
 }
 
-fn unite(into: &mut Map<String, Value>, from: Map<String, Value>) {
+fn union_with(into: &mut Map<String, Value>, from: Map<String, Value>) {
     for (key, other_children) in from {
         match into.get_mut(&key).and_then(Value::as_object_mut) {
             None => {
@@ -495,7 +495,7 @@ fn unite(into: &mut Map<String, Value>, from: Map<String, Value>) {
             Some(children) => {
                 let Value::Object(other_children) = other_children else { continue };
                 let member = is_member(children) || is_member(&other_children);
-                unite(children, other_children);
+                union_with(children, other_children);
                 if member && !children.is_empty() {
                     mark_as_member(children);
                 }
