@@ -70,8 +70,8 @@ pub struct AdmissionContext<'a> {
     /// Requests an external call, for example to a webhook. The plugin's current result is then ignored, and the plugin
     /// is called again when the external call has finished.
     pub call_external: &'a (dyn Fn(ExternalCall<'static>) + Sync),
-    /// Signals that the plugin rejected the request because an object is missing that a controller is about to create.
-    /// The plugin is retried for about a second, until the object exists.
+    /// Signals that the plugin rejected the request because a controller has not yet created a required object. The
+    /// plugin is retried until the object exists, for about a second at most.
     pub await_object: &'a (dyn Fn() + Sync),
     /// Adds an annotation (key and value) to the request's audit event.
     pub add_annotation: &'a (dyn Fn(String, String) + Sync),

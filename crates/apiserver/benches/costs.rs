@@ -102,7 +102,7 @@ fn main() {
     });
 }
 
-/// True when the benchmark is selected.
+/// Returns true if the environment variable `ONLY` selects this benchmark, or is unset or empty.
 fn is_selected(label: &str) -> bool {
     std::env::var("ONLY").map_or(true, |only| only.is_empty() || only == label)
 }

@@ -1,5 +1,5 @@
-//! Measures the CPU time of authentication and authorisation on one core, next to the cost of one signature of
-//! the crypto library in the same run: `cargo xtask bench identity`.
+//! Measures the CPU time of authentication and authorisation on one core: `cargo xtask bench identity`. For comparison,
+//! it also measures one signing operation of the crypto library.
 
 #![recursion_limit = "256"]
 
@@ -186,7 +186,7 @@ async fn create(server: &TestServer, path: &str, body: &Value) -> Value {
 
 /// Measures the server's part of full handshakes; the client runs on another thread.
 fn handshakes(signature: f64) {
-    #[expect(clippy::disallowed_methods, reason = "rustls checks certificates by the same clock")]
+    #[expect(clippy::disallowed_methods, reason = "rustls also checks certificates against the system clock")]
     let now = jiff::Timestamp::now();
     let keys = ClusterKeys::create(now).expect("keys");
     let serving = keys.serving_certificate("a", &[], "cluster.local", now).expect("issued");
@@ -255,6 +255,6 @@ async fn quotas() {
     print_row(
         "create a pod that a quota counts",
         counted,
-        &format!(">= 80 % as many; now {:.0} %", free / counted * 100.0),
+        &format!(">= 80 % of the rate without a quota; now {:.0} %", free / counted * 100.0),
     );
 }

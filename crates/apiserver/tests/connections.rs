@@ -33,8 +33,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 const EXIT_STATUS: &str = r#"{"metadata":{},"status":"Failure","message":"command terminated with non-zero exit code","reason":"NonZeroExitCode","details":{"causes":[{"reason":"ExitCode","message":"3"}]}}"#;
 
-/// Authenticates a token as the node with that name. A request without a token is from the administrator (kubectl sends
-/// no token over plain HTTP).
+/// Treats a bearer token as the name of a node. A request without a token comes from the administrator (kubectl sends
+/// no token over plain HTTP), or from another server if it calls the relay service.
 struct TestAuthenticator;
 
 impl Authenticator for TestAuthenticator {
@@ -73,7 +73,7 @@ fn pod_target(name: &str) -> Target {
     }
 }
 
-/// Serves a test server with a pod `web` (containers `main` and `side`) on node `n1`.
+/// Starts a listening test server with a pod `web` (containers `main` and `side`) on node `n1`.
 async fn serve() -> ListeningServer {
     let test_server = Builder::default().authenticator(Arc::new(TestAuthenticator)).start().await;
     let mut pod = objects::pod("web");
@@ -194,7 +194,8 @@ const WEBSOCKET: [(&str, &str); 4] = [
     ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
 ];
 
-/// Sends a request; returns the response's code and body, or the upgraded connection.
+/// Sends a request. Returns the upgraded connection or, if the server does not upgrade it, the response's code and body
+/// as `Err`.
 async fn request(
     listening: &ListeningServer,
     method: &str,
@@ -451,7 +452,7 @@ async fn only_nodes_can_read_image_blobs_from_another_node() {
     assert_eq!(read_blob("n1", "sha256:abc", 0, None).await, Err(tonic::Code::PermissionDenied), "not a node");
 }
 
-/// A server that has no stream to the node reaches it through the server that has one.
+/// A server that is not connected to the node reaches it through the server that is.
 #[tokio::test]
 async fn a_peer_relays_to_its_node() {
     let (with_node, without_node) = (serve().await, serve().await);
@@ -485,8 +486,8 @@ async fn a_peer_relays_to_its_node() {
     assert_eq!(unknown.expect_err("no server is connected to n9").code, 503);
 }
 
-/// Tests a feed over the real listener: existing objects, then changes. A node sees only the objects that it
-/// may access.
+/// Tests a node's feed (its gRPC watch stream) over the real listener: the node receives the existing objects, then
+/// changes. It only receives objects that it may access.
 #[tokio::test]
 async fn feed_lists_objects_then_streams_changes() {
     use pb::feed_event::Type;
@@ -568,7 +569,7 @@ async fn usage_is_requested_from_the_nodes() {
     // The stream is registered when the server has read its first frame.
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(5);
     while listening.test_server.server.nodes().connected().is_empty() {
-        assert!(tokio::time::Instant::now() < deadline, "the node does not connect");
+        assert!(tokio::time::Instant::now() < deadline, "the node did not connect");
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
     let list = admin(&listening.test_server).list(&metrics, &Default::default()).await.expect("usage");
@@ -603,7 +604,7 @@ fn resource_target(resource: &str, subresource: &str, name: &str) -> Target {
     Target { resource, subresource: subresource.into(), ..pod_target(name) }
 }
 
-/// Opens the stream of a node's policies.
+/// Subscribes to the network policy updates for a node. An empty `node` sends no credentials.
 async fn subscribe_to_policies(
     listening: &ListeningServer,
     node: &str,

@@ -47,7 +47,7 @@ async fn idle_unauthenticated_connections_are_closed() {
     }
 }
 
-/// Puts every user into the servers' group, like an issuer that assigns any group.
+/// Authenticates every request as a member of the servers' group, like an external issuer that can assign any group.
 struct TrustingAuthenticator;
 
 impl Authenticator for TrustingAuthenticator {

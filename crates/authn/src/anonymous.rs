@@ -1,4 +1,4 @@
-//! Anonymous requests, which are only allowed for health checks.
+//! Authenticates anonymous requests, which are only allowed for health checks.
 
 use crate::authenticator::{AuthOutcome, Authenticator, Credentials};
 use kybern_api::attributes::UserInfo;

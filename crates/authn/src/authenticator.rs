@@ -93,8 +93,8 @@ impl Authenticator for UnionAuthenticator {
                 }
                 AuthOutcome::Rejected(reason) => rejection = rejection.or(Some(reason)),
                 AuthOutcome::NotFound(reason) => not_found = not_found.or(Some(reason)),
-                // The remaining members are only called after this one has finished its external call without accepting
-                // the credentials.
+                // The remaining members are only tried if this one does not accept the credentials after its external
+                // call.
                 AuthOutcome::Pending => {
                     pending = true;
                     break;
@@ -103,7 +103,7 @@ impl Authenticator for UnionAuthenticator {
             }
         }
         match (not_found, rejection) {
-            // Another cluster's certificate does not invalidate a good token.
+            // A pending member may still accept the token, even if another member has rejected the certificate.
             _ if pending => AuthOutcome::Pending,
             (Some(reason), _) => AuthOutcome::NotFound(reason),
             (None, Some(reason)) => AuthOutcome::Rejected(reason),

@@ -1,10 +1,10 @@
 //! Authentication of nodes whose client certificate has expired.
 //!
-//! A node renews its certificate at 80% of its lifetime, so a running node always has a valid one. But if the cluster
-//! or the node was down until after the certificate expired, the node could not rejoin by itself. An expired
-//! certificate may therefore still be used to request a new one, provided that it was valid at the node's last
-//! heartbeat. The heartbeat is the renew time of the node's Lease, which can only be updated with a valid certificate.
-//! This rule rejects a stolen older certificate of a running node, and the certificate of a deleted node.
+//! A node renews its certificate at 80% of its lifetime, so a running node always has a valid one. But a node could not
+//! rejoin by itself if it or the cluster was down when the certificate expired. An expired certificate may therefore
+//! still be used to request a new one, provided that it was valid at the node's last heartbeat. The heartbeat is the
+//! renew time of the node's Lease, which can only be updated with a valid certificate. This rule rejects a stolen older
+//! certificate of a running node, and the certificate of a deleted node.
 
 use crate::authenticator::AuthOutcome;
 use kybern_api::attributes::UserInfo;

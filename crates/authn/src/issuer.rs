@@ -184,7 +184,7 @@ impl std::fmt::Debug for Issuer {
 }
 
 impl Issuer {
-    /// Creates an issuer with these private keys (PEM). The first one signs tokens; the public parts of all are
+    /// Creates an issuer with these private keys (PEM). The first key signs tokens; the public keys of all of them are
     /// published.
     ///
     /// # Errors
@@ -248,7 +248,7 @@ impl Issuer {
             kubernetes: spec.claim.clone(),
             nbf: seconds,
         };
-        // `new` rejects an empty list.
+        // `Issuer::new` rejects an empty list of keys.
         let key = &self.keys[0];
         let header = Header { kid: Some(key.id.clone()), typ: None, ..Header::new(key.algorithm) };
         let token = jsonwebtoken::encode(&header, &claims, &key.signing).map_err(Error::Sign)?;

@@ -43,7 +43,7 @@ impl Role {
     }
 }
 
-/// A join token. [`fmt::Display`] prints all of it, `Debug` omits the secret.
+/// A join token. [`fmt::Display`] prints the whole token; `Debug` omits the secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// SHA-256 of the server CA's certificate.
@@ -155,8 +155,8 @@ fn random_text(length: usize) -> Result<String> {
     let mut bytes = [0u8; 64];
     while text.len() < length {
         rand::fill(&mut bytes).map_err(|_| Error::Crypto("the random source failed"))?;
-        // 252 is the largest multiple of 36 in a byte. Higher values would make the first characters more
-        // likely.
+        // 252 is the largest multiple of 36 that fits in a byte. Using higher values would bias the result towards the
+        // first characters of the alphabet.
         let characters = bytes.iter().filter(|b| **b < 252).map(|b| char::from(ALPHABET[usize::from(b % 36)]));
         text.extend(characters.take(length - text.len()));
     }

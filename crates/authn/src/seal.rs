@@ -1,7 +1,7 @@
 //! Encryption of Secrets at rest: AES-256-GCM with a ring of keys.
 //!
-//! Format of an encrypted value: `format byte, key id (4 bytes), nonce (12), ciphertext and tag`. The context
-//! (the object's key in the store) is authenticated, so a value cannot be moved to another object.
+//! Format of an encrypted value: format byte, key ID (4 bytes), nonce (12 bytes), ciphertext and tag. The context (the
+//! object's key in the store) is authenticated, so a value cannot be moved to another object.
 
 use crate::error::{Error, Result};
 use crate::pki::RotationPhase;

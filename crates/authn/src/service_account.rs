@@ -171,7 +171,7 @@ fn keys(issuer: &Issuer, generation: u64) -> Result<Keys> {
     })
 }
 
-/// Returns the unverified `iss` claim, which only selects the authenticator.
+/// Returns the `iss` claim without verifying the token. It must only be used to select an authenticator.
 pub(crate) fn unverified_issuer(token: &str) -> Option<String> {
     #[derive(serde::Deserialize)]
     struct Payload {

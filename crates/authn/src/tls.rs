@@ -269,8 +269,8 @@ pub fn client(trust: Arc<TrustStore>, identity: Option<Arc<Identity>>) -> Result
     Ok(config)
 }
 
-/// Returns a client configuration for joining, when only the hash of the cluster's CA is known. It only accepts a
-/// certificate that is valid for the requested name and chains to the CA with this SHA-256.
+/// Returns a client configuration for joining a cluster, when only the hash of the cluster's CA is known. It only
+/// accepts a certificate that is valid for the requested name and chains to the CA with this SHA-256.
 ///
 /// # Errors
 /// If the provider does not support a protocol version.

@@ -118,8 +118,8 @@ impl UnionAuthorizer {
         &self.rbac
     }
 
-    /// Returns all rules of `user` in `namespace`, and whether they are complete: the permissions of nodes
-    /// cannot be expressed as rules.
+    /// Returns all rules of `user` in `namespace`, and whether the list is complete. It is incomplete for nodes, whose
+    /// permissions cannot be expressed as rules.
     pub(crate) fn held_rules(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> (Vec<Rule>, bool) {
         let mut rules = Vec::new();
         if user.is_in(MASTERS) {

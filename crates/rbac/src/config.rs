@@ -8,12 +8,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
-/// Maximum number of webhooks: a request may have to wait for each.
+/// Maximum number of webhooks. It is limited because a request may have to wait for each of them.
 pub const MAX_WEBHOOKS: usize = 8;
 /// Maximum timeout of a webhook.
 const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An authorizer. `W` is a webhook's [`WebhookSettings`], or the webhook itself.
+/// An entry in the list of authorizers. `W` is [`WebhookSettings`] in a parsed configuration, and the webhook
+/// authorizer itself at run time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthorizerKind<W> {
     /// The Node authorizer.

@@ -74,7 +74,7 @@ impl EscalationCheck<'_> {
         }
         let is_aggregated = has_aggregation_rule(new) || old.is_some_and(has_aggregation_rule);
         if is_aggregated && self.missing_rules(&wildcard_rules()).is_some() {
-            // An aggregated role includes the rules of all matching roles.
+            // An aggregated role can gain any permission, because it includes the rules of all matching roles.
             return Err(format!(
                 "{}must have cluster-admin privileges to use an aggregationRule",
                 self.describe_user()
@@ -159,7 +159,7 @@ fn referenced_role(binding: &Value) -> (&'static str, String) {
     (resource, text("name").to_owned())
 }
 
-/// Formats a rule like Kubernetes.
+/// Formats a rule as in Kubernetes' error messages.
 fn format_rule(rule: &Rule) -> String {
     let list = |name: &str, values: &[String]| {
         if values.is_empty() { None } else { Some(format!("{name}:{values:?}")) }

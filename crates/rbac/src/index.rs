@@ -146,7 +146,7 @@ impl ParsedObjects {
         let mut changed_namespaces = refresh(&mut self.roles, list(2), Role::parse);
         changed_namespaces.append(&mut refresh(&mut self.bindings, list(3), Binding::parse));
         let mut next = Snapshot { revisions, ..Snapshot::default() };
-        // Any binding may refer to a ClusterRole.
+        // Any binding may refer to a ClusterRole, so if one has changed, all grants are rebuilt.
         match previous.filter(|_| changed_cluster_roles.is_empty()) {
             Some(previous) => {
                 next.cluster = previous.cluster.clone();

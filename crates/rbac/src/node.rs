@@ -1,9 +1,9 @@
 //! The Node authorizer: a node may read the objects that its pods reference, and write its own objects.
 //!
 //! Unlike in Kubernetes, there is no graph to maintain. A node may read a Secret if a pod on the node references it. A
-//! pod never loses a reference during its lifetime (ephemeral containers only add references), so the referencing pod
-//! is cached, and one lookup shows whether it still exists. A node may also read the certificates of the Ingresses that
-//! it serves, and the Secrets that it needs to mount the volumes of its pods.
+//! pod never loses a reference during its lifetime (ephemeral containers only add references), so the authorizer caches
+//! the referencing pod and later only checks that it still exists. A node may also read the certificates of the
+//! Ingresses that it serves, and the Secrets that it needs to mount the volumes of its pods.
 
 use crate::authorizer::Decision;
 use crate::rules::Rule;
@@ -35,7 +35,7 @@ pub struct NodeAuthorizer {
     referencing_pods: RwLock<HashMap<Edge, ReferencingPod>>,
 }
 
-/// A node's access to an object.
+/// A node and an object that it requests; the key of the cache.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Edge {
     node: SmolStr,

@@ -98,7 +98,7 @@ struct ChannelHandle {
 
 impl Drop for ChannelHandle {
     fn drop(&mut self) {
-        if self.link.forget(self.id).is_some() {
+        if self.link.remove_channel(self.id).is_some() {
             (self.link.out)(self.id, FrameBody::Close("abandoned".into()));
         }
     }
@@ -128,8 +128,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Link {
-    /// Creates a link that passes its frames to `out`, in order. The peer's credit bounds the number of waiting
-    /// bytes.
+    /// Creates a link that passes its frames to `out`, in order. The peer's credit bounds the number of bytes queued in
+    /// `out`.
     pub fn new(out: FrameSink) -> Arc<Self> {
         Arc::new(Self { out, channels: Mutex::new(Some(HashMap::new())) })
     }
@@ -158,7 +158,7 @@ impl Link {
             let channels = lock(&self.channels);
             let Some(entry) = channels.as_ref().and_then(|c| c.get(&id)) else { return };
             match body {
-                FrameBody::Data(data) => entry.data(data),
+                FrameBody::Data(data) => entry.receive_data(data),
                 FrameBody::Credit(amount) => entry.add_credit(amount),
                 FrameBody::Close(text) => {
                     drop(channels);
@@ -183,19 +183,19 @@ impl Link {
         lock(&self.channels).is_none()
     }
 
-    fn forget(&self, id: u64) -> Option<Entry> {
+    fn remove_channel(&self, id: u64) -> Option<Entry> {
         lock(&self.channels).as_mut()?.remove(&id)
     }
 
     fn end(&self, id: u64, error: Option<ChannelError>) {
-        if let Some(entry) = self.forget(id) {
+        if let Some(entry) = self.remove_channel(id) {
             entry.finish(error);
         }
     }
 }
 
 impl Entry {
-    fn data(&self, data: Data) -> Result<(), &'static str> {
+    fn receive_data(&self, data: Data) -> Result<(), &'static str> {
         {
             let mut peer_credit = lock(&self.peer_credit);
             *peer_credit -= data.bytes.len() as i64;
@@ -230,7 +230,7 @@ impl Sender {
     /// Sends bytes on a stream. Waits for credit.
     ///
     /// # Errors
-    /// [`ChannelError::Lost`] if the channel is closed. The receiver returns the reason.
+    /// [`ChannelError::Lost`] if the channel is closed. The channel's `Receiver` returns the actual reason.
     pub async fn send(&self, stream: u32, mut bytes: Bytes) -> Result<(), ChannelError> {
         while !bytes.is_empty() {
             let first = self.credit.acquire().await.map_err(|_| ChannelError::Lost)?;
@@ -254,7 +254,7 @@ impl Sender {
     }
     /// Closes the channel. `error` is empty unless there was an error.
     pub fn close(&self, error: &str) {
-        if let Some(entry) = self.handle.link.forget(self.handle.id) {
+        if let Some(entry) = self.handle.link.remove_channel(self.handle.id) {
             entry.finish(None);
             self.send_frame(FrameBody::Close(error.to_owned())).ok();
         }

@@ -39,14 +39,15 @@ async fn session_to_channel(from: &mut Receiver, to: &mux::Sender) {
             }
         };
         if result.is_err() {
-            // The other direction receives the reason and returns it.
+            // The other direction sees why the channel closed and returns the error.
             return std::future::pending().await;
         }
     }
 }
 
-/// Returns when the channel has ended, or with `None` when the output can no longer be sent. Input that is no longer
-/// read is dropped, because a process may close its input and still write a lot of output.
+/// Returns when the channel has ended (with its error, if any), or with `None` if output can no longer be sent to the
+/// session. Input that the process no longer reads is dropped, because a process may close its input and still write a
+/// lot of output.
 async fn channel_to_session(
     from: &mut mux::Receiver,
     to: &mut Sender,
@@ -81,7 +82,7 @@ mod tests {
     use crate::session::StreamOptions;
     use crate::spdy::{Connection, Limits};
 
-    /// `head` reads its input partially, and writes most of its output afterwards.
+    /// Like `head`, the process reads only part of its input and writes most of its output afterwards.
     #[tokio::test]
     async fn all_output_arrives_after_a_process_closes_its_input() {
         let options = StreamOptions { stdin: true, stdout: true, stderr: false, tty: false };

@@ -128,7 +128,7 @@ impl Session {
             }
             Framing::Channels(protocol) => {
                 let mut session = Self::over_websocket(websocket::open(io, Role::Server).await, protocol, Role::Server);
-                // An empty first message tells the client that the connection is established.
+                // An empty first message signals to the client that the connection is established.
                 let first = options.channels().find(|c| *c != Channel::Error && !c.is_read_by(Role::Server));
                 session.sender.send(first.unwrap_or(Channel::Error), Bytes::new()).await?;
                 Ok(session)
@@ -228,8 +228,8 @@ fn chunks(channel: Channel, recv: RecvHalf) -> BoxStream<'static, Chunk> {
 }
 
 impl Sender {
-    /// Sends bytes on a stream. Waits while the peer does not read. Bytes for a stream that the peer did not
-    /// request are dropped.
+    /// Sends bytes on a stream. Waits if the peer is not reading. Bytes for a stream that the peer did not request are
+    /// dropped.
     ///
     /// # Errors
     /// If the stream or the connection has ended.

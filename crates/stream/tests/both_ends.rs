@@ -444,7 +444,7 @@ async fn output_stops_when_the_client_closes() {
     server.await.expect("server");
 }
 
-/// Streams of an unknown type are reset, and a half pair is dropped after its deadline.
+/// Streams of an unknown type are reset, and a stream whose partner never arrives is dropped after a timeout.
 #[tokio::test(start_paused = true)]
 async fn half_pairs_expire() {
     let (client, server) = duplex(4096);

@@ -1,4 +1,5 @@
-//! CertificateSubjectRestriction: rejects CSRs for client certificates with a group that bypasses authorization.
+//! CertificateSubjectRestriction: rejects CSRs that request a client certificate for a group that bypasses
+//! authorization.
 
 use crate::paths::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};

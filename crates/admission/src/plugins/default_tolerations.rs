@@ -33,7 +33,7 @@ impl Plugin for DefaultTolerationSeconds {
     }
 }
 
-/// Returns true if the toleration applies to evictions by this taint, or by every taint.
+/// Returns true if the toleration matches the `NoExecute` taint with this key.
 fn tolerates(toleration: &Value, key: &str) -> bool {
     let (tolerated_key, effect) = (text(toleration, "/key"), text(toleration, "/effect"));
     (tolerated_key == key || tolerated_key.is_empty()) && (effect == "NoExecute" || effect.is_empty())

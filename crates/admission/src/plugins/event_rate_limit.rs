@@ -14,7 +14,7 @@ use std::collections::HashMap;
 const CACHE_SIZE: usize = 4096;
 const VERSION: &str = "eventratelimit.admission.k8s.io/v1alpha1";
 
-/// The scope of a limit. Each server, namespace, user or source has its own bucket.
+/// The scope of a limit: one bucket for the whole server, or one per namespace, user, or source and object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 enum LimitType {
     Server,
@@ -75,7 +75,7 @@ struct Limiter {
 }
 
 impl Limiter {
-    /// Returns the bucket with the tokens added that have accrued up to `now`.
+    /// Returns the bucket after adding the tokens that have accrued up to `now`.
     fn refill(&self, bucket: Bucket, now: Timestamp) -> Bucket {
         let elapsed = now.duration_since(bucket.at).as_secs_f64().max(0.0);
         let tokens = (bucket.tokens + elapsed * f64::from(self.limit.qps)).min(f64::from(self.limit.burst));

@@ -88,7 +88,8 @@ impl PodSecurity {
         Some(namespace.map_or(self.0.defaults, |namespace| Policy::for_namespace(&namespace, &self.0.defaults)))
     }
 
-    /// Checks a pod: rejects it, or admits it with warnings. Violations are always added to the audit event.
+    /// Checks a pod: rejects it, or admits it with warnings. In both cases, violations of the `audit` standard are
+    /// added to the audit event.
     fn check_pod(&self, req: &Request<'_>, object: &Value, env: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(policy) = self.policy_for(req, object, env) else { return Ok(()) };
         let pod = Pod::new(object);

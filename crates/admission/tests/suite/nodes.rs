@@ -86,7 +86,7 @@ fn node_may_only_set_allowed_labels() {
         ] {
             assert_eq!(write_node(operation, "n1", new.clone(), old.clone()).is_ok(), allowed, "{case} {label}");
         }
-        assert_eq!(write_node(Update, "n1", one.clone(), one), Ok(()), "keeping {label}");
+        assert_eq!(write_node(Update, "n1", one.clone(), one), Ok(()), "unchanged {label}");
     }
 }
 

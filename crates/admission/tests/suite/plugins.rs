@@ -277,7 +277,7 @@ fn approving_and_signing_require_permission_on_the_signer() {
             permissions,
             ..Call::default()
         };
-        // A signer in the new object has no effect.
+        // The signer name in the new object is ignored.
         let new = json!({ "spec": { "signerName": "kubernetes.io/mine" }, "status": status });
         assert_eq!(call.send(&FakeLister::new(), new).is_ok(), *allowed, "{subresource} {status} {permissions:?}");
     }

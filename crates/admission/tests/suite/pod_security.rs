@@ -19,7 +19,7 @@ struct Case {
     baseline: String,
     #[serde(default)]
     restricted: String,
-    /// Findings by `level:version`.
+    /// The expected findings, keyed by `level:version`.
     #[serde(default)]
     at: BTreeMap<String, String>,
 }

@@ -1,4 +1,4 @@
-//! A lister with objects for the tests, and a function to send requests through the chain.
+//! A fake lister, and a helper that sends test requests through the admission chain.
 
 use kybern_admission::{AdmissionContext, Chain, ChainOptions, Operation, Request};
 use kybern_api::attributes::{Attributes, UserInfo};
@@ -87,7 +87,7 @@ pub struct Call<'a> {
     pub warnings: Mutex<Vec<String>>,
     /// The audit annotations.
     pub annotations: Mutex<BTreeMap<String, String>>,
-    /// True if the request waits for an object.
+    /// Set if a plugin has called `await_object`.
     pub awaits_object: AtomicBool,
 }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// The verbs whose authorization needs an external call.
 const VERBS_NEEDING_CALL: [&str; 4] = ["change", "change-more", "review", "accept"];
 
-/// Allows everything, but some verbs only after a call.
+/// Allows everything, but the verbs in `VERBS_NEEDING_CALL` only after an external call.
 #[derive(Default)]
 struct CallingAuthorizer(Mutex<HashSet<String>>);
 

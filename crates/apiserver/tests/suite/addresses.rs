@@ -35,7 +35,7 @@ async fn ip_address_is_created_and_deleted_with_its_service() {
     let mut external = get(&server, &format!("{SERVICES}/web")).await;
     external["spec"] = json!({"type": "ExternalName", "externalName": "example.com"});
     assert_eq!(server.call("PUT", &format!("{SERVICES}/web"), &external).await.code, 200);
-    assert_eq!(get(&server, ADDRESSES).await["items"], json!([]), "without an address there is no object");
+    assert_eq!(get(&server, ADDRESSES).await["items"], json!([]), "a Service without a cluster IP has no IPAddress");
     assert_eq!(server.call("POST", SERVICES, &service("next", "10.43.0.77")).await.code, 201);
     assert_eq!(server.call("DELETE", &format!("{SERVICES}/next"), &Value::Null).await.code, 200);
     assert_eq!(get(&server, ADDRESSES).await["items"], json!([]));
@@ -111,7 +111,11 @@ async fn service_gets_an_address_for_each_requested_family() {
     single_stack["spec"]["ipFamilyPolicy"] = "SingleStack".into();
     let single_stack = server.call("PUT", &format!("{SERVICES}/both"), &single_stack).await.json();
     assert_eq!(single_stack["spec"]["clusterIPs"], json!([addresses[0]]));
-    assert_eq!(get(&server, ADDRESSES).await["items"].as_array().map(Vec::len), Some(1), "the second is free again");
+    assert_eq!(
+        get(&server, ADDRESSES).await["items"].as_array().map(Vec::len),
+        Some(1),
+        "the IPv6 address is released"
+    );
 }
 
 /// Waits until a key exists in the store or, if `should_exist` is false, until it is gone.

@@ -153,7 +153,11 @@ async fn node_evicts_and_deletes_only_its_own_pods() {
     assert_eq!(code_and_reason(&other_eviction), "403 Forbidden");
     let delete_collection =
         server.call_as(NODE, "DELETE", &format!("{PODS}?fieldSelector=metadata.name%3Dtheirs"), &no_body()).await;
-    assert_eq!(code_and_reason(&delete_collection), "403 Forbidden", "each object of a collection passes admission");
+    assert_eq!(
+        code_and_reason(&delete_collection),
+        "403 Forbidden",
+        "each object of a collection goes through admission"
+    );
     let other_pod = server.call("GET", &format!("{PODS}/theirs"), &no_body()).await.json();
     assert_eq!(other_pod["metadata"].get("deletionTimestamp"), None);
     let own_eviction = server.call_as(NODE, "POST", &format!("{PODS}/mine/eviction"), &evict("mine")).await;

@@ -197,7 +197,7 @@ async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
     let spec = |ca: Value, insecure: bool| json!({"spec": {"caBundle": ca, "insecureSkipTLSVerify": insecure}});
     assert_eq!(server.call("PATCH", &path, &spec(Value::Null, true)).await.code, 200);
     wait_for_reason(server, NAME, "Passed").await;
-    assert_eq!(send_request(&served, request("GET", THINGS), "").await.code, 200, "its certificate does not matter");
+    assert_eq!(send_request(&served, request("GET", THINGS), "").await.code, 200, "the certificate is not verified");
 
     extension.set_mode(Mode::Down);
     trigger_refresh(server, "down").await;
@@ -292,7 +292,7 @@ async fn installed_metrics_api_replaces_the_built_in_one() {
     assert_eq!(
         send_request(&served, request("GET", &things_path), "").await.code,
         404,
-        "the built-in one has no things"
+        "the built-in metrics API has no resource `things`"
     );
     register(server, &api_service(name, &extension.ca)).await;
     wait_for_reason(server, name, "Passed").await;

@@ -243,7 +243,7 @@ async fn upgraded_connection_is_audited_as_complete_when_it_closes() {
         let (code, _, socket) = open(&served, path, &headers).await;
         assert_eq!(code, 101, "{path}");
         assert_eq!(next_stage().await, "ResponseStarted", "{path}");
-        // Leaves time for an event that is sent too early.
+        // Waits long enough to catch a `ResponseComplete` event that is sent too early.
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(!sink.take().iter().any(is_upgrade), "{path}");
         drop(socket);

@@ -31,7 +31,7 @@ async fn the_console_needs_no_credentials_and_can_be_turned_off() {
     assert_eq!(without_console.call("GET", "/console", &no_body()).await.code, 404);
 }
 
-/// Authenticates clients by their certificate alone.
+/// Authenticates every client that presents a certificate as `ann`.
 pub struct ByCertificate;
 
 impl Authenticator for ByCertificate {

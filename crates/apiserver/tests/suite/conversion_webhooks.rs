@@ -225,7 +225,7 @@ async fn every_version_reads_and_writes_every_object() {
         assert_eq!((&created["apiVersion"], &created["spec"]["host"]), (&json!("example.com/v2"), &json!("h")));
         for name in ["a", "b"] {
             let is_stored_as_v1 = fixture.stored(name)["spec"].get("hostPort").is_some();
-            assert_eq!(is_stored_as_v1, storage_version == "v1", "each write stores the storage version");
+            assert_eq!(is_stored_as_v1, storage_version == "v1", "objects are stored in the storage version");
         }
         let list = fixture.get(V1).await;
         assert_eq!(
@@ -381,11 +381,11 @@ async fn objects_stay_readable_when_the_storage_version_changes() {
         };
         assert_eq!(ports(&fixture.get(V2).await), json!(["1", "2", "3"]));
         assert_eq!(fixture.get(V1).await["items"][2]["spec"]["hostPort"], "h:3");
-        assert_eq!(fixture.stored("b")["spec"].get("hostPort"), Some(&json!("h:2")), "it has not been written since");
+        assert_eq!(fixture.stored("b")["spec"].get("hostPort"), Some(&json!("h:2")), "`b` is still stored as v1");
         // The administrator migrates only `a`, overlooks `b`, and removes v1 from the stored versions.
         let written = fixture.call("PATCH", &format!("{V2}/a"), &json!({})).await;
         assert_eq!(written.code, 200, "{}", written.text());
-        assert_eq!(fixture.stored("a")["spec"]["port"], "1", "a write that changes nothing stores the storage version");
+        assert_eq!(fixture.stored("a")["spec"]["port"], "1", "even a no-op write converts to the storage version");
         let status = json!({"status": {"storedVersions": ["v2"]}});
         assert_eq!(fixture.call("PATCH", &format!("{DEFINITION}/status"), &status).await.code, 200);
     }

@@ -39,7 +39,7 @@ pub fn definition() -> Value {
     })
 }
 
-/// Creates the definition and accepts its names, as the leader's controller does.
+/// Creates the CRD and accepts its names, as the leader's controller does.
 pub async fn declare(server: &TestServer, definition: &Value) {
     let created = server.call("POST", DEFINITIONS, definition).await;
     assert_eq!(created.code, 201, "{}", created.text());
@@ -59,7 +59,7 @@ pub async fn server_with_crontabs() -> TestServer {
     server
 }
 
-/// Returns a custom resource.
+/// Returns a CronTab object.
 pub fn tab(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "stable.example.com/v1", "kind": "CronTab", "metadata": {"name": name}, "spec": spec})
 }

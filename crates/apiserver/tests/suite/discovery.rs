@@ -1,5 +1,4 @@
-//! Compares the discovery of every served kind with the reference data: both forms of the documents, entry by
-//! entry.
+//! Compares the legacy and the aggregated discovery documents with the reference data, for every served kind.
 
 use kybern_api::kind::{KindDef, ServedVersion, Support};
 use kybern_api::kinds;
@@ -81,7 +80,7 @@ fn add_names(entry: &mut Value, reference: &ReferenceEntry) {
     }
 }
 
-/// Returns the entry of a kind in `/apis/GROUP/VERSION`.
+/// Returns the expected entries of a kind and its subresources in `/apis/GROUP/VERSION`.
 fn legacy_entries(reference: &ReferenceEntry) -> Vec<Value> {
     let mut entry = json!({
         "name": reference.plural, "singularName": reference.kind.to_lowercase(), "namespaced": reference.namespaced,
@@ -103,7 +102,7 @@ fn legacy_entries(reference: &ReferenceEntry) -> Vec<Value> {
     entries
 }
 
-/// Returns the entry of a kind in the aggregated document.
+/// Returns the expected entry of a kind in the aggregated document.
 fn aggregated_entry(reference: &ReferenceEntry) -> Value {
     let mut entry = json!({
         "resource": reference.plural, "singularResource": reference.kind.to_lowercase(), "verbs": reference.verbs,
@@ -131,7 +130,7 @@ fn entries<'d>(list: &'d Value, key: &str, is_match: impl Fn(&str) -> bool) -> V
     list.as_array().into_iter().flatten().filter(|e| e[key].as_str().is_some_and(&is_match)).collect()
 }
 
-/// Removes the hash of the stored version.
+/// Returns the entry without `storageVersionHash`.
 fn without_hash(entry: &Value) -> Value {
     let mut entry = entry.clone();
     entry.as_object_mut().expect("an object").remove("storageVersionHash");
@@ -164,7 +163,7 @@ async fn discovery_matches_the_reference_data() {
         let aggregated_matches =
             version.map(|v| entries(&v["resources"], "resource", |r| r == plural)).unwrap_or_default();
         if kind_def(&reference).support == Support::NotServed {
-            assert!(legacy_matches.is_empty() && aggregated_matches.is_empty(), "{plural} is served");
+            assert!(legacy_matches.is_empty() && aggregated_matches.is_empty(), "{plural} must not be served");
             continue;
         }
         served_count += 1;

@@ -137,7 +137,7 @@ async fn unhealthy_pods_follow_the_eviction_policy() {
             observed_status(0, healthy),
         )
         .await;
-        assert_eq!(evict(&server, "sick", Value::Null).await.code, code, "{policy} with {healthy}");
+        assert_eq!(evict(&server, "sick", Value::Null).await.code, code, "{policy} with {healthy} healthy pods");
         assert_eq!(budget_status(&server).await["disruptedPods"], Value::Null, "the budget is unchanged");
     }
 }

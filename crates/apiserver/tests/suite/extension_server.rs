@@ -43,7 +43,7 @@ pub enum Mode {
     Hangs,
     /// Connections are refused.
     Down,
-    /// Objects can only be deleted one by one.
+    /// The verb `deletecollection` is not supported.
     NoCollections,
 }
 

@@ -114,7 +114,7 @@ async fn level_without_queues_rejects_excess_requests_and_reports_schema_and_lev
     assert!(metrics.contains(&known_resource) && metrics.contains(&unknown_resource), "{metrics}");
     blocking_request.abort();
     let _ = blocking_request.await;
-    assert_eq!(list_as(&server, "jane").await.code, 200, "her seat is free again");
+    assert_eq!(list_as(&server, "jane").await.code, 200, "jane's seat is free again");
 }
 
 #[tokio::test]
@@ -123,7 +123,7 @@ async fn a_deleted_level_has_no_metrics() {
     create_level_for_jane(&server, json!({"type": "Reject"})).await;
     let wait_for_metrics = async |count: usize| {
         wait_until(&format!("{count} metrics"), async || {
-            // The levels are configured with the next request.
+            // The next request makes the server reload its priority levels.
             list_as(&server, "joe").await;
             let metrics = server.call("GET", "/metrics", &Value::Null).await.text();
             let samples: Vec<&str> = metrics.lines().filter(|line| line.contains("priority_level=\"jane\"")).collect();

@@ -14,7 +14,7 @@ pub async fn create_config_maps(server: &TestServer, names: &[&str]) {
     }
 }
 
-/// Returns the names in a list.
+/// Returns the names of the items in a list.
 pub fn names(list: &Value) -> Vec<String> {
     list["items"]
         .as_array()
@@ -24,7 +24,7 @@ pub fn names(list: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Returns `code reason` of a response.
+/// Returns the status code and reason of a response, such as `404 NotFound`.
 pub fn code_and_reason(response: &TestResponse) -> String {
     let body = response.json();
     format!("{} {}", response.code, body["reason"].as_str().unwrap_or_default()).trim_end().to_owned()
@@ -48,7 +48,8 @@ pub async fn wait_until<T>(description: &str, mut check: impl AsyncFnMut() -> Re
     panic!("timed out waiting for {description}; last value: {last}");
 }
 
-/// Creates one ConfigMap per name and advances the clock after each, so far that the caches drop the earlier changes.
+/// Creates one ConfigMap per name. After each, advances the clock far enough for the caches to drop the earlier
+/// changes.
 pub async fn expire_changes(server: &TestServer, map_names: &[&str]) {
     for name in map_names {
         create_config_maps(server, &[name]).await;

@@ -81,7 +81,7 @@ async fn long_history_is_paginated() {
         token.clone_into(&mut continue_token);
     }
     let expected = values.iter().rev().map(|value| format!("MODIFIED {value}")).chain(["ADDED x".to_owned()]);
-    assert!(all_states == expected.collect::<Vec<_>>(), "each state once: {}", all_states.len());
+    assert!(all_states == expected.collect::<Vec<_>>(), "each state must appear once; got {} states", all_states.len());
     let expired = server.call("GET", &format!("{MAPS}/a?history=true&continue=1"), &no_body()).await;
     assert_eq!(code_and_reason(&expired), "410 Expired");
 }

@@ -71,19 +71,19 @@ impl HttpsServer {
 pub struct ReceivedReviews(Arc<Mutex<Vec<Value>>>);
 
 impl ReceivedReviews {
-    /// Returns the reviews since the last call.
+    /// Returns the reviews received since the last call.
     pub fn take(&self) -> Vec<Value> {
         std::mem::take(&mut *self.0.lock())
     }
 }
 
-/// Returns a client that accepts certificates of this CA.
+/// Returns a client that trusts this CA.
 pub fn client_for_ca(ca: &str) -> Result<Arc<dyn HttpClient>, Error> {
     Ok(Arc::new(Fetcher::new(tls_config(ca.as_bytes(), None)?, None)))
 }
 
 /// Returns the system time, which rustls uses to validate certificates.
-#[expect(clippy::disallowed_methods, reason = "rustls checks certificates by the same clock")]
+#[expect(clippy::disallowed_methods, reason = "rustls also checks certificates against the system clock")]
 pub fn machine_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }

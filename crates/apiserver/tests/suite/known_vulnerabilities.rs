@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
 
-/// Returns a server with RBAC, on which `server_with_rules_for_jane` has these rules in the namespace `default`.
+/// Returns a server with RBAC, on which the user `jane` has these rules in the namespace `default`.
 async fn server_with_rules_for_jane(rules: Value) -> TestServer {
     let server = Builder::default().authorizer(Arc::new(kybern_testkit::rbac::UnionAuthorizer::new())).start().await;
     let role = json!({"metadata": {"name": "jane"}, "rules": rules});
@@ -35,11 +35,11 @@ async fn cluster_scoped_objects_are_not_reached_through_a_namespace() {
         }
     }
     assert_eq!(server.call_as("jane", "GET", "/api/v1/nodes/n1", &no_body()).await.code, 403);
-    assert_eq!(server.call("GET", "/api/v1/nodes/n1", &no_body()).await.code, 200, "it is still there");
+    assert_eq!(server.call("GET", "/api/v1/nodes/n1", &no_body()).await.code, 200, "the node still exists");
 }
 
-/// CVE-2015-5305, CVE-2022-3162: a name or namespace that is a prefix of another, or that contains a disguised
-/// path.
+/// CVE-2015-5305, CVE-2022-3162: objects elsewhere in the store could be reached through a name or namespace that is a
+/// prefix of another, or that contains an encoded path.
 #[tokio::test]
 async fn names_cannot_reach_objects_of_another_namespace_or_kind() {
     let server = TestServer::start().await;
@@ -198,7 +198,7 @@ async fn endpoints_cannot_contain_node_local_addresses() {
     }
 }
 
-/// CVE-2020-8552 and similar: every text in an unauthenticated request became a label of the server's metrics.
+/// CVE-2020-8552 and similar: arbitrary text from unauthenticated requests became labels of the server's metrics.
 #[tokio::test]
 async fn metric_labels_are_bounded() {
     let server = TestServer::start().await;
@@ -211,9 +211,9 @@ async fn metric_labels_are_bounded() {
     assert!(!metrics.to_lowercase().contains("qqxz"), "{metrics}");
 }
 
-/// Tests that validation errors do not reveal a Secret. Related cases are elsewhere: the bodies of
-/// CVE-2019-11254, CVE-2019-11253, CVE-2019-1002100 and similar in `hostile`, and secrets in logs
-/// (CVE-2019-11250 and similar) in `audit`.
+/// Tests that validation errors do not reveal a Secret. Related tests are in other modules: `hostile_input` has the
+/// malicious bodies of CVE-2019-11254, CVE-2019-11253 and CVE-2019-1002100, and `audit` covers secrets in logs
+/// (CVE-2019-11250 and similar).
 #[tokio::test]
 async fn validation_errors_do_not_reveal_secret_data() {
     let server = TestServer::start().await;

@@ -83,7 +83,7 @@ async fn oversized_headers_are_rejected() {
 
 #[tokio::test]
 async fn unread_list_response_is_not_buffered_in_the_connection() {
-    // More than the kernel buffers for a slow client.
+    // At 1 MB each, this is more data than the kernel buffers for a slow client.
     const CONFIG_MAP_COUNT: usize = 8;
     let test_server = TestServer::start().await;
     for i in 0..CONFIG_MAP_COUNT {
@@ -103,16 +103,16 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     let request = format!("GET {MAPS} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer admin\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sent");
     stream.read_exact(&mut [0; 1024]).await.expect("the start of the response");
-    // Enough time to send everything, if the server did not limit it.
+    // Waits long enough for the server to serialise the whole list, if it ignored backpressure.
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(reference_count() > before, "the last object was already serialised");
+    assert!(reference_count() > before, "the last object must not have been serialised yet");
     drop(stream);
     served.end().await;
 }
 
 /// Starts a TLS server; returns its address and a connector for clients.
 async fn serve_tls() -> (SocketAddr, TlsConnector, CancellationToken) {
-    #[expect(clippy::disallowed_methods, reason = "rustls reads the same clock")]
+    #[expect(clippy::disallowed_methods, reason = "rustls also checks certificates against the system clock")]
     let now = jiff::Timestamp::now();
     let keys = ClusterKeys::create(now).expect("keys");
     let issued = keys.serving_certificate("s1", &[], "cluster.local", now).expect("issued");

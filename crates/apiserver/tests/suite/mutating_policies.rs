@@ -57,7 +57,7 @@ async fn apply_configuration_is_merged_by_the_schema_and_defaulted() {
     let expression = "Object{metadata: Object.metadata{annotations: {'scaled': 'yes'}}, spec: Object.spec{replicas: 1337, \
                       template: Object.spec.template{spec: Object.spec.template.spec{initContainers: \
                       [Object.spec.template.spec.initContainers{name: 'first', image: 'first'}]}}}}";
-    // The second mutation sees the defaults of what the first has added.
+    // The second mutation sees the defaults of the container that the first has added.
     let second = "[JSONPatch{op: 'add', path: '/metadata/annotations/pull', \
                   value: object.spec.template.spec.initContainers[0].imagePullPolicy}]";
     let mutations = json!([apply_configuration(expression), json_patch(second)]);

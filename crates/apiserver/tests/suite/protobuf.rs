@@ -52,7 +52,7 @@ async fn protobuf_bodies_are_read_like_json() {
     );
     assert_eq!(code_and_reason(&send("POST", MAPS, b"{}".to_vec()).await), "400 BadRequest");
 
-    // DeleteOptions whose preconditions (2) contain another uid (1).
+    // DeleteOptions whose preconditions (field 2) contain a uid (field 1) that does not match.
     let options = b"k8s\0\x0a\x13\x0a\x02v1\x12\x0dDeleteOptions\x12\x07\x12\x05\x0a\x03not".to_vec();
     let path = format!("{MAPS}/a");
     assert_eq!(code_and_reason(&send("DELETE", &path, options).await), "409 Conflict");

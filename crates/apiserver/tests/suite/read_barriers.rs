@@ -292,7 +292,7 @@ async fn components_are_unhealthy_without_a_quorum() {
     assert_eq!(healthy_count().await, 0);
 }
 
-/// An error would make the client repeat a write that was carried out.
+/// An error would make the client retry a write that has already been committed.
 #[tokio::test(start_paused = true)]
 async fn committed_crd_is_reported_as_created_despite_lost_quorum() {
     let store = CountingStore::new(true);

@@ -17,7 +17,7 @@ async fn pages_share_one_revision() {
     let first = server.call("GET", &format!("{MAPS}?limit=2"), &no_body()).await.json();
     assert_eq!(names(&first), ["a", "b"]);
     assert_eq!(first["metadata"]["remainingItemCount"], 3);
-    // Changes between pages are not visible in them.
+    // Later pages do not show changes made after the first page.
     server.call("DELETE", &format!("{MAPS}/d"), &no_body()).await;
     create_config_maps(&server, &["bb"]).await;
     let token = first["metadata"]["continue"].as_str().expect("more to come");

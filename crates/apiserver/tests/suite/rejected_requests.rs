@@ -1,5 +1,5 @@
-//! Malformed and forbidden requests over real sockets, in addition to the tables of `statuses` (requests),
-//! `hostile` (bodies), `limits` (connections) and `known_vulnerabilities` (names).
+//! Tests malformed and forbidden requests over real sockets. More cases are in `statuses` (requests), `hostile_input`
+//! (bodies), `limits` (connections) and `known_vulnerabilities` (names).
 
 use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
 use crate::hostile_input::send;
@@ -15,10 +15,10 @@ const MERGE: &str = "application/merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// No response takes longer, even on a busy machine.
+/// The time limit for a response, generous enough for a busy machine.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Description, method, path, media type, body, `code reason`, and a part of the message.
+/// Description, method, path, media type, body, expected code and reason, and a part of the expected message.
 type Row<'a> = (&'a str, &'a str, String, &'a str, String, &'a str, &'a str);
 
 async fn assert_rejected(served: &Served, rows: &[Row<'_>]) {

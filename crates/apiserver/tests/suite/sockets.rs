@@ -205,7 +205,7 @@ async fn running_server_maintains_the_kubernetes_service() {
         match futures::StreamExt::next(&mut watch).await {
             Some(Ok(kybern_client::transport::WatchEvent::Object(_, object))) => break object.tree().expect("JSON"),
             Some(Ok(_)) => {}
-            other => panic!("a slice, not {other:?}"),
+            other => panic!("expected an EndpointSlice, got {other:?}"),
         }
     };
     assert_eq!(slice["endpoints"][0]["addresses"], serde_json::json!(["192.0.2.1"]));
@@ -243,7 +243,7 @@ async fn deleted_system_objects_are_restored() {
     };
     for path in &paths {
         let first = wait_for_uid(path, "").await;
-        // The system's priority classes cannot be deleted; the other objects are missing for a moment.
+        // System priority classes cannot be deleted. The other objects can, and must then be recreated.
         if server.call("DELETE", path, &Value::Null).await.code == 200 {
             wait_for_uid(path, &first).await;
         }
@@ -291,5 +291,5 @@ async fn connection_of_an_unresponsive_client_is_closed() {
     tokio::time::pause();
     let mut rest = Vec::new();
     let closed = tokio::time::timeout(Duration::from_secs(120), tcp.read_to_end(&mut rest)).await;
-    assert!(closed.is_ok(), "still open");
+    assert!(closed.is_ok(), "the connection is still open");
 }

@@ -55,7 +55,8 @@ async fn new_objects_have_a_status() {
     }
 }
 
-/// Go's types do not keep these zero values, so such a client's write must not count as a change.
+/// Go's types drop these zero values, so the server drops them too. Otherwise, an update by a Go client would count as
+/// a change.
 #[tokio::test]
 async fn update_does_not_change_a_spec_created_with_zero_values() {
     let server = TestServer::start().await;

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The path of webhook configurations and admission policies.
+/// The API path under which webhook configurations and admission policies are served.
 pub const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
 
 /// Returns a webhook `NAME.example.com` at the path `/NAME` that reviews writes of ConfigMaps. The fields of `extra`
@@ -25,7 +25,7 @@ pub fn hook(https_server: &HttpsServer, name: &str, extra: Value) -> Value {
     hook
 }
 
-/// Creates the configuration `test` of `kind`: `Mutating` or `Validating`.
+/// Creates a webhook configuration named `test`. `kind` is `Mutating` or `Validating`.
 pub async fn configure(server: &TestServer, kind: &str, hooks: Vec<Value>) {
     configure_as(server, kind, "test", hooks).await;
 }
@@ -58,7 +58,7 @@ pub enum Reply {
     HangUp,
 }
 
-/// Webhooks at one address, identified by their paths.
+/// An HTTPS server that serves any number of admission webhooks, one per path.
 pub struct Reviewer {
     https_server: HttpsServer,
     requests: Arc<Mutex<Vec<(String, Value)>>>,

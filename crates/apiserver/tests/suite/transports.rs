@@ -34,12 +34,12 @@ fn crontabs() -> Resource {
     Resource::new("stable.example.com", "v1", "crontabs")
 }
 
-/// Events in a version in which they are not stored.
+/// Events in an API version other than the storage version.
 fn events() -> Resource {
     Resource::new("events.k8s.io", "v1", "events")
 }
 
-/// Objects that are not stored at all.
+/// A resource whose objects are computed, not stored.
 fn component_statuses() -> Resource {
     Resource::new("", "v1", "componentstatuses")
 }

@@ -21,7 +21,7 @@ async fn next_event(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) 
             assert_eq!(
                 resource_version,
                 Some(object.revision.to_string().as_str()),
-                "the bytes carry the revision of the event"
+                "the object's JSON has the revision of the event"
             );
             format!("{} {}", kind.as_str(), object.metadata.name)
         }

@@ -50,7 +50,7 @@ async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
     assert_eq!(response.code, 403);
     assert!(response.text().contains("not on fridays"), "{}", response.text());
     assert_eq!(reviews.take().len(), 1, "a denial causes one review");
-    assert_eq!((get("bob", MAPS).await.code, reviews.take().len()), (403, 1), "the second check is cached");
+    assert_eq!((get("bob", MAPS).await.code, reviews.take().len()), (403, 1), "the repeated check uses the cache");
 
     get("jane", &format!("{MAPS}?fieldSelector=metadata.name!%3Da&labelSelector=app+in+(x,y),!old")).await;
     let selected = reviews.take().remove(0)["resourceAttributes"].take();
@@ -115,7 +115,7 @@ async fn failing_webhook_denies_or_defers_to_the_next_authoriser() {
                 "subjects": [{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "jane"}],
             });
             let bound = server.call("POST", &format!("{RBAC}/clusterrolebindings"), &binding).await;
-            assert_eq!(bound.code, 201, "masters are never locked out: {}", bound.text());
+            assert_eq!(bound.code, 201, "system:masters is never locked out: {}", bound.text());
             let response = server.call_as("jane", "GET", MAPS, &no_body()).await;
             assert_eq!(response.code, code, "{} {fails_closed}: {}", https_server.url, response.text());
         }

@@ -32,7 +32,7 @@ fn warnings(response: &TestResponse) -> Vec<&str> {
     response.headers.get_all("warning").iter().filter_map(|w| w.to_str().ok()).collect()
 }
 
-/// An apply that empties such a list removes access, so it must take effect.
+/// Emptying a list of rules or subjects revokes access, so an apply that does so must take effect.
 #[tokio::test]
 async fn apply_empties_lists_that_others_filled() {
     let server = TestServer::start().await;

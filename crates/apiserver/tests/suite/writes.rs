@@ -216,7 +216,10 @@ async fn status_and_spec_are_written_separately() {
     for (path, generation) in [(format!("{path}/status"), 2), (path.clone(), 3)] {
         let annotate = json!({"metadata": {"annotations": {"by": path}}});
         let metadata = server.call("PATCH", &path, &annotate).await.json()["metadata"].clone();
-        assert_eq!(metadata["generation"], generation, "annotations count, as ReplicaSets copy them: {path}");
+        assert_eq!(
+            metadata["generation"], generation,
+            "annotations bump the generation, as ReplicaSets copy them: {path}"
+        );
     }
     let scaled = server.call("PATCH", &format!("{path}/scale"), &json!({"spec": {"replicas": 4}})).await.json();
     assert_eq!(

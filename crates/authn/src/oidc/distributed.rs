@@ -44,7 +44,7 @@ pub(super) fn claim_source(claims: &Map<String, Value>, claim: &str) -> Result<O
 pub(super) struct DistributedClaims {
     client: Arc<dyn HttpClient>,
     issuers: Mutex<BTreeMap<String, Arc<Issuer>>>,
-    /// The values by token.
+    /// The fetched claim or the error, keyed by the user's token.
     values: ExpiringCache<Result<Value, String>>,
     permits: Semaphore,
 }

@@ -23,7 +23,7 @@ pub(super) struct Items(Vec<Document>);
 pub(super) struct Fields(Vec<(String, Document)>);
 
 impl Document {
-    /// Returns the view for expressions.
+    /// Returns the document in the form that the CEL evaluator reads.
     pub(super) fn json(&self) -> Json<'_> {
         match self {
             Self::Null => Json::Null,

@@ -12,7 +12,7 @@ const MAX_KEYS: usize = 64;
 /// Size of a coordinate on the curve P-521 in bytes.
 const P521_COORDINATE_SIZE: usize = 66;
 
-/// Accepted signature algorithms. They all use private keys, not shared secrets.
+/// Accepted signature algorithms. They are all asymmetric; algorithms with shared secrets are rejected.
 const RSA: [&str; 6] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"];
 const EC: [(EllipticCurve, &str); 3] =
     [(EllipticCurve::P256, "ES256"), (EllipticCurve::P384, "ES384"), (EllipticCurve::P521, ES512)];
@@ -39,7 +39,7 @@ pub(super) struct Header {
     algorithm: String,
     #[serde(rename = "kid")]
     id: Option<String>,
-    /// Extensions that must be supported.
+    /// Header extensions that the verifier is required to understand.
     crit: Option<Value>,
 }
 

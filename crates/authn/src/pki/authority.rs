@@ -38,7 +38,7 @@ pub struct IssuedCertificate {
 
 impl std::fmt::Debug for IssuedCertificate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Issued { .. }")
+        f.write_str("IssuedCertificate { .. }")
     }
 }
 
@@ -116,7 +116,7 @@ impl Authority {
         Ok(Self { trusted, key, subject, key_id, not_before, not_after })
     }
 
-    /// Issues a certificate with a new key. It is valid from now for `lifetime`, but not longer than the CA.
+    /// Issues a certificate with a new key. It is valid from now for `lifetime`, but expires no later than the CA.
     ///
     /// # Errors
     /// If the key cannot be created or used.

@@ -1,5 +1,5 @@
-//! Creates and signs leaf certificates. The subject and the public key are copied as bytes, so an external
-//! request keeps all attributes of its name and the parameters of its key.
+//! Creates and signs leaf certificates. The subject and the public key are copied as bytes, so a certificate keeps all
+//! name attributes and key parameters of the request that it was issued for.
 
 use super::authority::Authority;
 use super::san::San;

@@ -84,7 +84,7 @@ mod tests {
         assert_eq!(joined_keys.front_proxy_authorities().unwrap(), authorities);
         assert!(is_trusted(&joined_keys, &authorities));
         let other = ClusterKeys::create(at(0)).unwrap();
-        assert!(!is_trusted(&other, &authorities), "another cluster's CA has another key");
+        assert!(!is_trusted(&other, &authorities), "another cluster's CA has a different key");
         assert!(!is_trusted(&keys, &keys.client_ca.certificate_pem()), "the client CA does not sign for the proxy");
     }
 

@@ -21,11 +21,11 @@ pub struct Rotation {
     /// Number of rotation steps since the cluster was created. A server only adopts a set of keys with a higher
     /// generation than its current set.
     pub generation: u64,
-    /// The last generation that required new leaf certificates.
+    /// The most recent generation that required new leaf certificates.
     pub leaves: u64,
-    /// The request that caused the current or last rotation.
+    /// The text of the request that started the current or most recent rotation.
     pub request: String,
-    /// SHA-256 of former server CAs. Join tokens may still contain them.
+    /// The SHA-256 fingerprints of former server CAs. Join tokens may still contain them.
     pub retired: Vec<String>,
 }
 

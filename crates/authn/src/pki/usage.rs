@@ -5,8 +5,8 @@ use crate::error::{Error, Result};
 /// `1.3.6.1.5.5.7.3`, the parent of the standard key purposes.
 const KEY_PURPOSE: [u8; 7] = [0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03];
 
-/// The meaning of a usage name: a bit of keyUsage (counted from the most significant one) or an extended key
-/// usage.
+/// How a usage is encoded in a certificate: as a bit of keyUsage (counted from the most significant bit) or as an
+/// extended key usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum UsageEncoding {
     Bit(u8),

@@ -235,7 +235,7 @@ fn openssl_requests_are_signed_with_their_subject_key_and_sans() {
 }
 
 /// Returns the real time, because openssl uses the system clock.
-#[expect(clippy::disallowed_methods, reason = "an outside program reads the same clock")]
+#[expect(clippy::disallowed_methods, reason = "openssl also uses the system clock")]
 fn system_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }
@@ -269,8 +269,8 @@ fn tampered_requests_are_refused() {
     for index in 0..der.len() {
         let mut changed = der.clone();
         changed[index] ^= 0x01;
-        // Flipping a bit in the signature's encoding may have no effect, but flipping one in the signed data always
-        // has.
+        // Flipping a bit in the signature's encoding may have no effect, but a flipped bit in the signed data must be
+        // detected.
         assert!(CertificateRequest::from_der(&changed).map_or(true, |r| r == good), "byte {index}");
         assert!(CertificateRequest::from_der(&der[..index]).is_err(), "truncated at {index}");
     }

@@ -31,7 +31,7 @@ async fn connect(client: ClientConfig, server: ServerConfig, name: &str) -> Resu
 }
 
 /// Creates keys at the real time, because rustls uses the system clock.
-#[expect(clippy::disallowed_methods, reason = "rustls reads the same clock")]
+#[expect(clippy::disallowed_methods, reason = "rustls also uses the system clock")]
 fn keys() -> (ClusterKeys, jiff::Timestamp) {
     let now = jiff::Timestamp::now();
     (ClusterKeys::create(now).expect("keys"), now)

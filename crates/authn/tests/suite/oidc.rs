@@ -45,7 +45,7 @@ impl HttpClient for FakeWeb {
         Box::pin(std::future::ready(text.ok_or_else(|| format!("{url}: HTTP 404"))))
     }
     fn post<'a>(&'a self, _: &'a str, _: Vec<u8>) -> HttpFuture<'a> {
-        unreachable!("issuers are only read")
+        unreachable!("issuers only receive GET requests")
     }
 }
 
@@ -392,9 +392,9 @@ async fn keys_are_only_fetched_when_needed_and_at_a_limited_rate() {
     assert_eq!(fixture.web.take_request_count(), 0, "nothing is fetched before the first token");
     expect_user(fixture.authenticate(&old, 0).await);
     assert_eq!(fixture.web.take_request_count(), 2, "the discovery document and the keys are fetched");
-    for second in 1..9 {
-        expect_user(fixture.authenticate(&old, second).await);
-        expect_rejection(fixture.authenticate(&new, second).await);
+    for seconds in 1..9 {
+        expect_user(fixture.authenticate(&old, seconds).await);
+        expect_rejection(fixture.authenticate(&new, seconds).await);
     }
     assert_eq!(fixture.web.take_request_count(), 0, "unknown keys cause at most one request every ten seconds");
     publish(&fixture.web, &[&first, &second]);

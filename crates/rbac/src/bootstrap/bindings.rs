@@ -38,7 +38,7 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
     ("system:volume-scheduler", "system:volume-scheduler", &[User("system:kube-scheduler")]),
     ("system:kube-dns", "system:kube-dns", &[Account("kube-dns")]),
     ("system:node-proxier", "system:node-proxier", &[User("system:kube-proxy")]),
-    // The Node authorizer gives nodes their permissions, because these depend on the node.
+    // No subjects: nodes get their permissions from the Node authorizer, which limits each node to its own objects.
     ("system:node", "system:node", &[]),
     ("kybern:node-bootstrapper", "system:node-bootstrapper", JOINING_MACHINES),
     (

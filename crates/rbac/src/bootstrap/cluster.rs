@@ -36,8 +36,8 @@ pub(super) const NODE: &[Row] = &[
     ("resource.k8s.io", "resourceslices", "deletecollection"),
 ];
 
-/// Additional permissions of nodes. Kubernetes' ClusterRole does not have them, because a kubelet polls the claims of
-/// its pods to see whether a volume has been expanded, whereas the agent watches them.
+/// Additional permissions of nodes. Kubernetes' `system:node` lacks them, because a kubelet polls the claims of its
+/// pods to see whether a volume has been expanded, whereas the agent watches them.
 pub(super) const NODE_WATCHES: &[Row] = &[("core", "persistentvolumeclaims", "list watch")];
 
 /// The permissions of a separate kube-proxy.

@@ -16,8 +16,8 @@ use serde_json::{Map, Value, json};
 const GROUP_VERSION: &str = "rbac.authorization.k8s.io/v1";
 const CONTROLLER_PREFIX: &str = "system:controller:";
 
-/// One row of rules: API groups, resources and verbs, each a space-separated list. `core` is the core group.
-/// `("paths", PATHS, VERBS)` is a rule for URL paths.
+/// A rule in compact form: API groups, resources and verbs, each a space-separated list. `core` is the core group.
+/// `(PATHS, paths, verbs)` is a rule for non-resource URLs.
 type Row = (&'static str, &'static str, &'static str);
 
 /// The first element of a [`Row`] for URL paths.

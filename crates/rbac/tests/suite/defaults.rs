@@ -142,7 +142,7 @@ fn every_default_object_is_complete_and_unique() {
         let key = (text(object, "/kind"), text(object, "/metadata/namespace"), text(object, "/metadata/name"));
         assert!(!key.0.is_empty() && !key.2.is_empty() && seen.insert(key.clone()), "{key:?}");
         assert_eq!(text(object, "/metadata/labels/kubernetes.io~1bootstrapping"), "rbac-defaults", "{key:?}");
-        assert_eq!(object.get("rules").is_some(), rules_of(object) != Vec::new(), "{key:?} has readable rules");
+        assert_eq!(object.get("rules").is_some(), rules_of(object) != Vec::new(), "the rules of {key:?} must decode");
     }
     for object in all.iter().filter(|o| o.get("roleRef").is_some()) {
         let namespace = text(object, "/metadata/namespace");
@@ -154,7 +154,7 @@ fn every_default_object_is_complete_and_unique() {
 
 #[test]
 fn every_resource_named_in_a_default_role_exists() {
-    // Groups that no longer exist but are still named for old clients, and names that are not stored resources.
+    // Removed groups that roles still name for old clients, and groups and resources that are not stored.
     let exceptions = ["extensions", "signers", "users", kybern_api::kinds::metrics::GROUP];
     for object in objects(&[]) {
         for rule in rules_of(&object) {

@@ -25,7 +25,7 @@ pub(super) struct Channels {
     waiting: VecDeque<ForwardedConnection>,
     /// Queues for the client's data, one for each port.
     inbound: Vec<mpsc::Sender<Bytes>>,
-    /// Closed when the last sender of a channel is dropped.
+    /// Closed when the last `ChannelSender` is dropped, that is, when all connections have ended.
     in_use: mpsc::Receiver<Infallible>,
 }
 
@@ -95,7 +95,7 @@ impl Channels {
         }
     }
 
-    /// Sends a close message, unless a connection is still waiting for the client to read.
+    /// Sends a close message, unless a send is still blocked because the client is not reading.
     pub(super) async fn close(&mut self) {
         if let Ok(mut sink) = self.sink.try_lock() {
             websocket::close(&mut sink, &mut self.stream, Role::Server).await;

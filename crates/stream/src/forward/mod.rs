@@ -54,7 +54,7 @@ impl From<spdy::Stream> for Stream {
 }
 
 impl Sender {
-    /// Sends bytes. Waits while the peer does not read.
+    /// Sends bytes. Waits if the peer is not reading.
     ///
     /// # Errors
     /// If the stream or the connection has ended.

@@ -42,7 +42,7 @@ impl StreamPairs {
                 continue;
             };
             let Some(stream) = accepted? else { return Ok(None) };
-            if let Some(pair) = self.pair(stream) {
+            if let Some(pair) = self.try_pair(stream) {
                 return Ok(Some(pair));
             }
         }
@@ -55,7 +55,7 @@ impl StreamPairs {
         }
     }
 
-    fn pair(&mut self, stream: Stream) -> Option<ForwardedConnection> {
+    fn try_pair(&mut self, stream: Stream) -> Option<ForwardedConnection> {
         let port = stream.headers.get("port")?.parse().ok().filter(|p| *p != 0)?;
         let is_data = match stream.headers.get("streamtype")? {
             "data" => true,

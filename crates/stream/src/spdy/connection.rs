@@ -30,7 +30,7 @@ const SESSION_WINDOW: u32 = 64 * 1024;
 pub struct Limits {
     /// Maximum number of open streams. Further streams of the peer are refused.
     pub streams: usize,
-    /// Number of queued frames of a stream at which reading the connection pauses.
+    /// Reading from the connection pauses when a stream has this many frames queued.
     pub queue: usize,
     /// The window that a server announces for each stream, in bytes.
     pub window: u32,
@@ -430,7 +430,7 @@ impl Reader {
         if let Some(e) = self.shared.lock().entries.get_mut(&id) {
             e.reply = None;
             e.window.close();
-            // The peer needs no further notification.
+            // The stream is already reset, so `release` must not send another reset.
             e.sent_fin = true;
         }
     }

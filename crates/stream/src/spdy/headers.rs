@@ -249,7 +249,7 @@ impl Decompressor {
 mod tests {
     use super::*;
 
-    /// The Adler-32 of SPDY/3's dictionary, which zlib writes into the stream's header.
+    /// Checks the Adler-32 of SPDY/3's dictionary, which zlib writes into the stream's header.
     #[test]
     fn dictionary_has_the_checksum_of_the_specification() {
         let block = Compressor::new().and_then(|mut c| c.compress(&Headers::default())).expect("compress");

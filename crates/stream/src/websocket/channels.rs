@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use tokio_tungstenite::tungstenite::Message;
 
-/// The channel whose messages contain the number of a closed channel (v5).
+/// The channel for half-close messages (v5). Their payload is the number of the channel that is closed.
 const CLOSE: u8 = 255;
 
 /// The channel subprotocols.

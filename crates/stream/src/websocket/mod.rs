@@ -71,7 +71,7 @@ pub(crate) async fn close(sink: &mut MessageSink, stream: &mut MessageStream, ro
     let peer_closed = async { while let Some(Ok(_)) = stream.next().await {} };
     tokio::pin!(peer_closed);
     let flushed = tokio::select! {
-        // Polled first: reading also sends the response if the peer closed first.
+        // Polled first, because reading also sends the close reply if the peer closed first.
         biased;
         () = &mut peer_closed => return,
         result = tokio::time::timeout(timeouts.flush, send_close) => matches!(result, Ok(Some(()))),

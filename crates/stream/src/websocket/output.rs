@@ -1,4 +1,4 @@
-//! Messages in one direction: a server's output, such as a log or the events of a watch.
+//! Sends a server's output, such as a log or watch events, as WebSocket messages.
 
 use super::{Message, close, open, split};
 use crate::{Io, Role};

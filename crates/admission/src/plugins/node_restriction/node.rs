@@ -6,7 +6,7 @@ use kybern_api::error::Status;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-/// Prefix of labels that only administrators may set, to keep workloads on trusted nodes.
+/// Prefix of labels that only administrators may set. These labels are used to keep workloads on trusted nodes.
 const RESERVED_PREFIX: &str = "node-restriction.kubernetes.io/";
 /// Labels in Kubernetes' domains that a node may set on itself.
 const ALLOWED_LABELS: [&str; 12] = [
@@ -41,11 +41,11 @@ impl NodeRequest<'_> {
         if self.req.operation == Operation::Create {
             return Ok(());
         }
-        // Without its taints, a node would receive pods that must not run on it.
+        // A node that removed its taints would receive pods that must not run on it.
         if differs(new, old, "/spec/taints") {
             return self.deny("is not allowed to modify taints");
         }
-        // With a nonexistent owner, the garbage collector would delete the Node (CVE-2025-5187).
+        // By setting a nonexistent owner, a node could make the garbage collector delete its Node (CVE-2025-5187).
         if differs(new, old, "/metadata/ownerReferences") {
             return self.deny("is not allowed to modify ownerReferences");
         }

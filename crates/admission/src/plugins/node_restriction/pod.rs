@@ -20,7 +20,7 @@ impl NodeRequest<'_> {
         }
     }
 
-    /// Checks that the pod is bound to the node. Uses the stored pod of the request if there is one.
+    /// Checks that the pod is bound to the node. Uses `req.old` if it is set, and otherwise looks up the pod.
     fn require_bound_to_node(&self) -> Result<(), Status> {
         let is_bound = match self.req.old {
             Some(pod) => text(pod, "/spec/nodeName") == self.node,

@@ -10,7 +10,8 @@ pub(super) fn finding(reason: &'static str, details: Vec<String>, separator: &st
     (!details.is_empty()).then(|| Finding { reason, detail: details.join(separator) })
 }
 
-/// Returns `container "a" must ...` for the containers that satisfy `predicate`.
+/// Returns the detail `container "a" <requirement>` for the containers that satisfy `predicate`, or an empty list if
+/// none does.
 pub(super) fn containers(pod: &Pod<'_>, requirement: &str, predicate: impl Fn(&Value) -> bool) -> Vec<String> {
     let names = pod.containers_where(predicate);
     if names.is_empty() { Vec::new() } else { vec![format!("{} {requirement}", named("container", &names))] }
@@ -189,7 +190,7 @@ fn check_se_linux(pod: &Pod<'_>, types: &[&str]) -> Option<Finding> {
     Some(Finding { reason: "seLinuxOptions", detail })
 }
 
-/// Before v1.19, profiles were set by annotations.
+/// Checks the seccomp annotations, which were the way to set profiles before v1.19.
 pub(super) fn seccomp_annotations(pod: &Pod<'_>) -> Option<Finding> {
     let annotations = [SECCOMP, SECCOMP_CONTAINER].into_iter().flat_map(|prefix| pod.annotations(prefix));
     let forbidden =
@@ -204,7 +205,7 @@ pub(super) fn seccomp(pod: &Pod<'_>) -> Option<Finding> {
     finding("seccompProfile", unconfined(pod), ", ")
 }
 
-/// Returns the violations of a pod or its containers that disable seccomp.
+/// Returns the details of a finding if the pod or any of its containers disables seccomp.
 pub(super) fn unconfined(pod: &Pod<'_>) -> Vec<String> {
     let requirement = "must not set securityContext.seccompProfile.type to \"Unconfined\"";
     let mut details = Vec::new();

@@ -1,4 +1,5 @@
-//! The table of all checks, with their level, the versions that introduced them, and the order of findings.
+//! The table of all checks, with their levels and the versions that introduced them. Findings are reported in the order
+//! of the table.
 
 use super::pod::Pod;
 use super::policy::{Level, Standard};

@@ -76,7 +76,7 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    /// Returns the policy of a stored namespace, whose labels are in its metadata.
+    /// Returns the policy that a stored namespace's labels select.
     pub(super) fn for_namespace(namespace: &Object, defaults: &Self) -> Self {
         let mut policy_labels = namespace.metadata.labels.iter().filter(|(key, _)| key.starts_with(PREFIX)).peekable();
         if policy_labels.peek().is_none() {
@@ -128,7 +128,8 @@ impl Policy {
         Ok(Self::from_labels(Some(&Value::Object(labels)), &Self::default()))
     }
 
-    /// Formats the standards that these labels select as Kubernetes does. Returns an empty string if there are none.
+    /// Formats the standards that these labels select, in the same way as Kubernetes. Returns an empty string if there
+    /// are none.
     pub(super) fn describe(&self, labels: Option<&Value>) -> String {
         let standards = [self.enforce, self.audit, self.warn];
         let is_labelled = |mode: &str| [mode, &format!("{mode}-version")].iter().any(|m| label(labels, m).is_some());

@@ -13,7 +13,7 @@ pub(super) fn privilege_escalation(pod: &Pod<'_>) -> Option<Finding> {
     finding("allowPrivilegeEscalation != false", details, "")
 }
 
-/// Does not apply to Windows pods since v1.25, because Windows has no such feature.
+/// The variant for v1.25 and later, which skips Windows pods because Windows has no such feature.
 pub(super) fn privilege_escalation_linux(pod: &Pod<'_>) -> Option<Finding> {
     if pod.is_windows() { None } else { privilege_escalation(pod) }
 }

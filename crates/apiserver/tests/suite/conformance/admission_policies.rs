@@ -36,8 +36,8 @@ async fn create_bound_policy(
     format!("/apis/apps/v1/namespaces/{name}")
 }
 
-/// Creates Deployments with one replica until all servers deny them; no other error may occur. Then checks that a
-/// Deployment with `allowed_replicas` and a ReplicaSet are admitted.
+/// Creates a validating policy, and waits until all servers deny a Deployment with one replica with the message
+/// `expected`. Then checks that a Deployment with `allowed_replicas` and a ReplicaSet are admitted.
 async fn check_denied(cluster: &TestCluster, name: &str, policy: Value, expected: &str, allowed_replicas: i64) {
     let apps = create_bound_policy(cluster, "validating", name, policy, json!({"validationActions": ["Deny"]})).await;
     let deployments = format!("{apps}/deployments");
@@ -112,7 +112,7 @@ fn a_binding_matches_equivalent_versions() {
     });
 }
 
-/// Creates Deployments until all servers mutate them.
+/// Creates a mutating policy with `expression`, and checks that all servers apply it to new Deployments.
 async fn check_mutated(cluster: &TestCluster, name: &str, expression: &str, is_mutated: impl Fn(&Value) -> bool) {
     let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
     let policy = json!({"reinvocationPolicy": "Never", "mutations": [mutation]});
@@ -146,7 +146,7 @@ fn a_mutating_policy_changes_deployments() {
     });
 }
 
-/// Uses every verb of a resource. `spec` must have no effect.
+/// Exercises every verb of a resource. `spec` must not affect the requests of other tests.
 async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_status: bool) {
     let discovery = cluster.get(CONFIGURATIONS).await.json;
     let is_served = |name: &str| {

@@ -61,7 +61,7 @@ fn claim_spec() -> Value {
     json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}})
 }
 
-/// "CRUD operations for deviceclasses"
+/// The conformance spec "CRUD operations for deviceclasses".
 #[test]
 fn device_classes_support_all_verbs() {
     run(async |cluster| {
@@ -70,7 +70,7 @@ fn device_classes_support_all_verbs() {
     });
 }
 
-/// "CRUD operations for resoureslices"
+/// The conformance spec "CRUD operations for resoureslices" (sic).
 #[test]
 fn resource_slices_support_all_verbs() {
     run(async |cluster| {
@@ -81,7 +81,7 @@ fn resource_slices_support_all_verbs() {
     });
 }
 
-/// "CRUD operations for resourceclaimtemplates"
+/// The conformance spec "CRUD operations for resourceclaimtemplates".
 #[test]
 fn resource_claim_templates_support_all_verbs() {
     run(async |cluster| {
@@ -91,7 +91,7 @@ fn resource_claim_templates_support_all_verbs() {
     });
 }
 
-/// "CRUD operations for resourceclaims"
+/// The conformance spec "CRUD operations for resourceclaims".
 #[test]
 fn resource_claims_support_all_verbs_and_the_status_subresource() {
     run(async |cluster| {

@@ -11,7 +11,7 @@ const RAW_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGrou
 const CLIENT_GO_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;\
                       g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
-/// Reads an aggregated document.
+/// Reads an aggregated discovery document.
 async fn get_aggregated_discovery(cluster: &TestCluster, path: &str, accept: &str) -> Value {
     let reply = cluster.get_as(path, accept).await;
     let media = reply.headers["content-type"].to_str().expect("text").to_owned();
@@ -75,7 +75,7 @@ fn the_preferred_version_is_a_version_of_the_group() {
             let name = group["name"].as_str().expect("a name");
             let versions = group["versions"].as_array().expect("versions");
             assert!(versions.contains(&group["preferredVersion"]), "{group}");
-            // Groups of other tests come and go.
+            // Other tests create and delete groups concurrently.
             if !name.ends_with("example.com") {
                 assert_eq!(
                     &cluster.get(&format!("/apis/{name}")).await.json["preferredVersion"],

@@ -124,7 +124,7 @@ fn things(group: &str, version: &str) -> String {
     format!("/apis/{group}/{version}/namespaces/default/test-things")
 }
 
-/// Returns an object of [`definition`] with these fields.
+/// Returns a custom resource of the kind that [`definition`] defines, with these fields.
 fn thing(group: &str, version: &str, name: &str, fields: Value) -> Value {
     let mut thing = fields;
     thing["apiVersion"] = format!("{group}/{version}").into();
@@ -133,7 +133,7 @@ fn thing(group: &str, version: &str, name: &str, fields: Value) -> Value {
     thing
 }
 
-/// Creates a definition and accepts its names, as the leader's controller does. Returns its path.
+/// Creates a CRD and accepts its names, as the leader's controller does. Returns its path.
 async fn define(cluster: &TestCluster, definition: &Value) -> String {
     let created = create(cluster, DEFINITIONS, definition).await;
     let name = created["metadata"]["name"].as_str().expect("a name");

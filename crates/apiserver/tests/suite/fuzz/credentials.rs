@@ -114,7 +114,7 @@ fn signed_request(mut change_name: impl FnMut(&str) -> String) -> Vec<u8> {
     params.serialize_request(&key).map(|r| r.der().to_vec()).unwrap_or_default()
 }
 
-/// Returns a token with changed parts under the original signature.
+/// Returns the token with a mutated header or payload and the original signature.
 fn forged(token: &[u8], random: &mut Random) -> Vec<u8> {
     use base64::Engine as _;
     let base64url = base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -159,7 +159,7 @@ async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
         ("a request in DER", REQUEST_DER, request),
         ("certificates", CERTIFICATES, admin.chain.clone().into_bytes()),
         ("a certificate in DER", CHAIN, der),
-        ("a token", token, account_token.into_bytes()),
+        ("a token", check_token, account_token.into_bytes()),
         ("a kubeconfig", KUBECONFIG, kubeconfig.to_text().expect("text").into_bytes()),
         ("a join token", JOIN, join.to_string().into_bytes()),
         ("a server's keys", BUNDLE, keys.to_bundle().expect("a bundle").into_bytes()),

@@ -128,7 +128,7 @@ fn check_apply_config(input: &Input) -> String {
     }
 }
 
-/// Fuzzes the parsers of small text languages.
+/// Fuzzes the parsers of selectors, quantities, timestamps, cron schedules and time zones.
 fn check_text_parsers(input: &Input, random: &mut Random) -> String {
     const VALID_TEXTS: &[&str] = &[
         "a=b,c in (d,e),!f",
@@ -147,7 +147,7 @@ fn check_text_parsers(input: &Input, random: &mut Random) -> String {
     ];
     let text = mutate::text(random.choose::<&str>(VALID_TEXTS), random);
     let text = mutate::text(&text, random);
-    let _guard = ExecutionGuard::new("words", text.as_bytes());
+    let _guard = ExecutionGuard::new("a text", text.as_bytes());
     let labels = Selector::parse(&text);
     let fields = FieldSelector::parse(input.def, &text);
     let quantity = text.parse::<Quantity>();

@@ -22,7 +22,7 @@ use std::time::Duration;
 /// Number of inputs in a short run.
 const SHORT_RUN_INPUTS: u64 = 2_000;
 
-/// Responses by path.
+/// A fake external service that returns a stored response for each path.
 #[derive(Default)]
 struct ExternalServer(Mutex<BTreeMap<String, Vec<u8>>>);
 
@@ -63,8 +63,8 @@ struct Fixture {
     now: i64,
 }
 
-/// The fields of an authoriser's response that affect the decision. Other fields may contain invalid Unicode, as in Go,
-/// whose decoder replaces it with U+FFFD (see `Unmarshal` in `encoding/json`).
+/// The fields of an authoriser's response that affect the decision. Other fields may contain invalid Unicode, which
+/// Go's decoder also tolerates by replacing it with U+FFFD (see `Unmarshal` in `encoding/json`).
 #[derive(serde::Deserialize)]
 struct Review {
     status: ReviewStatus,
@@ -211,5 +211,5 @@ async fn external_responses_always_lead_to_a_decision() {
         let kind = char::from(b'a' + response_kind as u8);
         run.learn((response_kind, tree), &format!("{kind}: {outcome}"));
     }
-    run.report("answers", 20);
+    run.report("external responses", 20);
 }

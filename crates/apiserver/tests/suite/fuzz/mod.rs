@@ -15,7 +15,7 @@ use kybern_fuzz::Run;
 use serde_json::Value;
 use std::path::Path;
 
-/// One input, of a known kind.
+/// A fuzz input: an object of a known kind, as a JSON tree and as protobuf bytes.
 #[derive(Clone)]
 struct Input {
     def: &'static KindDef,

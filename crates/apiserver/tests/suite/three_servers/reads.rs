@@ -60,7 +60,7 @@ async fn list_waits_for_a_future_revision() {
             }
         });
         assert_eq!(list.code, 200, "{}", list.json);
-        // The servers write too, so this need not be the revision of a ConfigMap.
+        // The servers also write objects of their own, so this need not be the revision of a ConfigMap.
         assert!(list.revision() >= future_revision, "{}", list.json);
         cluster.end().await;
     }
@@ -73,7 +73,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
         let new = cluster.create_config_maps(&["b", "c"]).await;
         let page = cluster.get(&format!("{MAPS}?limit=1")).await;
         let token = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
-        // The servers write too, so the newest revision may be higher than the last ConfigMap's.
+        // The servers also write objects of their own, so the newest revision may be higher than the last ConfigMap's.
         let latest = new..=new + 100;
         let page_revision = page.revision()..=page.revision();
         let ok = |names: &str, revisions: &RangeInclusive<u64>| (200, names.to_owned(), revisions.clone());
@@ -108,7 +108,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
             assert_eq!(reply.code, code, "{query}: {}", reply.json);
             if code == 200 {
                 assert_eq!(names(&reply.json).join(" "), expected, "{query}");
-                assert!(revisions.contains(&reply.revision()), "{query}: {} and not {revisions:?}", reply.revision());
+                assert!(revisions.contains(&reply.revision()), "{query}: {} is not in {revisions:?}", reply.revision());
             } else if code == 422 {
                 assert_eq!(reply.json["details"]["kind"], "ListOptions", "{query}");
                 assert_eq!(reply.json["details"]["group"], "meta.k8s.io", "{query}");
@@ -153,7 +153,7 @@ async fn pages_come_from_any_server_at_one_revision() {
         assert!(selected.json["metadata"]["continue"].is_string());
         assert!(selected.json["metadata"]["remainingItemCount"].is_null(), "there is no count with a selector");
         let empty = cluster.get(&format!("{MAPS}?labelSelector=none")).await;
-        assert_eq!(empty.json["items"], serde_json::json!([]), "never null");
+        assert_eq!(empty.json["items"], serde_json::json!([]), "`items` is never null");
         cluster.end().await;
     }
 }

@@ -49,11 +49,12 @@ async fn watch_from_a_future_revision_skips_earlier_events() {
     let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={}", revision_now + 5)).await;
     let mut first = None;
     for name in ["b", "c", "d", "e", "f", "g", "h"] {
-        // The servers write too, so the test cannot predict which write is the first after the watch's revision.
+        // The servers also write objects of their own, so the test cannot predict which write is the first after the
+        // watch's revision.
         let revision = cluster.create_config_maps(&[name]).await;
         first = first.or((revision > revision_now + 5).then_some(name));
     }
-    let first = first.expect("seven writes pass the watch's revision");
+    let first = first.expect("one of seven writes is after the watch's revision");
     assert_eq!(describe(&lines.next().await.expect("an event")), format!("ADDED {first}"));
     cluster.end().await;
 }

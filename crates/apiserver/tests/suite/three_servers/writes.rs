@@ -161,7 +161,7 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
     let ignored = cluster.request("POST", &format!("{MAPS}?fieldValidation=Ignore"), json, body("quiet")).await;
     assert_eq!((ignored.code, ignored.warnings()), (201, vec![]));
     assert_eq!((&ignored.json["data"], &ignored.json["dta"]), (&json!({"a": "2"}), &Value::Null));
-    for (name, query) in [("told", ""), ("warned", "?fieldValidation=Warn")] {
+    for (name, query) in [("default", ""), ("warned", "?fieldValidation=Warn")] {
         let warned = cluster.request("POST", &format!("{MAPS}{query}"), json, body(name)).await;
         assert_eq!(warned.code, 201);
         let mut warnings = warned.warnings();

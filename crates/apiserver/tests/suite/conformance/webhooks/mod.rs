@@ -17,7 +17,8 @@ fn hook_settings(namespace: &str, group: &str, resources: &[&str]) -> Value {
     })
 }
 
-/// Creates a configuration of `kind` with the namespace's name, and waits until every server calls its webhooks.
+/// Creates a webhook configuration of `kind`, named after the namespace, and waits until every server calls its
+/// webhooks.
 async fn register(cluster: &TestCluster, kind: &str, namespace: &str, mut hooks: Vec<Value>) {
     let marker = Reviewer::start(|_, _| Reply::Deny("marked")).await;
     let mut settings = hook_settings(namespace, "", &["configmaps"]);

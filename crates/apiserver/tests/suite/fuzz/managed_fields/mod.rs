@@ -13,7 +13,7 @@ use kybern_apiserver::managed_fields::{Writer, update_managers};
 use kybern_fuzz::{ExecutionGuard, Random, mutate};
 use serde_json::{Value, json};
 
-/// Number of objects in a short run. With KYBERN_FUZZ_SECONDS=120, it is more than a hundred thousand.
+/// Number of objects in a short run. A run with KYBERN_FUZZ_SECONDS=120 checks more than 100,000.
 const MIN_OBJECTS: u64 = 10_000;
 /// Number of writes of each object.
 const WRITES: i64 = 3;

@@ -48,8 +48,8 @@ impl ManagedFieldsEntry {
         }
     }
 
-    /// True when a write of this kind by `writer` updates this entry. An Apply entry matches in every version,
-    /// since a manager has one applied configuration.
+    /// Returns true if this entry records `operation` by `writer`. An Apply entry matches in every API version, since a
+    /// manager has only one applied configuration.
     fn belongs_to(&self, writer: &Writer<'_>, operation: Operation) -> bool {
         self.operation == operation
             && self.manager == writer.manager
@@ -407,7 +407,8 @@ fn push_json(out: &mut String, value: &Value) {
     }
 }
 
-/// Marks an element with children as a member itself. An element without children is a member anyway.
+/// Adds the `.` key, which makes the element itself a member of the set. An element without children is already a
+/// member.
 fn with_self(mut children: Map<String, Value>) -> Value {
     if !children.is_empty() {
         children.insert(".".to_owned(), Value::Object(Map::new()));
