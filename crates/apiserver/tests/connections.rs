@@ -90,8 +90,8 @@ async fn serve() -> ListeningServer {
 
 /// Connects a fake node to the real listener. Its commands echo their input in upper case and exit with code 3 at the
 /// end of the input. Its ports echo, and each log has one line.
-async fn connect_node(listening: &ListeningServer) {
-    let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", listening.address)).expect("endpoint");
+async fn connect_node(api_server: &ListeningServer) {
+    let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", api_server.address)).expect("endpoint");
     let mut client = NodeClient::new(channel.connect().await.expect("connected"));
     let (out, frames) = mpsc::unbounded_channel();
     let hello = from_node::Frame::Hello(Hello { node: "n1".into() });
@@ -197,12 +197,12 @@ const WEBSOCKET: [(&str, &str); 4] = [
 /// Sends a request. Returns the upgraded connection or, if the server does not upgrade it, the response's code and body
 /// as `Err`.
 async fn request(
-    listening: &ListeningServer,
+    api_server: &ListeningServer,
     method: &str,
     path: &str,
     headers: http::HeaderMap,
 ) -> Result<TokioIo<hyper::upgrade::Upgraded>, (u16, String)> {
-    let tcp = TcpStream::connect(listening.address).await.expect("connect");
+    let tcp = TcpStream::connect(api_server.address).await.expect("connect");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.expect("handshake");
     tokio::spawn(connection.with_upgrades());
     let mut request = http::Request::builder().method(method).uri(path).body(Empty::<Bytes>::new()).expect("a request");
@@ -229,15 +229,15 @@ const EXEC: &str =
 
 #[tokio::test]
 async fn a_command_runs_over_spdy_and_websocket() {
-    let listening = serve().await;
-    connect_node(&listening).await;
+    let api_server = serve().await;
+    connect_node(&api_server).await;
     let cases = [
         ("POST", spdy_request(REMOTE_COMMAND_V4), Framing::Spdy),
         ("GET", websocket_headers("v5.channel.k8s.io"), Framing::Channels(Subprotocol::V5)),
         ("POST", websocket_headers("v5.channel.k8s.io"), Framing::Channels(Subprotocol::V5)),
     ];
     for (method, headers, framing) in cases {
-        let io = request(&listening, method, EXEC, headers).await.expect("switched");
+        let io = request(&api_server, method, EXEC, headers).await.expect("switched");
         let options = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
         let mut session = Session::open(io, framing, options).await.expect("session");
         session.sender.send(Channel::Stdin, Bytes::from_static(b"hello")).await.expect("send");
@@ -258,15 +258,15 @@ async fn a_command_runs_over_spdy_and_websocket() {
 
 #[tokio::test]
 async fn ports_are_forwarded_over_spdy_and_websocket() {
-    let listening = serve().await;
-    connect_node(&listening).await;
+    let api_server = serve().await;
+    connect_node(&api_server).await;
     let path = "/api/v1/namespaces/default/pods/web/portforward";
     let cases = [
         ("POST", spdy_request(PORT_FORWARD), Framing::Spdy),
         ("GET", websocket_headers("SPDY/3.1+portforward.k8s.io"), Framing::SpdyInWebSocket),
     ];
     for (method, headers, framing) in cases {
-        let io = request(&listening, method, path, headers).await.expect("switched");
+        let io = request(&api_server, method, path, headers).await.expect("switched");
         let mut forwarder = Forwarder::new(io, framing, Role::Client).await.expect("forwarder");
         for text in ["one", "two"] {
             let mut forward = forwarder.open(80).await.expect("open");
@@ -281,21 +281,21 @@ async fn ports_are_forwarded_over_spdy_and_websocket() {
 
 /// Opens a WebSocket as clients other than kubectl do.
 async fn open_websocket(
-    listening: &ListeningServer,
+    api_server: &ListeningServer,
     path: &str,
     protocol: &str,
 ) -> WebSocketStream<TokioIo<hyper::upgrade::Upgraded>> {
-    let io = request(listening, "GET", path, websocket_headers(protocol)).await.expect("switched");
+    let io = request(api_server, "GET", path, websocket_headers(protocol)).await.expect("switched");
     kybern_stream::websocket::open(io, Role::Client).await
 }
 
 #[tokio::test]
 async fn websocket_port_forward_reads_ports_from_the_query() {
-    let listening = serve().await;
-    connect_node(&listening).await;
+    let api_server = serve().await;
+    connect_node(&api_server).await;
     let path = "/api/v1/namespaces/default/pods/web/portforward";
     let mut client =
-        open_websocket(&listening, &format!("{path}?ports=80,8080"), "v5.channel.k8s.io, v4.channel.k8s.io").await;
+        open_websocket(&api_server, &format!("{path}?ports=80,8080"), "v5.channel.k8s.io, v4.channel.k8s.io").await;
     let expected: [&[u8]; 4] = [&[0, 80, 0], &[1, 80, 0], &[2, 0x90, 0x1f], &[3, 0x90, 0x1f]];
     for expected in expected {
         assert_eq!(client.next().await.expect("open").expect("a message").into_data(), expected);
@@ -306,21 +306,21 @@ async fn websocket_port_forward_reads_ports_from_the_query() {
         assert_eq!(client.next().await.expect("open").expect("a message").into_data(), data);
     }
     let (code, text) =
-        request(&listening, "GET", path, websocket_headers("v4.channel.k8s.io")).await.expect_err("no ports");
+        request(&api_server, "GET", path, websocket_headers("v4.channel.k8s.io")).await.expect_err("no ports");
     assert!(code == 400 && text.contains("ports"), "{code} {text}");
 }
 
 #[tokio::test]
 async fn a_log_is_read_over_websocket() {
-    let listening = serve().await;
-    connect_node(&listening).await;
+    let api_server = serve().await;
+    connect_node(&api_server).await;
     let path = "/api/v1/namespaces/default/pods/web/log?container=side";
     let cases = [
         ("binary.k8s.io", Message::binary(&b"side says hello\n"[..])),
         ("base64.binary.k8s.io", Message::text("c2lkZSBzYXlzIGhlbGxvCg==")),
     ];
     for (protocol, expected) in cases {
-        let mut client = open_websocket(&listening, path, protocol).await;
+        let mut client = open_websocket(&api_server, path, protocol).await;
         let first = client.next().await.expect("open").expect("a message");
         assert!(first.is_empty(), "the first message is empty: {first:?}");
         assert_eq!(client.next().await.expect("open").expect("a message"), expected);
@@ -330,12 +330,12 @@ async fn a_log_is_read_over_websocket() {
 
 #[tokio::test]
 async fn logs_are_plain_text_and_invalid_requests_get_a_status() {
-    let listening = serve().await;
+    let api_server = serve().await;
     let pod = "/api/v1/namespaces/default/pods/web";
-    let get = |path: String| request(&listening, "GET", Box::leak(path.into_boxed_str()), http::HeaderMap::new());
+    let get = |path: String| request(&api_server, "GET", Box::leak(path.into_boxed_str()), http::HeaderMap::new());
     let unavailable = get(format!("{pod}/log?container=side")).await.err();
     assert!(matches!(&unavailable, Some((503, text)) if text.contains("n1")), "{unavailable:?}");
-    connect_node(&listening).await;
+    connect_node(&api_server).await;
     assert_eq!(get(format!("{pod}/log?container=side")).await.err(), Some((200, "side says hello\n".into())));
     let cases = [
         (format!("{pod}/log"), 400, "choose one of: [main side]"),
@@ -354,25 +354,25 @@ async fn logs_are_plain_text_and_invalid_requests_get_a_status() {
 
 #[tokio::test]
 async fn a_response_that_the_node_interrupts_ends_with_an_error() {
-    let listening = serve().await;
+    let api_server = serve().await;
     let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": "n1" } });
     let nodes = Target { resource: Resource::new("", "v1", "nodes"), namespace: String::new(), ..pod_target("") };
-    admin(&listening.test_server).write(&nodes, Write::Create(node.to_string().into())).await.expect("a node");
-    connect_node(&listening).await;
-    while listening.test_server.server.nodes().connected().is_empty() {
+    admin(&api_server.test_server).write(&nodes, Write::Create(node.to_string().into())).await.expect("a node");
+    connect_node(&api_server).await;
+    while api_server.test_server.server.nodes().connected().is_empty() {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
     let request = http::Request::get("/api/v1/nodes/n1/proxy/logs/unreadable").body(Empty::<Bytes>::new());
-    let response = listening.test_server.server.handle(request.expect("a request")).await;
+    let response = api_server.test_server.server.handle(request.expect("a request")).await;
     assert_eq!(response.status(), 200);
     assert!(BodyExt::collect(response.into_body()).await.is_err());
 }
 
 #[tokio::test]
 async fn pods_services_and_nodes_are_proxied() {
-    let listening = serve().await;
-    connect_node(&listening).await;
-    let api = admin(&listening.test_server);
+    let api_server = serve().await;
+    connect_node(&api_server).await;
+    let api = admin(&api_server.test_server);
     let status = Target { subresource: "status".into(), ..pod_target("web") };
     let address = json!({ "status": { "podIP": "10.42.0.7" } }).to_string();
     api.write(&status, Write::Patch(MERGE_PATCH, address.into())).await.expect("an address");
@@ -393,7 +393,7 @@ async fn pods_services_and_nodes_are_proxied() {
         for (name, value) in [("x-mine", "1"), ("te", "trailers"), ("proxy-authorization", "Basic eA==")] {
             headers.insert(name, value.parse().expect("a value"));
         }
-        request(&listening, "GET", path, headers).await.expect_err("a response")
+        request(&api_server, "GET", path, headers).await.expect_err("a response")
     };
     let (code, text) = get("/api/v1/namespaces/default/pods/web:81/proxy/a%2Fb?c=d").await;
     let link = "<a href=\"/api/v1/namespaces/default/pods/web:81/proxy/next\">10.42.0.7:81</a>";
@@ -412,10 +412,10 @@ async fn pods_services_and_nodes_are_proxied() {
         assert!(code == 201 && text.contains(">10.42.0.9:8080</a>"), "{path}: {code} {text}");
     }
     for path in ["/api/v1/namespaces/default/pods/web:81/proxy", "/api/v1/namespaces/default/services/web:80/proxy/"] {
-        let (code, text) = request(&listening, "OPTIONS", path, http::HeaderMap::new()).await.expect_err("a response");
+        let (code, text) = request(&api_server, "OPTIONS", path, http::HeaderMap::new()).await.expect_err("a response");
         assert!(code == 201 && text.contains("OPTIONS / HTTP/1.1"), "{path}: {code} {text}");
     }
-    let trace = request(&listening, "TRACE", "/api/v1/namespaces/default/pods/web:81/proxy/", http::HeaderMap::new());
+    let trace = request(&api_server, "TRACE", "/api/v1/namespaces/default/pods/web:81/proxy/", http::HeaderMap::new());
     assert_eq!(trace.await.err().map(|(code, _)| code), Some(405));
     let (code, text) = get("/api/v1/namespaces/default/services/web:81/proxy/").await;
     assert!(code == 503 && text.contains("no service port 81 found for service \\\"web\\\""), "{code} {text}");
@@ -427,9 +427,9 @@ async fn pods_services_and_nodes_are_proxied() {
 
 #[tokio::test]
 async fn only_nodes_can_read_image_blobs_from_another_node() {
-    let listening = serve().await;
-    connect_node(&listening).await;
-    let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", listening.address)).expect("endpoint");
+    let api_server = serve().await;
+    connect_node(&api_server).await;
+    let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", api_server.address)).expect("endpoint");
     let client = NodeClient::new(channel.connect().await.expect("connected"));
     let read_blob = async |node: &str, digest: &str, offset, caller: Option<&str>| {
         let blob = pb::BlobRequest { node: node.into(), digest: digest.into(), offset };
@@ -491,8 +491,8 @@ async fn a_peer_relays_to_its_node() {
 #[tokio::test]
 async fn feed_lists_objects_then_streams_changes() {
     use pb::feed_event::Type;
-    let listening = serve().await;
-    let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", listening.address)).expect("endpoint");
+    let api_server = serve().await;
+    let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", api_server.address)).expect("endpoint");
     let mut client = NodeClient::new(channel.connect().await.expect("connected"));
     let (out, requests) = mpsc::unbounded_channel();
     let mut request = tonic::Request::new(UnboundedReceiverStream::new(requests));
@@ -515,7 +515,7 @@ async fn feed_lists_objects_then_streams_changes() {
     assert_eq!(kinds, [Type::Reset, Type::Added, Type::Synced]);
     let label = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
     let patch = Write::Patch(MERGE_PATCH, label.into());
-    admin(&listening.test_server).write(&pod_target("web"), patch).await.expect("patched");
+    admin(&api_server.test_server).write(&pod_target("web"), patch).await.expect("patched");
     let event = events.message().await.expect("open").expect("an event");
     assert_eq!(event.r#type(), Type::Modified);
     assert!(String::from_utf8_lossy(&event.object).contains(r#""a":"b""#));
@@ -534,9 +534,9 @@ async fn feed_lists_objects_then_streams_changes() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs kubectl on the machine"]
 async fn kubectl_exec_works_over_websocket_and_spdy() {
-    let listening = serve().await;
-    connect_node(&listening).await;
-    let server = format!("--server=http://{}", listening.address);
+    let api_server = serve().await;
+    connect_node(&api_server).await;
+    let server = format!("--server=http://{}", api_server.address);
     for websockets in ["true", "false"] {
         let mut command = tokio::process::Command::new("kubectl");
         command.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", websockets).env("KUBECONFIG", "/dev/null");
@@ -556,33 +556,33 @@ async fn kubectl_exec_works_over_websocket_and_spdy() {
 
 #[tokio::test]
 async fn usage_is_requested_from_the_nodes() {
-    let listening = serve().await;
+    let api_server = serve().await;
     let nodes = Resource::new("", "v1", "nodes");
     for name in ["n1", "n2"] {
         let target =
             Target { resource: nodes.clone(), namespace: String::new(), name: String::new(), ..pod_target("") };
         let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name } });
-        admin(&listening.test_server).write(&target, Write::Create(node.to_string().into())).await.expect("a node");
+        admin(&api_server.test_server).write(&target, Write::Create(node.to_string().into())).await.expect("a node");
     }
-    connect_node(&listening).await;
+    connect_node(&api_server).await;
     let metrics = Resource::new("metrics.k8s.io", "v1beta1", "nodes");
     // The stream is registered when the server has read its first frame.
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(5);
-    while listening.test_server.server.nodes().connected().is_empty() {
+    while api_server.test_server.server.nodes().connected().is_empty() {
         assert!(tokio::time::Instant::now() < deadline, "the node did not connect");
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
-    let list = admin(&listening.test_server).list(&metrics, &Default::default()).await.expect("usage");
+    let list = admin(&api_server.test_server).list(&metrics, &Default::default()).await.expect("usage");
     let names: Vec<&str> = list.items.iter().map(|o| o.metadata.name.as_str()).collect();
     assert_eq!(names, ["n1"], "nodes that do not respond are omitted");
     let node_metrics: serde_json::Value = list.items[0].tree().expect("JSON");
     assert_eq!(node_metrics["usage"], json!({ "cpu": "1000000n", "memory": "1024Ki" }));
     for path in ["/api/v1/nodes/n1/proxy/stats/summary", "/api/v1/nodes/n1:10250/proxy/stats/summary"] {
-        let (code, text) = request(&listening, "GET", path, http::HeaderMap::new()).await.expect_err("a response");
+        let (code, text) = request(&api_server, "GET", path, http::HeaderMap::new()).await.expect_err("a response");
         assert!(code == 200 && text.contains("usageNanoCores"), "{path}: {code} {text}");
     }
     let send = async |line: &str, body: &str| {
-        let mut client = TcpStream::connect(listening.address).await.expect("connect");
+        let mut client = TcpStream::connect(api_server.address).await.expect("connect");
         let head = format!("{line} HTTP/1.1\r\nhost: kybern\r\nconnection: close\r\ncontent-length: {}", body.len());
         let request = format!("{head}\r\n\r\n{body}");
         tokio::io::AsyncWriteExt::write_all(&mut client, request.as_bytes()).await.expect("write");
@@ -594,7 +594,7 @@ async fn usage_is_requested_from_the_nodes() {
     assert!(response.starts_with("HTTP/1.1 301 ") && response.contains("\r\nlocation: logs/\r\n"), "{response}");
     let response = send("POST /api/v1/nodes/n1/proxy/echo", "a body").await;
     assert!(response.starts_with("HTTP/1.1 200 ") && response.contains("a body"), "{response}");
-    let missing = admin(&listening.test_server).get(&metrics, "", "n2").await.expect_err("n2 does not respond");
+    let missing = admin(&api_server.test_server).get(&metrics, "", "n2").await.expect_err("n2 does not respond");
     assert_eq!((missing.code, missing.message.as_str()), (404, "nodes.metrics.k8s.io \"n2\" not found"));
 }
 
@@ -606,26 +606,26 @@ fn resource_target(resource: &str, subresource: &str, name: &str) -> Target {
 
 /// Subscribes to the network policy updates for a node. An empty `node` sends no credentials.
 async fn subscribe_to_policies(
-    listening: &ListeningServer,
+    api_server: &ListeningServer,
     node: &str,
 ) -> Result<tonic::Streaming<pb::PolicyUpdate>, tonic::Status> {
-    let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", listening.address)).expect("endpoint");
+    let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", api_server.address)).expect("endpoint");
     let mut client = NodeClient::new(channel.connect().await.expect("connected"));
     let mut request = tonic::Request::new(pb::PoliciesRequest {});
     if !node.is_empty() {
         request.metadata_mut().insert("authorization", format!("Bearer {node}").parse().expect("a header"));
     }
-    Ok(client.subscribe_to_policies(request).await?.into_inner())
+    Ok(client.policies(request).await?.into_inner())
 }
 
 #[tokio::test]
 async fn node_receives_only_the_policies_of_its_own_pods() {
-    let listening = serve().await;
-    let error = subscribe_to_policies(&listening, "").await.expect_err("only nodes may subscribe");
+    let api_server = serve().await;
+    let error = subscribe_to_policies(&api_server, "").await.expect_err("only nodes may subscribe");
     assert_eq!(error.code(), tonic::Code::PermissionDenied);
     let (mut n1, mut n2) = (
-        subscribe_to_policies(&listening, "n1").await.expect("a stream"),
-        subscribe_to_policies(&listening, "n2").await.expect("a stream"),
+        subscribe_to_policies(&api_server, "n1").await.expect("a stream"),
+        subscribe_to_policies(&api_server, "n2").await.expect("a stream"),
     );
     let first = n1.message().await.expect("a message").expect("an update");
     assert!(first.whole && first.policies.is_empty());
@@ -633,7 +633,7 @@ async fn node_receives_only_the_policies_of_its_own_pods() {
     let other = n2.message().await.expect("a message").expect("an update");
     assert_eq!(other, pb::PolicyUpdate { whole: true, ..Default::default() }, "n2 has no pods, so its update is empty");
 
-    let admin = admin(&listening.test_server);
+    let admin = admin(&api_server.test_server);
     let policy = json!({ "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
         "metadata": { "name": "p", "namespace": "default" },
         "spec": { "podSelector": {}, "ingress": [{ "from": [{ "podSelector": { "matchLabels": { "role": "client" } } }] }] } });

@@ -141,7 +141,7 @@ async fn lost_and_leaked_allocations_are_repaired() {
     };
     let ops = vec![put(LEAKED), Op::Delete(Bytes::from_static(ADDRESS))];
     server.store.txn(Txn { ops, ..Txn::default() }).await.expect("the allocations are corrupted");
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     wait_for_key(&server, LEAKED, false).await;
     wait_for_key(&server, ADDRESS, true).await;
     let uid = get(&server, &format!("{ADDRESSES}/10.43.0.77")).await["metadata"]["uid"].clone();
@@ -152,5 +152,5 @@ async fn lost_and_leaked_allocations_are_repaired() {
     stray["metadata"] = json!({"name": "10.43.0.78", "labels": stray["metadata"]["labels"]});
     assert_eq!(server.call("POST", ADDRESSES, &stray).await.code, 201);
     wait_for_key(&server, b"/registry/networking.k8s.io/ipaddresses/10.43.0.78", false).await;
-    served.end().await;
+    listener.end().await;
 }

@@ -21,7 +21,7 @@ async fn create(server: &TestServer, path: &str, body: &Value) {
     assert_eq!(response.code, 201, "{}", response.text());
 }
 
-fn map(name: &str, value: &str) -> Value {
+fn config_map(name: &str, value: &str) -> Value {
     objects::config_map(name, value)
 }
 
@@ -59,7 +59,7 @@ async fn review_is_not_resent_when_the_webhook_closes_the_connection() {
     let reviewer = reviewer.await;
     configure(&server, "Validating", vec![reviewer.hook("check", json!({}))]).await;
     for (name, code) in [("a", 201), ("b", 500), ("c", 201)] {
-        let response = server.call("POST", MAPS, &map(name, "x")).await;
+        let response = server.call("POST", MAPS, &config_map(name, "x")).await;
         assert_eq!((name, response.code), (name, code), "{}", response.text());
         assert_eq!(reviewer.take("check").len(), 1, "{name}");
     }
@@ -72,7 +72,7 @@ async fn an_empty_patch_changes_nothing() {
     let mut settings = rules("", "configmaps");
     settings["reinvocationPolicy"] = "IfNeeded".into();
     configure(&server, "Mutating", vec![reviewer.hook("one", settings.clone()), reviewer.hook("two", settings)]).await;
-    create(&server, MAPS, &map("a", "x")).await;
+    create(&server, MAPS, &config_map("a", "x")).await;
     let deleted = server.call("DELETE", &format!("{MAPS}/a"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
     assert_eq!(reviewer.take("one").len(), 2);
@@ -231,9 +231,9 @@ async fn fields_set_by_a_webhook_have_no_field_manager() {
         .uri(format!("{item}?fieldManager=me&force=true"))
         .header("authorization", "Bearer admin")
         .header("content-type", "application/apply-patch+yaml")
-        .body(map("a", "4").to_string().into());
+        .body(config_map("a", "4").to_string().into());
     let responses = [
-        server.call("POST", MAPS, &map("a", "1")).await,
+        server.call("POST", MAPS, &config_map("a", "1")).await,
         server.call("PUT", &item, &json!({"metadata": {"name": "a"}, "data": {"key": "2", "hook": "CREATE"}})).await,
         server.call("PATCH", &item, &json!({"data": {"key": "3"}})).await,
         server.http(apply.expect("a request")).await,
@@ -285,7 +285,7 @@ async fn a_webhook_cannot_move_an_object_to_another_namespace() {
     let change = json!([{"op": "replace", "path": "/metadata/namespace", "value": "kube-system"}]);
     let reviewer = Reviewer::start(move |_, _| Reply::Patch(change.clone())).await;
     configure(&server, "Mutating", vec![reviewer.hook("move", json!({}))]).await;
-    let response = server.call("POST", MAPS, &map("a", "x")).await;
+    let response = server.call("POST", MAPS, &config_map("a", "x")).await;
     assert_eq!(response.code, 400, "{}", response.text());
 }
 
@@ -298,7 +298,7 @@ async fn managed_fields_corrupted_by_a_webhook_are_restored() {
     });
     let reviewer = reviewer.await;
     configure(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
-    let created = server.call("POST", MAPS, &map("a", "x")).await;
+    let created = server.call("POST", MAPS, &config_map("a", "x")).await;
     assert_eq!(created.code, 201, "{}", created.text());
     assert!(created.json()["metadata"]["managedFields"].to_string().contains("f:key"), "{}", created.text());
     let warning = "299 - \".metadata.managedFields was in an invalid state after admission; this could be caused by an \

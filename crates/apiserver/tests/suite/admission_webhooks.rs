@@ -88,7 +88,10 @@ async fn delete_with_a_failed_uid_precondition_is_not_reviewed() {
 #[tokio::test]
 async fn failing_webhook_is_handled_by_its_failure_policy() {
     let (server, webhook) = (TestServer::start().await, start_webhook().await);
-    let only_for = |name: &str| json!({"matchConditions": [{"name": "n", "expression": format!("object.metadata.name == '{name}'")}]});
+    let only_for = |name: &str| {
+        let expression = format!("object.metadata.name == '{name}'");
+        json!({"matchConditions": [{"name": "n", "expression": expression}]})
+    };
     let ignored = |name: &str| json!({"failurePolicy": "Ignore", "matchConditions": only_for(name)["matchConditions"]});
     configure(
         &server,

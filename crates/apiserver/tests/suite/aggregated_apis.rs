@@ -3,7 +3,7 @@
 use crate::audit::{audited, stages};
 use crate::extension_server::{ExtensionServer, Mode};
 use crate::helpers::{names, no_body, wait_until};
-use crate::sockets::{Lines, Served, send_request, serve};
+use crate::sockets::{Lines, TestListener, send_request, serve};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -56,12 +56,12 @@ async fn register(server: &TestServer, service: &Value) {
 }
 
 /// Starts an extension API server and a listening API server, and waits until the APIService is available.
-async fn start() -> (ExtensionServer, Served) {
+async fn start() -> (ExtensionServer, TestListener) {
     let extension = ExtensionServer::start(PATH).await;
-    let served = serve(&extension.test_server).await;
+    let listener = serve(&extension.test_server).await;
     register(&extension.test_server, &api_service(NAME, &extension.ca)).await;
     assert_eq!(wait_for_reason(&extension.test_server, NAME, "Passed").await, "all checks passed");
-    (extension, served)
+    (extension, listener)
 }
 
 fn request(method: &str, path: &str) -> http::request::Builder {
@@ -70,14 +70,14 @@ fn request(method: &str, path: &str) -> http::request::Builder {
 
 #[tokio::test]
 async fn requests_arrive_with_their_user_and_without_credentials() {
-    let (extension, served) = start().await;
+    let (extension, listener) = start().await;
     let forged = request("GET", &format!("{THINGS}?labelSelector=a%3Db"))
         .header("x-remote-user", "admin")
         .header("x-remote-group", "system:masters")
         .header("x-remote-extra-scopes", "all")
         .header("audit-id", "a-b-c")
         .header("accept", "application/json");
-    let response = send_request(&served, forged, "").await;
+    let response = send_request(&listener, forged, "").await;
     assert_eq!((response.code, &response.headers["x-own"]), (200, &"1".parse().expect("a value")));
     assert_eq!(names(&response.json()), ["a"]);
     let received = extension.take_requests().pop().expect("a request");
@@ -88,46 +88,46 @@ async fn requests_arrive_with_their_user_and_without_credentials() {
     assert_eq!(headers.map(|name| received.header(name)), expected.map(<[&str]>::to_vec));
 
     let post = request("POST", THINGS).header("content-type", "application/json");
-    let response = send_request(&served, post, "{\"a\":1}").await;
+    let response = send_request(&listener, post, "{\"a\":1}").await;
     assert_eq!((response.code, response.text().as_str()), (201, "{\"a\":1}"), "{}", response.text());
     assert_eq!(extension.take_requests().pop().expect("a request").body, "{\"a\":1}");
-    let missing = send_request(&served, request("GET", &format!("{PATH}/others")), "").await;
+    let missing = send_request(&listener, request("GET", &format!("{PATH}/others")), "").await;
     assert_eq!((missing.code, missing.text().as_str()), (404, "not here"), "errors are passed on");
-    let redirected = send_request(&served, request("GET", &format!("{PATH}/redirect")), "").await;
+    let redirected = send_request(&listener, request("GET", &format!("{PATH}/redirect")), "").await;
     assert_eq!((redirected.code, redirected.headers.contains_key("location")), (502, false));
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn only_authorized_requests_are_proxied() {
     let builder = Builder::default().authorizer(Arc::new(UnionAuthorizer::new()));
     let extension = ExtensionServer::start_with(PATH, builder).await;
-    let served = serve(&extension.test_server).await;
+    let listener = serve(&extension.test_server).await;
     register(&extension.test_server, &api_service(NAME, &extension.ca)).await;
     wait_for_reason(&extension.test_server, NAME, "Passed").await;
-    assert_eq!(send_request(&served, request("GET", THINGS), "").await.code, 403);
+    assert_eq!(send_request(&listener, request("GET", THINGS), "").await.code, 403);
     assert!(extension.take_requests().is_empty());
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn watches_and_upgrades_pass_through() {
-    let (extension, served) = start().await;
-    let watch = open(&served, &format!("{THINGS}?watch=true"), "").await;
+    let (extension, listener) = start().await;
+    let watch = open(&listener, &format!("{THINGS}?watch=true"), "").await;
     assert_eq!(watch.status(), 200);
     let mut lines = Lines::new(watch.into_body());
     for name in ["a", "b"] {
         extension.send_event(&json!({"type": "ADDED", "object": {"metadata": {"name": name}}}));
         assert_eq!(lines.next().await.expect("an event")["object"]["metadata"]["name"], name);
     }
-    let response = open(&served, &format!("{THINGS}/a/echo"), "echo").await;
+    let response = open(&listener, &format!("{THINGS}/a/echo"), "echo").await;
     assert_eq!((response.status().as_u16(), &response.headers()["upgrade"]), (101, &"echo".parse().expect("a value")));
     assert_echo(response).await;
 }
 
 /// Opens a connection for one request, which requests a protocol upgrade unless `upgrade` is empty.
-async fn open(served: &Served, path: &str, upgrade: &str) -> Response<Incoming> {
-    let tcp = TcpStream::connect(served.address).await.expect("connected");
+async fn open(listener: &TestListener, path: &str, upgrade: &str) -> Response<Incoming> {
+    let tcp = TcpStream::connect(listener.address).await.expect("connected");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.expect("a client");
     tokio::spawn(connection.with_upgrades());
     let mut request = request("GET", path).header("host", "kybern");
@@ -151,11 +151,11 @@ async fn an_upgraded_connection_is_audited_as_complete_when_it_ends() {
     let rules = json!([{"level": "Metadata", "resources": [{"group": "wardle.example.com"}]}]);
     let (builder, sink) = audited(rules, json!([]));
     let extension = ExtensionServer::start_with(PATH, builder).await;
-    let served = serve(&extension.test_server).await;
+    let listener = serve(&extension.test_server).await;
     register(&extension.test_server, &api_service(NAME, &extension.ca)).await;
     wait_for_reason(&extension.test_server, NAME, "Passed").await;
     sink.take();
-    let response = open(&served, &format!("{THINGS}/a/echo"), "echo").await;
+    let response = open(&listener, &format!("{THINGS}/a/echo"), "echo").await;
     assert_eq!(response.status(), 101);
     assert_eq!(stages(&sink.take()), ["RequestReceived"]);
     assert_echo(response).await;
@@ -165,30 +165,30 @@ async fn an_upgraded_connection_is_audited_as_complete_when_it_ends() {
 
 #[tokio::test]
 async fn only_discovered_resources_become_metric_labels() {
-    let (extension, served) = start().await;
+    let (extension, listener) = start().await;
     wait_for_resources(&extension.test_server).await;
     extension.set_mode(Mode::Down);
     for resource in ["things", "ghosts"] {
         let path = format!("{PATH}/namespaces/default/{resource}");
-        assert_eq!(send_request(&served, request("GET", &path), "").await.code, 503);
+        assert_eq!(send_request(&listener, request("GET", &path), "").await.code, 503);
     }
     let metrics = extension.test_server.call("GET", "/metrics", &no_body()).await.text();
     assert!(metrics.contains("resource=\"things\"") && !metrics.contains("ghosts"), "{metrics}");
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
     let extension = ExtensionServer::start(PATH).await;
     let server = &extension.test_server;
-    let served = serve(server).await;
+    let listener = serve(server).await;
     let other_ca = crate::https_server::HttpsServer::start(|_, _| (200, String::new())).await.ca;
     register(server, &api_service(NAME, &other_ca)).await;
     let assert_unavailable = async |cause: &str| {
         let message = wait_for_condition(server, NAME, "FailedDiscoveryCheck", cause).await;
         let url = "https://extension.default.svc:443/apis/wardle.example.com/v1alpha1";
         assert!(message.starts_with(&format!("failing or missing response from {url}: ")), "{message}");
-        let response = send_request(&served, request("GET", THINGS), "").await;
+        let response = send_request(&listener, request("GET", THINGS), "").await;
         assert_eq!((response.code, response.text().as_str()), (503, "service unavailable\n"));
     };
     assert_unavailable("x509: certificate signed by unknown authority").await;
@@ -197,7 +197,7 @@ async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
     let spec = |ca: Value, insecure: bool| json!({"spec": {"caBundle": ca, "insecureSkipTLSVerify": insecure}});
     assert_eq!(server.call("PATCH", &path, &spec(Value::Null, true)).await.code, 200);
     wait_for_reason(server, NAME, "Passed").await;
-    assert_eq!(send_request(&served, request("GET", THINGS), "").await.code, 200, "the certificate is not verified");
+    assert_eq!(send_request(&listener, request("GET", THINGS), "").await.code, 200, "the certificate is not verified");
 
     extension.set_mode(Mode::Down);
     trigger_refresh(server, "down").await;
@@ -224,23 +224,23 @@ async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
     wait_for_reason(server, NAME, "ServiceNotFound").await;
 }
 
-async fn get_document(served: &Served, path: &str, accept: &str) -> Value {
-    let response = send_request(served, request("GET", path).header("accept", accept), "").await;
+async fn get_document(listener: &TestListener, path: &str, accept: &str) -> Value {
+    let response = send_request(listener, request("GET", path).header("accept", accept), "").await;
     assert_eq!(response.code, 200, "{path}: {}", response.text());
     response.json()
 }
 
 /// Returns the version's entry in the aggregated discovery document.
-async fn discovered_version(served: &Served) -> Value {
-    let document = get_document(served, "/apis", AGGREGATED_DISCOVERY).await;
+async fn discovered_version(listener: &TestListener) -> Value {
+    let document = get_document(listener, "/apis", AGGREGATED_DISCOVERY).await;
     let groups = document["items"].as_array().cloned().unwrap_or_default();
     let group = groups.into_iter().find(|group| group["metadata"]["name"] == "wardle.example.com").unwrap_or_default();
     group["versions"][0].clone()
 }
 
-async fn wait_for_freshness(served: &Served, freshness: &str) -> Value {
+async fn wait_for_freshness(listener: &TestListener, freshness: &str) -> Value {
     wait_until(freshness, async || {
-        let version = discovered_version(served).await;
+        let version = discovered_version(listener).await;
         if version["freshness"] == freshness { Ok(version) } else { Err(version) }
     })
     .await
@@ -248,65 +248,65 @@ async fn wait_for_freshness(served: &Served, freshness: &str) -> Value {
 
 #[tokio::test]
 async fn discovery_and_openapi_include_the_aggregated_api() {
-    let (extension, served) = start().await;
-    let things = wait_for_freshness(&served, "Current").await["resources"][0].clone();
+    let (extension, listener) = start().await;
+    let things = wait_for_freshness(&listener, "Current").await["resources"][0].clone();
     assert_eq!((&things["resource"], &things["scope"]), (&json!("things"), &json!("Namespaced")));
-    let list = get_document(&served, "/apis", "application/json").await;
+    let list = get_document(&listener, "/apis", "application/json").await;
     let groups: Vec<&str> =
         list["groups"].as_array().into_iter().flatten().filter_map(|g| g["name"].as_str()).collect();
     assert_eq!(groups[0], "apiregistration.k8s.io");
     assert_eq!(groups[groups.len() - 2..], ["wardle.example.com", "metrics.k8s.io"], "by priority");
-    let group = get_document(&served, "/apis/wardle.example.com", "application/json").await;
+    let group = get_document(&listener, "/apis/wardle.example.com", "application/json").await;
     assert_eq!(group["preferredVersion"]["version"], "v1alpha1");
-    let resources = get_document(&served, PATH, "application/json").await;
+    let resources = get_document(&listener, PATH, "application/json").await;
     assert_eq!(resources["resources"][0]["name"], "things", "served by the extension API server");
 
-    let v2 = get_document(&served, "/openapi/v2", "application/json").await;
+    let v2 = get_document(&listener, "/openapi/v2", "application/json").await;
     assert!(v2["paths"][format!("{PATH}/things")].is_object() && v2["definitions"]["Thing"].is_object());
-    let index = get_document(&served, "/openapi/v3", "application/json").await;
+    let index = get_document(&listener, "/openapi/v3", "application/json").await;
     let url = index["paths"][PATH.trim_start_matches('/')]["serverRelativeURL"].as_str().expect("a URL").to_owned();
-    let v3 = get_document(&served, &url, "application/json").await;
+    let v3 = get_document(&listener, &url, "application/json").await;
     assert!(v3["components"]["schemas"]["Thing"].is_object(), "converted from OpenAPI v2: {v3}");
-    let document = send_request(&served, request("GET", &url), "").await;
+    let document = send_request(&listener, request("GET", &url), "").await;
     assert_eq!(document.headers["cache-control"], "public, immutable, max-age=31536000");
     let conditional = request("GET", &url).header("if-none-match", &document.headers["etag"]);
-    assert_eq!(send_request(&served, conditional, "").await.code, 304);
+    assert_eq!(send_request(&listener, conditional, "").await.code, 304);
     let outdated = url.split_once('=').expect("a hash").0.to_owned() + "=old";
-    let moved = send_request(&served, request("GET", &outdated), "").await;
+    let moved = send_request(&listener, request("GET", &outdated), "").await;
     assert_eq!((moved.code, moved.headers["location"].to_str().expect("text")), (301, url.as_str()));
 
     // The last valid document stays in use when the new one is invalid.
     extension.set_mode(Mode::Garbage);
     trigger_refresh(&extension.test_server, "again").await;
-    let stale = wait_for_freshness(&served, "Stale").await;
+    let stale = wait_for_freshness(&listener, "Stale").await;
     assert_eq!(stale["resources"][0]["resource"], "things");
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn installed_metrics_api_replaces_the_built_in_one() {
     let (path, name) = ("/apis/metrics.k8s.io/v1beta1", "v1beta1.metrics.k8s.io");
     let extension = ExtensionServer::start(path).await;
-    let (server, served) = (&extension.test_server, serve(&extension.test_server).await);
+    let (server, listener) = (&extension.test_server, serve(&extension.test_server).await);
     let things_path = format!("{path}/namespaces/default/things");
     assert_eq!(
-        send_request(&served, request("GET", &things_path), "").await.code,
+        send_request(&listener, request("GET", &things_path), "").await.code,
         404,
         "the built-in metrics API has no resource `things`"
     );
     register(server, &api_service(name, &extension.ca)).await;
     wait_for_reason(server, name, "Passed").await;
-    assert_eq!(send_request(&served, request("GET", &things_path), "").await.code, 200);
+    assert_eq!(send_request(&listener, request("GET", &things_path), "").await.code, 200);
     let deleted = server.call("DELETE", &format!("{API_SERVICES}/{name}"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
-    let nodes = send_request(&served, request("GET", &format!("{path}/nodes")), "").await;
+    let nodes = send_request(&listener, request("GET", &format!("{path}/nodes")), "").await;
     assert_eq!((nodes.code, nodes.json()["kind"].as_str()), (200, Some("NodeMetricsList")));
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn controllers_can_list_and_delete_aggregated_resources() {
-    let (extension, served) = start().await;
+    let (extension, listener) = start().await;
     let resource = things();
     let aggregated = wait_for_resources(&extension.test_server).await;
     assert_eq!(aggregated.resources, std::slice::from_ref(&resource));
@@ -318,7 +318,7 @@ async fn controllers_can_list_and_delete_aggregated_resources() {
     extension.take_requests();
     let received = delete_things(&extension).await;
     assert_eq!(received, [format!("DELETE {THINGS}")]);
-    served.end().await;
+    listener.end().await;
 }
 
 fn things() -> Resource {
@@ -354,7 +354,7 @@ async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
 
 #[tokio::test]
 async fn objects_are_deleted_individually_without_deletecollection() {
-    let (extension, served) = start().await;
+    let (extension, listener) = start().await;
     wait_for_resources(&extension.test_server).await;
     extension.set_mode(Mode::NoCollections);
     let requests = [format!("DELETE {THINGS}"), format!("GET {THINGS}"), format!("DELETE {THINGS}/a")];
@@ -362,12 +362,12 @@ async fn objects_are_deleted_individually_without_deletecollection() {
 
     trigger_refresh(&extension.test_server, "verbs").await;
     wait_until("the new list of verbs", async || {
-        let verbs = discovered_version(&served).await["resources"][0]["verbs"].clone();
+        let verbs = discovered_version(&listener).await["resources"][0]["verbs"].clone();
         if verbs.as_array().is_some_and(|verbs| verbs.len() == 5) { Ok(()) } else { Err(verbs) }
     })
     .await;
     assert_eq!(delete_things(&extension).await, requests[1..], "discovery rules out deletecollection");
-    served.end().await;
+    listener.end().await;
 }
 
 /// Changes a label of the APIService, which makes the API server fetch its documents again.
@@ -379,7 +379,7 @@ async fn trigger_refresh(server: &TestServer, label: &str) {
 
 #[tokio::test]
 async fn documents_are_requested_with_their_latest_etag() {
-    let (extension, served) = start().await;
+    let (extension, listener) = start().await;
     for count in 1..=3 {
         trigger_refresh(&extension.test_server, &count.to_string()).await;
         wait_until("another request", async || {
@@ -389,7 +389,7 @@ async fn documents_are_requested_with_their_latest_etag() {
         .await;
     }
     assert_eq!(extension.offered_etags()[..3], ["", "\"1\"", "\"2\""]);
-    served.end().await;
+    listener.end().await;
 }
 
 async fn automanaged_label(server: &TestServer, name: &str) -> Value {
@@ -400,7 +400,7 @@ async fn automanaged_label(server: &TestServer, name: &str) -> Value {
 #[tokio::test]
 async fn local_apis_are_registered_as_api_services() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let wait_for_label = async |name: &str, label: Value| {
         wait_until(name, async || {
             let found = automanaged_label(&server, name).await;
@@ -441,13 +441,13 @@ async fn local_apis_are_registered_as_api_services() {
     server.call("DELETE", crd, &no_body()).await;
     server.call("PATCH", crd, &finalizers).await;
     wait_for_label(name, Value::Null).await;
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn extension_apiserver_authentication_config_map_is_maintained() {
     let extension = ExtensionServer::start(PATH).await;
-    let (server, served) = (&extension.test_server, serve(&extension.test_server).await);
+    let (server, listener) = (&extension.test_server, serve(&extension.test_server).await);
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     for _ in 0..2 {
         let data = wait_until("the ConfigMap", async || {
@@ -464,5 +464,5 @@ async fn extension_apiserver_authentication_config_map_is_maintained() {
         // The next iteration checks that the ConfigMap is recreated.
         assert_eq!(server.call("DELETE", path, &no_body()).await.code, 200);
     }
-    served.end().await;
+    listener.end().await;
 }

@@ -225,7 +225,7 @@ async fn upgraded_connection_is_audited_as_complete_when_it_closes() {
     let mut pod = objects::pod("web");
     pod["spec"]["nodeName"] = "n1".into();
     assert_eq!(server.call("POST", "/api/v1/namespaces/default/pods", &pod).await.code, 201);
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let is_upgrade = |event: &Value| event["responseStatus"]["code"] == 101;
     let next_stage = async || {
         let find_stage = async {
@@ -240,7 +240,7 @@ async fn upgraded_connection_is_audited_as_complete_when_it_closes() {
     };
     for path in [&format!("{MAPS}?watch=1"), "/api/v1/namespaces/default/pods/web/portforward?ports=80"] {
         let headers = [("authorization", "Bearer admin"), ("sec-websocket-protocol", "v4.channel.k8s.io")];
-        let (code, _, socket) = open(&served, path, &headers).await;
+        let (code, _, socket) = open(&listener, path, &headers).await;
         assert_eq!(code, 101, "{path}");
         assert_eq!(next_stage().await, "ResponseStarted", "{path}");
         // Waits long enough to catch a `ResponseComplete` event that is sent too early.

@@ -2,7 +2,7 @@
 
 use crate::helpers::{MAPS, code_and_reason, names, no_body};
 use crate::https_server::HttpsServer;
-use crate::sockets::{Lines, Served, send_request, serve};
+use crate::sockets::{Lines, TestListener, send_request, serve};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -148,7 +148,7 @@ pub fn v2(name: &str, host: &str, port: &str) -> Value {
 /// A listening API server and the conversion webhook for its CRD.
 struct Fixture {
     server: TestServer,
-    served: Served,
+    listener: TestListener,
     webhook: Webhook,
 }
 
@@ -161,8 +161,8 @@ impl Fixture {
 
     async fn with_definition(webhook: Webhook, definition: &Value) -> Self {
         let server = TestServer::start().await;
-        let served = serve(&server).await;
-        let fixture = Self { server, served, webhook };
+        let listener = serve(&server).await;
+        let fixture = Self { server, listener, webhook };
         let created = fixture.call("POST", DEFINITIONS, definition).await;
         assert_eq!((created.code, created.headers.get("warning")), (201, None), "{}", created.text());
         let established = fixture.call("PATCH", &format!("{DEFINITION}/status"), &accepted()).await;
@@ -177,7 +177,7 @@ impl Fixture {
             .header("authorization", "Bearer admin")
             .header("content-type", media)
             .header("accept", accept);
-        send_request(&self.served, request, if body.is_null() { String::new() } else { body.to_string() }).await
+        send_request(&self.listener, request, if body.is_null() { String::new() } else { body.to_string() }).await
     }
 
     async fn call(&self, method: &str, path: &str, body: &Value) -> TestResponse {
@@ -198,7 +198,7 @@ impl Fixture {
     }
 
     async fn watch(&self, path: &str) -> Lines {
-        let request = http::Request::get(format!("http://{}{path}", self.served.address));
+        let request = http::Request::get(format!("http://{}{path}", self.listener.address));
         let request = request.header("authorization", "Bearer admin").body(Empty::<Bytes>::new()).expect("a request");
         let client = Client::builder(TokioExecutor::new()).build_http();
         Lines::new(client.request(request).await.expect("a response").into_body())
@@ -211,7 +211,7 @@ impl Fixture {
     }
 
     async fn end(self) {
-        self.served.end().await;
+        self.listener.end().await;
     }
 }
 

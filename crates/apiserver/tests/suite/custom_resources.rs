@@ -8,7 +8,7 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 /// The collection of the custom resource of [`server_with_crontabs`].
 pub const CRONTABS: &str = "/apis/stable.example.com/v1/namespaces/default/crontabs";
 
-fn none() -> Value {
+fn no_body() -> Value {
     Value::Null
 }
 
@@ -92,7 +92,7 @@ async fn custom_resource_is_validated_defaulted_and_stored() {
         let rejected = server.call("POST", CRONTABS, &tab("b", spec)).await;
         assert_eq!((rejected.code, causes(&rejected)[0].as_str()), (422, expected), "{}", rejected.text());
     }
-    let list = server.call("GET", CRONTABS, &none()).await.json();
+    let list = server.call("GET", CRONTABS, &no_body()).await.json();
     assert_eq!((&list["kind"], &list["items"][0]["spec"]["cronSpec"]), (&json!("CronTabList"), &json!("*")));
 }
 
@@ -109,12 +109,12 @@ async fn status_scale_columns_and_selectors_work() {
         (&json!("*"), &json!(1)),
         "{patched}"
     );
-    let scale = server.call("GET", &format!("{item}/scale"), &none()).await.json();
+    let scale = server.call("GET", &format!("{item}/scale"), &no_body()).await.json();
     assert_eq!(scale["status"], json!({"replicas": 3, "selector": "app=a"}));
     let scaled = server.call("PATCH", &format!("{item}/scale"), &json!({"spec": {"replicas": 5}})).await;
     assert_eq!(scaled.json()["spec"]["replicas"], 5, "{}", scaled.text());
-    assert_eq!(server.call("GET", &item, &none()).await.json()["spec"]["replicas"], 5);
-    let selected = server.call("GET", &format!("{CRONTABS}?fieldSelector=spec.image%3Dy"), &none()).await.json();
+    assert_eq!(server.call("GET", &item, &no_body()).await.json()["spec"]["replicas"], 5);
+    let selected = server.call("GET", &format!("{CRONTABS}?fieldSelector=spec.image%3Dy"), &no_body()).await.json();
     assert_eq!(selected["items"].as_array().map(Vec::len), Some(1), "{selected}");
 }
 
@@ -146,13 +146,13 @@ async fn status_write_does_not_change_metadata() {
 #[tokio::test]
 async fn new_crd_appears_immediately_in_discovery_and_openapi() {
     let server = server_with_crontabs().await;
-    let resources = server.call("GET", "/apis/stable.example.com/v1", &none()).await.json();
+    let resources = server.call("GET", "/apis/stable.example.com/v1", &no_body()).await.json();
     assert_eq!(resources["resources"][0]["shortNames"], json!(["ct"]), "{resources}");
     assert_eq!(resources["resources"].as_array().map(Vec::len), Some(3));
-    let document = server.call("GET", "/openapi/v3/apis/stable.example.com/v1", &none()).await.json();
+    let document = server.call("GET", "/openapi/v3/apis/stable.example.com/v1", &no_body()).await.json();
     let schema = &document["components"]["schemas"]["com.example.stable.v1.CronTab"];
     assert_eq!(schema["properties"]["spec"]["properties"]["replicas"]["default"], 1, "{document}");
-    let v2 = server.call("GET", "/openapi/v2", &none()).await.json();
+    let v2 = server.call("GET", "/openapi/v2", &no_body()).await.json();
     assert!(v2["definitions"]["com.example.stable.v1.CronTabList"]["required"][0] == "items");
 }
 
@@ -166,7 +166,7 @@ async fn replaced_definition_is_freed() {
     let controller_kinds = test_server.server.custom_kinds().borrow().clone();
     assert_eq!(controller_kinds[0].plural, "crontabs");
     for path in ["/openapi/v2", "/openapi/v3/apis/stable.example.com/v1"] {
-        assert_eq!(test_server.call("GET", path, &none()).await.code, 200);
+        assert_eq!(test_server.call("GET", path, &no_body()).await.code, 200);
     }
     let old = std::sync::Arc::downgrade(&current_def());
     let labels = json!({"metadata": {"labels": {"a": "b"}}});
@@ -217,16 +217,16 @@ async fn crd_changes_and_deletion_take_effect_immediately() {
     let server = server_with_crontabs().await;
     server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*"}))).await;
     let crd_path = format!("{DEFINITIONS}/crontabs.stable.example.com");
-    let mut changed = server.call("GET", &crd_path, &none()).await.json();
+    let mut changed = server.call("GET", &crd_path, &no_body()).await.json();
     let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
     *changed.pointer_mut(&format!("{spec}/image")).expect("a field") = json!({"type": "string", "default": "new"});
     let updated = server.call("PUT", &crd_path, &changed).await;
     assert_eq!(updated.code, 200, "{}", updated.text());
     let created = server.call("POST", CRONTABS, &tab("b", json!({"cronSpec": "*"}))).await.json();
     assert_eq!(created["spec"]["image"], "new", "{created}");
-    let old = server.call("GET", &format!("{CRONTABS}/a"), &none()).await.json();
+    let old = server.call("GET", &format!("{CRONTABS}/a"), &no_body()).await.json();
     assert_eq!(old["spec"]["image"], "new", "old objects get new defaults when they are read");
-    let deleted = server.call("DELETE", &crd_path, &none()).await.json();
+    let deleted = server.call("DELETE", &crd_path, &no_body()).await.json();
     let conditions = deleted["status"]["conditions"].as_array().expect("conditions").clone();
     assert!(conditions.iter().any(|c| c["type"] == "Terminating" && c["status"] == "True"), "{deleted}");
     let rejected = server.call("POST", CRONTABS, &tab("c", json!({"cronSpec": "*"}))).await;
@@ -234,7 +234,7 @@ async fn crd_changes_and_deletion_take_effect_immediately() {
     assert_eq!((rejected.code, &rejected.json()["message"]), (405, &json!(message)));
     let remove_finalizers = json!({"metadata": {"finalizers": null}});
     server.call("PATCH", &crd_path, &remove_finalizers).await;
-    assert_eq!(server.call("GET", CRONTABS, &none()).await.code, 404);
+    assert_eq!(server.call("GET", CRONTABS, &no_body()).await.code, 404);
 }
 
 /// An operator is often removed together with its CRDs, and its webhook server is deleted first.
@@ -253,7 +253,7 @@ async fn webhooks_do_not_block_cleanup_of_a_deleted_crd() {
     let finalizer_user = "system:serviceaccount:kube-system:crd-finalizer";
     assert_eq!(delete(finalizer_user).await, 500, "the CRD is not being deleted yet");
     let crd_path = format!("{DEFINITIONS}/crontabs.stable.example.com");
-    assert_eq!(server.call("DELETE", &crd_path, &none()).await.code, 200);
+    assert_eq!(server.call("DELETE", &crd_path, &no_body()).await.code, 200);
     assert_eq!(delete("admin").await, 500);
     assert_eq!(delete(finalizer_user).await, 200);
 }

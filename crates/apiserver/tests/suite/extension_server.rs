@@ -206,7 +206,7 @@ async fn create_service(server: &TestServer) {
         ("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice),
     ] {
         let created = server.call("POST", path, &body).await;
-        assert_eq!(created.code, 201, "{}", created.response_with());
+        assert_eq!(created.code, 201, "{}", created.text());
     }
 }
 

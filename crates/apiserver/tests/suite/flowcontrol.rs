@@ -65,7 +65,7 @@ async fn list_as(server: &TestServer, user: &str) -> kybern_testkit::TestRespons
 #[tokio::test(start_paused = true)]
 async fn default_flow_schemas_are_reconciled() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let schema = async |name: &str| server.call("GET", &format!("{SCHEMAS}/{name}"), &Value::Null).await;
     while schema("catch-all").await.code != 200 {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -84,7 +84,7 @@ async fn default_flow_schemas_are_reconciled() {
     assert_eq!((precedence("service-accounts").await, precedence("kube-scheduler").await), (json!(9000), json!(77)));
     assert_eq!(schema("of-an-older-version").await.code, 404);
     assert_eq!(schema("global-default").await.json(), global_default, "a correct schema is not rewritten");
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]

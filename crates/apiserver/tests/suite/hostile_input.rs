@@ -2,7 +2,7 @@
 //! stores none of it.
 
 use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
-use crate::sockets::{Served, send_request, serve};
+use crate::sockets::{TestListener, send_request, serve};
 use bytes::Bytes;
 use kybern_testkit::{TestResponse, TestServer, objects};
 use serde_json::{Value, json};
@@ -18,16 +18,22 @@ const JSON_PATCH: &str = "application/json-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 
-pub async fn send(served: &Served, method: &str, path: &str, media: &str, body: impl Into<Bytes>) -> TestResponse {
+pub async fn send(
+    listener: &TestListener,
+    method: &str,
+    path: &str,
+    media: &str,
+    body: impl Into<Bytes>,
+) -> TestResponse {
     let request = http::Request::builder()
         .method(method)
         .uri(path)
         .header("authorization", "Bearer admin")
         .header("content-type", media);
-    send_request(served, request, body).await
+    send_request(listener, request, body).await
 }
 
-fn map(data: &str) -> String {
+fn config_map_json(data: &str) -> String {
     format!(r#"{{"metadata":{{"name":"x"}},"data":{data}}}"#)
 }
 
@@ -91,14 +97,14 @@ fn copying_patch() -> String {
 async fn hostile_bodies_are_rejected() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["here"]).await;
-    let served = serve(&server).await;
-    assert_eq!(send(&served, "POST", REVISIONS, JSON, controller_revision("{}")).await.code, 201);
+    let listener = serve(&server).await;
+    assert_eq!(send(&listener, "POST", REVISIONS, JSON, controller_revision("{}")).await.code, 201);
     assert_eq!(server.call("POST", DEPLOYMENTS, &objects::deployment("web", 1)).await.code, 201);
     let (map_path, revision_path, deployment_path) =
         (format!("{MAPS}/here"), format!("{REVISIONS}/r"), format!("{DEPLOYMENTS}/web"));
     let (map_apply_path, deployment_apply_path) =
         (format!("{map_path}?fieldManager=me"), format!("{deployment_path}?fieldManager=me"));
-    let keys = map(&format!("{{{}}}", many_items(|i| format!(r#""k{i}":"""#), r#""..":"""#)));
+    let keys = config_map_json(&format!("{{{}}}", many_items(|i| format!(r#""k{i}":"""#), r#""..":"""#)));
     let finalizers = many_items(|i| format!(r#""a.b/{i}""#), r#""-""#);
     let finalizers = format!(r#"{{"metadata":{{"finalizers":[{finalizers}]}}}}"#);
     let annotated = json!({"metadata": {"name": "x", "annotations": {"a": "x".repeat(257 << 10)}}}).to_string();
@@ -108,7 +114,7 @@ async fn hostile_bodies_are_rejected() {
     let cases: &[(&str, &str, &str, &str, String, &str)] = &[
         ("aliases", "POST", MAPS, YAML, alias_bomb(), "400 BadRequest"),
         ("aliases in an apply", "PATCH", &map_apply_path, APPLY, alias_bomb(), "400 BadRequest"),
-        ("10,000 levels", "POST", MAPS, JSON, map(&nested(10_000)), "400 BadRequest"),
+        ("10,000 levels", "POST", MAPS, JSON, config_map_json(&nested(10_000)), "400 BadRequest"),
         ("10,000 levels of YAML", "POST", MAPS, YAML, yaml_deep, "400 BadRequest"),
         ("10,000 open brackets", "POST", MAPS, JSON, "[".repeat(10_000), "400 BadRequest"),
         ("10,000 levels in a patch", "PATCH", &map_path, MERGE, nested(10_000), "400 BadRequest"),
@@ -137,8 +143,8 @@ async fn hostile_bodies_are_rejected() {
             deepening_patch("/data"),
             "422 Invalid",
         ),
-        ("a lone surrogate", "POST", MAPS, JSON, map(r#"{"a":"\ud800"}"#), "400 BadRequest"),
-        ("NaN", "POST", MAPS, JSON, map(r#"{"a":NaN}"#), "400 BadRequest"),
+        ("a lone surrogate", "POST", MAPS, JSON, config_map_json(r#"{"a":"\ud800"}"#), "400 BadRequest"),
+        ("NaN", "POST", MAPS, JSON, config_map_json(r#"{"a":NaN}"#), "400 BadRequest"),
         (
             "a huge number",
             "POST",
@@ -156,9 +162,9 @@ async fn hostile_bodies_are_rejected() {
             "400 BadRequest",
         ),
         ("a fraction", "POST", REVISIONS, JSON, r#"{"metadata":{"name":"x"},"revision":1.5}"#.into(), "400 BadRequest"),
-        ("a number instead of a string", "POST", MAPS, JSON, map(r#"{"a":1}"#), "400 BadRequest"),
-        ("a trailing NUL byte", "POST", MAPS, JSON, map("{}") + "\u{0}", "400 BadRequest"),
-        ("two bodies", "POST", MAPS, JSON, map("{}") + &map("{}"), "400 BadRequest"),
+        ("a number instead of a string", "POST", MAPS, JSON, config_map_json(r#"{"a":1}"#), "400 BadRequest"),
+        ("a trailing NUL byte", "POST", MAPS, JSON, config_map_json("{}") + "\u{0}", "400 BadRequest"),
+        ("two bodies", "POST", MAPS, JSON, config_map_json("{}") + &config_map_json("{}"), "400 BadRequest"),
         (
             "two documents",
             "POST",
@@ -197,7 +203,7 @@ async fn hostile_bodies_are_rejected() {
     let mut failures = Vec::new();
     for (description, method, path, media, body, expected) in cases {
         let start = Instant::now();
-        let response = send(&served, method, path, media, body.clone()).await;
+        let response = send(&listener, method, path, media, body.clone()).await;
         if code_and_reason(&response) != *expected || response.json()["kind"] != "Status" {
             failures.push(format!(
                 "{description}: want {expected}, got {}: {:.300}",
@@ -212,24 +218,24 @@ async fn hostile_bodies_are_rejected() {
     let stored = server.call("GET", &map_path, &no_body()).await.json();
     assert_eq!(stored["data"], objects::config_map("here", "x")["data"]);
     assert_eq!(server.call("GET", &revision_path, &no_body()).await.json()["data"], json!({}));
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn invalid_utf8_is_replaced_in_json_and_rejected_in_yaml() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let (path, apply_path) = (format!("{MAPS}/x"), format!("{MAPS}/x?fieldManager=me"));
     let yaml = b"apiVersion: v1\nkind: ConfigMap\nmetadata: {name: x}\ndata: {a: \xff}";
     for (method, path, media) in [("POST", MAPS, YAML), ("PATCH", apply_path.as_str(), APPLY)] {
-        let response = send(&served, method, path, media, yaml.to_vec()).await;
+        let response = send(&listener, method, path, media, yaml.to_vec()).await;
         assert_eq!(code_and_reason(&response), "400 BadRequest", "{media}");
     }
-    send(&served, "POST", MAPS, JSON, b"{\"metadata\":{\"name\":\"x\"},\"data\":{\"a\":\"1\xff\"}}".to_vec()).await;
-    send(&served, "PATCH", &path, MERGE, b"{\"data\":{\"b\":\"2\xff\"}}".to_vec()).await;
+    send(&listener, "POST", MAPS, JSON, b"{\"metadata\":{\"name\":\"x\"},\"data\":{\"a\":\"1\xff\"}}".to_vec()).await;
+    send(&listener, "PATCH", &path, MERGE, b"{\"data\":{\"b\":\"2\xff\"}}".to_vec()).await;
     let stored = server.call("GET", &path, &no_body()).await.json();
     assert_eq!(stored["data"], json!({"a": "1\u{fffd}", "b": "2\u{fffd}"}));
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
@@ -262,10 +268,10 @@ async fn requests_with_invalid_parameters_are_rejected() {
         ("/api/v1/namespaces/default%2fkube-system/configmaps".into(), "400 BadRequest"),
         (format!("{MAPS}/here/status"), "404 NotFound"),
     ];
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let mut failures = Vec::new();
     for (path, expected) in lists {
-        let response = send(&served, "GET", &path, JSON, "").await;
+        let response = send(&listener, "GET", &path, JSON, "").await;
         if code_and_reason(&response) != expected {
             failures.push(format!(
                 "{path:.120}: want {expected}, got {}: {:.300}",
@@ -288,7 +294,7 @@ async fn requests_with_invalid_parameters_are_rejected() {
     for (method, path, body, expected) in writes {
         let media = if method == "PATCH" { MERGE } else { JSON };
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let response = send(&served, method, &path, media, body).await;
+        let response = send(&listener, method, &path, media, body).await;
         if code_and_reason(&response) != expected {
             failures.push(format!(
                 "{method} {path:.120}: want {expected}, got {}: {:.300}",
@@ -300,7 +306,7 @@ async fn requests_with_invalid_parameters_are_rejected() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let stored = server.call("GET", MAPS, &no_body()).await.json();
     assert_eq!(stored["items"].as_array().map(Vec::len), Some(2), "both ConfigMaps still exist");
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Connections that stall or send too much: each is closed, and none delays other clients.
 
 use crate::helpers::{MAPS, no_body};
-use crate::sockets::{Served, serve};
+use crate::sockets::{TestListener, serve};
 use bytes::Bytes;
 use http_body_util::Empty;
 use hyper::client::conn::http2::SendRequest;
@@ -53,32 +53,32 @@ async fn get_healthz(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> String 
 
 #[tokio::test]
 async fn incomplete_headers_time_out_without_delaying_other_clients() {
-    let served = serve(&with_short_timeouts().await).await;
+    let listener = serve(&with_short_timeouts().await).await;
     let mut stalled = Vec::new();
     for _ in 0..STALLED_CONNECTIONS {
-        let mut stream = TcpStream::connect(served.address).await.expect("connected");
+        let mut stream = TcpStream::connect(listener.address).await.expect("connected");
         stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: ").await.expect("sent");
         stalled.push(stream);
     }
-    let response = get_healthz(TcpStream::connect(served.address).await.expect("connected")).await;
+    let response = get_healthz(TcpStream::connect(listener.address).await.expect("connected")).await;
     assert!(response.starts_with("HTTP/1.1 200 OK") && response.ends_with("ok"), "{response}");
     for mut stream in stalled {
         let received = read_until_closed(&mut stream).await;
         assert!(received.is_empty() || received.starts_with("HTTP/1.1 408"), "{received}");
     }
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn oversized_headers_are_rejected() {
-    let served = serve(&TestServer::start().await).await;
-    let mut stream = TcpStream::connect(served.address).await.expect("connected");
+    let listener = serve(&TestServer::start().await).await;
+    let mut stream = TcpStream::connect(listener.address).await.expect("connected");
     let long = format!("GET /healthz HTTP/1.1\r\nhost: x\r\nx-long: {}\r\n\r\n", "a".repeat(2 << 20));
     // The server may close the connection before it has read everything.
     let _ = stream.write_all(long.as_bytes()).await;
     let received = read_until_closed(&mut stream).await;
     assert!(received.is_empty() || received.starts_with("HTTP/1.1 431"), "{received}");
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
@@ -96,10 +96,10 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
         let last = test_server.server.lister().get("", "configmaps", "default", "m7").expect("it is cached");
         Arc::strong_count(&last.metadata)
     };
-    let (served, before) = (serve(&test_server).await, reference_count());
+    let (listener, before) = (serve(&test_server).await, reference_count());
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.set_recv_buffer_size(64 << 10).expect("a small buffer");
-    let mut stream = socket.connect(served.address).await.expect("connected");
+    let mut stream = socket.connect(listener.address).await.expect("connected");
     let request = format!("GET {MAPS} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer admin\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sent");
     stream.read_exact(&mut [0; 1024]).await.expect("the start of the response");
@@ -107,7 +107,7 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(reference_count() > before, "the last object must not have been serialised yet");
     drop(stream);
-    served.end().await;
+    listener.end().await;
 }
 
 /// Starts a TLS server; returns its address and a connector for clients.
@@ -151,8 +151,8 @@ async fn incomplete_handshakes_time_out_without_delaying_other_clients() {
 }
 
 /// Opens an HTTP/2 connection. Also returns a task that finishes when the connection closes.
-async fn connect_http2(served: &Served) -> (SendRequest<Empty<Bytes>>, tokio::task::JoinHandle<()>) {
-    let stream = TcpStream::connect(served.address).await.expect("a connection");
+async fn connect_http2(listener: &TestListener) -> (SendRequest<Empty<Bytes>>, tokio::task::JoinHandle<()>) {
+    let stream = TcpStream::connect(listener.address).await.expect("a connection");
     let opened = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (sender, connection) = opened.expect("HTTP/2");
     // The server may close the connection with or without an error.
@@ -160,8 +160,8 @@ async fn connect_http2(served: &Served) -> (SendRequest<Empty<Bytes>>, tokio::ta
     (sender, connection_task)
 }
 
-fn request(served: &Served, token: Option<&str>, query: &str) -> http::Request<Empty<Bytes>> {
-    let request = http::Request::get(format!("http://{}{MAPS}{query}", served.address));
+fn request(listener: &TestListener, token: Option<&str>, query: &str) -> http::Request<Empty<Bytes>> {
+    let request = http::Request::get(format!("http://{}{MAPS}{query}", listener.address));
     let request = token.into_iter().fold(request, |r, t| r.header("authorization", format!("Bearer {t}")));
     request.body(Empty::new()).expect("a request")
 }
@@ -169,62 +169,62 @@ fn request(served: &Served, token: Option<&str>, query: &str) -> http::Request<E
 #[tokio::test]
 async fn unauthenticated_clients_get_one_request_over_http2() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
-    let (mut anonymous, connection_task) = connect_http2(&served).await;
-    let rejected = anonymous.send_request(request(&served, None, "")).await.expect("a response");
+    let listener = serve(&server).await;
+    let (mut anonymous, connection_task) = connect_http2(&listener).await;
+    let rejected = anonymous.send_request(request(&listener, None, "")).await.expect("a response");
     assert_eq!(rejected.status(), 401);
     tokio::time::timeout(Duration::from_secs(5), connection_task)
         .await
         .expect("the server closes it")
         .expect("no panic");
-    let (mut authenticated, connection_task) = connect_http2(&served).await;
+    let (mut authenticated, connection_task) = connect_http2(&listener).await;
     for _ in 0..3 {
-        let response = authenticated.send_request(request(&served, Some("admin"), "")).await.expect("a response");
+        let response = authenticated.send_request(request(&listener, Some("admin"), "")).await.expect("a response");
         assert_eq!(response.status(), 200);
     }
     drop(authenticated);
     connection_task.await.expect("no panic");
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn unauthenticated_http2_connection_stays_open_only_for_the_console() {
     let server = Builder::default().configure(|c| c.console = Some(Console::new(None))).start().await;
-    let served = serve(&server).await;
-    let (mut browser, connection_task) = connect_http2(&served).await;
+    let listener = serve(&server).await;
+    let (mut browser, connection_task) = connect_http2(&listener).await;
     for _ in 0..30 {
-        let page = http::Request::get(format!("http://{}/console", served.address)).body(Empty::new());
+        let page = http::Request::get(format!("http://{}/console", listener.address)).body(Empty::new());
         let response = browser.send_request(page.expect("a request")).await.expect("a response");
         assert_eq!(response.status(), 200);
     }
-    let rejected = browser.send_request(request(&served, None, "")).await.expect("a response");
+    let rejected = browser.send_request(request(&listener, None, "")).await.expect("a response");
     assert_eq!(rejected.status(), 401);
     tokio::time::timeout(Duration::from_secs(5), connection_task)
         .await
         .expect("the server closes it")
         .expect("no panic");
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn rapid_stream_resets_do_not_delay_other_clients() {
     const RESETS: usize = 3_000;
     let server = TestServer::start().await;
-    let served = serve(&server).await;
-    let (mut client, connection_task) = connect_http2(&served).await;
+    let listener = serve(&server).await;
+    let (mut client, connection_task) = connect_http2(&listener).await;
     for _ in 0..RESETS {
         if client.ready().await.is_err() {
             break;
         }
-        let request_task = tokio::spawn(client.send_request(request(&served, Some("admin"), "?watch=1")));
+        let request_task = tokio::spawn(client.send_request(request(&listener, Some("admin"), "?watch=1")));
         tokio::task::yield_now().await;
         request_task.abort();
     }
     let start = tokio::time::Instant::now();
-    let received = get_healthz(TcpStream::connect(served.address).await.expect("a connection")).await;
+    let received = get_healthz(TcpStream::connect(listener.address).await.expect("a connection")).await;
     assert!(received.starts_with("HTTP/1.1 200") && received.ends_with("ok"), "{received}");
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
     drop(client);
     drop(connection_task);
-    served.end().await;
+    listener.end().await;
 }

@@ -163,15 +163,15 @@ impl Authenticator for Administrator {
 #[ignore = "needs kubectl on the machine"]
 async fn kubectl_commands_that_send_protobuf_succeed() {
     let server = Builder::default().authenticator(Arc::new(Administrator)).start().await;
-    let served = crate::sockets::serve(&server).await;
+    let listener = crate::sockets::serve(&server).await;
     for command in TYPED_COMMANDS {
         let mut kubectl = tokio::process::Command::new("kubectl");
-        kubectl.env("KUBECONFIG", "/dev/null").arg(format!("--server=http://{}", served.address));
+        kubectl.env("KUBECONFIG", "/dev/null").arg(format!("--server=http://{}", listener.address));
         kubectl.args(command.split(' ').map(|word| word.replace('_', " ")));
         let output = kubectl.output().await.expect("kubectl");
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
     let path = "/apis/batch/v1/namespaces/default/cronjobs/often";
     assert_eq!(server.call("GET", path, &no_body()).await.json()["spec"]["schedule"], "*/5 * * * *");
-    served.end().await;
+    listener.end().await;
 }

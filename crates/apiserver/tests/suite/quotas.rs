@@ -12,7 +12,7 @@ async fn create_quota(server: &TestServer, name: &str, spec: Value) {
 }
 
 async fn create_pod(server: &TestServer, name: &str) -> TestResponse {
-    server.call("POST", PODS, &objects::create_pod(name)).await
+    server.call("POST", PODS, &objects::pod(name)).await
 }
 
 #[tokio::test]
@@ -39,7 +39,7 @@ async fn amounts_are_summed_and_the_error_lists_every_exceeded_resource() {
     let server = TestServer::start().await;
     create_quota(&server, "q", json!({"hard": {"requests.cpu": "1", "requests.memory": "1Gi"}})).await;
     let pod_requesting = |name: &str, cpu: &str, memory: &str| {
-        let mut pod = objects::create_pod(name);
+        let mut pod = objects::pod(name);
         pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": cpu, "memory": memory}});
         pod
     };
@@ -54,7 +54,7 @@ async fn amounts_are_summed_and_the_error_lists_every_exceeded_resource() {
 async fn quota_error_names_the_generate_name_prefix() {
     let server = TestServer::start().await;
     create_quota(&server, "q", json!({"hard": {"pods": "0"}})).await;
-    let mut pod = objects::create_pod("");
+    let mut pod = objects::pod("");
     pod["metadata"] = json!({"generateName": "web-7c6b87dc-"});
     let status = server.call("POST", PODS, &pod).await.json();
     let message = status["message"].as_str().unwrap_or_default();
@@ -131,10 +131,10 @@ async fn dry_runs_are_checked_and_use_no_quota() {
     create_quota(&server, "q", json!({"hard": {"pods": "1"}})).await;
     let dry_run_path = format!("{PODS}?dryRun=All");
     for _ in 0..2 {
-        assert_eq!(server.call("POST", &dry_run_path, &objects::create_pod("x")).await.code, 201);
+        assert_eq!(server.call("POST", &dry_run_path, &objects::pod("x")).await.code, 201);
     }
     assert_eq!(create_pod(&server, "a").await.code, 201);
-    assert_eq!(server.call("POST", &dry_run_path, &objects::create_pod("x")).await.code, 403);
+    assert_eq!(server.call("POST", &dry_run_path, &objects::pod("x")).await.code, 403);
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 
 use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
 use crate::hostile_input::send;
-use crate::sockets::{Served, send_request, serve};
+use crate::sockets::{TestListener, send_request, serve};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestServer, objects};
 use serde_json::{Value, json};
@@ -21,10 +21,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Description, method, path, media type, body, expected code and reason, and a part of the expected message.
 type Row<'a> = (&'a str, &'a str, String, &'a str, String, &'a str, &'a str);
 
-async fn assert_rejected(served: &Served, rows: &[Row<'_>]) {
+async fn assert_rejected(listener: &TestListener, rows: &[Row<'_>]) {
     let mut failures = Vec::new();
     for (description, method, path, media, body, expected, message_part) in rows {
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, send(served, method, path, media, body.clone())).await;
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, send(listener, method, path, media, body.clone())).await;
         let response = response.unwrap_or_else(|_| panic!("{description} hangs"));
         let status = response.json();
         let is_expected_status =
@@ -49,7 +49,7 @@ fn pod(change: impl Fn(&mut Value)) -> String {
 #[tokio::test]
 async fn invalid_and_oversized_objects_are_rejected() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let container = |key: &str, value: Value| pod(|spec| spec["containers"][0][key] = value.clone());
     let many = |make: fn(usize) -> Value| (0..10_000).map(make).collect::<Value>();
     let pods_path = || PODS.to_owned();
@@ -169,15 +169,15 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "Request entity too large",
         ),
     ];
-    assert_rejected(&served, &rows).await;
+    assert_rejected(&listener, &rows).await;
     assert_eq!(server.call("GET", PODS, &no_body()).await.json()["items"], json!([]), "no pod was stored");
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn each_rejection_has_its_specific_message() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let mut strict = objects::namespace("strict");
     strict["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": "restricted"});
     assert_eq!(server.call("POST", "/api/v1/namespaces", &strict).await.code, 201);
@@ -187,7 +187,8 @@ async fn each_rejection_has_its_specific_message() {
     let apply_body =
         |value: &str| format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: here}}, data: {{key: {value}}}}}");
     let first_apply =
-        send(&served, "PATCH", &format!("{MAPS}/here?fieldManager=first&force=true"), APPLY, apply_body("mine")).await;
+        send(&listener, "PATCH", &format!("{MAPS}/here?fieldManager=first&force=true"), APPLY, apply_body("mine"))
+            .await;
     assert_eq!(first_apply.code, 200, "{}", first_apply.text());
     let signing_request = |name: &str| {
         json!({
@@ -260,27 +261,32 @@ async fn each_rejection_has_its_specific_message() {
             "metadata.managedFields must be nil",
         ),
     ];
-    assert_rejected(&served, &rows).await;
-    let terminating =
-        send(&served, "POST", "/api/v1/namespaces/ending/configmaps", JSON, objects::config_map("x", "1").to_string())
-            .await;
+    assert_rejected(&listener, &rows).await;
+    let terminating = send(
+        &listener,
+        "POST",
+        "/api/v1/namespaces/ending/configmaps",
+        JSON,
+        objects::config_map("x", "1").to_string(),
+    )
+    .await;
     assert_eq!(terminating.json()["details"]["causes"][0]["reason"], "NamespaceTerminating");
     let conflict =
-        send(&served, "PATCH", &format!("{MAPS}/here?fieldManager=second"), APPLY, apply_body("theirs")).await;
+        send(&listener, "PATCH", &format!("{MAPS}/here?fieldManager=second"), APPLY, apply_body("theirs")).await;
     assert_eq!(
         conflict.json()["details"]["causes"][0],
         json!({
             "reason": "FieldManagerConflict", "field": ".data.key", "message": "conflict with \"first\"",
         })
     );
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn forbidden_requests_reveal_nothing() {
     let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::default())).start().await;
     create_config_maps(&server, &["here"]).await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let get = |user: &str, path: &str, extra: &[(&str, &str)]| {
         let mut request = http::Request::get(path);
         if !user.is_empty() {
@@ -303,7 +309,7 @@ async fn forbidden_requests_reveal_nothing() {
         ),
     ];
     for (request, expected, message_part) in cases {
-        let response = send_request(&served, request, "").await;
+        let response = send_request(&listener, request, "").await;
         assert_eq!(code_and_reason(&response), expected, "{}", response.text());
         assert!(
             response.json()["message"].as_str().unwrap_or_default().contains(message_part),
@@ -314,7 +320,7 @@ async fn forbidden_requests_reveal_nothing() {
             assert_eq!(response.headers["x-content-type-options"], "nosniff");
         }
     }
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
@@ -322,7 +328,7 @@ async fn patches_are_validated_like_other_writes() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["here"]).await;
     assert_eq!(server.call("POST", PODS, &objects::pod("p")).await.code, 201);
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let rows: [Row<'_>; 6] = [
         (
             "another name",
@@ -379,6 +385,6 @@ async fn patches_are_validated_like_other_writes() {
             "",
         ),
     ];
-    assert_rejected(&served, &rows).await;
-    served.end().await;
+    assert_rejected(&listener, &rows).await;
+    listener.end().await;
 }

@@ -21,13 +21,13 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// A test server that listens on a socket.
-pub struct Served {
+pub struct TestListener {
     pub address: SocketAddr,
     shutdown: CancellationToken,
     task: JoinHandle<()>,
 }
 
-impl Served {
+impl TestListener {
     /// Stops serving.
     pub async fn end(self) {
         self.shutdown.cancel();
@@ -36,24 +36,28 @@ impl Served {
 }
 
 /// Serves a test server on its own port, without TLS.
-pub async fn serve(server: &TestServer) -> Served {
+pub async fn serve(server: &TestServer) -> TestListener {
     serve_with(server, None).await
 }
 
 /// Serves a test server on its own port.
-pub async fn serve_with(test_server: &TestServer, tls: Option<Arc<rustls::ServerConfig>>) -> Served {
+pub async fn serve_with(test_server: &TestServer, tls: Option<Arc<rustls::ServerConfig>>) -> TestListener {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let (server, shutdown) = (test_server.server.clone(), CancellationToken::new());
     let stop = shutdown.clone();
     let task = tokio::spawn(async move { server.serve(listener, tls, stop).await });
-    Served { address, shutdown, task }
+    TestListener { address, shutdown, task }
 }
 
 /// Sends one request over a socket.
-pub async fn send_request(served: &Served, request: http::request::Builder, body: impl Into<Bytes>) -> TestResponse {
+pub async fn send_request(
+    listener: &TestListener,
+    request: http::request::Builder,
+    body: impl Into<Bytes>,
+) -> TestResponse {
     let (mut parts, body) = request.body(Full::new(body.into())).expect("a request").into_parts();
-    parts.uri = format!("http://{}{}", served.address, parts.uri).parse().expect("an address");
+    parts.uri = format!("http://{}{}", listener.address, parts.uri).parse().expect("an address");
     let client = Client::builder(TokioExecutor::new()).build_http();
     let response = client.request(http::Request::from_parts(parts, body)).await.expect("a response");
     let (parts, body) = response.into_parts();
@@ -67,8 +71,8 @@ pub fn client(h2: bool) -> Client<HttpConnector, Empty<Bytes>> {
 }
 
 /// Returns a GET request with the administrator's token.
-pub fn get(served: &Served, path: &str) -> http::Request<Empty<Bytes>> {
-    let uri = format!("http://{}{path}", served.address);
+pub fn get(listener: &TestListener, path: &str) -> http::Request<Empty<Bytes>> {
+    let uri = format!("http://{}{path}", listener.address);
     http::Request::get(uri).header("authorization", "Bearer admin").body(Empty::new()).expect("a request")
 }
 
@@ -76,9 +80,9 @@ pub fn get(served: &Served, path: &str) -> http::Request<Empty<Bytes>> {
 async fn lists_work_over_http1_and_http2() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a", "b"]).await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     for h2 in [false, true] {
-        let response = client(h2).request(get(&served, MAPS)).await.expect("a response");
+        let response = client(h2).request(get(&listener, MAPS)).await.expect("a response");
         assert_eq!(response.status(), 200);
         assert!(response.headers().contains_key("audit-id"));
         assert_eq!(response.headers()["cache-control"], "no-cache, private");
@@ -88,7 +92,7 @@ async fn lists_work_over_http1_and_http2() {
         let list: Value = serde_json::from_slice(&bytes).expect("JSON");
         assert_eq!(crate::helpers::names(&list), ["a", "b"]);
     }
-    served.end().await;
+    listener.end().await;
 }
 
 /// Reads the lines of a watch as they arrive.
@@ -116,9 +120,9 @@ impl Lines {
 async fn watch_streams_events_and_ends_on_shutdown() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
-    let response = client(false).request(get(&served, &format!("{MAPS}?{query}"))).await.expect("a response");
+    let response = client(false).request(get(&listener, &format!("{MAPS}?{query}"))).await.expect("a response");
     let mut lines = Lines::new(response.into_body());
     let added = lines.next().await.expect("the existing object");
     assert_eq!((&added["type"], &added["object"]["kind"]), (&"ADDED".into(), &"ConfigMap".into()));
@@ -127,18 +131,18 @@ async fn watch_streams_events_and_ends_on_shutdown() {
     assert_eq!(bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
     create_config_maps(&server, &["b"]).await;
     assert_eq!(lines.next().await.expect("the new object")["object"]["metadata"]["name"], "b");
-    served.shutdown.cancel();
+    listener.shutdown.cancel();
     assert!(lines.next().await.is_none(), "a clean end of the body");
-    served.task.await.expect("a clean shutdown");
+    listener.task.await.expect("a clean shutdown");
 }
 
 #[tokio::test]
 async fn watch_from_an_expired_revision_streams_an_error_event() {
     let server = TestServer::start().await;
     expire_changes(&server, &["a", "b", "c"]).await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let response =
-        client(true).request(get(&served, &format!("{MAPS}?watch=1&resourceVersion=1"))).await.expect("a response");
+        client(true).request(get(&listener, &format!("{MAPS}?watch=1&resourceVersion=1"))).await.expect("a response");
     assert_eq!(response.status(), 200);
     let mut lines = Lines::new(response.into_body());
     let error = lines.next().await.expect("an error event");
@@ -153,9 +157,9 @@ async fn watch_from_an_expired_revision_streams_an_error_event() {
 async fn health_version_and_metrics_endpoints_are_served() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let get_text = async |path: &str| {
-        let response = client(false).request(get(&served, path)).await.expect("a response");
+        let response = client(false).request(get(&listener, path)).await.expect("a response");
         let code = response.status().as_u16();
         let bytes = response.into_body().collect().await.expect("a body").to_bytes();
         (code, String::from_utf8_lossy(&bytes).into_owned())
@@ -182,14 +186,14 @@ async fn health_version_and_metrics_endpoints_are_served() {
 async fn the_remaining_lifetime_of_client_certificates_is_measured() {
     let certificates = ClusterCertificates::create();
     let server = Builder::default().authenticator(Arc::new(ByCertificate)).start().await;
-    let served = serve_with(&server, Some(certificates.api_server())).await;
+    let listener = serve_with(&server, Some(certificates.api_server())).await;
     let client = certificates.client();
     let identity = Some((client.chain.as_bytes(), client.key.as_bytes()));
     let client = Fetcher::new(tls_config(certificates.server_ca().as_bytes(), identity).expect("settings"), None);
-    let metrics = client.get(&format!("https://localhost:{}/metrics", served.address.port())).await.expect("metrics");
+    let metrics = client.get(&format!("https://localhost:{}/metrics", listener.address.port())).await.expect("metrics");
     let metrics = String::from_utf8(metrics).expect("text");
     assert!(metrics.contains("apiserver_client_certificate_expiration_seconds_count 1\n"), "{metrics}");
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
@@ -200,7 +204,7 @@ async fn running_server_maintains_the_kubernetes_service() {
     let selection = kybern_client::transport::Selection { namespace: "default".into(), ..Default::default() };
     let list = client.list(&slices, &selection).await.expect("a list");
     let mut watch = client.watch(&slices, &selection, list.revision).await.expect("a watch");
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let slice = loop {
         match futures::StreamExt::next(&mut watch).await {
             Some(Ok(kybern_client::transport::WatchEvent::Object(_, object))) => break object.tree().expect("JSON"),
@@ -213,13 +217,13 @@ async fn running_server_maintains_the_kubernetes_service() {
     assert_eq!(service["spec"]["clusterIP"], "10.43.0.1");
     let endpoints = server.call("GET", "/api/v1/namespaces/default/endpoints/kubernetes", &Value::Null).await.json();
     assert_eq!(endpoints["subsets"][0]["ports"][0]["port"], 6443);
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
 async fn deleted_system_objects_are_restored() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let flow_control = "/apis/flowcontrol.apiserver.k8s.io/v1";
     let paths = [
         "/api/v1/namespaces/default/services/kubernetes".to_owned(),
@@ -248,7 +252,7 @@ async fn deleted_system_objects_are_restored() {
             wait_for_uid(path, &first).await;
         }
     }
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
@@ -275,14 +279,14 @@ async fn discovery_and_openapi_are_served() {
 #[tokio::test]
 async fn connection_of_an_unresponsive_client_is_closed() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
-    let mut tcp = TcpStream::connect(served.address).await.expect("connected");
+    let listener = serve(&server).await;
+    let mut tcp = TcpStream::connect(listener.address).await.expect("connected");
     let (client_end, mut proxy_end) = tokio::io::duplex(1 << 16);
     let handshake_result = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client_end)).await;
     let (mut client, connection) = handshake_result.expect("a client");
     tokio::spawn(connection);
     tokio::select! {
-        response = client.send_request(get(&served, "/version")) => {
+        response = client.send_request(get(&listener, "/version")) => {
             assert_eq!(response.expect("a response").status(), 200);
         }
         _ = tokio::io::copy_bidirectional(&mut proxy_end, &mut tcp) => panic!("the connection broke"),

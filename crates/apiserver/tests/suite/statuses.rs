@@ -83,10 +83,10 @@ const CASES: &[Case] = &[
 async fn invalid_requests_get_the_expected_code_and_reason() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["here"]).await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let mut failures = Vec::new();
     for (method, suffix, media, body, expected) in CASES {
-        let response = send(&served, method, &format!("{MAPS}{suffix}"), media, *body).await;
+        let response = send(&listener, method, &format!("{MAPS}{suffix}"), media, *body).await;
         if code_and_reason(&response) != *expected {
             failures.push(format!(
                 "{method} {suffix} {body}\n  want {expected}, got {}: {}",
@@ -101,7 +101,7 @@ async fn invalid_requests_get_the_expected_code_and_reason() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let stored = server.call("GET", &format!("{MAPS}/here"), &serde_json::Value::Null).await.json();
     assert_eq!(stored["data"], objects::config_map("here", "x")["data"], "no bad request changed anything");
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]
@@ -130,12 +130,12 @@ async fn create_in_a_missing_namespace_reports_the_namespace() {
 #[tokio::test]
 async fn oversized_bodies_are_refused() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let big = objects::config_map("big", &"x".repeat(4 << 20));
-    let response = send(&served, "POST", MAPS, JSON, big.to_string()).await;
+    let response = send(&listener, "POST", MAPS, JSON, big.to_string()).await;
     assert_eq!(code_and_reason(&response), "413 RequestEntityTooLarge");
     assert!(response.text().contains("limit is 3145728"));
-    served.end().await;
+    listener.end().await;
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use crate::custom_resources::{CRONTABS, server_with_crontabs, tab};
 use crate::helpers::MAPS;
-use crate::sockets::{Lines, Served, client, get, send_request, serve};
+use crate::sockets::{Lines, TestListener, client, get, send_request, serve};
 use futures::StreamExt;
 use kybern_api::error::Status;
 use kybern_client::http::object_path;
@@ -21,7 +21,7 @@ const EVENTS: &str = "/api/v1/namespaces/default/events";
 /// A server and its three kinds of clients.
 struct Clients {
     test_server: TestServer,
-    served: Served,
+    listener: TestListener,
     node: NodeClient<Channel>,
     local: Arc<dyn Transport>,
 }
@@ -82,17 +82,17 @@ impl Clients {
             let response = server.call("POST", path, &object).await;
             assert_eq!(response.code, 201, "{}", response.text());
         }
-        let served = serve(&server).await;
-        let endpoint = Endpoint::from_shared(format!("http://{}", served.address)).expect("an endpoint");
+        let listener = serve(&server).await;
+        let endpoint = Endpoint::from_shared(format!("http://{}", listener.address)).expect("an endpoint");
         let node = NodeClient::new(endpoint.connect().await.expect("connected"));
         let local = server.admin();
-        Self { test_server: server, served, node, local }
+        Self { test_server: server, listener, node, local }
     }
 
     /// Sends a GET request over HTTP and over gRPC, and returns the response, which must be the same.
     async fn get(&self, path: &str) -> Value {
         let request = http::Request::get(path).header("authorization", "Bearer admin");
-        let http_response = send_request(&self.served, request, "").await;
+        let http_response = send_request(&self.listener, request, "").await;
         let call = CallRequest { method: "GET".into(), path: path.into(), ..CallRequest::default() };
         let grpc_response = self.node.clone().call(authorized(call)).await.expect("a response").into_inner();
         let normalized = |mut body: Value| {
@@ -160,7 +160,7 @@ async fn in_process_reads_match_http_and_grpc() {
         assert_eq!(json!(objects), remote_body["items"], "{resource:?}");
         assert_eq!(clients.subscribed_objects(&resource, namespace).await, objects, "{resource:?}");
     }
-    clients.served.end().await;
+    clients.listener.end().await;
 }
 
 #[tokio::test]
@@ -180,35 +180,35 @@ async fn in_process_reads_fail_as_over_http_and_grpc() {
     assert_eq!(json_of(&status), remote_body);
     let event = clients.subscribe(&unknown, "", 0).await.message().await.expect("open").expect("an event");
     assert_eq!((event.r#type(), json_of_event(&event)), (Type::Error, remote_body));
-    clients.served.end().await;
+    clients.listener.end().await;
 }
 
 #[tokio::test]
 async fn in_process_watches_match_http_and_grpc() {
     let clients = Clients::start().await;
-    for (resource, object_or_path) in [(config_maps(), MAPS), (crontabs(), CRONTABS), (events(), EVENTS)] {
+    for (resource, collection) in [(config_maps(), MAPS), (crontabs(), CRONTABS), (events(), EVENTS)] {
         let selection = in_namespace("default");
         let revision = clients.local.list(&resource, &selection).await.expect("a list").revision;
         let path = format!("{}?watch=true&resourceVersion={revision}", resource.path("default"));
-        let response = client(false).request(get(&clients.served, &path)).await.expect("a response");
+        let response = client(false).request(get(&clients.listener, &path)).await.expect("a response");
         let mut lines = Lines::new(response.into_body());
         let mut watch = clients.local.watch(&resource, &selection, revision).await.expect("a watch");
         let mut feed = clients.subscribe(&resource, "default", revision).await;
 
         let labels = json!({"metadata": {"labels": {"a": "b"}}});
-        let patched = clients.test_server.call("PATCH", &format!("{object_or_path}/a"), &labels).await;
+        let patched = clients.test_server.call("PATCH", &format!("{collection}/a"), &labels).await;
         assert_eq!(patched.code, 200, "{}", patched.text());
         let line = lines.next().await.expect("an event");
         let expected = without_type(line["object"].clone());
         assert_eq!((&line["type"], &expected["metadata"]["labels"]["a"]), (&json!("MODIFIED"), &json!("b")), "{line}");
         match watch.next().await {
-            Some(Ok(WatchEvent::Object(kind, object_or_path))) => {
-                assert_eq!((kind.as_str(), object_or_path.tree().expect("JSON")), ("MODIFIED", expected.clone()));
+            Some(Ok(WatchEvent::Object(kind, object))) => {
+                assert_eq!((kind.as_str(), object.tree().expect("JSON")), ("MODIFIED", expected.clone()));
             }
             other => panic!("expected a change, got {other:?}"),
         }
         let event = feed.message().await.expect("open").expect("an event");
         assert_eq!((event.r#type(), json_of_event(&event)), (Type::Modified, expected));
     }
-    clients.served.end().await;
+    clients.listener.end().await;
 }

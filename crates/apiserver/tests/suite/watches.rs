@@ -14,7 +14,7 @@ fn config_maps() -> Resource {
 }
 
 async fn next_event(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> String {
-    match watch.next_event().await {
+    match watch.next().await {
         Some(Ok(WatchEvent::Object(kind, object))) => {
             let tree = object.tree().expect("JSON");
             let resource_version = tree["metadata"]["resourceVersion"].as_str();
@@ -91,7 +91,7 @@ async fn bookmarks_report_the_revision_of_an_idle_watch() {
         server.call("POST", "/api/v1/namespaces", &kybern_testkit::objects::namespace("elsewhere")).await.json();
     let newer_revision: u64 =
         newer_revision["metadata"]["resourceVersion"].as_str().and_then(|r| r.parse().ok()).expect("a revision");
-    match watch.next_event().await {
+    match watch.next().await {
         Some(Ok(WatchEvent::Bookmark(revision))) => assert_eq!(revision, newer_revision),
         other => panic!("expected a bookmark, got {other:?}"),
     }
@@ -120,7 +120,7 @@ async fn every_event_comes_once_and_in_order() {
     });
     let mut last = list.revision;
     for i in 0..600 {
-        match watch.next_event().await {
+        match watch.next().await {
             Some(Ok(WatchEvent::Object(EventType::Added, object))) => {
                 assert_eq!(object.metadata.name, format!("m{i:03}"));
                 assert!(object.revision > last);

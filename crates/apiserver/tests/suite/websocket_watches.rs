@@ -1,7 +1,7 @@
 //! Tests watches for browsers: over WebSocket, with the token in a subprotocol.
 
 use crate::helpers::{MAPS, create_config_maps};
-use crate::sockets::{Served, serve};
+use crate::sockets::{TestListener, serve};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -18,11 +18,11 @@ use tokio_tungstenite::WebSocketStream;
 
 /// Requests a WebSocket. Returns the response's code and subprotocol, and the WebSocket if the upgrade succeeded.
 pub async fn open(
-    served: &Served,
+    listener: &TestListener,
     path: &str,
     headers: &[(&str, &str)],
 ) -> (u16, String, Option<WebSocketStream<TokioIo<Upgraded>>>) {
-    let tcp = TcpStream::connect(served.address).await.expect("connected");
+    let tcp = TcpStream::connect(listener.address).await.expect("connected");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.expect("a client");
     tokio::spawn(connection.with_upgrades());
     let mut request = http::Request::get(path).header("host", "kybern");
@@ -63,10 +63,10 @@ async fn next_event(socket: &mut WebSocketStream<TokioIo<Upgraded>>) -> (String,
 async fn a_watch_sends_each_event_as_a_message() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a", "b"]).await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let protocol = format!("base64.binary.k8s.io, {}", token_protocol("admin"));
     let (code, selected_protocol, socket) =
-        open(&served, &format!("{MAPS}?watch=1"), &[("sec-websocket-protocol", &protocol)]).await;
+        open(&listener, &format!("{MAPS}?watch=1"), &[("sec-websocket-protocol", &protocol)]).await;
     assert_eq!((code, selected_protocol.as_str()), (101, "base64.binary.k8s.io"), "the token is not sent back");
     let mut socket = socket.expect("a WebSocket");
     let added = |name: &str| ("ADDED".to_owned(), name.to_owned());
@@ -75,7 +75,7 @@ async fn a_watch_sends_each_event_as_a_message() {
     socket.send(Message::text("ignored")).await.expect("sent");
     create_config_maps(&server, &["c"]).await;
     assert_eq!(next_event(&mut socket).await, added("c"));
-    let shutdown = tokio::spawn(served.end());
+    let shutdown = tokio::spawn(listener.end());
     assert!(socket.next().await.expect("a close message").expect("a message").is_close());
     assert!(socket.next().await.is_none());
     shutdown.await.expect("a clean shutdown");
@@ -85,9 +85,9 @@ async fn a_watch_sends_each_event_as_a_message() {
 async fn protobuf_events_are_binary_messages_without_a_length() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let headers = [("authorization", "Bearer admin"), ("accept", "application/vnd.kubernetes.protobuf")];
-    let (_, selected_protocol, socket) = open(&served, &format!("{MAPS}?watch=1"), &headers).await;
+    let (_, selected_protocol, socket) = open(&listener, &format!("{MAPS}?watch=1"), &headers).await;
     assert_eq!(selected_protocol, "");
     let message = socket.expect("a WebSocket").next().await.expect("open").expect("a message");
     let Message::Binary(bytes) = message else { panic!("expected bytes, got {message:?}") };
@@ -97,13 +97,13 @@ async fn protobuf_events_are_binary_messages_without_a_length() {
 #[tokio::test]
 async fn websocket_needs_one_valid_token_and_another_subprotocol() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let (token_only, two_tokens) =
         (token_protocol("admin"), format!("a, {}, {}", token_protocol("admin"), token_protocol("admin")));
     let invalid_base64 = "a, base64url.bearer.authorization.k8s.io.%%";
     for protocol in ["a", &token_only, &two_tokens, invalid_base64] {
         let (code, selected_protocol, _) =
-            open(&served, &format!("{MAPS}?watch=1"), &[("sec-websocket-protocol", protocol)]).await;
+            open(&listener, &format!("{MAPS}?watch=1"), &[("sec-websocket-protocol", protocol)]).await;
         assert_eq!((code, selected_protocol.as_str()), (401, ""), "{protocol}");
     }
 }

@@ -175,11 +175,12 @@ impl PodView {
             }
             Referenced::Secret => {
                 self.spec.image_pull_secrets.iter().any(|s| s.name == name)
-                    || self.spec.volumes.iter().any(|v| v.secret(name))
-                    || self.containers().any(|c| c.secret(name))
+                    || self.spec.volumes.iter().any(|v| v.uses_secret(name))
+                    || self.containers().any(|c| c.uses_secret(name))
             }
             Referenced::ConfigMap => {
-                self.spec.volumes.iter().any(|v| v.config_map(name)) || self.containers().any(|c| c.config_map(name))
+                self.spec.volumes.iter().any(|v| v.uses_config_map(name))
+                    || self.containers().any(|c| c.uses_config_map(name))
             }
         }
     }
@@ -191,7 +192,7 @@ impl PodView {
 }
 
 impl Volume {
-    fn secret(&self, name: &str) -> bool {
+    fn uses_secret(&self, name: &str) -> bool {
         let by_name = [&self.secret, &self.azure_file].into_iter().flatten().any(|s| s.secret_name == name);
         let drivers =
             [&self.cephfs, &self.cinder, &self.flex_volume, &self.iscsi, &self.rbd, &self.scale_io, &self.storageos];
@@ -201,7 +202,7 @@ impl Volume {
             || self.sources().any(|s| refers_to(s.secret.as_ref(), name))
     }
 
-    fn config_map(&self, name: &str) -> bool {
+    fn uses_config_map(&self, name: &str) -> bool {
         refers_to(self.config_map.as_ref(), name) || self.sources().any(|s| refers_to(s.config_map.as_ref(), name))
     }
 
@@ -218,12 +219,12 @@ impl Volume {
 }
 
 impl Container {
-    fn secret(&self, name: &str) -> bool {
+    fn uses_secret(&self, name: &str) -> bool {
         self.value_sources().any(|v| refers_to(v.secret_key_ref.as_ref(), name))
             || self.env_from.iter().any(|f| refers_to(f.secret_ref.as_ref(), name))
     }
 
-    fn config_map(&self, name: &str) -> bool {
+    fn uses_config_map(&self, name: &str) -> bool {
         self.value_sources().any(|v| refers_to(v.config_map_key_ref.as_ref(), name))
             || self.env_from.iter().any(|f| refers_to(f.config_map_ref.as_ref(), name))
     }

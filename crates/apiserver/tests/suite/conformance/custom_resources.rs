@@ -119,7 +119,8 @@ fn defaults_are_set_when_objects_are_read_and_written() {
         };
         let default_pointer = |name: &str| format!("/spec/versions/0/schema/openAPIV3Schema/properties/{name}/default");
         change_schema(json!([
-            {"op": "add", "path": default_pointer("a"), "value": "A"}, {"op": "add", "path": default_pointer("b"), "value": "B"},
+            {"op": "add", "path": default_pointer("a"), "value": "A"},
+            {"op": "add", "path": default_pointer("b"), "value": "B"},
         ]))
         .await;
         wait_for_defaults("old", json!(["A", "B", null])).await;

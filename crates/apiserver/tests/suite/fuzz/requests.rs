@@ -222,7 +222,7 @@ async fn arbitrary_requests_get_a_valid_response() {
 #[tokio::test]
 async fn malformed_http_ends_only_its_connection() {
     let server = TestServer::start().await;
-    let served = serve(&server).await;
+    let listener = serve(&server).await;
     let mut run = run(SHORT_RUN_CONNECTIONS);
     while run.should_continue() {
         let (input, other) = (run.pick(), run.pick());
@@ -235,7 +235,7 @@ async fn malformed_http_ends_only_its_connection() {
         .into_bytes();
         mutate::bytes(&mut bytes, other.tree.to_string().as_bytes(), &mut run.random);
         let _guard = ExecutionGuard::new("a connection", &bytes);
-        let mut stream = tokio::net::TcpStream::connect(served.address).await.expect("a connection");
+        let mut stream = tokio::net::TcpStream::connect(listener.address).await.expect("a connection");
         // The server may refuse the request before it has read everything.
         let _ = stream.write_all(&bytes).await;
         // No more data will come, so the server has nothing to wait for.
@@ -250,5 +250,5 @@ async fn malformed_http_ends_only_its_connection() {
     }
     run.report("connections", 2);
     assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200, "the server still works");
-    served.end().await;
+    listener.end().await;
 }

@@ -11,7 +11,7 @@ mod watches;
 mod writes;
 
 use crate::extension_server::ClusterCertificates;
-use crate::sockets::{Lines, Served, serve_with};
+use crate::sockets::{Lines, TestListener, serve_with};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
@@ -54,7 +54,7 @@ impl Reply {
 /// Three servers of one cluster.
 pub struct Servers {
     pub test_servers: Vec<TestServer>,
-    served: Vec<Served>,
+    listeners: Vec<TestListener>,
     pub certificates: Arc<ClusterCertificates>,
     /// Dropped last, because the servers use its stores.
     _members: Option<members::Cluster>,
@@ -100,13 +100,13 @@ impl TestCluster {
             let builder = Builder::default().store(store).configure(|config| config.front_proxy = front_proxy);
             test_servers.push(if test_servers.is_empty() { builder } else { builder.empty() }.start().await);
         }
-        let (mut served, tls) = (Vec::new(), certificates.api_server());
+        let (mut listeners, tls) = (Vec::new(), certificates.api_server());
         for server in &test_servers {
-            served.push(serve_with(server, Some(tls.clone())).await);
+            listeners.push(serve_with(server, Some(tls.clone())).await);
         }
         let tls = tls_config(certificates.server_ca().as_bytes(), None).expect("a CA");
         let client = Client::builder(TokioExecutor::new()).build(Connector::new(tls));
-        let servers = Arc::new(Servers { test_servers, served, certificates, _members: members });
+        let servers = Arc::new(Servers { test_servers, listeners, certificates, _members: members });
         Self { servers, client, next_server: AtomicUsize::new(0) }
     }
 
@@ -135,8 +135,8 @@ impl TestCluster {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> http::Response<hyper::body::Incoming> {
-        let served = &self.servers.served;
-        let server = &served[self.next_server.fetch_add(1, Ordering::Relaxed) % served.len()];
+        let listeners = &self.servers.listeners;
+        let server = &listeners[self.next_server.fetch_add(1, Ordering::Relaxed) % listeners.len()];
         let uri = format!("https://{}{path}", server.address);
         let mut request = http::Request::builder().method(method).uri(uri).header("authorization", "Bearer admin");
         for (name, value) in headers {
@@ -200,8 +200,8 @@ impl TestCluster {
 
     pub async fn end(self) {
         let Some(servers) = Arc::into_inner(self.servers) else { return };
-        for served in servers.served {
-            served.end().await;
+        for listener in servers.listeners {
+            listener.end().await;
         }
     }
 }

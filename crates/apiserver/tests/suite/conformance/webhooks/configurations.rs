@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 /// Starts a webhook server that denies requests if `kind` is `Validating`, and mutates objects otherwise.
 async fn start_webhook(kind: &'static str) -> Reviewer {
-    Reviewer::start_webhook(move |_, _| match kind {
+    Reviewer::start(move |_, _| match kind {
         "Validating" => Reply::Deny("all are refused"),
         _ => Reply::Patch(json!([{"op": "add", "path": "/data/changed", "value": "yes"}])),
     })
@@ -161,7 +161,7 @@ fn webhook_configurations_are_never_reviewed() {
         const NAME: &str = "webhook-exempt";
         create_namespace(cluster, NAME).await;
         let validating_webhook = start_webhook("Validating").await;
-        let mutating_webhook = Reviewer::start_webhook(|_, _| {
+        let mutating_webhook = Reviewer::start(|_, _| {
             Reply::Patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"added": "yes"}}]))
         });
         let mutating_webhook = mutating_webhook.await;
