@@ -1,7 +1,7 @@
 //! Access checks in the expressions of webhooks and admission policies, with an authorizer that must call another
 //! server first.
 
-use crate::helpers::MAPS;
+use crate::helpers::CONFIG_MAPS;
 use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure};
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
@@ -71,7 +71,7 @@ async fn expressions_wait_for_the_result_of_an_access_check() {
         json!({"matchConditions": [{"name": "not", "expression": format!("!{}", access_check_expression("review"))}]});
     configure(&server, "Validating", vec![reviewer.hook("review", conditions)]).await;
 
-    let created = server.call("POST", MAPS, &json!({"metadata": {"name": "a"}})).await;
+    let created = server.call("POST", CONFIG_MAPS, &json!({"metadata": {"name": "a"}})).await;
     assert_eq!(
         (created.code, &created.json()["metadata"]["labels"]["allowed"]),
         (201, &json!("yes")),

@@ -1,6 +1,6 @@
 //! Tests which reviews admission webhooks receive, how often, and the effect of their patches.
 
-use crate::helpers::{MAPS, no_body};
+use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::test_webhook::{Reply, Reviewer, configure};
 use kybern_authn::TokenConfig;
 use kybern_authn::issuer::Issuer;
@@ -59,7 +59,7 @@ async fn review_is_not_resent_when_the_webhook_closes_the_connection() {
     let reviewer = reviewer.await;
     configure(&server, "Validating", vec![reviewer.hook("check", json!({}))]).await;
     for (name, code) in [("a", 201), ("b", 500), ("c", 201)] {
-        let response = server.call("POST", MAPS, &config_map(name, "x")).await;
+        let response = server.call("POST", CONFIG_MAPS, &config_map(name, "x")).await;
         assert_eq!((name, response.code), (name, code), "{}", response.text());
         assert_eq!(reviewer.take("check").len(), 1, "{name}");
     }
@@ -72,8 +72,8 @@ async fn an_empty_patch_changes_nothing() {
     let mut settings = rules("", "configmaps");
     settings["reinvocationPolicy"] = "IfNeeded".into();
     configure(&server, "Mutating", vec![reviewer.hook("one", settings.clone()), reviewer.hook("two", settings)]).await;
-    create(&server, MAPS, &config_map("a", "x")).await;
-    let deleted = server.call("DELETE", &format!("{MAPS}/a"), &no_body()).await;
+    create(&server, CONFIG_MAPS, &config_map("a", "x")).await;
+    let deleted = server.call("DELETE", &format!("{CONFIG_MAPS}/a"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
     assert_eq!(reviewer.take("one").len(), 2);
 }
@@ -225,7 +225,7 @@ async fn fields_set_by_a_webhook_have_no_field_manager() {
     });
     let reviewer = reviewer.await;
     configure(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
-    let item = format!("{MAPS}/a");
+    let item = format!("{CONFIG_MAPS}/a");
     let apply = http::Request::builder()
         .method("PATCH")
         .uri(format!("{item}?fieldManager=me&force=true"))
@@ -233,7 +233,7 @@ async fn fields_set_by_a_webhook_have_no_field_manager() {
         .header("content-type", "application/apply-patch+yaml")
         .body(config_map("a", "4").to_string().into());
     let responses = [
-        server.call("POST", MAPS, &config_map("a", "1")).await,
+        server.call("POST", CONFIG_MAPS, &config_map("a", "1")).await,
         server.call("PUT", &item, &json!({"metadata": {"name": "a"}, "data": {"key": "2", "hook": "CREATE"}})).await,
         server.call("PATCH", &item, &json!({"data": {"key": "3"}})).await,
         server.http(apply.expect("a request")).await,
@@ -285,7 +285,7 @@ async fn a_webhook_cannot_move_an_object_to_another_namespace() {
     let change = json!([{"op": "replace", "path": "/metadata/namespace", "value": "kube-system"}]);
     let reviewer = Reviewer::start(move |_, _| Reply::Patch(change.clone())).await;
     configure(&server, "Mutating", vec![reviewer.hook("move", json!({}))]).await;
-    let response = server.call("POST", MAPS, &config_map("a", "x")).await;
+    let response = server.call("POST", CONFIG_MAPS, &config_map("a", "x")).await;
     assert_eq!(response.code, 400, "{}", response.text());
 }
 
@@ -298,7 +298,7 @@ async fn managed_fields_corrupted_by_a_webhook_are_restored() {
     });
     let reviewer = reviewer.await;
     configure(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
-    let created = server.call("POST", MAPS, &config_map("a", "x")).await;
+    let created = server.call("POST", CONFIG_MAPS, &config_map("a", "x")).await;
     assert_eq!(created.code, 201, "{}", created.text());
     assert!(created.json()["metadata"]["managedFields"].to_string().contains("f:key"), "{}", created.text());
     let warning = "299 - \".metadata.managedFields was in an invalid state after admission; this could be caused by an \

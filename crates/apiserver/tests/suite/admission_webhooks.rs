@@ -1,6 +1,6 @@
 //! Admission webhooks over real TLS: their requests, and the effect of their responses.
 
-use crate::helpers::{MAPS, no_body};
+use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::https_server::{HANG_UP, HttpsServer};
 use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure, hook};
 use base64::Engine as _;
@@ -48,22 +48,22 @@ async fn webhooks_mutate_deny_and_warn() {
     let (server, webhook) = (TestServer::start().await, start_webhook().await);
     configure(&server, "Mutating", vec![hook(&webhook, "mutate", json!({}))]).await;
     configure(&server, "Validating", vec![hook(&webhook, "validate", json!({}))]).await;
-    let created = server.call("POST", MAPS, &config_map("good")).await;
+    let created = server.call("POST", CONFIG_MAPS, &config_map("good")).await;
     assert_eq!(
         (created.code, &created.json()["metadata"]["labels"]["mutate"]),
         (201, &json!("yes")),
         "{}",
         created.text()
     );
-    let rejected = server.call("POST", MAPS, &config_map("bad")).await;
+    let rejected = server.call("POST", CONFIG_MAPS, &config_map("bad")).await;
     let message = r#"admission webhook "mutate.example.com" denied the request: it is bad"#;
     assert_eq!(
         (rejected.code, &rejected.json()["message"], &rejected.json()["reason"]),
         (403, &json!(message), &json!("Forbidden"))
     );
-    let odd = server.call("POST", MAPS, &config_map("odd")).await;
+    let odd = server.call("POST", CONFIG_MAPS, &config_map("odd")).await;
     assert!(odd.headers.get_all("warning").iter().any(|w| w == "299 - \"this is odd\""), "{:?}", odd.headers);
-    let deleted = server.call("DELETE", &format!("{MAPS}/good"), &no_body()).await;
+    let deleted = server.call("DELETE", &format!("{CONFIG_MAPS}/good"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
     // The webhook does not match other kinds, nor webhook configurations.
     let secret = json!({"metadata": {"name": "bad"}});
@@ -75,14 +75,14 @@ async fn webhooks_mutate_deny_and_warn() {
 #[tokio::test]
 async fn delete_with_a_failed_uid_precondition_is_not_reviewed() {
     let server = TestServer::start().await;
-    assert_eq!(server.call("POST", MAPS, &config_map("a")).await.code, 201);
+    assert_eq!(server.call("POST", CONFIG_MAPS, &config_map("a")).await.code, 201);
     let reviewer = Reviewer::start(|_, _| Reply::Deny("no")).await;
     let rule = json!({"operations": ["DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
     configure(&server, "Validating", vec![reviewer.hook("review", json!({"rules": [rule]}))]).await;
     let options = json!({"preconditions": {"uid": "other"}});
-    assert_eq!(server.call("DELETE", &format!("{MAPS}/a"), &options).await.code, 409);
+    assert_eq!(server.call("DELETE", &format!("{CONFIG_MAPS}/a"), &options).await.code, 409);
     assert!(reviewer.take("review").is_empty());
-    assert_eq!(server.call("DELETE", &format!("{MAPS}/a"), &no_body()).await.code, 400, "the webhook denies it");
+    assert_eq!(server.call("DELETE", &format!("{CONFIG_MAPS}/a"), &no_body()).await.code, 400, "the webhook denies it");
 }
 
 #[tokio::test]
@@ -104,13 +104,13 @@ async fn failing_webhook_is_handled_by_its_failure_policy() {
     )
     .await;
     for name in ["garbage", "error"] {
-        let failed = server.call("POST", MAPS, &config_map(name)).await;
+        let failed = server.call("POST", CONFIG_MAPS, &config_map(name)).await;
         let text = format!("Internal error occurred: failed calling webhook \"{name}.example.com\": ");
         assert_eq!(failed.code, 500);
         assert!(failed.json()["message"].as_str().is_some_and(|m| m.starts_with(&text)), "{}", failed.text());
     }
-    assert_eq!(server.call("POST", MAPS, &config_map("ignored")).await.code, 201);
-    assert_eq!(server.call("POST", MAPS, &config_map("other")).await.code, 201);
+    assert_eq!(server.call("POST", CONFIG_MAPS, &config_map("ignored")).await.code, 201);
+    assert_eq!(server.call("POST", CONFIG_MAPS, &config_map("other")).await.code, 201);
 }
 
 #[tokio::test]
@@ -121,7 +121,7 @@ async fn webhook_is_reinvoked_after_later_changes_if_needed() {
     configure(&server, "Mutating", vec![hook(&webhook, "again", reinvoked), hook(&webhook, "mutate", json!({}))]).await;
     let mut labelled = config_map("a");
     labelled["metadata"]["labels"] = json!({"x": "y"});
-    let created = server.call("POST", MAPS, &labelled).await.json();
+    let created = server.call("POST", CONFIG_MAPS, &labelled).await.json();
     assert_eq!(created["metadata"]["labels"], json!({"x": "y", "again": "yes", "mutate": "yes"}), "{created}");
 }
 
@@ -137,7 +137,7 @@ async fn validating_policy_denies_using_variables_and_parameters() {
     let server = TestServer::start().await;
     let rules =
         json!([{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}]);
-    server.call("POST", MAPS, &json!({"metadata": {"name": "limits"}, "data": {"most": "2"}})).await;
+    server.call("POST", CONFIG_MAPS, &json!({"metadata": {"name": "limits"}, "data": {"most": "2"}})).await;
     create_policy(
         &server,
         "validatingadmissionpolicies",
@@ -160,14 +160,15 @@ async fn validating_policy_denies_using_variables_and_parameters() {
     )
     .await;
     let config_map_with_data = |name: &str, data: Value| json!({"metadata": {"name": name}, "data": data});
-    let response = server.call("POST", MAPS, &config_map_with_data("a", json!({"a": "", "b": "", "c": ""}))).await;
+    let response =
+        server.call("POST", CONFIG_MAPS, &config_map_with_data("a", json!({"a": "", "b": "", "c": ""}))).await;
     let message = "configmaps \"a\" is forbidden: ValidatingAdmissionPolicy 'few' with binding 'few-here' denied \
                    request: has 3 entries";
     assert_eq!(
         (response.code, &response.json()["message"], &response.json()["reason"]),
         (422, &json!(message), &json!("Invalid"))
     );
-    assert_eq!(server.call("POST", MAPS, &config_map_with_data("a", json!({"a": ""}))).await.code, 201);
+    assert_eq!(server.call("POST", CONFIG_MAPS, &config_map_with_data("a", json!({"a": ""}))).await.code, 201);
     let bad =
         json!({"spec": {"matchConstraints": {"resourceRules": rules}, "validations": [{"expression": "nothing"}]}});
     let path = format!("{CONFIGURATIONS}/validatingadmissionpolicies");
@@ -195,7 +196,7 @@ async fn misconfigured_policy_denies_only_after_earlier_policies_pass() {
     let no_parameter =
         "failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction";
     for (name, policy, reason) in [("a", "first", "another name"), ("b", "second", no_parameter)] {
-        let response = server.call("POST", MAPS, &config_map(name)).await;
+        let response = server.call("POST", CONFIG_MAPS, &config_map(name)).await;
         let message = format!(
             "configmaps \"{name}\" is forbidden: ValidatingAdmissionPolicy '{policy}' with binding '{policy}' denied \
              request: {reason}"

@@ -1,6 +1,6 @@
 //! Tests what audit events record, and what they must never record.
 
-use crate::helpers::{MAPS, create_config_maps, no_body};
+use crate::helpers::{CONFIG_MAPS, create_config_maps, no_body};
 use crate::sockets::serve;
 use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure, configure_as};
 use crate::websocket_watches::open;
@@ -51,7 +51,7 @@ pub fn stages(events: &[Value]) -> Vec<&str> {
 #[tokio::test]
 async fn request_is_audited_at_each_stage() {
     let (server, sink) = audited_server(json!([{"level": "Metadata"}]), json!([])).await;
-    let path = format!("{MAPS}?fieldManager=me");
+    let path = format!("{CONFIG_MAPS}?fieldManager=me");
     let response = server.call("POST", &path, &objects::config_map("a", "kept private")).await;
     let events = sink.take();
     assert_eq!(stages(&events), ["RequestReceived", "ResponseComplete"]);
@@ -76,14 +76,14 @@ async fn object_ref_is_filled_in_from_the_request_body() {
         let response = server.call(method, path, body).await;
         (response.json()["metadata"].clone(), sink.take().remove(0)["objectRef"].take())
     };
-    let (created, object_ref) = send("POST", MAPS, &json!({"metadata": {"generateName": "a-"}})).await;
+    let (created, object_ref) = send("POST", CONFIG_MAPS, &json!({"metadata": {"generateName": "a-"}})).await;
     assert_eq!((&object_ref["name"], &object_ref["uid"]), (&created["name"], &Value::Null), "the generated name");
-    let path = format!("{MAPS}/{}", created["name"].as_str().expect("a name"));
+    let path = format!("{CONFIG_MAPS}/{}", created["name"].as_str().expect("a name"));
     let (_, object_ref) = send("PUT", &path, &json!({"metadata": created})).await;
     for key in ["name", "uid", "resourceVersion"] {
         assert_eq!(object_ref[key], created[key], "{key}");
     }
-    let (_, object_ref) = send("POST", MAPS, &json!({"metadata": {"name": "A"}})).await;
+    let (_, object_ref) = send("POST", CONFIG_MAPS, &json!({"metadata": {"name": "A"}})).await;
     assert_eq!(object_ref["name"], "A", "a rejected object");
 }
 
@@ -99,7 +99,7 @@ async fn denied_and_impersonated_requests_are_audited() {
     assert_eq!(event["annotations"]["authorization.k8s.io/decision"], "forbid");
 
     let request = |headers: &[(&str, &str)]| {
-        let mut r = http::Request::builder().uri(MAPS).header("x-forwarded-for", "192.0.2.7, junk");
+        let mut r = http::Request::builder().uri(CONFIG_MAPS).header("x-forwarded-for", "192.0.2.7, junk");
         for (key, value) in headers {
             r = r.header(*key, *value);
         }
@@ -126,7 +126,7 @@ async fn denied_and_impersonated_requests_are_audited() {
 async fn objects_are_recorded_at_the_request_response_level() {
     let rules = json!([{"level": "RequestResponse", "omitManagedFields": true}]);
     let (server, sink) = audited_server(rules, json!(["RequestReceived"])).await;
-    server.call("POST", MAPS, &objects::config_map("a", "x")).await;
+    server.call("POST", CONFIG_MAPS, &objects::config_map("a", "x")).await;
     let event = sink.take().remove(0);
     assert_eq!(event["requestObject"]["data"], event["responseObject"]["data"]);
     assert!(event["responseObject"]["metadata"]["uid"].is_string());
@@ -134,7 +134,7 @@ async fn objects_are_recorded_at_the_request_response_level() {
 
     let yaml = http::Request::builder()
         .method("POST")
-        .uri(MAPS)
+        .uri(CONFIG_MAPS)
         .header("authorization", "Bearer admin")
         .header("content-type", "application/yaml")
         .body(Bytes::from("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: b}\ndata: {k: v}\n"));
@@ -143,7 +143,7 @@ async fn objects_are_recorded_at_the_request_response_level() {
     assert_eq!((&object["kind"], &object["apiVersion"]), (&json!("ConfigMap"), &json!("v1")));
     assert_eq!(object["data"]["k"], "v");
 
-    server.call("GET", MAPS, &no_body()).await;
+    server.call("GET", CONFIG_MAPS, &no_body()).await;
     let event = sink.take().remove(0);
     assert_eq!(event["responseObject"]["items"].as_array().map(Vec::len), Some(2));
 }
@@ -151,7 +151,7 @@ async fn objects_are_recorded_at_the_request_response_level() {
 #[tokio::test]
 async fn oversized_objects_are_omitted_with_an_annotation() {
     let (server, sink) = audited_server(json!([{"level": "Request"}]), json!(["RequestReceived"])).await;
-    server.call("POST", MAPS, &objects::config_map("a", &"x".repeat(200 << 10))).await;
+    server.call("POST", CONFIG_MAPS, &objects::config_map("a", &"x".repeat(200 << 10))).await;
     let event = sink.take().remove(0);
     assert_eq!(event["annotations"]["audit.k8s.io/truncated"], "true");
     assert!(event.get("requestObject").is_none());
@@ -187,7 +187,7 @@ async fn contents_of_secrets_and_tokens_are_never_audited() {
 #[tokio::test]
 async fn watch_is_audited_at_start_and_completion() {
     let (server, sink) = audited_server(json!([{"level": "Metadata"}]), json!(["RequestReceived"])).await;
-    let response = server.call("GET", &format!("{MAPS}?watch=true&timeoutSeconds=1"), &no_body()).await;
+    let response = server.call("GET", &format!("{CONFIG_MAPS}?watch=true&timeoutSeconds=1"), &no_body()).await;
     assert_eq!(response.code, 200);
     let events = sink.take();
     assert_eq!(stages(&events), ["ResponseStarted", "ResponseComplete"]);
@@ -238,7 +238,7 @@ async fn upgraded_connection_is_audited_as_complete_when_it_closes() {
         };
         tokio::time::timeout(Duration::from_secs(20), find_stage).await.expect("an event")
     };
-    for path in [&format!("{MAPS}?watch=1"), "/api/v1/namespaces/default/pods/web/portforward?ports=80"] {
+    for path in [&format!("{CONFIG_MAPS}?watch=1"), "/api/v1/namespaces/default/pods/web/portforward?ports=80"] {
         let headers = [("authorization", "Bearer admin"), ("sec-websocket-protocol", "v4.channel.k8s.io")];
         let (code, _, socket) = open(&listener, path, &headers).await;
         assert_eq!(code, 101, "{path}");
@@ -247,7 +247,7 @@ async fn upgraded_connection_is_audited_as_complete_when_it_closes() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(!sink.take().iter().any(is_upgrade), "{path}");
         drop(socket);
-        create_config_maps(&server, &[if path.starts_with(MAPS) { "a" } else { "b" }]).await;
+        create_config_maps(&server, &[if path.starts_with(CONFIG_MAPS) { "a" } else { "b" }]).await;
         assert_eq!(next_stage().await, "ResponseComplete", "{path}");
     }
 }
@@ -258,7 +258,7 @@ async fn request_cancelled_by_the_client_is_audited() {
     let body = futures::stream::pending::<Result<http_body::Frame<Bytes>, std::io::Error>>();
     let request = http::Request::builder()
         .method("POST")
-        .uri(MAPS)
+        .uri(CONFIG_MAPS)
         .header("authorization", "Bearer admin")
         .body(http_body_util::StreamBody::new(body))
         .expect("a request");
@@ -285,11 +285,11 @@ async fn log_file_has_one_line_per_event_and_dropped_events_are_counted() {
     let policy = Arc::new(Policy::standard().expect("a policy"));
     let server = Builder::default().audit(Audit { policy, sink: log.clone() }).start().await;
     for name in ["a", "b"] {
-        server.call("POST", MAPS, &objects::config_map(name, "x")).await;
+        server.call("POST", CONFIG_MAPS, &objects::config_map(name, "x")).await;
     }
     server.call("GET", "/readyz", &no_body()).await;
     log.close();
-    server.call("GET", MAPS, &no_body()).await;
+    server.call("GET", CONFIG_MAPS, &no_body()).await;
     let text = std::fs::read_to_string(&path).expect("text");
     let events: Vec<Value> = text.lines().map(|l| serde_json::from_str(l).expect("a line of JSON")).collect();
     let admin_events: Vec<&Value> = events
@@ -352,7 +352,7 @@ async fn webhook_calls_are_annotated_with_round_and_index() {
     configure(&server, "Validating", vec![reviewer.hook("never", never), reviewer.hook("check", json!({})), broken()])
         .await;
     sink.take();
-    server.call("POST", MAPS, &objects::config_map("a", "x")).await;
+    server.call("POST", CONFIG_MAPS, &objects::config_map("a", "x")).await;
     let annotations = sink.take().remove(0)["annotations"].take();
     let text = |key: &str| annotations[key].as_str().unwrap_or_default().to_owned();
     let json_at = |key: &str| serde_json::from_str::<Value>(&text(key)).unwrap_or_default();
@@ -389,7 +389,7 @@ async fn policy_violations_are_audited_up_to_a_limit() {
     }
     let create = async |name: &str, data: Value| {
         sink.take();
-        let response = server.call("POST", MAPS, &json!({"metadata": {"name": name}, "data": data})).await;
+        let response = server.call("POST", CONFIG_MAPS, &json!({"metadata": {"name": name}, "data": data})).await;
         (response, sink.take().remove(0)["annotations"].take())
     };
     let (response, annotations) = create("a", json!({"value": "x"})).await;

@@ -1,6 +1,6 @@
 //! Tests the console, and requests that browsers send on behalf of other sites.
 
-use crate::helpers::{MAPS, no_body};
+use crate::helpers::{CONFIG_MAPS, no_body};
 use bytes::Bytes;
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::Lister;
@@ -23,7 +23,7 @@ async fn the_console_needs_no_credentials_and_can_be_turned_off() {
     assert_eq!(page.headers["content-type"], "text/html; charset=utf-8");
     assert!(page.text().contains("/console/main.js"), "{}", page.text());
     assert_eq!(get(&server, "/console/none").await.code, 404);
-    for path in ["/", "/api", "/consoles", MAPS] {
+    for path in ["/", "/api", "/consoles", CONFIG_MAPS] {
         assert_eq!(get(&server, path).await.code, 401, "{path}");
     }
     let without_console = TestServer::start().await;
@@ -48,7 +48,7 @@ async fn cross_site_requests_cannot_use_the_client_certificate() {
     let server = Builder::default().authenticator(Arc::new(ByCertificate)).start().await;
     let create = async |name: &str, site: &str| {
         let object = Bytes::from(objects::config_map(name, "x").to_string());
-        let request = http::Request::post(MAPS).header("content-type", "application/json");
+        let request = http::Request::post(CONFIG_MAPS).header("content-type", "application/json");
         let request = request.header("sec-fetch-site", site).version(http::Version::HTTP_2);
         let mut request = request.body(object).expect("a request");
         request.extensions_mut().insert(PeerCertificates(Arc::new(vec![vec![1]])));

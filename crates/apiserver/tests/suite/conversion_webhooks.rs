@@ -1,6 +1,6 @@
 //! Tests custom resources whose versions are converted by a webhook, over real sockets and with a real webhook.
 
-use crate::helpers::{MAPS, code_and_reason, names, no_body};
+use crate::helpers::{CONFIG_MAPS, code_and_reason, names, no_body};
 use crate::https_server::HttpsServer;
 use crate::sockets::{Lines, TestListener, send_request, serve};
 use base64::Engine as _;
@@ -509,7 +509,7 @@ async fn hanging_webhook_does_not_delay_other_requests() {
     tokio::pin!(hanging_request);
     let other_requests = async {
         let (_connection, _) = silent_listener.accept().await.expect("a call");
-        fixture.create(MAPS, &json!({"metadata": {"name": "a"}})).await;
+        fixture.create(CONFIG_MAPS, &json!({"metadata": {"name": "a"}})).await;
         assert_eq!(names(&fixture.get(V1).await), ["a"]);
         assert_eq!(fixture.call("DELETE", &format!("{V2}/a"), &no_body()).await.code, 200);
     };

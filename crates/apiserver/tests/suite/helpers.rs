@@ -4,12 +4,12 @@ use kybern_testkit::{TestResponse, TestServer};
 use serde_json::{Value, json};
 
 /// The collection that most tests use.
-pub const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Creates config maps with these names.
 pub async fn create_config_maps(server: &TestServer, names: &[&str]) {
     for name in names {
-        let response = server.call("POST", MAPS, &kybern_testkit::objects::config_map(name, "x")).await;
+        let response = server.call("POST", CONFIG_MAPS, &kybern_testkit::objects::config_map(name, "x")).await;
         assert_eq!(response.code, 201, "{}", response.text());
     }
 }
@@ -54,7 +54,7 @@ pub async fn expire_changes(server: &TestServer, map_names: &[&str]) {
     for name in map_names {
         create_config_maps(server, &[name]).await;
         // A consistent list ensures that the caches hold the write before time advances.
-        assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200);
+        assert_eq!(server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200);
         server.clock.advance(std::time::Duration::from_secs(600));
     }
 }

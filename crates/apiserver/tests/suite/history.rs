@@ -1,19 +1,19 @@
 //! Tests `?history=true`, which returns the past states of an object.
 
-use crate::helpers::{MAPS, code_and_reason, create_config_maps, expire_changes, no_body};
+use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, expire_changes, no_body};
 use kybern_testkit::rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestServer};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
 async fn history(server: &TestServer, name: &str) -> Value {
-    let response = server.call("GET", &format!("{MAPS}/{name}?history=true"), &no_body()).await;
+    let response = server.call("GET", &format!("{CONFIG_MAPS}/{name}?history=true"), &no_body()).await;
     assert_eq!(response.code, 200, "{}", response.text());
     response.json()
 }
 
 async fn set_value(server: &TestServer, name: &str, value: &str) {
-    let response = server.call("PATCH", &format!("{MAPS}/{name}"), &json!({"data": {"key": value}})).await;
+    let response = server.call("PATCH", &format!("{CONFIG_MAPS}/{name}"), &json!({"data": {"key": value}})).await;
     assert_eq!(response.code, 200, "{}", response.text());
 }
 
@@ -37,10 +37,10 @@ async fn past_states_are_returned_newest_first() {
         (&json!("ObjectHistory"), &json!("kybern.io/v1"))
     );
     assert_eq!(states(&object_history), ["MODIFIED 3", "MODIFIED 2", "ADDED x"]);
-    let newest = server.call("GET", &format!("{MAPS}/a"), &no_body()).await.json();
+    let newest = server.call("GET", &format!("{CONFIG_MAPS}/a"), &no_body()).await.json();
     assert_eq!(object_history["items"][0]["object"], newest);
 
-    server.call("DELETE", &format!("{MAPS}/a"), &no_body()).await;
+    server.call("DELETE", &format!("{CONFIG_MAPS}/a"), &no_body()).await;
     let object_history = history(&server, "a").await;
     assert_eq!(states(&object_history)[..2], ["DELETED 3", "MODIFIED 3"]);
     let revision = |index: usize| -> u64 {
@@ -48,7 +48,7 @@ async fn past_states_are_returned_newest_first() {
         text.and_then(|text| text.parse().ok()).expect("a revision")
     };
     assert!(revision(0) > revision(1));
-    let missing = server.call("GET", &format!("{MAPS}/none?history=true"), &no_body()).await;
+    let missing = server.call("GET", &format!("{CONFIG_MAPS}/none?history=true"), &no_body()).await;
     assert_eq!(code_and_reason(&missing), "404 NotFound");
 }
 
@@ -71,7 +71,7 @@ async fn long_history_is_paginated() {
     }
     let (mut continue_token, mut all_states) = (String::new(), Vec::new());
     for page_number in 0.. {
-        let path = format!("{MAPS}/a?history=true&continue={continue_token}");
+        let path = format!("{CONFIG_MAPS}/a?history=true&continue={continue_token}");
         let page = server.call("GET", &path, &no_body()).await.json();
         all_states.extend(states(&page));
         let Some(token) = page["metadata"]["continue"].as_str() else {
@@ -82,7 +82,7 @@ async fn long_history_is_paginated() {
     }
     let expected = values.iter().rev().map(|value| format!("MODIFIED {value}")).chain(["ADDED x".to_owned()]);
     assert!(all_states == expected.collect::<Vec<_>>(), "each state must appear once; got {} states", all_states.len());
-    let expired = server.call("GET", &format!("{MAPS}/a?history=true&continue=1"), &no_body()).await;
+    let expired = server.call("GET", &format!("{CONFIG_MAPS}/a?history=true&continue=1"), &no_body()).await;
     assert_eq!(code_and_reason(&expired), "410 Expired");
 }
 
@@ -102,7 +102,8 @@ async fn get_permission_is_enough_to_read_the_history() {
         let response = server.call("POST", &format!("{api}/{resource}"), &object).await;
         assert_eq!(response.code, 201, "{}", response.text());
     }
-    let code =
-        async |name: &str| server.call_as("jane", "GET", &format!("{MAPS}/{name}?history=true"), &no_body()).await.code;
+    let code = async |name: &str| {
+        server.call_as("jane", "GET", &format!("{CONFIG_MAPS}/{name}?history=true"), &no_body()).await.code
+    };
     assert_eq!((code("a").await, code("b").await), (200, 403));
 }

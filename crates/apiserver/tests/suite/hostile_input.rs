@@ -1,7 +1,7 @@
 //! Tests input that is crafted to exhaust a server. The server responds with a Status in bounded time and memory, and
 //! stores none of it.
 
-use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
+use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use crate::sockets::{TestListener, send_request, serve};
 use bytes::Bytes;
 use kybern_testkit::{TestResponse, TestServer, objects};
@@ -101,7 +101,7 @@ async fn hostile_bodies_are_rejected() {
     assert_eq!(send(&listener, "POST", REVISIONS, JSON, controller_revision("{}")).await.code, 201);
     assert_eq!(server.call("POST", DEPLOYMENTS, &objects::deployment("web", 1)).await.code, 201);
     let (map_path, revision_path, deployment_path) =
-        (format!("{MAPS}/here"), format!("{REVISIONS}/r"), format!("{DEPLOYMENTS}/web"));
+        (format!("{CONFIG_MAPS}/here"), format!("{REVISIONS}/r"), format!("{DEPLOYMENTS}/web"));
     let (map_apply_path, deployment_apply_path) =
         (format!("{map_path}?fieldManager=me"), format!("{deployment_path}?fieldManager=me"));
     let keys = config_map_json(&format!("{{{}}}", many_items(|i| format!(r#""k{i}":"""#), r#""..":"""#)));
@@ -112,11 +112,11 @@ async fn hostile_bodies_are_rejected() {
     let yaml_flow_maps =
         format!("revision: 1\nmetadata: {{name: s}}\ndata: {}1{}", "{a: ".repeat(110), "}".repeat(110));
     let cases: &[(&str, &str, &str, &str, String, &str)] = &[
-        ("aliases", "POST", MAPS, YAML, alias_bomb(), "400 BadRequest"),
+        ("aliases", "POST", CONFIG_MAPS, YAML, alias_bomb(), "400 BadRequest"),
         ("aliases in an apply", "PATCH", &map_apply_path, APPLY, alias_bomb(), "400 BadRequest"),
-        ("10,000 levels", "POST", MAPS, JSON, config_map_json(&nested(10_000)), "400 BadRequest"),
-        ("10,000 levels of YAML", "POST", MAPS, YAML, yaml_deep, "400 BadRequest"),
-        ("10,000 open brackets", "POST", MAPS, JSON, "[".repeat(10_000), "400 BadRequest"),
+        ("10,000 levels", "POST", CONFIG_MAPS, JSON, config_map_json(&nested(10_000)), "400 BadRequest"),
+        ("10,000 levels of YAML", "POST", CONFIG_MAPS, YAML, yaml_deep, "400 BadRequest"),
+        ("10,000 open brackets", "POST", CONFIG_MAPS, JSON, "[".repeat(10_000), "400 BadRequest"),
         ("10,000 levels in a patch", "PATCH", &map_path, MERGE, nested(10_000), "400 BadRequest"),
         (
             "more levels than can be stored",
@@ -143,8 +143,8 @@ async fn hostile_bodies_are_rejected() {
             deepening_patch("/data"),
             "422 Invalid",
         ),
-        ("a lone surrogate", "POST", MAPS, JSON, config_map_json(r#"{"a":"\ud800"}"#), "400 BadRequest"),
-        ("NaN", "POST", MAPS, JSON, config_map_json(r#"{"a":NaN}"#), "400 BadRequest"),
+        ("a lone surrogate", "POST", CONFIG_MAPS, JSON, config_map_json(r#"{"a":"\ud800"}"#), "400 BadRequest"),
+        ("NaN", "POST", CONFIG_MAPS, JSON, config_map_json(r#"{"a":NaN}"#), "400 BadRequest"),
         (
             "a huge number",
             "POST",
@@ -162,21 +162,21 @@ async fn hostile_bodies_are_rejected() {
             "400 BadRequest",
         ),
         ("a fraction", "POST", REVISIONS, JSON, r#"{"metadata":{"name":"x"},"revision":1.5}"#.into(), "400 BadRequest"),
-        ("a number instead of a string", "POST", MAPS, JSON, config_map_json(r#"{"a":1}"#), "400 BadRequest"),
-        ("a trailing NUL byte", "POST", MAPS, JSON, config_map_json("{}") + "\u{0}", "400 BadRequest"),
-        ("two bodies", "POST", MAPS, JSON, config_map_json("{}") + &config_map_json("{}"), "400 BadRequest"),
+        ("a number instead of a string", "POST", CONFIG_MAPS, JSON, config_map_json(r#"{"a":1}"#), "400 BadRequest"),
+        ("a trailing NUL byte", "POST", CONFIG_MAPS, JSON, config_map_json("{}") + "\u{0}", "400 BadRequest"),
+        ("two bodies", "POST", CONFIG_MAPS, JSON, config_map_json("{}") + &config_map_json("{}"), "400 BadRequest"),
         (
             "two documents",
             "POST",
-            MAPS,
+            CONFIG_MAPS,
             YAML,
             "metadata: {name: x}\n---\nmetadata: {name: y}\n".into(),
             "400 BadRequest",
         ),
-        ("no body", "POST", MAPS, JSON, String::new(), "400 BadRequest"),
-        ("a list instead of an object", "POST", MAPS, JSON, "[]".into(), "400 BadRequest"),
-        ("annotations of 257 KiB", "POST", MAPS, JSON, annotated, "422 Invalid"),
-        ("many keys", "POST", MAPS, JSON, keys, "422 Invalid"),
+        ("no body", "POST", CONFIG_MAPS, JSON, String::new(), "400 BadRequest"),
+        ("a list instead of an object", "POST", CONFIG_MAPS, JSON, "[]".into(), "400 BadRequest"),
+        ("annotations of 257 KiB", "POST", CONFIG_MAPS, JSON, annotated, "422 Invalid"),
+        ("many keys", "POST", CONFIG_MAPS, JSON, keys, "422 Invalid"),
         ("many members of a set", "PATCH", &map_path, STRATEGIC, finalizers, "422 Invalid"),
         ("many items of a list", "PATCH", &deployment_path, STRATEGIC, deployment_with_many_variables(), "422 Invalid"),
         (
@@ -225,13 +225,14 @@ async fn hostile_bodies_are_rejected() {
 async fn invalid_utf8_is_replaced_in_json_and_rejected_in_yaml() {
     let server = TestServer::start().await;
     let listener = serve(&server).await;
-    let (path, apply_path) = (format!("{MAPS}/x"), format!("{MAPS}/x?fieldManager=me"));
+    let (path, apply_path) = (format!("{CONFIG_MAPS}/x"), format!("{CONFIG_MAPS}/x?fieldManager=me"));
     let yaml = b"apiVersion: v1\nkind: ConfigMap\nmetadata: {name: x}\ndata: {a: \xff}";
-    for (method, path, media) in [("POST", MAPS, YAML), ("PATCH", apply_path.as_str(), APPLY)] {
+    for (method, path, media) in [("POST", CONFIG_MAPS, YAML), ("PATCH", apply_path.as_str(), APPLY)] {
         let response = send(&listener, method, path, media, yaml.to_vec()).await;
         assert_eq!(code_and_reason(&response), "400 BadRequest", "{media}");
     }
-    send(&listener, "POST", MAPS, JSON, b"{\"metadata\":{\"name\":\"x\"},\"data\":{\"a\":\"1\xff\"}}".to_vec()).await;
+    send(&listener, "POST", CONFIG_MAPS, JSON, b"{\"metadata\":{\"name\":\"x\"},\"data\":{\"a\":\"1\xff\"}}".to_vec())
+        .await;
     send(&listener, "PATCH", &path, MERGE, b"{\"data\":{\"b\":\"2\xff\"}}".to_vec()).await;
     let stored = server.call("GET", &path, &no_body()).await.json();
     assert_eq!(stored["data"], json!({"a": "1\u{fffd}", "b": "2\u{fffd}"}));
@@ -244,29 +245,29 @@ async fn requests_with_invalid_parameters_are_rejected() {
     create_config_maps(&server, &["here"]).await;
     let token = {
         create_config_maps(&server, &["there"]).await;
-        server.call("GET", &format!("{MAPS}?limit=1"), &no_body()).await.json()["metadata"]["continue"].clone()
+        server.call("GET", &format!("{CONFIG_MAPS}?limit=1"), &no_body()).await.json()["metadata"]["continue"].clone()
     };
     let token = token.as_str().expect("a second page").to_owned();
     let long = "a=b,".repeat(10_000);
     let lists = [
-        (format!("{MAPS}?continue={token}&resourceVersion=7"), "400 BadRequest"),
-        (format!("{MAPS}?continue={token}&resourceVersionMatch=Exact"), "422 Invalid"),
+        (format!("{CONFIG_MAPS}?continue={token}&resourceVersion=7"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}?continue={token}&resourceVersionMatch=Exact"), "422 Invalid"),
         (format!("/api/v1/namespaces/kube-system/configmaps?continue={token}"), "400 BadRequest"),
-        (format!("{MAPS}?resourceVersionMatch=Newest&resourceVersion=1"), "422 Invalid"),
-        (format!("{MAPS}?resourceVersion=-1"), "400 BadRequest"),
-        (format!("{MAPS}?resourceVersion=99999999999999999999"), "400 BadRequest"),
-        (format!("{MAPS}?fieldSelector=spec.nowhere%3Dx"), "400 BadRequest"),
-        (format!("{MAPS}?fieldSelector=metadata.name"), "400 BadRequest"),
-        (format!("{MAPS}?labelSelector=a%20in%20(b"), "400 BadRequest"),
-        (format!("{MAPS}?labelSelector=%2f%2f%3Db"), "400 BadRequest"),
-        (format!("{MAPS}?labelSelector={long}"), "400 BadRequest"),
-        (format!("{MAPS}?watch=true&resourceVersionMatch=NotOlderThan"), "422 Invalid"),
-        (format!("{MAPS}?watch=true&timeoutSeconds=soon"), "400 BadRequest"),
-        (format!("{MAPS}/here?resourceVersion=x"), "400 BadRequest"),
-        (format!("{MAPS}/%2e%2e"), "400 BadRequest"),
-        (format!("{MAPS}/a%00b"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}?resourceVersionMatch=Newest&resourceVersion=1"), "422 Invalid"),
+        (format!("{CONFIG_MAPS}?resourceVersion=-1"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}?resourceVersion=99999999999999999999"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}?fieldSelector=spec.nowhere%3Dx"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}?fieldSelector=metadata.name"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}?labelSelector=a%20in%20(b"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}?labelSelector=%2f%2f%3Db"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}?labelSelector={long}"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}?watch=true&resourceVersionMatch=NotOlderThan"), "422 Invalid"),
+        (format!("{CONFIG_MAPS}?watch=true&timeoutSeconds=soon"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}/here?resourceVersion=x"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}/%2e%2e"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}/a%00b"), "400 BadRequest"),
         ("/api/v1/namespaces/default%2fkube-system/configmaps".into(), "400 BadRequest"),
-        (format!("{MAPS}/here/status"), "404 NotFound"),
+        (format!("{CONFIG_MAPS}/here/status"), "404 NotFound"),
     ];
     let listener = serve(&server).await;
     let mut failures = Vec::new();
@@ -282,14 +283,14 @@ async fn requests_with_invalid_parameters_are_rejected() {
     }
     let manager = "m".repeat(129);
     let writes = [
-        ("POST", format!("{MAPS}?fieldManager={manager}"), objects::config_map("x", "1"), "422 Invalid"),
-        ("POST", format!("{MAPS}?fieldManager=%07"), objects::config_map("x", "1"), "422 Invalid"),
-        ("DELETE", format!("{MAPS}/here"), json!({"preconditions": {"resourceVersion": "1"}}), "409 Conflict"),
-        ("DELETE", format!("{MAPS}/here?gracePeriodSeconds=soon"), no_body(), "400 BadRequest"),
-        ("DELETE", format!("{MAPS}/here?dryRun=Some"), no_body(), "422 Invalid"),
-        ("DELETE", format!("{MAPS}?labelSelector=%3D%3D%3D"), no_body(), "400 BadRequest"),
-        ("PATCH", format!("{MAPS}/here"), json!({"metadata": {"name": "other"}}), "400 BadRequest"),
-        ("PATCH", format!("{MAPS}/here"), json!({"kind": "Secret"}), "400 BadRequest"),
+        ("POST", format!("{CONFIG_MAPS}?fieldManager={manager}"), objects::config_map("x", "1"), "422 Invalid"),
+        ("POST", format!("{CONFIG_MAPS}?fieldManager=%07"), objects::config_map("x", "1"), "422 Invalid"),
+        ("DELETE", format!("{CONFIG_MAPS}/here"), json!({"preconditions": {"resourceVersion": "1"}}), "409 Conflict"),
+        ("DELETE", format!("{CONFIG_MAPS}/here?gracePeriodSeconds=soon"), no_body(), "400 BadRequest"),
+        ("DELETE", format!("{CONFIG_MAPS}/here?dryRun=Some"), no_body(), "422 Invalid"),
+        ("DELETE", format!("{CONFIG_MAPS}?labelSelector=%3D%3D%3D"), no_body(), "400 BadRequest"),
+        ("PATCH", format!("{CONFIG_MAPS}/here"), json!({"metadata": {"name": "other"}}), "400 BadRequest"),
+        ("PATCH", format!("{CONFIG_MAPS}/here"), json!({"kind": "Secret"}), "400 BadRequest"),
     ];
     for (method, path, body, expected) in writes {
         let media = if method == "PATCH" { MERGE } else { JSON };
@@ -304,7 +305,7 @@ async fn requests_with_invalid_parameters_are_rejected() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    let stored = server.call("GET", MAPS, &no_body()).await.json();
+    let stored = server.call("GET", CONFIG_MAPS, &no_body()).await.json();
     assert_eq!(stored["items"].as_array().map(Vec::len), Some(2), "both ConfigMaps still exist");
     listener.end().await;
 }
@@ -312,7 +313,7 @@ async fn requests_with_invalid_parameters_are_rejected() {
 #[tokio::test]
 async fn unsupported_media_types_are_not_acceptable() {
     let server = TestServer::start().await;
-    let request = http::Request::get(MAPS).header("authorization", "Bearer admin").header("accept", "text/html");
+    let request = http::Request::get(CONFIG_MAPS).header("authorization", "Bearer admin").header("accept", "text/html");
     assert_eq!(
         code_and_reason(&server.http(request.body(Bytes::new()).expect("a request")).await),
         "406 NotAcceptable"
@@ -322,7 +323,7 @@ async fn unsupported_media_types_are_not_acceptable() {
 #[tokio::test]
 async fn watch_accepts_the_maximum_timeout() {
     let test_server = TestServer::start().await;
-    let request = http::Request::get(format!("{MAPS}?watch=true&timeoutSeconds={}", i64::MAX))
+    let request = http::Request::get(format!("{CONFIG_MAPS}?watch=true&timeoutSeconds={}", i64::MAX))
         .header("authorization", "Bearer admin")
         .body(http_body_util::Empty::<Bytes>::new());
     assert_eq!(test_server.server.handle(request.expect("a request")).await.status(), 200);

@@ -1,6 +1,6 @@
 //! Tests for classes of vulnerabilities that other API servers have had. Each test names its CVE, if there is one.
 
-use crate::helpers::{MAPS, create_config_maps, names, no_body};
+use crate::helpers::{CONFIG_MAPS, create_config_maps, names, no_body};
 use kybern_testkit::{Builder, TestServer, objects};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -49,12 +49,12 @@ async fn names_cannot_reach_objects_of_another_namespace_or_kind() {
         let path = format!("/api/v1/namespaces/{namespace}/configmaps");
         assert_eq!(server.call("POST", &path, &objects::config_map("theirs", "x")).await.code, 201);
     }
-    assert_eq!(names(&server.call("GET", MAPS, &no_body()).await.json()), ["ours"]);
+    assert_eq!(names(&server.call("GET", CONFIG_MAPS, &no_body()).await.json()), ["ours"]);
     let prefix_namespace_list = server.call("GET", "/api/v1/namespaces/def/configmaps", &no_body()).await.json();
     assert_eq!(names(&prefix_namespace_list), ["theirs"]);
     let disguised = ["..%2Fdefaults%2Ftheirs", "%2E%2E%2Fdefaults%2Ftheirs", "..", "theirs%00", "%2F", "ours%2F"];
     for name in disguised {
-        let response = server.call("GET", &format!("{MAPS}/{name}"), &no_body()).await;
+        let response = server.call("GET", &format!("{CONFIG_MAPS}/{name}"), &no_body()).await;
         assert!(matches!(response.code, 400 | 404), "{name}: {} {}", response.code, response.text());
         assert!(!response.text().contains("theirs\",\"namespace\":\"defaults"), "{name}");
     }
@@ -70,7 +70,7 @@ async fn permission_for_one_object_does_not_expose_others() {
     create_config_maps(&server, &["ours", "theirs"]).await;
     let watch = "/api/v1/watch/namespaces/default/configmaps/ours?timeoutSeconds=1";
     let get_as_jane = async |path: &str| server.call_as("jane", "GET", path, &no_body()).await;
-    for path in [watch.to_owned(), format!("{MAPS}?fieldSelector=metadata.name%3Dours")] {
+    for path in [watch.to_owned(), format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3Dours")] {
         let response = get_as_jane(&path).await;
         assert_eq!(response.code, 200, "{path}: {}", response.text());
         assert!(response.text().contains("ours") && !response.text().contains("theirs"), "{path}: {}", response.text());
@@ -78,7 +78,7 @@ async fn permission_for_one_object_does_not_expose_others() {
     let other_response = get_as_jane(&format!("{watch}&fieldSelector=metadata.name%3Dtheirs")).await;
     assert!(!other_response.text().contains("theirs\""), "{}", other_response.text());
     for suffix in ["/theirs", "", "?fieldSelector=metadata.namespace!%3Dx%5C,metadata.name%3Dours"] {
-        assert_eq!(get_as_jane(&format!("{MAPS}{suffix}")).await.code, 403, "{suffix}");
+        assert_eq!(get_as_jane(&format!("{CONFIG_MAPS}{suffix}")).await.code, 403, "{suffix}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Connections that stall or send too much: each is closed, and none delays other clients.
 
-use crate::helpers::{MAPS, no_body};
+use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::sockets::{TestListener, serve};
 use bytes::Bytes;
 use http_body_util::Empty;
@@ -88,10 +88,10 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     let test_server = TestServer::start().await;
     for i in 0..CONFIG_MAP_COUNT {
         let map = kybern_testkit::objects::config_map(&format!("m{i}"), &"x".repeat(1_000_000));
-        assert_eq!(test_server.call("POST", MAPS, &map).await.code, 201);
+        assert_eq!(test_server.call("POST", CONFIG_MAPS, &map).await.code, 201);
     }
     // A consistent list ensures that the cache holds all objects.
-    assert_eq!(test_server.call("GET", &format!("{MAPS}?limit=1"), &no_body()).await.code, 200);
+    assert_eq!(test_server.call("GET", &format!("{CONFIG_MAPS}?limit=1"), &no_body()).await.code, 200);
     let reference_count = || {
         let last = test_server.server.lister().get("", "configmaps", "default", "m7").expect("it is cached");
         Arc::strong_count(&last.metadata)
@@ -100,7 +100,7 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.set_recv_buffer_size(64 << 10).expect("a small buffer");
     let mut stream = socket.connect(listener.address).await.expect("connected");
-    let request = format!("GET {MAPS} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer admin\r\n\r\n");
+    let request = format!("GET {CONFIG_MAPS} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer admin\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sent");
     stream.read_exact(&mut [0; 1024]).await.expect("the start of the response");
     // Waits long enough for the server to serialise the whole list, if it ignored backpressure.
@@ -161,7 +161,7 @@ async fn connect_http2(listener: &TestListener) -> (SendRequest<Empty<Bytes>>, t
 }
 
 fn request(listener: &TestListener, token: Option<&str>, query: &str) -> http::Request<Empty<Bytes>> {
-    let request = http::Request::get(format!("http://{}{MAPS}{query}", listener.address));
+    let request = http::Request::get(format!("http://{}{CONFIG_MAPS}{query}", listener.address));
     let request = token.into_iter().fold(request, |r, t| r.header("authorization", format!("Bearer {t}")));
     request.body(Empty::new()).expect("a request")
 }

@@ -1,7 +1,7 @@
 //! Tests mutations, reinvocation and failure policies of MutatingAdmissionPolicies.
 
 use crate::custom_resources::{CRONTABS, server_with_crontabs, tab};
-use crate::helpers::{MAPS, no_body};
+use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
@@ -88,7 +88,7 @@ async fn json_patches_escape_keys_and_stop_at_failed_tests() {
     .await;
     for (value, expected) in [("b", json!({"c": "d", "x.y/z": "b!"})), ("other", json!({"c": "d"}))] {
         let object = json!({"metadata": {"name": value, "annotations": {"c": "d"}}, "data": {"a": value}});
-        let created = server.call("POST", MAPS, &object).await;
+        let created = server.call("POST", CONFIG_MAPS, &object).await;
         assert_eq!((created.code, &created.json()["metadata"]["annotations"]), (201, &expected), "{}", created.text());
     }
 }
@@ -119,14 +119,14 @@ async fn mutation_errors_follow_the_failure_policy() {
         let path = format!("{CONFIGURATIONS}/mutatingadmissionpolicies/p");
         let spec = |failure: &str| policy(("", "configmaps"), json!([mutation]), json!({"failurePolicy": failure}));
         create_bound_policy(&server, "p", spec("Fail"), json!({})).await;
-        let rejected = server.call("POST", MAPS, &config_map("a")).await;
+        let rejected = server.call("POST", CONFIG_MAPS, &config_map("a")).await;
         let message = format!("policy 'p' with binding 'p-binding' denied request: {cause}");
         let status = rejected.json();
         assert_eq!((rejected.code, &status["reason"], &status["message"]), (403, &json!("Invalid"), &json!(message)));
         assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
         let created = post(&server, "mutatingadmissionpolicies", "p", spec("Ignore")).await;
         assert_eq!(created.code, 201, "{}", created.text());
-        assert_eq!(server.call("POST", &format!("{MAPS}?dryRun=All"), &config_map("a")).await.code, 201);
+        assert_eq!(server.call("POST", &format!("{CONFIG_MAPS}?dryRun=All"), &config_map("a")).await.code, 201);
         assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
         let binding = format!("{CONFIGURATIONS}/mutatingadmissionpolicybindings/p-binding");
         assert_eq!(server.call("DELETE", &binding, &no_body()).await.code, 200);
@@ -159,7 +159,7 @@ async fn policies_are_reinvoked_if_needed() {
         |_: &str, _: &Value| Reply::Patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}]));
     let reviewer = Reviewer::start(reply).await;
     configure(&server, "Mutating", vec![reviewer.hook("label", json!({}))]).await;
-    let created = server.call("POST", MAPS, &config_map("a")).await.json();
+    let created = server.call("POST", CONFIG_MAPS, &config_map("a")).await.json();
     assert_eq!(created["metadata"]["annotations"], json!({"again": "true", "once": "false"}), "{created}");
     let reviewed = &reviewer.take("label")[0]["object"]["metadata"]["annotations"];
     assert_eq!(reviewed, &json!({"again": "false", "once": "false"}), "webhooks come after policies");
@@ -177,17 +177,17 @@ async fn parameters_and_match_conditions_select_the_mutations() {
     create_bound_policy(&server, "p", policy(("", "configmaps"), json!([apply_configuration(label)]), extra), binding)
         .await;
     let labelled = |name: &str| json!({"metadata": {"name": name, "labels": {"mutate": "yes"}}});
-    let rejected = server.call("POST", MAPS, &labelled("a")).await;
+    let rejected = server.call("POST", CONFIG_MAPS, &labelled("a")).await;
     let message = "policy 'p' with binding 'p-binding' denied request: failed to configure binding: no params \
                    found for policy binding with `Deny` parameterNotFoundAction";
     assert_eq!((rejected.code, &rejected.json()["message"]), (403, &json!(message)));
     for (name, except) in [("one", "b"), ("two", "")] {
         let parameter = json!({"metadata": {"name": name, "labels": {"parameter": "yes"}},
             "data": {"value": name, "except": except}});
-        assert_eq!(server.call("POST", MAPS, &parameter).await.code, 201);
+        assert_eq!(server.call("POST", CONFIG_MAPS, &parameter).await.code, 201);
     }
     let labels = async |name: &str| {
-        let created = server.call("POST", MAPS, &labelled(name)).await;
+        let created = server.call("POST", CONFIG_MAPS, &labelled(name)).await;
         assert_eq!(created.code, 201, "{}", created.text());
         created.json()["metadata"]["labels"].clone()
     };

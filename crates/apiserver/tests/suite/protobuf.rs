@@ -1,6 +1,6 @@
 //! Request and response bodies in Kubernetes' protobuf encoding.
 
-use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
+use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use kybern_api::attributes::UserInfo;
@@ -44,17 +44,17 @@ async fn protobuf_bodies_are_read_like_json() {
         server.http(request(method, path, ("content-type", codec::PROTOBUF), body)).await
     };
     let map = map("a");
-    let created = send("POST", MAPS, encode(&map)).await;
+    let created = send("POST", CONFIG_MAPS, encode(&map)).await;
     assert_eq!((created.code, &created.json()["data"]), (201, &map["data"]), "{}", created.text());
     assert_eq!(
         code_and_reason(&send("POST", "/api/v1/namespaces/default/secrets", encode(&map)).await),
         "400 BadRequest"
     );
-    assert_eq!(code_and_reason(&send("POST", MAPS, b"{}".to_vec()).await), "400 BadRequest");
+    assert_eq!(code_and_reason(&send("POST", CONFIG_MAPS, b"{}".to_vec()).await), "400 BadRequest");
 
     // DeleteOptions whose preconditions (field 2) contain a uid (field 1) that does not match.
     let options = b"k8s\0\x0a\x13\x0a\x02v1\x12\x0dDeleteOptions\x12\x07\x12\x05\x0a\x03not".to_vec();
-    let path = format!("{MAPS}/a");
+    let path = format!("{CONFIG_MAPS}/a");
     assert_eq!(code_and_reason(&send("DELETE", &path, options).await), "409 Conflict");
     assert_eq!(send("DELETE", &path, Vec::new()).await.code, 200);
 }
@@ -64,7 +64,7 @@ async fn responses_are_protobuf_if_the_client_prefers_it() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a", "b"]).await;
     let get = async |path: &str, accept: &str| server.http(request("GET", path, ("accept", accept), Vec::new())).await;
-    let path = format!("{MAPS}/a");
+    let path = format!("{CONFIG_MAPS}/a");
 
     let preferred = get(&path, "application/vnd.kubernetes.protobuf,application/json").await;
     assert_eq!(preferred.headers["content-type"], codec::PROTOBUF);
@@ -76,13 +76,13 @@ async fn responses_are_protobuf_if_the_client_prefers_it() {
     json.as_object_mut().expect("an object").retain(|key, _| key != "kind" && key != "apiVersion");
     assert_eq!(decode("ConfigMap", &protobuf_only.bytes), json);
 
-    let list = decode("ConfigMapList", &get(MAPS, codec::PROTOBUF).await.bytes);
+    let list = decode("ConfigMapList", &get(CONFIG_MAPS, codec::PROTOBUF).await.bytes);
     assert_eq!(crate::helpers::names(&list), ["a", "b"]);
     let partial = format!("{};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1", codec::PROTOBUF);
-    let partial = get(MAPS, &partial).await;
+    let partial = get(CONFIG_MAPS, &partial).await;
     let list = decode_as("ConfigMapList", ("meta.k8s.io/v1", "PartialObjectMetadataList"), &partial.bytes);
     assert_eq!((crate::helpers::names(&list), list["items"][0].get("data")), (vec!["a".into(), "b".into()], None));
-    let missing = get(&format!("{MAPS}/c"), codec::PROTOBUF).await;
+    let missing = get(&format!("{CONFIG_MAPS}/c"), codec::PROTOBUF).await;
     assert_eq!((missing.code, missing.bytes.starts_with(b"k8s\0")), (404, true));
 }
 
@@ -91,15 +91,15 @@ async fn long_list_is_one_message_with_and_without_compression() {
     let server = TestServer::start().await;
     let names: Vec<String> = (100..300).map(|i| format!("m{i}")).collect();
     for name in &names {
-        server.call("POST", MAPS, &objects::config_map(name, &"x".repeat(1_000))).await;
+        server.call("POST", CONFIG_MAPS, &objects::config_map(name, &"x".repeat(1_000))).await;
     }
-    let plain = server.http(request("GET", MAPS, ("accept", codec::PROTOBUF), Vec::new())).await;
+    let plain = server.http(request("GET", CONFIG_MAPS, ("accept", codec::PROTOBUF), Vec::new())).await;
     let list = decode("ConfigMapList", &plain.bytes);
     assert_eq!(crate::helpers::names(&list), names);
-    let json = server.call("GET", MAPS, &no_body()).await.json();
+    let json = server.call("GET", CONFIG_MAPS, &no_body()).await.json();
     assert_eq!((&list["items"], &list["metadata"]), (&json["items"], &json["metadata"]));
 
-    let mut gzip_request = request("GET", MAPS, ("accept", codec::PROTOBUF), Vec::new());
+    let mut gzip_request = request("GET", CONFIG_MAPS, ("accept", codec::PROTOBUF), Vec::new());
     gzip_request.headers_mut().insert("accept-encoding", "gzip".parse().expect("a header"));
     let (mut compressed, mut decompressed) = (server.http(gzip_request).await, Vec::new());
     assert_eq!(compressed.headers.remove("content-encoding").expect("compressed"), "gzip");
@@ -112,7 +112,7 @@ async fn long_list_is_one_message_with_and_without_compression() {
 async fn watch_events_are_length_prefixed_frames() {
     let test_server = TestServer::start().await;
     create_config_maps(&test_server, &["a"]).await;
-    let watch = request("GET", &format!("{MAPS}?watch=true"), ("accept", codec::PROTOBUF), Vec::new());
+    let watch = request("GET", &format!("{CONFIG_MAPS}?watch=true"), ("accept", codec::PROTOBUF), Vec::new());
     let response = test_server.server.handle(watch.map(Full::new)).await;
     assert_eq!(response.headers()["content-type"], "application/vnd.kubernetes.protobuf;stream=watch");
     let chunk = response.into_body().frame().await.expect("a chunk").expect("no errors").into_data().expect("data");

@@ -1,6 +1,6 @@
 //! Tests which requests cause a read barrier, and how the server responds while it cannot complete one.
 
-use crate::helpers::{MAPS, create_config_maps, no_body};
+use crate::helpers::{CONFIG_MAPS, create_config_maps, no_body};
 use crate::write_rules::{APPLY, JSON_PATCH, patch};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -145,7 +145,7 @@ async fn no_write_is_checked_against_stale_state() {
     let other_server = Builder::default().store(store.store.clone()).start().await;
     let stale_server = Builder::default().store(store.clone()).empty().start().await;
     create_config_maps(&other_server, &["a"]).await;
-    let path = format!("{MAPS}/a");
+    let path = format!("{CONFIG_MAPS}/a");
     let first = stale_server.call("GET", &path, &no_body()).await.json();
     let set_key = |value: &str| json!({"data": {"key": value}});
 
@@ -168,7 +168,7 @@ async fn patch_is_not_rejected_because_of_stale_state() {
     let other_server = Builder::default().store(store.store.clone()).start().await;
     let stale_server = Builder::default().store(store.clone()).empty().start().await;
     create_config_maps(&other_server, &["a"]).await;
-    let path = format!("{MAPS}/a");
+    let path = format!("{CONFIG_MAPS}/a");
 
     store.set_stale_view(Some(store.store.view()));
     assert_eq!(other_server.call("PATCH", &path, &json!({"data": {"key": "2"}})).await.code, 200);
@@ -220,10 +220,11 @@ async fn policy_does_not_deny_because_of_stale_parameters() {
         let created = other_server.call("POST", &path, &json!({"metadata": {"name": "named"}, "spec": spec})).await;
         assert_eq!(created.code, 201, "{}", created.text());
     }
-    assert_eq!(other_server.call("POST", MAPS, &json!({"metadata": {"name": "names"}})).await.code, 201);
+    assert_eq!(other_server.call("POST", CONFIG_MAPS, &json!({"metadata": {"name": "names"}})).await.code, 201);
     for i in 0..20 {
         let name = format!("secret-{i}");
-        let patched = other_server.call("PATCH", &format!("{MAPS}/names"), &json!({"data": {"name": name}})).await;
+        let patched =
+            other_server.call("PATCH", &format!("{CONFIG_MAPS}/names"), &json!({"data": {"name": name}})).await;
         assert_eq!(patched.code, 200, "{}", patched.text());
         let secret = json!({"metadata": {"name": name}});
         let created = stale_server.call("POST", "/api/v1/namespaces/default/secrets", &secret).await;

@@ -1,6 +1,6 @@
 //! Tests lists and response formats.
 
-use crate::helpers::{MAPS, code_and_reason, create_config_maps, expire_changes, names, no_body};
+use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, expire_changes, names, no_body};
 use bytes::Bytes;
 use kybern_testkit::{TestResponse, TestServer};
 use serde_json::json;
@@ -14,18 +14,18 @@ async fn get_accepting(server: &TestServer, path: &str, accept: &str) -> TestRes
 async fn pages_share_one_revision() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a", "b", "c", "d", "e"]).await;
-    let first = server.call("GET", &format!("{MAPS}?limit=2"), &no_body()).await.json();
+    let first = server.call("GET", &format!("{CONFIG_MAPS}?limit=2"), &no_body()).await.json();
     assert_eq!(names(&first), ["a", "b"]);
     assert_eq!(first["metadata"]["remainingItemCount"], 3);
     // Later pages do not show changes made after the first page.
-    server.call("DELETE", &format!("{MAPS}/d"), &no_body()).await;
+    server.call("DELETE", &format!("{CONFIG_MAPS}/d"), &no_body()).await;
     create_config_maps(&server, &["bb"]).await;
     let token = first["metadata"]["continue"].as_str().expect("more to come");
-    let rest = server.call("GET", &format!("{MAPS}?limit=9&continue={token}"), &no_body()).await.json();
+    let rest = server.call("GET", &format!("{CONFIG_MAPS}?limit=9&continue={token}"), &no_body()).await.json();
     assert_eq!(names(&rest), ["c", "d", "e"]);
     assert_eq!(rest["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
     assert!(rest["metadata"].get("continue").is_none());
-    let current = server.call("GET", MAPS, &no_body()).await.json();
+    let current = server.call("GET", CONFIG_MAPS, &no_body()).await.json();
     assert_eq!(names(&current), ["a", "b", "bb", "c", "e"]);
 }
 
@@ -57,14 +57,14 @@ async fn reading_a_deprecated_kind_returns_a_warning() {
     let response = server.call("GET", "/api/v1/namespaces/default/endpoints", &no_body()).await;
     let text = "299 - \"v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice\"";
     assert_eq!(response.headers["warning"], text);
-    assert!(!server.call("GET", MAPS, &no_body()).await.headers.contains_key("warning"));
+    assert!(!server.call("GET", CONFIG_MAPS, &no_body()).await.headers.contains_key("warning"));
 }
 
 #[tokio::test]
 async fn label_and_field_selectors_filter_lists() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a", "b", "c"]).await;
-    server.call("PATCH", &format!("{MAPS}/b"), &json!({"metadata": {"labels": {"app": "web"}}})).await;
+    server.call("PATCH", &format!("{CONFIG_MAPS}/b"), &json!({"metadata": {"labels": {"app": "web"}}})).await;
     for (query, expected) in [
         ("labelSelector=app%3Dweb", vec!["b"]),
         ("labelSelector=!app", vec!["a", "c"]),
@@ -72,11 +72,11 @@ async fn label_and_field_selectors_filter_lists() {
         ("fieldSelector=metadata.name!%3Dc,metadata.namespace%3Ddefault", vec!["a", "b"]),
         ("limit=1&labelSelector=app", vec!["b"]),
     ] {
-        let list = server.call("GET", &format!("{MAPS}?{query}"), &no_body()).await;
+        let list = server.call("GET", &format!("{CONFIG_MAPS}?{query}"), &no_body()).await;
         assert_eq!(names(&list.json()), expected, "{query}: {}", list.text());
     }
     assert_eq!(
-        code_and_reason(&server.call("GET", &format!("{MAPS}?fieldSelector=data.x%3D1"), &no_body()).await),
+        code_and_reason(&server.call("GET", &format!("{CONFIG_MAPS}?fieldSelector=data.x%3D1"), &no_body()).await),
         "400 BadRequest"
     );
 }
@@ -85,21 +85,21 @@ async fn label_and_field_selectors_filter_lists() {
 async fn list_honours_the_requested_resource_version() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
-    let old = server.call("GET", MAPS, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
+    let old = server.call("GET", CONFIG_MAPS, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
     let old = old.as_str().expect("a revision");
     create_config_maps(&server, &["b"]).await;
-    let exact = format!("{MAPS}?resourceVersion={old}&resourceVersionMatch=Exact");
+    let exact = format!("{CONFIG_MAPS}?resourceVersion={old}&resourceVersionMatch=Exact");
     assert_eq!(names(&server.call("GET", &exact, &no_body()).await.json()), ["a"]);
     let latest =
-        server.call("GET", &format!("{MAPS}/b"), &no_body()).await.json()["metadata"]["resourceVersion"].clone();
-    let fresh = format!("{MAPS}?resourceVersion={}", latest.as_str().expect("a revision"));
+        server.call("GET", &format!("{CONFIG_MAPS}/b"), &no_body()).await.json()["metadata"]["resourceVersion"].clone();
+    let fresh = format!("{CONFIG_MAPS}?resourceVersion={}", latest.as_str().expect("a revision"));
     assert_eq!(names(&server.call("GET", &fresh, &no_body()).await.json()), ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn list_at_a_future_revision_times_out() {
     let server = TestServer::start().await;
-    let response = server.call("GET", &format!("{MAPS}?resourceVersion=999999"), &no_body()).await;
+    let response = server.call("GET", &format!("{CONFIG_MAPS}?resourceVersion=999999"), &no_body()).await;
     assert_eq!(code_and_reason(&response), "504 Timeout");
     let body = response.json();
     assert_eq!(body["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
@@ -110,7 +110,7 @@ async fn list_at_a_future_revision_times_out() {
 async fn list_items_have_no_kind() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
-    let list = server.call("GET", MAPS, &no_body()).await.json();
+    let list = server.call("GET", CONFIG_MAPS, &no_body()).await.json();
     assert_eq!(list["kind"], "ConfigMapList");
     assert!(list["items"][0].get("kind").is_none());
     let empty = server.call("GET", "/api/v1/namespaces/none/configmaps", &no_body()).await.json();
@@ -121,35 +121,41 @@ async fn list_items_have_no_kind() {
 async fn objects_are_returned_as_table_partial_metadata_and_yaml() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
-    let table =
-        get_accepting(&server, MAPS, "application/json;as=Table;v=v1;g=meta.k8s.io,application/json").await.json();
+    let table = get_accepting(&server, CONFIG_MAPS, "application/json;as=Table;v=v1;g=meta.k8s.io,application/json")
+        .await
+        .json();
     assert_eq!(table["kind"], "Table");
     assert_eq!(table["columnDefinitions"][0]["name"], "Name");
     let description = table["columnDefinitions"][0]["description"].as_str().expect("text");
     assert!(description.starts_with("Name must be unique within a namespace."), "{description}");
     assert_eq!(table["rows"][0]["cells"][0], "a");
     assert_eq!(table["rows"][0]["object"]["kind"], "PartialObjectMetadata");
-    let bare =
-        get_accepting(&server, &format!("{MAPS}?includeObject=None"), "application/json;as=Table;v=v1;g=meta.k8s.io")
-            .await
-            .json();
+    let bare = get_accepting(
+        &server,
+        &format!("{CONFIG_MAPS}?includeObject=None"),
+        "application/json;as=Table;v=v1;g=meta.k8s.io",
+    )
+    .await
+    .json();
     assert!(bare["rows"][0].get("object").is_none());
 
     let partial =
-        get_accepting(&server, MAPS, "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io").await.json();
+        get_accepting(&server, CONFIG_MAPS, "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io")
+            .await
+            .json();
     assert_eq!(partial["kind"], "PartialObjectMetadataList");
     assert_eq!(partial["items"][0]["metadata"]["name"], "a");
     assert!(partial["items"][0].get("data").is_none());
 
     for (requested_kind, kind) in [("Table", "Table"), ("PartialObjectMetadataList", "PartialObjectMetadataList")] {
         let v1beta1_accept = format!("application/json;as={requested_kind};v=v1beta1;g=meta.k8s.io");
-        let list = get_accepting(&server, MAPS, &v1beta1_accept).await.json();
+        let list = get_accepting(&server, CONFIG_MAPS, &v1beta1_accept).await.json();
         assert_eq!((&list["kind"], &list["apiVersion"]), (&json!(kind), &json!("meta.k8s.io/v1beta1")));
         let row = if kind == "Table" { &list["rows"][0]["object"] } else { &list["items"][0] };
         assert_eq!(row["apiVersion"], "meta.k8s.io/v1beta1");
     }
 
-    let yaml = get_accepting(&server, &format!("{MAPS}/a"), "application/yaml").await;
+    let yaml = get_accepting(&server, &format!("{CONFIG_MAPS}/a"), "application/yaml").await;
     assert_eq!(yaml.headers["content-type"], "application/yaml");
     assert!(yaml.text().starts_with("apiVersion: v1\n"), "{}", yaml.text());
 }
@@ -159,15 +165,15 @@ async fn edge_case_requests_get_the_same_codes_as_in_kubernetes() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a", "b", "c"]).await;
     let cases = [
-        ("GET", format!("{MAPS}?timeout=invalid"), 400),
-        ("GET", format!("{MAPS}?timeout=7"), 400),
-        ("GET", format!("{MAPS}?timeout=1m30s"), 200),
-        ("GET", format!("{MAPS}?limit="), 400),
-        ("GET", format!("{MAPS}/a?export=true"), 400),
-        ("GET", format!("{MAPS}/a?export=false"), 200),
-        ("GET", format!("/{MAPS}"), 404),
+        ("GET", format!("{CONFIG_MAPS}?timeout=invalid"), 400),
+        ("GET", format!("{CONFIG_MAPS}?timeout=7"), 400),
+        ("GET", format!("{CONFIG_MAPS}?timeout=1m30s"), 200),
+        ("GET", format!("{CONFIG_MAPS}?limit="), 400),
+        ("GET", format!("{CONFIG_MAPS}/a?export=true"), 400),
+        ("GET", format!("{CONFIG_MAPS}/a?export=false"), 200),
+        ("GET", format!("/{CONFIG_MAPS}"), 404),
         ("GET", "/apis/apps/v1/replicasets?fieldSelector=status.replicas%3D1".into(), 400),
-        ("HEAD", MAPS.into(), 405),
+        ("HEAD", CONFIG_MAPS.into(), 405),
         ("HEAD", "/healthz".into(), 200),
         ("POST", "/".into(), 200),
         ("DELETE", "/apis".into(), 200),
@@ -179,7 +185,7 @@ async fn edge_case_requests_get_the_same_codes_as_in_kubernetes() {
         let response = server.call(method, &path, &no_body()).await;
         assert_eq!(response.code, code, "{method} {path}: {}", response.text());
     }
-    let all = server.call("GET", &format!("{MAPS}?limit=2&resourceVersion=0"), &no_body()).await.json();
+    let all = server.call("GET", &format!("{CONFIG_MAPS}?limit=2&resourceVersion=0"), &no_body()).await.json();
     assert_eq!((names(&all).len(), all["metadata"].get("continue")), (3, None));
 }
 
@@ -238,8 +244,9 @@ async fn large_responses_are_compressed_if_the_client_accepts_gzip() {
     use std::io::Read;
     let server = TestServer::start().await;
     let big = kybern_testkit::objects::config_map("big", &"x".repeat(200_000));
-    server.call("POST", MAPS, &big).await;
-    let request = http::Request::get(MAPS).header("authorization", "Bearer admin").header("accept-encoding", "gzip");
+    server.call("POST", CONFIG_MAPS, &big).await;
+    let request =
+        http::Request::get(CONFIG_MAPS).header("authorization", "Bearer admin").header("accept-encoding", "gzip");
     let response = server.http(request.body(Bytes::new()).expect("a request")).await;
     assert_eq!(response.headers["content-encoding"], "gzip");
     let mut text = String::new();

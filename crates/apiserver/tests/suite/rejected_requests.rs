@@ -1,7 +1,7 @@
 //! Tests malformed and forbidden requests over real sockets. More cases are in `statuses` (requests), `hostile_input`
 //! (bodies), `limits` (connections) and `known_vulnerabilities` (names).
 
-use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
+use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use crate::hostile_input::send;
 use crate::sockets::{TestListener, send_request, serve};
 use kybern_rbac::UnionAuthorizer;
@@ -186,9 +186,14 @@ async fn each_rejection_has_its_specific_message() {
     create_config_maps(&server, &["here"]).await;
     let apply_body =
         |value: &str| format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: here}}, data: {{key: {value}}}}}");
-    let first_apply =
-        send(&listener, "PATCH", &format!("{MAPS}/here?fieldManager=first&force=true"), APPLY, apply_body("mine"))
-            .await;
+    let first_apply = send(
+        &listener,
+        "PATCH",
+        &format!("{CONFIG_MAPS}/here?fieldManager=first&force=true"),
+        APPLY,
+        apply_body("mine"),
+    )
+    .await;
     assert_eq!(first_apply.code, 200, "{}", first_apply.text());
     let signing_request = |name: &str| {
         json!({
@@ -227,7 +232,7 @@ async fn each_rejection_has_its_specific_message() {
         (
             "a field that another manager owns",
             "PATCH",
-            format!("{MAPS}/here?fieldManager=second"),
+            format!("{CONFIG_MAPS}/here?fieldManager=second"),
             APPLY,
             apply_body("theirs"),
             "409 Conflict",
@@ -254,7 +259,7 @@ async fn each_rejection_has_its_specific_message() {
         (
             "managed fields in an apply",
             "PATCH",
-            format!("{MAPS}/here?fieldManager=second"),
+            format!("{CONFIG_MAPS}/here?fieldManager=second"),
             APPLY,
             "{apiVersion: v1, kind: ConfigMap, metadata: {name: here, managedFields: [{}]}}".into(),
             "400 BadRequest",
@@ -272,7 +277,7 @@ async fn each_rejection_has_its_specific_message() {
     .await;
     assert_eq!(terminating.json()["details"]["causes"][0]["reason"], "NamespaceTerminating");
     let conflict =
-        send(&listener, "PATCH", &format!("{MAPS}/here?fieldManager=second"), APPLY, apply_body("theirs")).await;
+        send(&listener, "PATCH", &format!("{CONFIG_MAPS}/here?fieldManager=second"), APPLY, apply_body("theirs")).await;
     assert_eq!(
         conflict.json()["details"]["causes"][0],
         json!({
@@ -295,15 +300,19 @@ async fn forbidden_requests_reveal_nothing() {
         extra.iter().fold(request, |request, (name, value)| request.header(*name, *value))
     };
     let cases = [
-        (get("", MAPS, &[]), "401 Unauthorized", "Unauthorized"),
-        (get("jane", MAPS, &[]), "403 Forbidden", "User \"jane\" cannot list resource \"configmaps\""),
+        (get("", CONFIG_MAPS, &[]), "401 Unauthorized", "Unauthorized"),
+        (get("jane", CONFIG_MAPS, &[]), "403 Forbidden", "User \"jane\" cannot list resource \"configmaps\""),
         (get("jane", "/api/v1/nodes/n/proxy/pods", &[]), "403 Forbidden", "nodes \"n\" is forbidden"),
         (get("jane", "/metrics", &[]), "403 Forbidden", "cannot get path \"/metrics\""),
-        (get("jane", MAPS, &[("impersonate-user", "admin")]), "403 Forbidden", "cannot impersonate resource \"users\""),
-        (get("admin", MAPS, &[("impersonate-group", "x")]), "400 BadRequest", "without impersonating a user"),
-        (get("jane<b>", MAPS, &[]), "403 Forbidden", "\"jane&lt;b&gt;\""),
         (
-            get("admin", MAPS, &[("accept", "text/html")]),
+            get("jane", CONFIG_MAPS, &[("impersonate-user", "admin")]),
+            "403 Forbidden",
+            "cannot impersonate resource \"users\"",
+        ),
+        (get("admin", CONFIG_MAPS, &[("impersonate-group", "x")]), "400 BadRequest", "without impersonating a user"),
+        (get("jane<b>", CONFIG_MAPS, &[]), "403 Forbidden", "\"jane&lt;b&gt;\""),
+        (
+            get("admin", CONFIG_MAPS, &[("accept", "text/html")]),
             "406 NotAcceptable",
             "only the following media types are accepted",
         ),
@@ -333,7 +342,7 @@ async fn patches_are_validated_like_other_writes() {
         (
             "another name",
             "PATCH",
-            format!("{MAPS}/here"),
+            format!("{CONFIG_MAPS}/here"),
             MERGE,
             json!({"metadata": {"name": "x"}}).to_string(),
             "400 BadRequest",
@@ -342,7 +351,7 @@ async fn patches_are_validated_like_other_writes() {
         (
             "another namespace",
             "PATCH",
-            format!("{MAPS}/here"),
+            format!("{CONFIG_MAPS}/here"),
             MERGE,
             json!({"metadata": {"namespace": "x"}}).to_string(),
             "400 BadRequest",
@@ -351,7 +360,7 @@ async fn patches_are_validated_like_other_writes() {
         (
             "another uid",
             "PATCH",
-            format!("{MAPS}/here"),
+            format!("{CONFIG_MAPS}/here"),
             MERGE,
             json!({"metadata": {"uid": "x"}}).to_string(),
             "409 Conflict",

@@ -2,7 +2,7 @@
 
 use crate::console::ByCertificate;
 use crate::extension_server::ClusterCertificates;
-use crate::helpers::{MAPS, create_config_maps, expire_changes};
+use crate::helpers::{CONFIG_MAPS, create_config_maps, expire_changes};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Full};
 use hyper_util::client::legacy::Client;
@@ -82,7 +82,7 @@ async fn lists_work_over_http1_and_http2() {
     create_config_maps(&server, &["a", "b"]).await;
     let listener = serve(&server).await;
     for h2 in [false, true] {
-        let response = client(h2).request(get(&listener, MAPS)).await.expect("a response");
+        let response = client(h2).request(get(&listener, CONFIG_MAPS)).await.expect("a response");
         assert_eq!(response.status(), 200);
         assert!(response.headers().contains_key("audit-id"));
         assert_eq!(response.headers()["cache-control"], "no-cache, private");
@@ -122,7 +122,7 @@ async fn watch_streams_events_and_ends_on_shutdown() {
     create_config_maps(&server, &["a"]).await;
     let listener = serve(&server).await;
     let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
-    let response = client(false).request(get(&listener, &format!("{MAPS}?{query}"))).await.expect("a response");
+    let response = client(false).request(get(&listener, &format!("{CONFIG_MAPS}?{query}"))).await.expect("a response");
     let mut lines = Lines::new(response.into_body());
     let added = lines.next().await.expect("the existing object");
     assert_eq!((&added["type"], &added["object"]["kind"]), (&"ADDED".into(), &"ConfigMap".into()));
@@ -141,8 +141,10 @@ async fn watch_from_an_expired_revision_streams_an_error_event() {
     let server = TestServer::start().await;
     expire_changes(&server, &["a", "b", "c"]).await;
     let listener = serve(&server).await;
-    let response =
-        client(true).request(get(&listener, &format!("{MAPS}?watch=1&resourceVersion=1"))).await.expect("a response");
+    let response = client(true)
+        .request(get(&listener, &format!("{CONFIG_MAPS}?watch=1&resourceVersion=1")))
+        .await
+        .expect("a response");
     assert_eq!(response.status(), 200);
     let mut lines = Lines::new(response.into_body());
     let error = lines.next().await.expect("an error event");

@@ -1,6 +1,6 @@
 //! Tests the code and reason of the responses to invalid requests.
 
-use crate::helpers::{MAPS, code_and_reason, create_config_maps};
+use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps};
 use crate::hostile_input::send;
 use crate::sockets::serve;
 use bytes::Bytes;
@@ -86,7 +86,7 @@ async fn invalid_requests_get_the_expected_code_and_reason() {
     let listener = serve(&server).await;
     let mut failures = Vec::new();
     for (method, suffix, media, body, expected) in CASES {
-        let response = send(&listener, method, &format!("{MAPS}{suffix}"), media, *body).await;
+        let response = send(&listener, method, &format!("{CONFIG_MAPS}{suffix}"), media, *body).await;
         if code_and_reason(&response) != *expected {
             failures.push(format!(
                 "{method} {suffix} {body}\n  want {expected}, got {}: {}",
@@ -99,7 +99,7 @@ async fn invalid_requests_get_the_expected_code_and_reason() {
         assert_eq!(status["code"], response.code, "{method} {suffix}");
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    let stored = server.call("GET", &format!("{MAPS}/here"), &serde_json::Value::Null).await.json();
+    let stored = server.call("GET", &format!("{CONFIG_MAPS}/here"), &serde_json::Value::Null).await.json();
     assert_eq!(stored["data"], objects::config_map("here", "x")["data"], "no bad request changed anything");
     listener.end().await;
 }
@@ -132,7 +132,7 @@ async fn oversized_bodies_are_refused() {
     let server = TestServer::start().await;
     let listener = serve(&server).await;
     let big = objects::config_map("big", &"x".repeat(4 << 20));
-    let response = send(&listener, "POST", MAPS, JSON, big.to_string()).await;
+    let response = send(&listener, "POST", CONFIG_MAPS, JSON, big.to_string()).await;
     assert_eq!(code_and_reason(&response), "413 RequestEntityTooLarge");
     assert!(response.text().contains("limit is 3145728"));
     listener.end().await;
@@ -141,7 +141,7 @@ async fn oversized_bodies_are_refused() {
 #[tokio::test]
 async fn unauthenticated_requests_are_refused() {
     let server = TestServer::start().await;
-    let request = http::Request::get(MAPS).body(Bytes::new()).expect("a request");
+    let request = http::Request::get(CONFIG_MAPS).body(Bytes::new()).expect("a request");
     assert_eq!(code_and_reason(&server.http(request).await), "401 Unauthorized");
 }
 
@@ -150,7 +150,8 @@ async fn request_without_a_matching_role_is_forbidden() {
     let authorizer = std::sync::Arc::new(kybern_rbac::UnionAuthorizer::default());
     let server = kybern_testkit::Builder::default().authorizer(authorizer).start().await;
     let get = |user: &str| {
-        let request = http::Request::get(MAPS).header("authorization", format!("Bearer {user}")).body(Bytes::new());
+        let request =
+            http::Request::get(CONFIG_MAPS).header("authorization", format!("Bearer {user}")).body(Bytes::new());
         server.http(request.expect("a request"))
     };
     assert_eq!(get("admin").await.code, 200);

@@ -1,6 +1,6 @@
 //! Tests the stored form of objects when a client omits or adds fields.
 
-use crate::helpers::MAPS;
+use crate::helpers::CONFIG_MAPS;
 use kybern_testkit::{TestServer, objects};
 use serde_json::{Value, json};
 
@@ -90,20 +90,20 @@ async fn client_supplied_system_metadata_is_handled_as_in_kubernetes() {
         config_map["metadata"].as_object_mut().expect("a map").extend(metadata.as_object().expect("a map").clone());
         config_map
     };
-    assert_eq!(server.call("POST", MAPS, &config_map(json!({"generation": -1}))).await.code, 422);
+    assert_eq!(server.call("POST", CONFIG_MAPS, &config_map(json!({"generation": -1}))).await.code, 422);
     let dry_run =
-        server.call("POST", &format!("{MAPS}?dryRun=All"), &config_map(json!({"resourceVersion": "5"}))).await;
+        server.call("POST", &format!("{CONFIG_MAPS}?dryRun=All"), &config_map(json!({"resourceVersion": "5"}))).await;
     assert_eq!(dry_run.code, 201);
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u"});
     let created = server
-        .call("POST", MAPS, &config_map(json!({"generation": 5, "ownerReferences": [owner, owner]})))
+        .call("POST", CONFIG_MAPS, &config_map(json!({"generation": 5, "ownerReferences": [owner, owner]})))
         .await
         .json();
     assert_eq!(
         (&created["metadata"]["generation"], &created["metadata"]["ownerReferences"]),
         (&json!(5), &json!([owner]))
     );
-    let path = format!("{MAPS}/a");
+    let path = format!("{CONFIG_MAPS}/a");
     let put = server.call("PUT", &path, &config_map(json!({"generateName": "x-", "generation": -1}))).await.json();
     assert_eq!((&put["metadata"]["generateName"], &put["metadata"]["generation"]), (&json!("x-"), &json!(5)));
     let terminating = config_map(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}));

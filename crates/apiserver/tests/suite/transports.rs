@@ -1,7 +1,7 @@
 //! Tests that HTTP requests, the gRPC calls and watches of node agents, and in-process requests give the same results.
 
 use crate::custom_resources::{CRONTABS, server_with_crontabs, tab};
-use crate::helpers::MAPS;
+use crate::helpers::CONFIG_MAPS;
 use crate::sockets::{Lines, TestListener, client, get, send_request, serve};
 use futures::StreamExt;
 use kybern_api::error::Status;
@@ -76,8 +76,11 @@ impl Clients {
         let server = server_with_crontabs().await;
         let event = json!({"metadata": {"name": "a"}, "reason": "Test", "count": 1,
             "involvedObject": {"kind": "Pod", "namespace": "default", "name": "web"}});
-        let initial_objects =
-            [(MAPS, objects::config_map("a", "x")), (CRONTABS, tab("a", json!({"cronSpec": "*"}))), (EVENTS, event)];
+        let initial_objects = [
+            (CONFIG_MAPS, objects::config_map("a", "x")),
+            (CRONTABS, tab("a", json!({"cronSpec": "*"}))),
+            (EVENTS, event),
+        ];
         for (path, object) in initial_objects {
             let response = server.call("POST", path, &object).await;
             assert_eq!(response.code, 201, "{}", response.text());
@@ -186,7 +189,7 @@ async fn in_process_reads_fail_as_over_http_and_grpc() {
 #[tokio::test]
 async fn in_process_watches_match_http_and_grpc() {
     let clients = Clients::start().await;
-    for (resource, collection) in [(config_maps(), MAPS), (crontabs(), CRONTABS), (events(), EVENTS)] {
+    for (resource, collection) in [(config_maps(), CONFIG_MAPS), (crontabs(), CRONTABS), (events(), EVENTS)] {
         let selection = in_namespace("default");
         let revision = clients.local.list(&resource, &selection).await.expect("a list").revision;
         let path = format!("{}?watch=true&resourceVersion={revision}", resource.path("default"));

@@ -1,6 +1,6 @@
 //! Tests watches through the in-process transport.
 
-use crate::helpers::{MAPS, code_and_reason, create_config_maps, expire_changes, no_body};
+use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, expire_changes, no_body};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use kybern_api::error::{Reason, Status};
@@ -42,8 +42,8 @@ async fn a_watch_continues_where_a_list_ended() {
     create_config_maps(&server, &["b"]).await;
     let mut watch = client.watch(&config_maps(), &selection, list.revision).await.expect("a watch");
     assert_eq!(next_event(&mut watch).await, "ADDED b");
-    server.call("PATCH", &format!("{MAPS}/a"), &json!({"data": {"key": "2"}})).await;
-    server.call("DELETE", &format!("{MAPS}/b"), &no_body()).await;
+    server.call("PATCH", &format!("{CONFIG_MAPS}/a"), &json!({"data": {"key": "2"}})).await;
+    server.call("DELETE", &format!("{CONFIG_MAPS}/b"), &no_body()).await;
     assert_eq!(next_event(&mut watch).await, "MODIFIED a");
     assert_eq!(next_event(&mut watch).await, "DELETED b");
 }
@@ -56,7 +56,7 @@ async fn selector_matches_against_the_old_and_the_new_object() {
     let selection = Selection { labels: "on=yes".into(), ..Selection::default() };
     let list = client.list(&config_maps(), &selection).await.expect("a list");
     let mut watch = client.watch(&config_maps(), &selection, list.revision).await.expect("a watch");
-    let path = format!("{MAPS}/a");
+    let path = format!("{CONFIG_MAPS}/a");
     for labels in [json!({"on": "yes"}), json!({"more": "x"}), json!({"on": "no"}), json!({"on": "yes"})] {
         server.call("PATCH", &path, &json!({"metadata": {"labels": labels}})).await;
     }
@@ -102,7 +102,7 @@ async fn initial_events_for_a_future_revision_time_out() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
     let query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
-    let response = server.call("GET", &format!("{MAPS}?{query}&resourceVersion=1000000"), &no_body()).await;
+    let response = server.call("GET", &format!("{CONFIG_MAPS}?{query}&resourceVersion=1000000"), &no_body()).await;
     assert_eq!(code_and_reason(&response), "504 Timeout", "{}", response.text());
 }
 
@@ -137,7 +137,7 @@ async fn a_second_server_sees_what_the_first_wrote() {
     let server = TestServer::start().await;
     let second = kybern_testkit::Builder::default().store(server.store.clone()).empty().start().await;
     create_config_maps(&server, &["a"]).await;
-    assert_eq!(second.call("GET", &format!("{MAPS}/a"), &no_body()).await.code, 200);
-    let list = second.call("GET", MAPS, &no_body()).await.json();
+    assert_eq!(second.call("GET", &format!("{CONFIG_MAPS}/a"), &no_body()).await.code, 200);
+    let list = second.call("GET", CONFIG_MAPS, &no_body()).await.json();
     assert_eq!(crate::helpers::names(&list), ["a"]);
 }

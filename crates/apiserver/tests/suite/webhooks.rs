@@ -1,6 +1,6 @@
 //! Tests the authorization webhook and the image policy webhook over real TLS.
 
-use crate::helpers::{MAPS, no_body};
+use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::https_server::{HttpsServer, ReceivedReviews};
 use kybern_admission::{ImagePolicy, image_policy};
 use kybern_api::environment::FixedClock;
@@ -38,21 +38,25 @@ async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
     })
     .await;
     let get = async |user: &str, path: &str| server.call_as(user, "GET", path, &no_body()).await;
-    assert_eq!(get("jane", MAPS).await.code, 200);
+    assert_eq!(get("jane", CONFIG_MAPS).await.code, 200);
     let attributes = json!({"namespace": "default", "verb": "list", "version": "v1", "resource": "configmaps"});
     let jane = json!({"user": "jane", "groups": ["system:authenticated"], "resourceAttributes": attributes});
     assert_eq!(reviews.take(), [jane]);
-    assert_eq!((get("jane", MAPS).await.code, reviews.take().len()), (200, 0), "the decision is cached");
+    assert_eq!((get("jane", CONFIG_MAPS).await.code, reviews.take().len()), (200, 0), "the decision is cached");
     clock.advance(Duration::from_secs(300));
-    assert_eq!((get("jane", MAPS).await.code, reviews.take().len()), (200, 1), "it expires after five minutes");
+    assert_eq!((get("jane", CONFIG_MAPS).await.code, reviews.take().len()), (200, 1), "it expires after five minutes");
 
-    let response = get("eve", MAPS).await;
+    let response = get("eve", CONFIG_MAPS).await;
     assert_eq!(response.code, 403);
     assert!(response.text().contains("not on fridays"), "{}", response.text());
     assert_eq!(reviews.take().len(), 1, "a denial causes one review");
-    assert_eq!((get("bob", MAPS).await.code, reviews.take().len()), (403, 1), "the repeated check uses the cache");
+    assert_eq!(
+        (get("bob", CONFIG_MAPS).await.code, reviews.take().len()),
+        (403, 1),
+        "the repeated check uses the cache"
+    );
 
-    get("jane", &format!("{MAPS}?fieldSelector=metadata.name!%3Da&labelSelector=app+in+(x,y),!old")).await;
+    get("jane", &format!("{CONFIG_MAPS}?fieldSelector=metadata.name!%3Da&labelSelector=app+in+(x,y),!old")).await;
     let selected = reviews.take().remove(0)["resourceAttributes"].take();
     let fields = json!([{"key": "metadata.name", "operator": "NotIn", "values": ["a"]}]);
     assert_eq!(selected["fieldSelector"]["requirements"], fields);
@@ -116,7 +120,7 @@ async fn failing_webhook_denies_or_defers_to_the_next_authoriser() {
             });
             let bound = server.call("POST", &format!("{RBAC}/clusterrolebindings"), &binding).await;
             assert_eq!(bound.code, 201, "system:masters is never locked out: {}", bound.text());
-            let response = server.call_as("jane", "GET", MAPS, &no_body()).await;
+            let response = server.call_as("jane", "GET", CONFIG_MAPS, &no_body()).await;
             assert_eq!(response.code, code, "{} {fails_closed}: {}", https_server.url, response.text());
         }
     }

@@ -1,6 +1,6 @@
 //! Tests watches for browsers: over WebSocket, with the token in a subprotocol.
 
-use crate::helpers::{MAPS, create_config_maps};
+use crate::helpers::{CONFIG_MAPS, create_config_maps};
 use crate::sockets::{TestListener, serve};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -66,7 +66,7 @@ async fn a_watch_sends_each_event_as_a_message() {
     let listener = serve(&server).await;
     let protocol = format!("base64.binary.k8s.io, {}", token_protocol("admin"));
     let (code, selected_protocol, socket) =
-        open(&listener, &format!("{MAPS}?watch=1"), &[("sec-websocket-protocol", &protocol)]).await;
+        open(&listener, &format!("{CONFIG_MAPS}?watch=1"), &[("sec-websocket-protocol", &protocol)]).await;
     assert_eq!((code, selected_protocol.as_str()), (101, "base64.binary.k8s.io"), "the token is not sent back");
     let mut socket = socket.expect("a WebSocket");
     let added = |name: &str| ("ADDED".to_owned(), name.to_owned());
@@ -87,7 +87,7 @@ async fn protobuf_events_are_binary_messages_without_a_length() {
     create_config_maps(&server, &["a"]).await;
     let listener = serve(&server).await;
     let headers = [("authorization", "Bearer admin"), ("accept", "application/vnd.kubernetes.protobuf")];
-    let (_, selected_protocol, socket) = open(&listener, &format!("{MAPS}?watch=1"), &headers).await;
+    let (_, selected_protocol, socket) = open(&listener, &format!("{CONFIG_MAPS}?watch=1"), &headers).await;
     assert_eq!(selected_protocol, "");
     let message = socket.expect("a WebSocket").next().await.expect("open").expect("a message");
     let Message::Binary(bytes) = message else { panic!("expected bytes, got {message:?}") };
@@ -103,7 +103,7 @@ async fn websocket_needs_one_valid_token_and_another_subprotocol() {
     let invalid_base64 = "a, base64url.bearer.authorization.k8s.io.%%";
     for protocol in ["a", &token_only, &two_tokens, invalid_base64] {
         let (code, selected_protocol, _) =
-            open(&listener, &format!("{MAPS}?watch=1"), &[("sec-websocket-protocol", protocol)]).await;
+            open(&listener, &format!("{CONFIG_MAPS}?watch=1"), &[("sec-websocket-protocol", protocol)]).await;
         assert_eq!((code, selected_protocol.as_str()), (401, ""), "{protocol}");
     }
 }

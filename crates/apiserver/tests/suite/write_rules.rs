@@ -1,6 +1,6 @@
 //! Tests Kubernetes' rules for writes: names in bodies, patches, apply and field ownership.
 
-use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
+use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
 use serde_json::{Value, json};
@@ -110,11 +110,11 @@ async fn apply_rejects_unknown_fields_and_a_missing_name() {
         (r#"{"apiVersion":"v1","kind":"ConfigMap","data":{}}"#.to_owned(), "400 BadRequest", "name must be provided"),
     ];
     for (body, expected, text) in cases {
-        let response = patch(&server, APPLY, &format!("{MAPS}/ty?fieldManager=me"), body).await;
+        let response = patch(&server, APPLY, &format!("{CONFIG_MAPS}/ty?fieldManager=me"), body).await;
         assert_eq!(code_and_reason(&response), expected, "{}", response.text());
         assert!(response.text().contains(text), "{}", response.text());
     }
-    assert_eq!(server.call("GET", &format!("{MAPS}/ty"), &no_body()).await.code, 404);
+    assert_eq!(server.call("GET", &format!("{CONFIG_MAPS}/ty"), &no_body()).await.code, 404);
 }
 
 #[tokio::test]
@@ -127,18 +127,18 @@ async fn request_body_must_name_the_object_that_it_changes() {
     let cases = [
         ("POST", format!("{PODS}/p/eviction"), "name in URL does not match name in Eviction object"),
         ("POST", format!("{PODS}/p/binding"), "name in URL does not match name in Binding object"),
-        ("PUT", format!("{MAPS}/m"), unnamed),
+        ("PUT", format!("{CONFIG_MAPS}/m"), unnamed),
         ("PUT", format!("{PODS}/p"), unnamed),
         ("PUT", format!("{PODS}/p/status"), unnamed),
         ("PUT", format!("{PODS}/p/resize"), unnamed),
         ("PUT", format!("{PODS}/p/ephemeralcontainers"), unnamed),
         ("PUT", format!("{DEPLOYMENTS}/d/scale"), unnamed),
         ("PUT", "/api/v1/namespaces/default/finalize".into(), unnamed),
-        ("PATCH", format!("{MAPS}/m"), unnamed),
+        ("PATCH", format!("{CONFIG_MAPS}/m"), unnamed),
         ("PATCH", format!("{DEPLOYMENTS}/d/scale"), unnamed),
     ];
     let read_objects = async || {
-        let objects = [format!("{MAPS}/m"), format!("{PODS}/p"), format!("{DEPLOYMENTS}/d")];
+        let objects = [format!("{CONFIG_MAPS}/m"), format!("{PODS}/p"), format!("{DEPLOYMENTS}/d")];
         let mut found = Vec::new();
         for path in objects {
             found.push(server.call("GET", &path, &no_body()).await.json());
@@ -199,7 +199,7 @@ async fn create_by_put_or_apply_needs_create_permission() {
         let lease = json!({"metadata": {"name": "l"}});
         let put = server.call_as("jane", "PUT", &format!("{leases}/l"), &lease).await;
         assert_eq!(put.code, code, "{}", put.text());
-        let path = format!("{MAPS}/new?fieldManager=me");
+        let path = format!("{CONFIG_MAPS}/new?fieldManager=me");
         let applied = patch_as(&server, "jane", APPLY, &path, objects::config_map("new", "1")).await;
         assert_eq!(applied.code, code, "{}", applied.text());
     }
@@ -233,13 +233,13 @@ async fn duplicate_fields_in_a_patch_cause_a_warning_or_an_error() {
         (JSON_PATCH, operations, r#"json patch duplicate field \"[0].value\""#),
     ];
     for (media, body, text) in cases {
-        let response = patch(&server, media, &format!("{MAPS}/m?fieldValidation=Strict"), body).await;
+        let response = patch(&server, media, &format!("{CONFIG_MAPS}/m?fieldValidation=Strict"), body).await;
         assert_eq!(code_and_reason(&response), "422 Invalid", "{media}: {}", response.text());
         assert!(response.text().contains(&format!("strict decoding error: {text}")), "{media}: {}", response.text());
-        let warned = patch(&server, media, &format!("{MAPS}/m"), body).await;
+        let warned = patch(&server, media, &format!("{CONFIG_MAPS}/m"), body).await;
         assert_eq!((warned.code, &warned.json()["data"]["a"]), (200, &json!("2")), "{media}");
         assert_eq!(warnings(&warned), [format!("299 - \"{text}\"")], "{media}");
-        let ignored = patch(&server, media, &format!("{MAPS}/m?fieldValidation=Ignore"), body).await;
+        let ignored = patch(&server, media, &format!("{CONFIG_MAPS}/m?fieldValidation=Ignore"), body).await;
         assert_eq!((ignored.code, warnings(&ignored).len()), (200, 0), "{media}");
     }
 }
@@ -281,21 +281,21 @@ async fn system_metadata_cannot_be_changed_by_updates() {
     let server = TestServer::start().await;
     let mut map = objects::config_map("m", "1");
     map["metadata"]["resourceVersion"] = "5".into();
-    assert_eq!(server.call("POST", &format!("{MAPS}?dryRun=All"), &map).await.code, 201);
+    assert_eq!(server.call("POST", &format!("{CONFIG_MAPS}?dryRun=All"), &map).await.code, 201);
     map["metadata"] = json!({"name": "m", "generation": 7});
-    assert_eq!(server.call("POST", MAPS, &map).await.json()["metadata"]["generation"], 7);
+    assert_eq!(server.call("POST", CONFIG_MAPS, &map).await.json()["metadata"]["generation"], 7);
     map["metadata"] = json!({"name": "m", "generation": 9, "generateName": "m-"});
-    let updated = server.call("PUT", &format!("{MAPS}/m"), &map).await.json();
+    let updated = server.call("PUT", &format!("{CONFIG_MAPS}/m"), &map).await.json();
     assert_eq!((&updated["metadata"]["generation"], &updated["metadata"]["generateName"]), (&json!(7), &json!("m-")));
     for (key, value) in [("deletionTimestamp", json!(kybern_testkit::START)), ("deletionGracePeriodSeconds", json!(5))]
     {
         map["metadata"] = json!({"name": "m", key: value});
-        let response = server.call("PUT", &format!("{MAPS}/m"), &map).await;
+        let response = server.call("PUT", &format!("{CONFIG_MAPS}/m"), &map).await;
         assert_eq!(code_and_reason(&response), "422 Invalid", "{}", response.text());
         assert!(response.text().contains(&format!("metadata.{key}: Invalid value")), "{}", response.text());
     }
     map["metadata"] = json!({"name": "m", "resourceVersion": "x"});
-    let response = server.call("PUT", &format!("{MAPS}/m"), &map).await;
+    let response = server.call("PUT", &format!("{CONFIG_MAPS}/m"), &map).await;
     assert_eq!(response.json()["message"], r#"strconv.ParseUint: parsing "x": invalid syntax"#);
 }
 
@@ -311,7 +311,7 @@ async fn namespace_of_a_cluster_scoped_object_is_cleared() {
 #[tokio::test]
 async fn refused_requests_carry_their_warnings() {
     let server = TestServer::start().await;
-    let response = server.call("POST", MAPS, &json!({"metadata": {"name": "A"}, "bogus": 1})).await;
+    let response = server.call("POST", CONFIG_MAPS, &json!({"metadata": {"name": "A"}, "bogus": 1})).await;
     assert_eq!((response.code, warnings(&response)), (422, vec![r#"299 - "unknown field \"bogus\"""#]));
 }
 
@@ -336,7 +336,7 @@ async fn json_patch_replaces_missing_labels() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["m"]).await;
     let operations = r#"[{"op":"replace","path":"/metadata/labels","value":{"x":"y"}}]"#;
-    let patched = patch(&server, JSON_PATCH, &format!("{MAPS}/m"), operations).await;
+    let patched = patch(&server, JSON_PATCH, &format!("{CONFIG_MAPS}/m"), operations).await;
     assert_eq!((patched.code, &patched.json()["metadata"]["labels"]), (200, &json!({"x": "y"})), "{}", patched.text());
 }
 
@@ -345,8 +345,8 @@ async fn an_update_does_not_change_the_grace_period_of_a_deletion() {
     let server = TestServer::start().await;
     let mut map = objects::config_map("m", "v");
     map["metadata"]["finalizers"] = json!(["example.com/hold"]);
-    server.call("POST", MAPS, &map).await;
-    let path = format!("{MAPS}/m");
+    server.call("POST", CONFIG_MAPS, &map).await;
+    let path = format!("{CONFIG_MAPS}/m");
     server.call("DELETE", &path, &no_body()).await;
     for (grace, expected) in [(no_body(), "200"), (json!(0), "200"), (json!(5), "422 Invalid")] {
         map["metadata"]["deletionGracePeriodSeconds"] = grace.clone();
@@ -362,7 +362,7 @@ async fn field_errors_of_a_patch_are_limited() {
     create_config_maps(&server, &["m"]).await;
     let unknown: Vec<String> = (0..500).map(|i| format!("\"x{i}\":1")).collect();
     let body = format!(r#"[{{"op":"add","path":"/data/a","value":"b",{}}}]"#, unknown.join(","));
-    let response = patch(&server, JSON_PATCH, &format!("{MAPS}/m?fieldValidation=Strict"), body).await;
+    let response = patch(&server, JSON_PATCH, &format!("{CONFIG_MAPS}/m?fieldValidation=Strict"), body).await;
     assert_eq!(code_and_reason(&response), "422 Invalid", "{}", response.text());
     assert_eq!(response.json()["message"].as_str().map(|text| text.matches("unknown field").count()), Some(100));
 }
@@ -376,7 +376,7 @@ async fn an_empty_list_of_managed_fields_ends_tracking() {
         (JSON_PATCH, replacement),
         ("", json!({"metadata": {"name": "a", "managedFields": []}, "data": {"key": "x"}})),
     ];
-    let path = format!("{MAPS}/a");
+    let path = format!("{CONFIG_MAPS}/a");
     for (media, body) in cases {
         create_config_maps(&server, &["a"]).await;
         let response = match media {
@@ -396,9 +396,11 @@ async fn an_object_that_is_too_large_loses_its_managed_fields() {
         let data: Value = (0..keys).map(|key| (format!("k{key:05}"), json!(""))).collect();
         json!({"metadata": {"name": name}, "data": data})
     };
-    let small = server.call("POST", MAPS, &map("a", 10)).await.json();
+    let small = server.call("POST", CONFIG_MAPS, &map("a", 10)).await.json();
     assert!(small["metadata"]["managedFields"].is_array());
-    for (method, path, name, code) in [("PUT", format!("{MAPS}/a"), "a", 200), ("POST", MAPS.to_owned(), "b", 201)] {
+    for (method, path, name, code) in
+        [("PUT", format!("{CONFIG_MAPS}/a"), "a", 200), ("POST", CONFIG_MAPS.to_owned(), "b", 201)]
+    {
         let response = server.call(method, &path, &map(name, 70_000)).await;
         assert_eq!((response.code, response.json()["metadata"].get("managedFields")), (code, None), "{method}");
     }

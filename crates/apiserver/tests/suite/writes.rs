@@ -1,6 +1,6 @@
 //! Tests creating, updating and deleting objects.
 
-use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
+use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use kybern_admission::{Chain, ChainOptions};
 use kybern_api::environment::{FixedClock, IdGenerator, SystemIdGenerator};
 use kybern_apiserver::{ApiServer, Config, Dependencies, IdentityEncryptor};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[tokio::test]
 async fn object_is_created_read_updated_and_deleted() {
     let server = TestServer::start().await;
-    let created = server.call("POST", MAPS, &objects::config_map("a", "1")).await;
+    let created = server.call("POST", CONFIG_MAPS, &objects::config_map("a", "1")).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let object = created.json();
     assert_eq!(object["metadata"]["creationTimestamp"], kybern_testkit::START);
@@ -23,7 +23,7 @@ async fn object_is_created_read_updated_and_deleted() {
     assert!(object["metadata"]["uid"].as_str().is_some_and(|u| u.len() == 36));
     assert_eq!(object["metadata"]["managedFields"][0]["operation"], "Update");
 
-    let path = format!("{MAPS}/a");
+    let path = format!("{CONFIG_MAPS}/a");
     let fetched = server.call("GET", &path, &no_body()).await;
     assert_eq!(fetched.json(), object);
 
@@ -52,8 +52,10 @@ async fn generate_name_appends_five_characters() {
     let server = TestServer::start().await;
     let mut body = objects::config_map("", "1");
     body["metadata"] = json!({"generateName": "web-"});
-    let name =
-        server.call("POST", MAPS, &body).await.json()["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+    let name = server.call("POST", CONFIG_MAPS, &body).await.json()["metadata"]["name"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned();
     assert!(name.starts_with("web-") && name.len() == 9, "{name}");
 }
 
@@ -100,7 +102,7 @@ async fn a_generated_name_that_is_in_use_is_generated_again() {
     let server = start_with_ids(suffixes.clone()).await;
     create_config_maps(&server, &["web-bbbbb"]).await;
     *suffixes.0.lock() = vec!["ccccc", "bbbbb", "bbbbb"];
-    let created = server.call("POST", MAPS, &json!({"metadata": {"generateName": "web-"}})).await;
+    let created = server.call("POST", CONFIG_MAPS, &json!({"metadata": {"generateName": "web-"}})).await;
     assert_eq!(created.code, 201, "{}", created.text());
     assert_eq!(created.json()["metadata"]["name"], "web-ccccc");
 }
@@ -110,8 +112,8 @@ async fn finalizers_hold_a_deletion_until_they_are_gone() {
     let server = TestServer::start().await;
     let mut body = objects::config_map("held", "1");
     body["metadata"]["finalizers"] = json!(["example.org/hold"]);
-    server.call("POST", MAPS, &body).await;
-    let path = format!("{MAPS}/held");
+    server.call("POST", CONFIG_MAPS, &body).await;
+    let path = format!("{CONFIG_MAPS}/held");
     let terminating = server.call("DELETE", &path, &no_body()).await.json();
     assert_eq!(terminating["metadata"]["deletionTimestamp"], kybern_testkit::START);
     assert_eq!(terminating["metadata"]["deletionGracePeriodSeconds"], 0);
@@ -127,14 +129,14 @@ async fn propagation_policies_become_finalizers() {
     let server = TestServer::start().await;
     for (policy, finalizer) in [("Foreground", "foregroundDeletion"), ("Orphan", "orphan")] {
         create_config_maps(&server, &["p"]).await;
-        let path = format!("{MAPS}/p");
+        let path = format!("{CONFIG_MAPS}/p");
         let terminating = server.call("DELETE", &format!("{path}?propagationPolicy={policy}"), &no_body()).await.json();
         assert_eq!(terminating["metadata"]["finalizers"], json!([finalizer]), "{policy}");
         server.call("PATCH", &path, &json!({"metadata": {"finalizers": null}})).await;
     }
     create_config_maps(&server, &["p"]).await;
     let body = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"});
-    assert_eq!(server.call("DELETE", &format!("{MAPS}/p"), &body).await.json()["status"], "Success");
+    assert_eq!(server.call("DELETE", &format!("{CONFIG_MAPS}/p"), &body).await.json()["status"], "Success");
 }
 
 #[tokio::test]
@@ -142,10 +144,14 @@ async fn pending_deletion_returns_202_only_with_orphan_dependents_false() {
     let server = TestServer::start().await;
     let mut body = objects::config_map("held", "x");
     body["metadata"]["finalizers"] = json!(["example.org/hold"]);
-    server.call("POST", MAPS, &body).await;
+    server.call("POST", CONFIG_MAPS, &body).await;
     create_config_maps(&server, &["free"]).await;
     for (request, code) in [("held", 200), ("held?orphanDependents=false", 202), ("free?orphanDependents=false", 200)] {
-        assert_eq!(server.call("DELETE", &format!("{MAPS}/{request}"), &no_body()).await.code, code, "{request}");
+        assert_eq!(
+            server.call("DELETE", &format!("{CONFIG_MAPS}/{request}"), &no_body()).await.code,
+            code,
+            "{request}"
+        );
     }
 }
 
@@ -161,7 +167,7 @@ async fn update_must_match_the_name_and_namespace_in_the_url() {
         ),
     ];
     for (metadata, message) in cases {
-        let response = server.call("PUT", &format!("{MAPS}/a"), &json!({ "metadata": metadata })).await;
+        let response = server.call("PUT", &format!("{CONFIG_MAPS}/a"), &json!({ "metadata": metadata })).await;
         assert_eq!((response.code, &response.json()["message"]), (400, &json!(message)));
     }
 }
@@ -170,7 +176,7 @@ async fn update_must_match_the_name_and_namespace_in_the_url() {
 async fn preconditions_protect_a_deletion() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
-    let path = format!("{MAPS}/a");
+    let path = format!("{CONFIG_MAPS}/a");
     for preconditions in [json!({"uid": "other"}), json!({"resourceVersion": "1"})] {
         let body = json!({"preconditions": preconditions});
         assert_eq!(code_and_reason(&server.call("DELETE", &path, &body).await), "409 Conflict");
@@ -182,14 +188,14 @@ async fn preconditions_protect_a_deletion() {
 #[tokio::test]
 async fn a_dry_run_changes_nothing() {
     let server = TestServer::start().await;
-    let created = server.call("POST", &format!("{MAPS}?dryRun=All"), &objects::config_map("dry", "1")).await;
+    let created = server.call("POST", &format!("{CONFIG_MAPS}?dryRun=All"), &objects::config_map("dry", "1")).await;
     assert_eq!(created.code, 201);
     assert!(created.json()["metadata"]["uid"].is_string());
     assert!(created.json()["metadata"].get("resourceVersion").is_none());
-    assert_eq!(code_and_reason(&server.call("GET", &format!("{MAPS}/dry"), &no_body()).await), "404 NotFound");
+    assert_eq!(code_and_reason(&server.call("GET", &format!("{CONFIG_MAPS}/dry"), &no_body()).await), "404 NotFound");
 
     create_config_maps(&server, &["kept"]).await;
-    let path = format!("{MAPS}/kept");
+    let path = format!("{CONFIG_MAPS}/kept");
     let before = server.call("GET", &path, &no_body()).await.json();
     let patched = server.call("PATCH", &format!("{path}?dryRun=All"), &json!({"data": {"key": "9"}})).await.json();
     assert_eq!(patched["data"]["key"], "9");
@@ -251,7 +257,7 @@ async fn a_pod_is_bound_once() {
 async fn concurrent_patches_are_all_applied() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["shared"]).await;
-    let path = format!("{MAPS}/shared");
+    let path = format!("{CONFIG_MAPS}/shared");
     let patches = (0..16).map(|i| {
         let (server, path) = (server.clone(), path.clone());
         tokio::spawn(async move {
@@ -270,7 +276,7 @@ async fn concurrent_patches_are_all_applied() {
 async fn patch_with_a_resource_version_is_conditional() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
-    let path = format!("{MAPS}/a");
+    let path = format!("{CONFIG_MAPS}/a");
     let first = server.call("GET", &path, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
     let patch = |value: &str| json!({"metadata": {"resourceVersion": first}, "data": {"key": value}});
     assert_eq!(server.call("PATCH", &path, &patch("2")).await.code, 200);
@@ -282,11 +288,11 @@ async fn patch_with_a_resource_version_is_conditional() {
 async fn collections_are_deleted_by_selector() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a", "b"]).await;
-    server.call("PATCH", &format!("{MAPS}/a"), &json!({"metadata": {"labels": {"go": "yes"}}})).await;
-    let deleted = server.call("DELETE", &format!("{MAPS}?labelSelector=go%3Dyes"), &no_body()).await;
+    server.call("PATCH", &format!("{CONFIG_MAPS}/a"), &json!({"metadata": {"labels": {"go": "yes"}}})).await;
+    let deleted = server.call("DELETE", &format!("{CONFIG_MAPS}?labelSelector=go%3Dyes"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
-    assert_eq!(code_and_reason(&server.call("GET", &format!("{MAPS}/a"), &no_body()).await), "404 NotFound");
-    assert_eq!(server.call("GET", &format!("{MAPS}/b"), &no_body()).await.code, 200);
+    assert_eq!(code_and_reason(&server.call("GET", &format!("{CONFIG_MAPS}/a"), &no_body()).await), "404 NotFound");
+    assert_eq!(server.call("GET", &format!("{CONFIG_MAPS}/b"), &no_body()).await.code, 200);
 }
 
 #[tokio::test]
@@ -342,7 +348,7 @@ async fn apply_conflicts_with_another_manager_unless_forced() {
     let server = TestServer::start().await;
     let apply = async |manager: &str, force: bool, value: &str| {
         let body = format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: owned\ndata:\n  key: {value}\n");
-        apply_to(&server, format!("{MAPS}/owned?fieldManager={manager}&force={force}"), body).await
+        apply_to(&server, format!("{CONFIG_MAPS}/owned?fieldManager={manager}&force={force}"), body).await
     };
     let created = apply("one", false, "a").await;
     assert_eq!(created.code, 201, "{}", created.text());

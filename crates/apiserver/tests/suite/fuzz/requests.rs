@@ -2,7 +2,7 @@
 //! responds in time, every error is a Status, and the server keeps running.
 
 use super::{Input, run};
-use crate::helpers::{MAPS, create_config_maps, no_body};
+use crate::helpers::{CONFIG_MAPS, create_config_maps, no_body};
 use crate::sockets::serve;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -216,7 +216,7 @@ async fn arbitrary_requests_get_a_valid_response() {
         run.learn(input, &outcome);
     }
     run.report("requests", 20);
-    assert_eq!(test_server.call("GET", MAPS, &no_body()).await.code, 200, "the server still works");
+    assert_eq!(test_server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200, "the server still works");
 }
 
 #[tokio::test]
@@ -249,6 +249,6 @@ async fn malformed_http_ends_only_its_connection() {
         run.learn(input, &status_line);
     }
     run.report("connections", 2);
-    assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200, "the server still works");
+    assert_eq!(server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200, "the server still works");
     listener.end().await;
 }

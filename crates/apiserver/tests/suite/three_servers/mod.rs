@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-pub use crate::helpers::{MAPS, names, no_body};
+pub use crate::helpers::{CONFIG_MAPS, names, no_body};
 
 /// An HTTP response.
 pub struct Reply {
@@ -182,7 +182,7 @@ impl TestCluster {
     pub async fn create_config_maps(&self, names: &[&str]) -> u64 {
         let mut revision = 0;
         for name in names {
-            let reply = self.post(MAPS, &objects::config_map(name, "x")).await;
+            let reply = self.post(CONFIG_MAPS, &objects::config_map(name, "x")).await;
             assert_eq!(reply.code, 201, "{}", reply.json);
             revision = reply.revision();
         }
@@ -193,7 +193,7 @@ impl TestCluster {
     pub async fn advance_clock(&self, time: Duration) {
         for server in &self.servers.test_servers {
             // A consistent list ensures that the caches contain all earlier writes.
-            assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200);
+            assert_eq!(server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200);
             server.clock.advance(time);
         }
     }

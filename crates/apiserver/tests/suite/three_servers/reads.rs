@@ -1,6 +1,6 @@
 //! Tests the resource version semantics of get and list on three servers.
 
-use super::{MAPS, TestCluster, names};
+use super::{CONFIG_MAPS, TestCluster, names};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ async fn get_is_at_least_as_fresh_as_the_requested_resource_version() {
         for round in 0..6 {
             let name = format!("m{round}");
             let written = cluster.create_config_maps(&[&name]).await;
-            let path = format!("{MAPS}/{name}");
+            let path = format!("{CONFIG_MAPS}/{name}");
             let read = cluster.get(&path).await;
             assert_eq!((read.code, read.revision()), (200, written), "unset means latest");
             assert_eq!(cluster.get(&format!("{path}?resourceVersion={written}")).await.revision(), written);
@@ -21,7 +21,10 @@ async fn get_is_at_least_as_fresh_as_the_requested_resource_version() {
             assert!(any.code == 200 || any.code == 404, "{}", any.json);
             assert_eq!(cluster.get(&format!("{path}?resourceVersion=")).await.code, 200, "empty is unset");
         }
-        assert_eq!(cluster.get(&format!("{MAPS}/m0?resourceVersion=x")).await.code_and_reason(), "400 BadRequest");
+        assert_eq!(
+            cluster.get(&format!("{CONFIG_MAPS}/m0?resourceVersion=x")).await.code_and_reason(),
+            "400 BadRequest"
+        );
         cluster.end().await;
     }
 }
@@ -32,8 +35,10 @@ async fn too_large_resource_version_is_reported_with_its_cause() {
     let newest = cluster.create_config_maps(&["a"]).await;
     let future_revision = newest + 1_000;
     // Each request waits three seconds, so they are sent concurrently, one to each server.
-    let (get, list) =
-        (format!("{MAPS}/a?resourceVersion={future_revision}"), format!("{MAPS}?resourceVersion={future_revision}"));
+    let (get, list) = (
+        format!("{CONFIG_MAPS}/a?resourceVersion={future_revision}"),
+        format!("{CONFIG_MAPS}?resourceVersion={future_revision}"),
+    );
     let exact = format!("{list}&resourceVersionMatch=Exact");
     let replies = tokio::join!(cluster.get(&get), cluster.get(&list), cluster.get(&exact));
     for reply in [replies.0, replies.1, replies.2] {
@@ -52,7 +57,7 @@ async fn too_large_resource_version_is_reported_with_its_cause() {
 async fn list_waits_for_a_future_revision() {
     for cluster in TestCluster::both().await {
         let future_revision = cluster.create_config_maps(&["a"]).await + 5;
-        let path = format!("{MAPS}?resourceVersion={future_revision}");
+        let path = format!("{CONFIG_MAPS}?resourceVersion={future_revision}");
         let (list, ()) = tokio::join!(cluster.get(&path), async {
             tokio::time::sleep(Duration::from_millis(50)).await;
             for round in 0..5 {
@@ -71,7 +76,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
     for cluster in TestCluster::both().await {
         let old = cluster.create_config_maps(&["a"]).await;
         let new = cluster.create_config_maps(&["b", "c"]).await;
-        let page = cluster.get(&format!("{MAPS}?limit=1")).await;
+        let page = cluster.get(&format!("{CONFIG_MAPS}?limit=1")).await;
         let token = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
         // The servers also write objects of their own, so the newest revision may be higher than the last ConfigMap's.
         let latest = new..=new + 100;
@@ -104,7 +109,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
             ("limit=x".into(), error(400)),
         ];
         for (query, (code, expected, revisions)) in table {
-            let reply = cluster.get(&format!("{MAPS}?{query}")).await;
+            let reply = cluster.get(&format!("{CONFIG_MAPS}?{query}")).await;
             assert_eq!(reply.code, code, "{query}: {}", reply.json);
             if code == 200 {
                 assert_eq!(names(&reply.json).join(" "), expected, "{query}");
@@ -115,7 +120,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
             }
         }
         // A cached state may lag, but must be a state that existed.
-        let any = cluster.get(&format!("{MAPS}?resourceVersion=0")).await;
+        let any = cluster.get(&format!("{CONFIG_MAPS}?resourceVersion=0")).await;
         assert!(["", "a", "a b", "a b c"].contains(&names(&any.json).join(" ").as_str()), "{}", any.json);
         cluster.end().await;
     }
@@ -129,7 +134,7 @@ async fn pages_come_from_any_server_at_one_revision() {
         let mut revision = None;
         let (mut query, mut listed_names, mut remaining_count) = ("limit=2".to_owned(), Vec::new(), all_names.len());
         loop {
-            let page = cluster.get(&format!("{MAPS}?{query}")).await;
+            let page = cluster.get(&format!("{CONFIG_MAPS}?{query}")).await;
             assert_eq!(page.code, 200, "{}", page.json);
             assert_eq!(*revision.get_or_insert(page.revision()), page.revision());
             let found = names(&page.json);
@@ -144,15 +149,18 @@ async fn pages_come_from_any_server_at_one_revision() {
             query = format!("limit=2&continue={next}");
             // Changes made between requests do not appear in later pages.
             cluster
-                .delete(&format!("{MAPS}/{}", all_names[all_names.len() - 1 - remaining_count % 2]), &super::no_body())
+                .delete(
+                    &format!("{CONFIG_MAPS}/{}", all_names[all_names.len() - 1 - remaining_count % 2]),
+                    &super::no_body(),
+                )
                 .await;
             cluster.create_config_maps(&[&format!("aa{remaining_count}")]).await;
         }
         assert_eq!(listed_names, all_names);
-        let selected = cluster.get(&format!("{MAPS}?limit=1&labelSelector=!none")).await;
+        let selected = cluster.get(&format!("{CONFIG_MAPS}?limit=1&labelSelector=!none")).await;
         assert!(selected.json["metadata"]["continue"].is_string());
         assert!(selected.json["metadata"]["remainingItemCount"].is_null(), "there is no count with a selector");
-        let empty = cluster.get(&format!("{MAPS}?labelSelector=none")).await;
+        let empty = cluster.get(&format!("{CONFIG_MAPS}?labelSelector=none")).await;
         assert_eq!(empty.json["items"], serde_json::json!([]), "`items` is never null");
         cluster.end().await;
     }
@@ -162,23 +170,23 @@ async fn pages_come_from_any_server_at_one_revision() {
 async fn compacted_revision_is_expired_and_paging_continues_at_the_newest() {
     let cluster = TestCluster::start().await;
     let old = cluster.create_config_maps(&["a", "b", "c"]).await;
-    let page = cluster.get(&format!("{MAPS}?limit=1")).await;
+    let page = cluster.get(&format!("{CONFIG_MAPS}?limit=1")).await;
     let token = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
     for name in ["d", "e", "f"] {
         cluster.advance_clock(EXPIRY_TIME).await;
         cluster.create_config_maps(&[name]).await;
     }
     cluster.advance_clock(EXPIRY_TIME).await;
-    let exact = cluster.get(&format!("{MAPS}?resourceVersion={old}&resourceVersionMatch=Exact")).await;
+    let exact = cluster.get(&format!("{CONFIG_MAPS}?resourceVersion={old}&resourceVersionMatch=Exact")).await;
     assert_eq!(exact.code_and_reason(), "410 Expired");
     assert_eq!(exact.message(), "The resourceVersion for the provided list is too old.");
-    let expired = cluster.get(&format!("{MAPS}?limit=2&continue={token}")).await;
+    let expired = cluster.get(&format!("{CONFIG_MAPS}?limit=2&continue={token}")).await;
     assert_eq!(expired.code_and_reason(), "410 Expired");
     let new_token = expired.json["metadata"]["continue"].as_str().expect("a new continue token").to_owned();
-    let second = cluster.get(&format!("{MAPS}?limit=2&continue={new_token}")).await;
+    let second = cluster.get(&format!("{CONFIG_MAPS}?limit=2&continue={new_token}")).await;
     assert_eq!(names(&second.json), ["b", "c"]);
     let next = second.json["metadata"]["continue"].as_str().expect("a continue token");
-    let third = cluster.get(&format!("{MAPS}?limit=9&continue={next}")).await;
+    let third = cluster.get(&format!("{CONFIG_MAPS}?limit=9&continue={next}")).await;
     assert_eq!(names(&third.json), ["d", "e", "f"]);
     assert_eq!(third.revision(), second.revision(), "the later pages share the newer revision");
     cluster.end().await;

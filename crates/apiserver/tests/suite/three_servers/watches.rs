@@ -1,6 +1,6 @@
 //! Tests watches on three servers: resource versions, initial events, bookmarks and timeouts.
 
-use super::{MAPS, TestCluster, no_body};
+use super::{CONFIG_MAPS, TestCluster, no_body};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ async fn watch_starts_at_its_resource_version() {
     let cluster = TestCluster::start().await;
     let first = cluster.create_config_maps(&["a"]).await;
     cluster.create_config_maps(&["b"]).await;
-    let latest = cluster.get(MAPS).await.revision();
+    let latest = cluster.get(CONFIG_MAPS).await.revision();
     let cases = [
         ("".to_owned(), vec!["ADDED a", "ADDED b"]),
         ("&resourceVersion=0".to_owned(), vec!["ADDED a", "ADDED b"]),
@@ -24,11 +24,11 @@ async fn watch_starts_at_its_resource_version() {
     ];
     // A watch with `resourceVersion=0` may start from an older state. A consistent read on every server rules that out.
     for _ in 0..3 {
-        cluster.get(MAPS).await;
+        cluster.get(CONFIG_MAPS).await;
     }
     let mut streams = Vec::new();
     for (query, initial_events) in &cases {
-        streams.push((cluster.watch(&format!("{MAPS}?watch=1{query}")).await, initial_events.clone()));
+        streams.push((cluster.watch(&format!("{CONFIG_MAPS}?watch=1{query}")).await, initial_events.clone()));
     }
     cluster.create_config_maps(&["c"]).await;
     for (mut lines, mut expected_events) in streams {
@@ -37,7 +37,7 @@ async fn watch_starts_at_its_resource_version() {
             assert_eq!(describe(&lines.next().await.expect("an event")), expected);
         }
     }
-    let response = cluster.get(&format!("{MAPS}?watch=1&resourceVersion=x")).await;
+    let response = cluster.get(&format!("{CONFIG_MAPS}?watch=1&resourceVersion=x")).await;
     assert_eq!(response.code_and_reason(), "422 Invalid", "unlike a list, which returns 400");
     cluster.end().await;
 }
@@ -46,7 +46,7 @@ async fn watch_starts_at_its_resource_version() {
 async fn watch_from_a_future_revision_skips_earlier_events() {
     let cluster = TestCluster::start().await;
     let revision_now = cluster.create_config_maps(&["a"]).await;
-    let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={}", revision_now + 5)).await;
+    let mut lines = cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={}", revision_now + 5)).await;
     let mut first = None;
     for name in ["b", "c", "d", "e", "f", "g", "h"] {
         // The servers also write objects of their own, so the test cannot predict which write is the first after the
@@ -62,19 +62,20 @@ async fn watch_from_a_future_revision_skips_earlier_events() {
 #[tokio::test]
 async fn every_write_through_one_server_reaches_the_others_in_order() {
     for cluster in TestCluster::both().await {
-        let start_revision = cluster.get(MAPS).await.revision();
+        let start_revision = cluster.get(CONFIG_MAPS).await.revision();
         let mut streams = Vec::new();
         for _ in 0..3 {
-            streams.push(cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={start_revision}")).await);
+            streams.push(cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={start_revision}")).await);
         }
         let mut expected_events = Vec::new();
         for round in 0..20 {
             let name = format!("m{round}");
             expected_events.push(("ADDED", cluster.create_config_maps(&[&name]).await));
-            let changed = cluster.merge(&format!("{MAPS}/{name}"), &json!({"data": {"key": round.to_string()}})).await;
+            let changed =
+                cluster.merge(&format!("{CONFIG_MAPS}/{name}"), &json!({"data": {"key": round.to_string()}})).await;
             expected_events.push(("MODIFIED", changed.revision()));
             if round % 3 == 0 {
-                cluster.delete(&format!("{MAPS}/{name}"), &no_body()).await;
+                cluster.delete(&format!("{CONFIG_MAPS}/{name}"), &no_body()).await;
                 expected_events.push(("DELETED", 0));
             }
         }
@@ -97,10 +98,11 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
 async fn selector_turns_label_changes_into_added_and_deleted_events() {
     for cluster in TestCluster::both().await {
         let start_revision = cluster.create_config_maps(&["a"]).await;
-        let mut lines =
-            cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={start_revision}&labelSelector=app%3Dweb")).await;
+        let mut lines = cluster
+            .watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={start_revision}&labelSelector=app%3Dweb"))
+            .await;
         let label = |value: &str| json!({"metadata": {"labels": {"app": value}}});
-        let path = format!("{MAPS}/a");
+        let path = format!("{CONFIG_MAPS}/a");
         cluster.merge(&path, &label("web")).await;
         cluster.merge(&path, &json!({"data": {"key": "2"}})).await;
         let unmatched_revision = cluster.merge(&path, &label("db")).await.revision();
@@ -123,7 +125,7 @@ async fn selector_turns_label_changes_into_added_and_deleted_events() {
 async fn initial_events_end_with_a_bookmark() {
     for cluster in TestCluster::both().await {
         let newest = cluster.create_config_maps(&["a", "b"]).await;
-        let base = format!("{MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan");
+        let base = format!("{CONFIG_MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan");
         for rv in [String::new(), "&resourceVersion=".into(), format!("&resourceVersion={newest}")] {
             let mut lines = cluster.watch(&format!("{base}&allowWatchBookmarks=true{rv}")).await;
             assert_eq!(describe(&lines.next().await.expect("an object")), "ADDED a", "{rv}");
@@ -136,8 +138,9 @@ async fn initial_events_end_with_a_bookmark() {
             assert!(event_revision >= newest);
         }
         // Receives only new events.
-        let mut lines =
-            cluster.watch(&format!("{MAPS}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
+        let mut lines = cluster
+            .watch(&format!("{CONFIG_MAPS}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan"))
+            .await;
         cluster.create_config_maps(&["c"]).await;
         assert_eq!(describe(&lines.next().await.expect("an event")), "ADDED c");
         for invalid_query in [
@@ -146,7 +149,7 @@ async fn initial_events_end_with_a_bookmark() {
             "sendInitialEvents=false",
             "resourceVersionMatch=NotOlderThan&resourceVersion=1",
         ] {
-            let response = cluster.get(&format!("{MAPS}?watch=1&{invalid_query}")).await;
+            let response = cluster.get(&format!("{CONFIG_MAPS}?watch=1&{invalid_query}")).await;
             assert_eq!(response.code_and_reason(), "422 Invalid", "{invalid_query}");
         }
         cluster.end().await;
@@ -160,8 +163,8 @@ async fn watch_ends_at_its_timeout_with_a_bookmark() {
     let query = format!("watch=1&resourceVersion={newest}&allowWatchBookmarks=true&timeoutSeconds=3");
     let start = tokio::time::Instant::now();
     let (mut with_bookmarks, mut without_bookmarks) = (
-        cluster.watch(&format!("{MAPS}?{query}")).await,
-        cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={newest}&timeoutSeconds=3")).await,
+        cluster.watch(&format!("{CONFIG_MAPS}?{query}")).await,
+        cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={newest}&timeoutSeconds=3")).await,
     );
     // After a write to another kind the bookmark is newer than every event of this stream.
     let newer_revision = cluster.post("/api/v1/namespaces", &kybern_testkit::objects::namespace("n")).await.revision();
@@ -187,7 +190,7 @@ async fn expired_revision_is_reported_as_an_error_event() {
     }
     cluster.advance_clock(Duration::from_secs(600)).await;
     for _ in 0..3 {
-        let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={old}")).await;
+        let mut lines = cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={old}")).await;
         let error = lines.next().await.expect("an error event");
         let status = &error["object"];
         assert_eq!((&error["type"], &status["kind"]), (&json!("ERROR"), &json!("Status")));
@@ -204,9 +207,9 @@ async fn one_object_is_watched_by_its_name() {
     let cluster = TestCluster::start().await;
     let start_revision = cluster.create_config_maps(&["a", "b"]).await;
     let query = format!("watch=1&resourceVersion={start_revision}&fieldSelector=metadata.name%3Db");
-    let mut lines = cluster.watch(&format!("{MAPS}?{query}")).await;
-    cluster.merge(&format!("{MAPS}/a"), &json!({"data": {"key": "2"}})).await;
-    cluster.merge(&format!("{MAPS}/b"), &json!({"data": {"key": "2"}})).await;
+    let mut lines = cluster.watch(&format!("{CONFIG_MAPS}?{query}")).await;
+    cluster.merge(&format!("{CONFIG_MAPS}/a"), &json!({"data": {"key": "2"}})).await;
+    cluster.merge(&format!("{CONFIG_MAPS}/b"), &json!({"data": {"key": "2"}})).await;
     assert_eq!(describe(&lines.next().await.expect("an event")), "MODIFIED b");
     let mut legacy_watch = cluster.watch("/api/v1/watch/namespaces/default/configmaps").await;
     assert_eq!(describe(&legacy_watch.next().await.expect("an event")), "ADDED a", "the deprecated /watch path");

@@ -1,6 +1,6 @@
 //! Tests writes on three servers: conflicts, preconditions, dry runs, deletion and generated names.
 
-use super::{MAPS, TestCluster, names, no_body};
+use super::{CONFIG_MAPS, TestCluster, names, no_body};
 use kybern_testkit::objects;
 use serde_json::{Value, json};
 
@@ -11,9 +11,9 @@ const APPLY: &str = "application/apply-patch+yaml";
 #[tokio::test]
 async fn writes_without_changes_are_skipped() {
     for cluster in TestCluster::both().await {
-        let path = format!("{MAPS}/a");
+        let path = format!("{CONFIG_MAPS}/a");
         let revision = cluster.create_config_maps(&["a"]).await;
-        let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={revision}")).await;
+        let mut lines = cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={revision}")).await;
         let stored = cluster.get(&path).await.json;
         assert_eq!(cluster.put(&path, &stored).await.revision(), revision);
         let mut bare = stored.clone();
@@ -43,7 +43,7 @@ async fn writes_without_changes_are_skipped() {
 #[tokio::test]
 async fn stale_update_conflicts_and_unconditional_update_does_not() {
     for cluster in TestCluster::both().await {
-        let path = format!("{MAPS}/a");
+        let path = format!("{CONFIG_MAPS}/a");
         let old = cluster.create_config_maps(&["a"]).await;
         cluster.merge(&path, &json!({"data": {"key": "2"}})).await;
         let mut stale = objects::config_map("a", "3");
@@ -61,7 +61,7 @@ async fn stale_update_conflicts_and_unconditional_update_does_not() {
         assert!(response.message().contains("Precondition failed: UID in precondition: other, UID in object meta: "));
         let mut with_revision = objects::config_map("b", "1");
         with_revision["metadata"]["resourceVersion"] = "5".into();
-        let response = cluster.post(MAPS, &with_revision).await;
+        let response = cluster.post(CONFIG_MAPS, &with_revision).await;
         assert_eq!(
             (response.code, response.message()),
             (500, "resourceVersion should not be set on objects to be created")
@@ -84,7 +84,7 @@ async fn stale_update_conflicts_and_unconditional_update_does_not() {
 #[tokio::test]
 async fn delete_checks_its_preconditions() {
     for cluster in TestCluster::both().await {
-        let path = format!("{MAPS}/a");
+        let path = format!("{CONFIG_MAPS}/a");
         let old = cluster.create_config_maps(&["a"]).await;
         let uid = cluster.get(&path).await.json["metadata"]["uid"].clone();
         cluster.merge(&path, &json!({"data": {"key": "2"}})).await;
@@ -109,34 +109,34 @@ async fn delete_checks_its_preconditions() {
 #[tokio::test]
 async fn dry_run_returns_the_result_and_stores_nothing() {
     for cluster in TestCluster::both().await {
-        let created = cluster.post(&format!("{MAPS}?dryRun=All"), &objects::config_map("dry", "1")).await;
+        let created = cluster.post(&format!("{CONFIG_MAPS}?dryRun=All"), &objects::config_map("dry", "1")).await;
         assert_eq!(created.code, 201);
         let metadata = &created.json["metadata"];
         assert!(metadata["uid"].is_string() && metadata["creationTimestamp"].is_string(), "{metadata}");
         assert!(metadata["resourceVersion"].is_null());
         for _ in 0..3 {
-            assert_eq!(cluster.get(&format!("{MAPS}/dry")).await.code_and_reason(), "404 NotFound");
+            assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/dry")).await.code_and_reason(), "404 NotFound");
         }
         let revision = cluster.create_config_maps(&["kept"]).await;
-        let path = format!("{MAPS}/kept");
+        let path = format!("{CONFIG_MAPS}/kept");
         let dry_run_path = format!("{path}?dryRun=All");
         assert_eq!(cluster.put(&dry_run_path, &objects::config_map("kept", "2")).await.json["data"]["key"], "2");
         assert_eq!(cluster.merge(&dry_run_path, &json!({"data": {"key": "3"}})).await.json["data"]["key"], "3");
         let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: new}, data: {key: x}}";
         assert_eq!(
-            cluster.request("PATCH", &format!("{MAPS}/new?dryRun=All&fieldManager=me"), APPLY, apply).await.code,
+            cluster.request("PATCH", &format!("{CONFIG_MAPS}/new?dryRun=All&fieldManager=me"), APPLY, apply).await.code,
             201
         );
         assert_eq!(cluster.delete(&dry_run_path, &no_body()).await.code, 200);
         assert_eq!(cluster.delete(&path, &json!({"dryRun": ["All"]})).await.code, 200);
-        assert_eq!(cluster.delete(&format!("{MAPS}?dryRun=All"), &no_body()).await.code, 200);
-        let list = cluster.get(MAPS).await;
+        assert_eq!(cluster.delete(&format!("{CONFIG_MAPS}?dryRun=All"), &no_body()).await.code, 200);
+        let list = cluster.get(CONFIG_MAPS).await;
         assert_eq!(names(&list.json), ["kept"]);
         assert_eq!(list.json["items"][0]["metadata"]["resourceVersion"], revision.to_string());
         for invalid_query in ["dryRun=Some", "dryRun=All&dryRun=None"] {
             assert_eq!(
                 cluster
-                    .post(&format!("{MAPS}?{invalid_query}"), &objects::config_map("x", "1"))
+                    .post(&format!("{CONFIG_MAPS}?{invalid_query}"), &objects::config_map("x", "1"))
                     .await
                     .code_and_reason(),
                 "422 Invalid"
@@ -158,11 +158,11 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
     let body =
         |name: &str| format!(r#"{{"metadata":{{"name":"{name}"}},"data":{{"a":"1","a":"2"}},"dta":{{}},"spec":1}}"#);
     let json = "application/json";
-    let ignored = cluster.request("POST", &format!("{MAPS}?fieldValidation=Ignore"), json, body("quiet")).await;
+    let ignored = cluster.request("POST", &format!("{CONFIG_MAPS}?fieldValidation=Ignore"), json, body("quiet")).await;
     assert_eq!((ignored.code, ignored.warnings()), (201, vec![]));
     assert_eq!((&ignored.json["data"], &ignored.json["dta"]), (&json!({"a": "2"}), &Value::Null));
     for (name, query) in [("default", ""), ("warned", "?fieldValidation=Warn")] {
-        let warned = cluster.request("POST", &format!("{MAPS}{query}"), json, body(name)).await;
+        let warned = cluster.request("POST", &format!("{CONFIG_MAPS}{query}"), json, body(name)).await;
         assert_eq!(warned.code, 201);
         let mut warnings = warned.warnings();
         warnings.sort_unstable();
@@ -173,13 +173,13 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
         ];
         assert_eq!(warnings, expected, "{query}");
     }
-    let strict = cluster.request("POST", &format!("{MAPS}?fieldValidation=Strict"), json, body("strict")).await;
+    let strict = cluster.request("POST", &format!("{CONFIG_MAPS}?fieldValidation=Strict"), json, body("strict")).await;
     assert_eq!(strict.code_and_reason(), "400 BadRequest");
     for part in [r#"strict decoding error: "#, r#"unknown field "dta""#, r#"duplicate field "data.a""#] {
         assert!(strict.message().contains(part), "{}", strict.message());
     }
-    assert_eq!(cluster.get(&format!("{MAPS}/strict")).await.code, 404);
-    let path = format!("{MAPS}/quiet?fieldValidation=Strict");
+    assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/strict")).await.code, 404);
+    let path = format!("{CONFIG_MAPS}/quiet?fieldValidation=Strict");
     let put = cluster.request("PUT", &path, json, body("quiet")).await;
     assert_eq!(put.code_and_reason(), "400 BadRequest");
     let patch = cluster.merge(&path, &json!({"dta": {}})).await;
@@ -194,7 +194,10 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
     assert_eq!(applied.code_and_reason(), "400 BadRequest");
     assert!(applied.message().contains("error strict decoding"), "{}", applied.message());
     assert_eq!(
-        cluster.request("POST", &format!("{MAPS}?fieldValidation=Harsh"), json, body("x")).await.code_and_reason(),
+        cluster
+            .request("POST", &format!("{CONFIG_MAPS}?fieldValidation=Harsh"), json, body("x"))
+            .await
+            .code_and_reason(),
         "422 Invalid"
     );
     cluster.end().await;
@@ -205,8 +208,8 @@ async fn deletion_waits_for_finalizers_and_the_grace_period() {
     for cluster in TestCluster::both().await {
         let mut map = objects::config_map("held", "1");
         map["metadata"]["finalizers"] = json!(["example.com/hold"]);
-        assert_eq!(cluster.post(MAPS, &map).await.code, 201);
-        let path = format!("{MAPS}/held");
+        assert_eq!(cluster.post(CONFIG_MAPS, &map).await.code, 201);
+        let path = format!("{CONFIG_MAPS}/held");
         let terminating = cluster.delete(&path, &no_body()).await;
         assert_eq!((terminating.code, &terminating.json["metadata"]["deletionGracePeriodSeconds"]), (200, &json!(0)));
         let finalizer_added =
@@ -238,10 +241,10 @@ async fn deletion_waits_for_finalizers_and_the_grace_period() {
 async fn collection_delete_applies_the_selector() {
     let cluster = TestCluster::start().await;
     cluster.create_config_maps(&["a", "b", "c"]).await;
-    cluster.merge(&format!("{MAPS}/b"), &json!({"metadata": {"labels": {"app": "web"}}})).await;
-    let deleted = cluster.delete(&format!("{MAPS}?labelSelector=app%3Dweb"), &no_body()).await;
+    cluster.merge(&format!("{CONFIG_MAPS}/b"), &json!({"metadata": {"labels": {"app": "web"}}})).await;
+    let deleted = cluster.delete(&format!("{CONFIG_MAPS}?labelSelector=app%3Dweb"), &no_body()).await;
     assert_eq!((deleted.code, names(&deleted.json)), (200, vec!["b".to_owned()]));
-    assert_eq!(names(&cluster.get(MAPS).await.json), ["a", "c"]);
+    assert_eq!(names(&cluster.get(CONFIG_MAPS).await.json), ["a", "c"]);
     assert_eq!(cluster.delete("/api/v1/namespaces", &no_body()).await.code_and_reason(), "405 MethodNotAllowed");
     cluster.end().await;
 }
@@ -252,18 +255,18 @@ async fn names_are_generated_and_put_creates_only_some_kinds() {
     let generated = json!({"metadata": {"generateName": "web-"}});
     let mut seen = std::collections::BTreeSet::new();
     for _ in 0..6 {
-        let created = cluster.post(MAPS, &generated).await;
+        let created = cluster.post(CONFIG_MAPS, &generated).await;
         let name = created.json["metadata"]["name"].as_str().expect("a name").to_owned();
         let suffix = name.strip_prefix("web-").expect("its prefix");
         assert!(suffix.len() == 5 && suffix.chars().all(|c| "bcdfghjklmnpqrstvwxz2456789".contains(c)), "{name}");
-        assert_eq!(cluster.get(&format!("{MAPS}/{name}")).await.code, 200);
+        assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/{name}")).await.code, 200);
         seen.insert(name);
     }
     assert_eq!(seen.len(), 6);
-    let duplicate = cluster.post(MAPS, &json!({"metadata": {"name": seen.first()}})).await;
+    let duplicate = cluster.post(CONFIG_MAPS, &json!({"metadata": {"name": seen.first()}})).await;
     assert_eq!(duplicate.code_and_reason(), "409 AlreadyExists");
     assert!(duplicate.message().ends_with("already exists"), "{}", duplicate.message());
-    assert_eq!(cluster.put(&format!("{MAPS}/new"), &objects::config_map("new", "1")).await.code, 404);
+    assert_eq!(cluster.put(&format!("{CONFIG_MAPS}/new"), &objects::config_map("new", "1")).await.code, 404);
     let range = json!({"metadata": {"name": "l"}, "spec": {"limits": [{"type": "Pod", "max": {"cpu": "1"}}]}});
     let ranges = "/api/v1/namespaces/default/limitranges";
     assert_eq!(cluster.put(&format!("{ranges}/l"), &range).await.code, 201);
