@@ -198,9 +198,9 @@ mod fuzz {
             let (mut input, other) = (run.pick(), run.pick());
             mutate::bytes(&mut input, &other, &mut run.random);
             input.resize(input.len().next_multiple_of(PAGE_SIZE), 0);
-            let watched = ExecutionGuard::new("an etcd database", &input);
+            let guard = ExecutionGuard::new("an etcd database", &input);
             let outcome = result_text(read(&input));
-            drop(watched);
+            drop(guard);
             run.learn(input, &outcome);
         }
         run.report("etcd databases", 3);

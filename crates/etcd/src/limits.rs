@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_reserves_its_largest_message_however_the_body_is_split() {
+    fn a_stream_reserves_its_largest_message_regardless_of_chunk_size() {
         let message = |length: u32| [prefix(length), vec![1; length as usize]].concat();
         let body = [10_000, 0, 30_000, 20_000].map(message).concat();
         for chunk_size in [1, 3, 10_007, body.len()] {

@@ -78,8 +78,9 @@ async fn run_round(context: &MemberContext, stream: &mut LeaderStream) -> Result
     context.data.check()?;
     let index = read_index(context, stream).await?;
     let mut applied = context.applied.subscribe();
-    let reached = tokio::time::timeout(APPLY_TIMEOUT, applied.wait_for(|now| *now >= index)).await;
-    match reached {
+    let wait_result =
+        tokio::time::timeout(APPLY_TIMEOUT, applied.wait_for(|applied_index| *applied_index >= index)).await;
+    match wait_result {
         Ok(Ok(_)) => {}
         Ok(Err(_)) => return Err(Error::Stopped),
         Err(_) => return Err(Error::NoLeader("this member is too far behind".into())),
@@ -109,8 +110,8 @@ async fn read_index(context: &MemberContext, stream: &mut LeaderStream) -> Resul
 
 /// Returns this member's read index if a quorum confirms that it is the leader.
 pub(crate) async fn confirmed_read_index(context: &MemberContext) -> Result<u64, String> {
-    let confirmed = context.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
-    confirmed.map(|linearizer| linearizer.read_log_id().index()).map_err(|error| error.to_string())
+    let result = context.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
+    result.map(|linearizer| linearizer.read_log_id().index()).map_err(|error| error.to_string())
 }
 
 async fn leader_read_index(context: &MemberContext, leader: &Leader, stream: &mut LeaderStream) -> Result<u64, String> {

@@ -153,7 +153,7 @@ pub(crate) fn recorded_difference(db: &DB) -> io::Result<Option<String>> {
 
 /// Periodically compares the members' data (on the leader) and verifies the local disk. Runs until the member stops.
 pub(crate) async fn watch_data(context: Arc<MemberContext>) {
-    let mut read_at = Instant::now() + READ_INTERVAL;
+    let mut next_disk_read = Instant::now() + READ_INTERVAL;
     loop {
         tokio::time::sleep(COMPARE_INTERVAL).await;
         if !context.leads() {
@@ -161,9 +161,9 @@ pub(crate) async fn watch_data(context: Arc<MemberContext>) {
         } else if let Err(error) = compare(&context).await {
             tracing::debug!(%error, "cannot compare the members' data");
         }
-        if Instant::now() >= read_at {
+        if Instant::now() >= next_disk_read {
             context.data.read_disk().await;
-            read_at = Instant::now() + READ_INTERVAL;
+            next_disk_read = Instant::now() + READ_INTERVAL;
         }
     }
 }
@@ -334,17 +334,17 @@ pub(crate) async fn checksum_at(context: &MemberContext, revision: Revision) -> 
     run_blocking(move || state.checksum()).await.map_err(|_| Error::Stopped)
 }
 
-/// Requests the checksum of a member's state. If it differs from `agreed`, the member refuses all requests from then
+/// Requests the checksum of a member's state. If it differs from `majority_checksum`, the member refuses all requests from then
 /// on. Returns `None` if the member does not respond or does not support the request.
 async fn request_checksum(
     context: &MemberContext,
     member: &MemberInfo,
     revision: Revision,
-    agreed: Option<u32>,
+    majority_checksum: Option<u32>,
 ) -> Option<u32> {
     let call = async {
         let mut client = context.peers.client(&member.member.peer, ChannelKind::Bulk, Some(member.id)).await?;
-        client.checksum(wire::ChecksumRequest { revision, agreed }).await
+        client.checksum(wire::ChecksumRequest { revision, agreed: majority_checksum }).await
     };
     match tokio::time::timeout(CHECKSUM_TIMEOUT, call).await {
         Ok(Ok(response)) => Some(response.into_inner().checksum),

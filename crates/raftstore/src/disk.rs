@@ -286,8 +286,8 @@ struct PendingDrops(HashMap<Family, Bytes>);
 impl PendingDrops {
     fn drop_tables(&mut self, db: &DB) {
         for (family, upto) in self.0.drain() {
-            let dropped = db.cf_handle(family.name()).map(|f| db.delete_file_in_range_cf(f, &b""[..], &upto[..]));
-            if let Some(Err(error)) = dropped {
+            let result = db.cf_handle(family.name()).map(|f| db.delete_file_in_range_cf(f, &b""[..], &upto[..]));
+            if let Some(Err(error)) = result {
                 tracing::warn!(%error, family = family.name(), "cannot delete old files of the store: they stay until the next attempt");
             }
         }

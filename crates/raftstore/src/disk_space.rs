@@ -173,8 +173,8 @@ impl DiskSpace {
 
     /// Records another member's report about its disk.
     pub(crate) fn report(&self, member: MemberId, full: bool) {
-        let before = self.reports.lock().insert(member, (Instant::now(), full));
-        if before.is_some_and(|(_, was_full)| was_full) != full {
+        let previous_report = self.reports.lock().insert(member, (Instant::now(), full));
+        if previous_report.is_some_and(|(_, was_full)| was_full) != full {
             self.report_changed.notify_one();
         }
     }
@@ -207,11 +207,11 @@ impl DiskSpace {
         self.full.store(full, Ordering::Relaxed);
         self.metrics.disk_available.set(i64::try_from(disk.available).unwrap_or(i64::MAX));
         self.metrics.disk_full.set(i64::from(full));
-        let (dir, free) = (self.dir.display(), disk.available >> 20);
+        let (dir, free_mib) = (self.dir.display(), disk.available >> 20);
         if full && !was_full {
-            tracing::warn!(%dir, "the store's disk is full: {free} MiB are available; free some space");
+            tracing::warn!(%dir, "the store's disk is full: {free_mib} MiB are available; free some space");
         } else if was_full && !full {
-            tracing::info!(%dir, "the store's disk has free space again: {free} MiB");
+            tracing::info!(%dir, "the store's disk has free space again: {free_mib} MiB");
         }
     }
 

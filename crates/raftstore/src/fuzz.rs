@@ -27,12 +27,15 @@ const SHORT_RUN_INPUTS: u64 = 20_000;
 type Reader = fn(&[u8]) -> String;
 
 /// Decodes a message and returns the result as text.
-fn message<M: Message + Default, T, E: std::fmt::Display>(bytes: &[u8], read: impl Fn(M) -> Result<T, E>) -> String {
+fn read_message<M: Message + Default, T, E: std::fmt::Display>(
+    bytes: &[u8],
+    read: impl Fn(M) -> Result<T, E>,
+) -> String {
     M::decode(bytes).map_or_else(|e| e.to_string(), |message| result_text(read(message)))
 }
 
 const APPEND: Reader = |bytes| {
-    message(bytes, |request: wire::AppendRequest| {
+    read_message(bytes, |request: wire::AppendRequest| {
         let decoded = append_from_wire(request);
         // Decoded entries are applied later, which must not panic either.
         for entry in decoded.iter().flat_map(|r| &r.entries) {
@@ -55,7 +58,7 @@ fn decode_and_apply(batch: &Batch) -> String {
 }
 
 const CHUNK: Reader = |bytes| {
-    message(bytes, |chunk: wire::SnapshotChunk| {
+    read_message(bytes, |chunk: wire::SnapshotChunk| {
         let header = chunk.header.unwrap_or_default();
         let membership = decode::<Membership>(&header.membership, "membership").map(drop);
         let mut assembler = SnapshotAssembler::new(header.revision);
@@ -94,17 +97,17 @@ fn seeds() -> Vec<Sample<Reader>> {
         ("an append request", APPEND, append.encode_to_vec()),
         (
             "an append response",
-            |b| message(b, append_response_from_wire),
+            |b| read_message(b, append_response_from_wire),
             wire::AppendResponse { result: Some(matched), disk_full: true, ..Default::default() }.encode_to_vec(),
         ),
         (
             "a vote request",
-            |b| message(b, |m: wire::VoteRequest| vote_request_from_wire(&m)),
+            |b| read_message(b, |m: wire::VoteRequest| vote_request_from_wire(&m)),
             vote_request.encode_to_vec(),
         ),
         (
             "a vote response",
-            |b| message(b, |m: wire::VoteResponse| vote_response_from_wire(&m)),
+            |b| read_message(b, |m: wire::VoteResponse| vote_response_from_wire(&m)),
             wire::VoteResponse { vote: Some(ballot), ..Default::default() }.encode_to_vec(),
         ),
         ("a snapshot", CHUNK, chunk.encode_to_vec()),
@@ -123,7 +126,7 @@ fn peer_messages_and_rows_are_decoded_or_rejected() {
         let (mut input, other) = (run.pick(), run.pick());
         mutate::bytes(&mut input.bytes, &other.bytes, &mut run.random);
         let outcome = {
-            let _watched = ExecutionGuard::new(input.target_name, &input.bytes);
+            let _guard = ExecutionGuard::new(input.target_name, &input.bytes);
             (input.read)(&input.bytes)
         };
         let outcome = format!("{}: {outcome}", input.target_name);

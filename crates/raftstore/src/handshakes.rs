@@ -39,18 +39,18 @@ mod tests {
 
     /// Starts a handshake. Returns a sender that completes it, and a receiver that reports its success.
     fn start(pending: &mut PendingHandshakes) -> (oneshot::Sender<()>, oneshot::Receiver<()>) {
-        let (complete, completed) = oneshot::channel();
-        let (succeed, succeeded) = oneshot::channel();
+        let (complete_sender, complete_receiver) = oneshot::channel();
+        let (success_sender, success_receiver) = oneshot::channel();
         pending.spawn(async move {
-            completed.await.unwrap();
-            succeed.send(()).unwrap();
+            complete_receiver.await.unwrap();
+            success_sender.send(()).unwrap();
         });
-        (complete, succeeded)
+        (complete_sender, success_receiver)
     }
 
-    async fn finish((complete, succeeded): (oneshot::Sender<()>, oneshot::Receiver<()>)) {
-        complete.send(()).unwrap();
-        succeeded.await.unwrap();
+    async fn finish((complete_sender, success_receiver): (oneshot::Sender<()>, oneshot::Receiver<()>)) {
+        complete_sender.send(()).unwrap();
+        success_receiver.await.unwrap();
     }
 
     #[tokio::test]

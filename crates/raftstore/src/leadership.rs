@@ -29,7 +29,8 @@ pub(crate) async fn watch_leadership(
     let mut config = roles.borrow_watched().membership_config.clone();
     publish_members(&context, &members_sender);
     loop {
-        let (leadership, lease_expiry) = observe(&roles.borrow_and_update(), &progress.borrow_and_update(), lease);
+        let (leadership, lease_expiry) =
+            leadership_from_metrics(&roles.borrow_and_update(), &progress.borrow_and_update(), lease);
         // This member is elected but does not count as the leader yet, or has lost its lease. The next entry or
         // heartbeat may change that.
         let is_unconfirmed_leader = !leadership.leading && leadership.leader == Some(context.id);
@@ -82,7 +83,8 @@ async fn abort_after_failure(context: &MemberContext) {
 
 /// Returns true if a member has acknowledged this leader recently.
 pub(crate) fn is_alive(metrics: &RaftMetrics<Types>, id: MemberId) -> bool {
-    let since_last_ack = metrics.heartbeat.as_ref().and_then(|all| all.get(&id)?.as_ref().map(|at| at.elapsed()));
+    let since_last_ack =
+        metrics.heartbeat.as_ref().and_then(|heartbeats| heartbeats.get(&id)?.as_ref().map(|at| at.elapsed()));
     id == metrics.id || since_last_ack.is_some_and(|elapsed| elapsed < DEAD_AFTER)
 }
 
@@ -98,8 +100,9 @@ pub(crate) async fn transfer_leadership(context: &MemberContext, is_eligible: im
     let is_server = |id: &MemberId| config.get_node(id).is_some_and(|member| !member.is_witness());
     let is_other = |id: &MemberId| *id != context.id && is_alive(&metrics, *id);
     let others = config.voter_ids().filter(|id| is_other(id) && is_server(id) && is_eligible(*id));
-    let matched = |id: &MemberId| metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
-    let Some(successor) = others.max_by_key(|id| matched(id).map(|log| log.index)) else { return };
+    let matched_log_id =
+        |id: &MemberId| metrics.replication.as_ref().and_then(|replication| replication.get(id).copied().flatten());
+    let Some(successor) = others.max_by_key(|id| matched_log_id(id).map(|log| log.index)) else { return };
     if context.raft.trigger().transfer_leader(successor).await.is_ok() {
         let mut changes = context.leadership.subscribe();
         let stepped_down = changes.wait_for(|current| !current.leading);
@@ -119,7 +122,7 @@ fn publish_members(context: &MemberContext, members_sender: &watch::Sender<Arc<V
 ///
 /// A member counts as the leader if its vote is committed, the first entry of its term is committed (so it has applied
 /// all earlier entries), and a quorum has acknowledged it within the lease.
-fn observe(
+fn leadership_from_metrics(
     roles: &RaftServerMetrics<Types>,
     progress: &RaftDataMetrics<Types>,
     lease: Duration,
@@ -130,8 +133,9 @@ fn observe(
     let first_committed = progress.cluster_committed.is_some_and(|id| id.leader_id.term == term);
     let is_only_voter = roles.membership_config.voter_ids().eq([roles.id]);
     let remaining = progress.last_quorum_acked.and_then(|acked| lease.checked_sub(acked.elapsed()));
-    let has_lease = is_only_voter || remaining.is_some_and(|left| !left.is_zero());
+    let has_lease = is_only_voter || remaining.is_some_and(|remaining_time| !remaining_time.is_zero());
     let leading = leader == Some(roles.id) && roles.state.is_leader() && first_committed && has_lease;
-    let lease_expiry = remaining.filter(|_| leading && !is_only_voter).map(|left| Instant::now() + left);
+    let lease_expiry =
+        remaining.filter(|_| leading && !is_only_voter).map(|remaining_time| Instant::now() + remaining_time);
     (Leadership { term, leading, leader }, lease_expiry)
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Key that counts the members added after the first one. It sorts before all user keys.
-pub(crate) const ALLOCATED: &[u8] = b"\0store/members-allocated";
+pub(crate) const ALLOCATED_KEY: &[u8] = b"\0store/members-allocated";
 
 /// Prefix of the keys that mark removed members. Each key ends with the member's ID.
 const REMOVED_PREFIX: &str = "\0store/members-removed/";
@@ -81,7 +81,7 @@ pub(crate) fn members_of(config: &Membership) -> Vec<MemberInfo> {
 
 /// Allocates an ID that no member has or ever had.
 pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Error> {
-    let increment = Op::Add { key: Bytes::from_static(ALLOCATED), delta: 1, max: i64::MAX };
+    let increment = Op::Add { key: Bytes::from_static(ALLOCATED_KEY), delta: 1, max: i64::MAX };
     match propose(context, &Txn { ops: vec![increment], ..Txn::default() }).await? {
         crate::model::TxnOutcome::Applied { changed, .. } => {
             let count = changed.into_iter().flatten().next().and_then(|kv| String::from_utf8(kv.value.into()).ok());
@@ -138,15 +138,17 @@ pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Me
         context.raft.metrics().borrow_watched().last_log_index.unwrap_or_default()
     } else {
         let nodes = BTreeMap::from([(id, member.clone())]);
-        change(context, || ChangeMembers::SetNodes(nodes.clone())).await?
+        change_members(context, || ChangeMembers::SetNodes(nodes.clone())).await?
     };
     if !is_voter {
         wait_for_log(context, id, &member, required_index).await?;
         let metrics = context.raft.metrics().borrow_watched().clone();
-        for former in others.iter().filter(|former| replaces(&member, former, is_alive(&metrics, former.id))) {
-            remove_known_member(context, former).await?;
+        for old_member in
+            others.iter().filter(|old_member| replaces(&member, old_member, is_alive(&metrics, old_member.id)))
+        {
+            remove_known_member(context, old_member).await?;
         }
-        change(context, || ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await?;
+        change_members(context, || ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await?;
     }
     tracing::info!(member = id, "member added");
     Ok(())
@@ -160,11 +162,12 @@ fn check_data(context: &MemberContext, joining: &Member) -> Result<(), String> {
     Err("the data of the servers differs, and it is unknown whose is damaged; see `kybern doctor` on a server".into())
 }
 
-/// Returns true if a new member, which has just responded, replaces `former`. That is the case if `former` had the same
-/// address, and therefore no longer exists. It is also the case if `former` has the same name, never became a voter and
+/// Returns true if a new member, which has just responded, replaces `old_member`. That is the case if `old_member` had the same
+/// address, and therefore no longer exists. It is also the case if `old_member` has the same name, never became a voter and
 /// does not respond: it is then left over from a failed attempt to join, for example with a wrong address.
-fn replaces(member: &Member, former: &MemberInfo, is_alive: bool) -> bool {
-    former.member.peer == member.peer || (!former.voter && !is_alive && former.member.name() == member.name())
+fn replaces(member: &Member, old_member: &MemberInfo, is_alive: bool) -> bool {
+    old_member.member.peer == member.peer
+        || (!old_member.voter && !is_alive && old_member.member.name() == member.name())
 }
 
 fn removed_key(id: MemberId) -> Bytes {
@@ -175,10 +178,10 @@ fn removed_key(id: MemberId) -> Bytes {
 /// cluster would stop permanently if the leader could not reach it.
 async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, index: u64) -> Result<(), String> {
     let is_caught_up = |metrics: &RaftMetrics<Types>| has_log(metrics, &context.reports, id, index);
-    let caught_up = context.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_caught_up, "a new member to catch up").await;
+    let wait_result = context.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_caught_up, "a new member to catch up").await;
     let address = &member.peer;
     let timeout_error = |_| format!("member {id} is still catching up, or the leader cannot reach it at {address}");
-    caught_up.map(drop).map_err(timeout_error)
+    wait_result.map(drop).map_err(timeout_error)
 }
 
 /// Returns true if a new member has the log up to `index`, and also every entry that a witness may have dropped: if the
@@ -228,9 +231,9 @@ async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Re
     let record = Op::Add { key: removed_key(id), delta: 1, max: i64::MAX };
     propose(context, &Txn { ops: vec![record], ..Txn::default() }).await.map_err(|error| error.to_string())?;
     if member.voter {
-        change(context, || ChangeMembers::RemoveVoters(ids.clone())).await?;
+        change_members(context, || ChangeMembers::RemoveVoters(ids.clone())).await?;
     } else {
-        change(context, || ChangeMembers::RemoveNodes(ids.clone())).await?;
+        change_members(context, || ChangeMembers::RemoveNodes(ids.clone())).await?;
     }
     tracing::info!(member = id, "member removed");
     Ok(())
@@ -238,12 +241,15 @@ async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Re
 
 /// Changes the membership. Waits for a change in progress to finish, such as one that a former leader started.
 /// Returns the log index of the change.
-async fn change(context: &MemberContext, changes: impl Fn() -> ChangeMembers<MemberId, Member>) -> Result<u64, String> {
+async fn change_members(
+    context: &MemberContext,
+    changes: impl Fn() -> ChangeMembers<MemberId, Member>,
+) -> Result<u64, String> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
         match context.raft.change_membership(changes(), false).await {
             Ok(response) => return Ok(response.log_id.index),
-            Err(error) if !in_progress(&error) || Instant::now() >= deadline => return Err(error.to_string()),
+            Err(error) if !is_change_in_progress(&error) || Instant::now() >= deadline => return Err(error.to_string()),
             Err(_) => context.wait_for_leadership_change().await,
         }
     }
@@ -282,7 +288,7 @@ async fn complete_change(context: &MemberContext) -> Result<(), String> {
         transfer_leadership(context, |id| voters.contains(&id)).await;
     }
     if context.leads() {
-        change(context, || ChangeMembers::AddVoterIds(BTreeSet::new())).await?;
+        change_members(context, || ChangeMembers::AddVoterIds(BTreeSet::new())).await?;
         tracing::info!(?voters, "completed an interrupted voter change");
     }
     Ok(())
@@ -299,7 +305,7 @@ fn new_voters(context: &MemberContext) -> Option<BTreeSet<MemberId>> {
 
 type ChangeError = openraft::errors::RaftError<Types, openraft::errors::ClientWriteError<Types>>;
 
-fn in_progress(error: &ChangeError) -> bool {
+fn is_change_in_progress(error: &ChangeError) -> bool {
     use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
     matches!(
         error,
@@ -462,7 +468,8 @@ mod tests {
         let first_step_id = raft.append_membership(first_step, EntryPayload::Blank, []).await.unwrap().log_id;
         let is_complete = |metrics: &RaftMetrics<Types>| {
             let config = &metrics.membership_config;
-            config.log_id().is_some_and(|at| at > first_step_id) && config.get_joint_config().len() == 1
+            config.log_id().is_some_and(|log_id_of_config| log_id_of_config > first_step_id)
+                && config.get_joint_config().len() == 1
         };
         raft.wait(Some(Duration::from_secs(30))).metrics(is_complete, "the second step").await.unwrap();
         store.shutdown().await;

@@ -58,8 +58,8 @@ impl Metrics {
         registry.register("applied_index", "Index of the last applied log entry", metrics.applied.clone());
         registry.register("revision", "Revision of the applied state", metrics.revision.clone());
         registry.register("leading", "1 while this member leads", metrics.leading.clone());
-        let full = "1 while the store's disk is full: this member does not lead, new data goes to the others";
-        registry.register("disk_full", full, metrics.disk_full.clone());
+        let disk_full_help = "1 while the store's disk is full: this member does not lead, new data goes to the others";
+        registry.register("disk_full", disk_full_help, metrics.disk_full.clone());
         registry.register("disk_available_bytes", "Free space on the store's disk", metrics.disk_available.clone());
         registry.register("damaged", "1 if this member's data is damaged", metrics.damaged.clone());
         metrics

@@ -201,8 +201,8 @@ impl RaftStore {
         let context = &self.context;
         context.is_removed.store(false, Ordering::Relaxed);
         if context.leads() {
-            let added = membership::add_member(context, context.id, self.advertise.clone()).await;
-            return added.map_err(|error| Error::NoLeader(error.to_string()));
+            let result = membership::add_member(context, context.id, self.advertise.clone()).await;
+            return result.map_err(|error| Error::NoLeader(error.to_string()));
         }
         let others = self.members().into_iter().filter(|m| m.id != context.id).map(|m| m.member.peer);
         let candidates: Vec<String> = addresses.iter().cloned().chain(others).collect();
@@ -492,8 +492,8 @@ async fn load_identity(config: &Config, disk: &Database) -> Result<Identity, Sta
     identity.runs = identity.runs.wrapping_add(1);
     let row =
         RowChange::Put(Family::Meta, Bytes::from_static(meta::IDENTITY), column_families::encode(&identity).into());
-    let saved = disk.sync(vec![row]).await;
-    saved.map_err(|error| StartError::Open { path: config.data_dir.clone(), reason: error.to_string() })?;
+    let result = disk.sync(vec![row]).await;
+    result.map_err(|error| StartError::Open { path: config.data_dir.clone(), reason: error.to_string() })?;
     Ok(identity)
 }
 

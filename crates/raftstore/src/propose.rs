@@ -34,7 +34,7 @@ const MAX_GROUP_BYTES: usize = 1 << 20;
 pub(crate) struct Proposal {
     batch: Bytes,
     queued_at: Instant,
-    from: Origin,
+    origin: Origin,
 }
 
 enum Origin {
@@ -62,8 +62,8 @@ impl ProposalQueue {
     /// Queues a caller's proposal. Fails after [`RESULT_TIMEOUT`] if the queue stays full.
     async fn push_with_timeout(&self, item: Proposal) -> Result<(), Error> {
         let deadline = item.queued_at + RESULT_TIMEOUT;
-        let pushed = tokio::time::timeout_at(deadline, self.push(item)).await;
-        pushed.unwrap_or_else(|_| Err(Error::NoLeader("the proposal queue is full".into())))
+        let result = tokio::time::timeout_at(deadline, self.push(item)).await;
+        result.unwrap_or_else(|_| Err(Error::NoLeader("the proposal queue is full".into())))
     }
 
     /// Queues a refused group again, behind the proposals that have arrived meanwhile.
@@ -78,7 +78,7 @@ impl ProposalQueue {
     /// definitely not proposed, and an error if the outcome is unknown.
     pub(crate) async fn push_forwarded(&self, batch: Bytes, term: u64) -> Result<bool, Error> {
         let (reply, receiver) = oneshot::channel();
-        self.push(Proposal { batch, queued_at: Instant::now(), from: Origin::Member { term, reply } }).await?;
+        self.push(Proposal { batch, queued_at: Instant::now(), origin: Origin::Member { term, reply } }).await?;
         receiver.await.map_err(|_| Error::Unknown("the leader changed".into()))
     }
 }
@@ -112,8 +112,8 @@ pub(crate) async fn propose(context: &MemberContext, txn: &Txn) -> Result<TxnOut
     let (id, receiver) = context.pending.register();
     let guard = CancelOnDrop { pending: &context.pending, id };
     let queued_at = Instant::now();
-    let from = Origin::Caller(id.number);
-    context.queue.push_with_timeout(Proposal { batch: encode(id, txn), queued_at, from }).await?;
+    let origin = Origin::Caller(id.number);
+    context.queue.push_with_timeout(Proposal { batch: encode(id, txn), queued_at, origin }).await?;
     match tokio::time::timeout_at(queued_at + RESULT_TIMEOUT, receiver).await {
         // Reached only with `KnownBug::RefusedWriteApplied`. Otherwise a refused write has returned above.
         Ok(_) if is_refused => Err(Error::NoSpace),
@@ -165,7 +165,7 @@ impl ProposalGroup {
     /// Claims the group for a term. Drops proposals whose caller has given up, and those forwarded for another
     /// term. Returns `None` if nothing is left.
     pub(crate) fn claim(mut self, pending: &Pending, term: u64) -> Option<Self> {
-        self.items.retain(|item| match &item.from {
+        self.items.retain(|item| match &item.origin {
             Origin::Caller(number) => pending.mark_proposed(*number, term),
             Origin::Member { .. } => true,
         });
@@ -177,7 +177,7 @@ impl ProposalGroup {
     /// Keeps the proposals of this member's callers: forwarded proposals are not forwarded again.
     fn retain_local(self) -> Option<Self> {
         let (callers, others): (Vec<_>, Vec<_>) =
-            self.items.into_iter().partition(|item| matches!(item.from, Origin::Caller(_)));
+            self.items.into_iter().partition(|item| matches!(item.origin, Origin::Caller(_)));
         others.into_iter().for_each(Proposal::refuse);
         (!callers.is_empty()).then_some(Self { items: callers })
     }
@@ -186,7 +186,7 @@ impl ProposalGroup {
     /// applied.
     fn notify_committed(self) {
         for item in self.items {
-            if let Origin::Member { reply, .. } = item.from {
+            if let Origin::Member { reply, .. } = item.origin {
                 let _ = reply.send(true);
             }
         }
@@ -209,9 +209,9 @@ impl ProposalGroup {
     /// Fails the proposals that add data, because the disks are full, and returns the others for another
     /// attempt.
     pub(crate) fn reject_data(self, pending: &Pending) -> Option<Self> {
-        let (data, others): (Vec<_>, Vec<_>) =
+        let (data_proposals, others): (Vec<_>, Vec<_>) =
             self.items.into_iter().partition(|item| Batch(item.batch.clone()).adds_data());
-        Self { items: data }.fail(pending, &Error::NoSpace);
+        Self { items: data_proposals }.fail(pending, &Error::NoSpace);
         (!others.is_empty()).then_some(Self { items: others })
     }
 
@@ -226,7 +226,7 @@ impl ProposalGroup {
     /// Fails all proposals. Nothing was proposed.
     fn fail(self, pending: &Pending, error: &Error) {
         for item in self.items {
-            match item.from {
+            match item.origin {
                 Origin::Caller(number) => pending.fail(number, error.clone()),
                 Origin::Member { .. } => item.refuse(),
             }
@@ -234,7 +234,7 @@ impl ProposalGroup {
     }
 
     fn numbers(&self) -> impl Iterator<Item = u64> + '_ {
-        self.items.iter().filter_map(|item| match item.from {
+        self.items.iter().filter_map(|item| match item.origin {
             Origin::Caller(number) => Some(number),
             Origin::Member { .. } => None,
         })
@@ -247,14 +247,14 @@ impl ProposalGroup {
 
 impl Proposal {
     fn is_for_term(&self, leader_term: u64) -> bool {
-        match self.from {
+        match self.origin {
             Origin::Caller(_) => true,
             Origin::Member { term, .. } => term == leader_term,
         }
     }
 
     fn refuse(self) {
-        if let Origin::Member { reply, .. } = self.from {
+        if let Origin::Member { reply, .. } = self.origin {
             let _ = reply.send(false);
         }
     }
@@ -277,20 +277,20 @@ async fn propose_group(
 ) {
     let deadline = group.deadline();
     let mut group = Some(group);
-    while let Some(mut next) = group.take() {
+    while let Some(mut current_group) = group.take() {
         match context.leader(deadline).await {
-            Ok(Route::Local(term)) => group = propose_here(context, next, term).await,
+            Ok(Route::Local(term)) => group = propose_locally(context, current_group, term).await,
             Ok(Route::Remote(leader)) => {
                 let Some(slot) = slots.acquire(leader.term, context.leadership.subscribe()).await else {
-                    group = Some(next);
+                    group = Some(current_group);
                     continue;
                 };
                 // Proposals that arrived while all slots were occupied share this request.
-                next.fill(queue);
-                let Some(callers) = next.retain_local() else { return };
+                current_group.fill(queue);
+                let Some(callers) = current_group.retain_local() else { return };
                 return Forwarder::new(context.clone()).forward(callers, leader, slot);
             }
-            Err(error) => return next.fail(&context.pending, &error),
+            Err(error) => return current_group.fail(&context.pending, &error),
         }
         if let Some(refused) = &group {
             if Instant::now() >= refused.deadline() {
@@ -303,7 +303,7 @@ async fn propose_group(
 }
 
 /// Proposes a group in this leader's log. Returns the group if it was definitely not proposed.
-async fn propose_here(context: &MemberContext, group: ProposalGroup, term: u64) -> Option<ProposalGroup> {
+async fn propose_locally(context: &MemberContext, group: ProposalGroup, term: u64) -> Option<ProposalGroup> {
     let group = group.claim(&context.pending, term)?;
     context.metrics.proposed(group.len());
     let (responder, result) = ProgressResponder::complete_only();
@@ -330,8 +330,8 @@ async fn propose_here(context: &MemberContext, group: ProposalGroup, term: u64) 
 mod tests {
     use super::*;
 
-    fn item(from: Origin) -> Proposal {
-        Proposal { batch: Bytes::new(), queued_at: Instant::now(), from }
+    fn item(origin: Origin) -> Proposal {
+        Proposal { batch: Bytes::new(), queued_at: Instant::now(), origin }
     }
 
     #[test]

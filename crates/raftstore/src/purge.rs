@@ -36,8 +36,8 @@ async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
     if !context.is_witness {
         return log.grown().await;
     }
-    let needed = context.reports.replicated().unwrap_or_default() + REPLICATED_STEP;
-    let is_reached = || context.reports.replicated() >= Some(needed);
+    let target_index = context.reports.replicated().unwrap_or_default() + REPLICATED_STEP;
+    let is_reached = || context.reports.replicated() >= Some(target_index);
     while tokio::time::timeout(REPLICATED_INTERVAL, log.grown()).await.is_err() && !is_reached() {}
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn last_purgeable_index(disk: &Database, limit: u64, replicated: Opti
     let tables_of = |family: Family| tables.iter().filter(move |table| table.column_family_name == family.name());
     // Most rows in level 0 are duplicates of those in lower levels.
     let state_bytes = tables_of(Family::State).filter(|table| table.level > 0).map(|table| table.size as u64).sum();
-    let first_kept = first_kept(tables_of(Family::Log), limit.max(state_bytes))?;
+    let first_kept = first_kept_index(tables_of(Family::Log), limit.max(state_bytes))?;
     let Some(upto) = first_kept.and_then(|first| first.checked_sub(1)).max(replicated) else { return Ok(None) };
     // State changes after the last flush are only in the log.
     let Some(row) = disk.read_table(meta::APPLIED)? else { return Ok(None) };
@@ -91,7 +91,7 @@ fn kept_bytes(disk: &Database, purged: Option<u64>) -> io::Result<u64> {
 }
 
 /// Returns the first log index in the newest SST files that together reach `limit`, or `None` if the log is smaller.
-fn first_kept<'a>(log: impl Iterator<Item = &'a LiveFile>, limit: u64) -> io::Result<Option<u64>> {
+fn first_kept_index<'a>(log: impl Iterator<Item = &'a LiveFile>, limit: u64) -> io::Result<Option<u64>> {
     let mut tables = Vec::new();
     for table in log {
         let first = table.start_key.as_deref().map(parse_index).transpose()?;

@@ -59,8 +59,8 @@ impl StoppedMember {
         let disk = disk.map_err(|error| damaged(data_dir, error))?;
         let LoadedState { state, applied, .. } = load(&disk, 0).map_err(|error| damaged(data_dir, error))?;
         let generation = applied.generation;
-        let replayed = apply_log(disk.db(), state, applied).map_err(|error| damaged(data_dir, error))?;
-        let (state, membership, last) = replayed;
+        let replay_result = apply_log(disk.db(), state, applied).map_err(|error| damaged(data_dir, error))?;
+        let (state, membership, last) = replay_result;
         let last = last.ok_or_else(uninitialized)?;
         Ok(Self {
             path: data_dir.to_owned(),

@@ -151,10 +151,10 @@ impl History {
     fn cache_state(&mut self, state: Arc<State>) {
         self.states.insert(state.revision, state);
         if self.states.len() > MAX_CACHED_STATES {
-            let mut odd = false;
+            let mut is_kept = false;
             self.states.retain(|_, _| {
-                odd = !odd;
-                odd
+                is_kept = !is_kept;
+                is_kept
             });
         }
     }

@@ -111,9 +111,9 @@ impl Replica {
     /// `Future` with the current revision if the timeout expires.
     pub(crate) async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
         let mut revisions = self.revision.subscribe();
-        let reached = tokio::time::timeout(timeout, revisions.wait_for(|current| *current >= revision)).await;
+        let wait_result = tokio::time::timeout(timeout, revisions.wait_for(|current| *current >= revision)).await;
         self.notify_progress();
-        match reached {
+        match wait_result {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Error::Stopped),
             Err(_) => Err(Error::Future(self.state().revision)),

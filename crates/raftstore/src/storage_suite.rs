@@ -141,8 +141,8 @@ async fn an_update_is_written_to_the_write_ahead_log_once() {
         log.blocking_append([put(index, &value)]).await.unwrap();
         apply(&mut log, &mut applier, index..index + 1).await;
     }
-    let written = std::fs::metadata(newest_wal(dir.path())).unwrap().len();
-    assert!(written < 1_100_000, "{written} bytes for updates of 1 MB");
+    let written_bytes = std::fs::metadata(newest_wal(dir.path())).unwrap().len();
+    assert!(written_bytes < 1_100_000, "{written_bytes} bytes for updates of 1 MB");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -207,7 +207,7 @@ async fn purging_the_log_does_not_wait_for_the_disk() {
 
 #[tokio::test]
 async fn a_fully_purged_log_is_empty_after_a_reopen() {
-    let dir = with_ten_entries().await;
+    let dir = dir_with_ten_entries().await;
     {
         let (mut log, _applier) = open(dir.path());
         log.purge(log_id(1, 9)).await.unwrap();
@@ -247,7 +247,7 @@ fn newest_wal(dir: &Path) -> std::path::PathBuf {
     files.filter(|path| path.extension().is_some_and(|x| x == "log")).max().unwrap()
 }
 
-async fn with_ten_entries() -> TempDir {
+async fn dir_with_ten_entries() -> TempDir {
     let dir = TempDir::new().unwrap();
     let (mut log, _applier) = open(dir.path());
     for index in 0..10 {
@@ -258,7 +258,7 @@ async fn with_ten_entries() -> TempDir {
 
 #[tokio::test]
 async fn a_truncated_last_record_is_dropped_and_the_rest_is_intact() {
-    let dir = with_ten_entries().await;
+    let dir = dir_with_ten_entries().await;
     let wal = newest_wal(dir.path());
     let length = std::fs::metadata(&wal).unwrap().len();
     std::fs::OpenOptions::new().write(true).open(&wal).unwrap().set_len(length - 3).unwrap();
@@ -268,13 +268,13 @@ async fn a_truncated_last_record_is_dropped_and_the_rest_is_intact() {
 }
 
 /// The environment variable that passes the data directory to the child process below.
-const FAILING_DISK: &str = "KYBERN_TEST_FAILING_DISK";
+const FAILING_DISK_ENV: &str = "KYBERN_TEST_FAILING_DISK";
 
 /// The child process of [`a_failed_write_is_not_acknowledged_and_ends_the_process`], not a real test.
 #[test]
 #[ignore = "run by another test as a child process"]
 fn write_to_a_failing_disk() {
-    let dir = std::env::var(FAILING_DISK).unwrap();
+    let dir = std::env::var(FAILING_DISK_ENV).unwrap();
     // Every write to this database fails.
     let db = DB::open_cf_for_read_only(&Options::default(), dir, Family::ALL.map(Family::name), false).unwrap();
     let disk = Database::start(db, Metrics::new(&mut Registry::default())).unwrap();
@@ -290,7 +290,7 @@ fn a_failed_write_is_not_acknowledged_and_ends_the_process() {
     drop(column_families::open(dir.path()).unwrap());
     let child = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", "storage_suite::write_to_a_failing_disk", "--nocapture"])
-        .env(FAILING_DISK, dir.path())
+        .env(FAILING_DISK_ENV, dir.path())
         .output()
         .unwrap();
     let output = String::from_utf8_lossy(&child.stdout);
@@ -333,8 +333,8 @@ async fn verify_finds_damage_in_rows_that_startup_does_not_read() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_before_the_end_is_refused() {
-    let dir = with_ten_entries().await;
+async fn a_flipped_bit_in_the_middle_of_the_write_ahead_log_prevents_opening() {
+    let dir = dir_with_ten_entries().await;
     let wal = newest_wal(dir.path());
     let mut bytes = std::fs::read(&wal).unwrap();
     let middle = bytes.len() / 2;

@@ -21,11 +21,11 @@ pub struct Member {
 }
 
 /// Metadata key that marks a member as a witness.
-const WITNESS: &str = "witness";
+const WITNESS_KEY: &str = "witness";
 
 /// Metadata key for the comma-separated features that the member's version supports. A feature is used only while all
 /// members support it.
-const FEATURES: &str = "features";
+const FEATURES_KEY: &str = "features";
 
 /// The feature name for support of witnesses.
 pub(crate) const WITNESSES: &str = "witnesses";
@@ -34,24 +34,24 @@ impl Member {
     /// Makes this member a witness: it votes and keeps the log, but no keys.
     #[must_use]
     pub fn into_witness(mut self) -> Self {
-        self.meta.insert(WITNESS.to_owned(), "true".to_owned());
+        self.meta.insert(WITNESS_KEY.to_owned(), "true".to_owned());
         self
     }
 
     /// Returns true if this member is a witness.
     pub fn is_witness(&self) -> bool {
-        self.meta.contains_key(WITNESS)
+        self.meta.contains_key(WITNESS_KEY)
     }
 
     /// Adds the features of this version.
     pub(crate) fn with_features(mut self) -> Self {
-        self.meta.insert(FEATURES.to_owned(), WITNESSES.to_owned());
+        self.meta.insert(FEATURES_KEY.to_owned(), WITNESSES.to_owned());
         self
     }
 
     /// Returns true if the member's version has a feature.
     pub(crate) fn supports(&self, feature: &str) -> bool {
-        self.meta.get(FEATURES).is_some_and(|features| features.split(',').any(|name| name == feature))
+        self.meta.get(FEATURES_KEY).is_some_and(|features| features.split(',').any(|name| name == feature))
     }
 
     /// Returns the name to use for this member in messages.

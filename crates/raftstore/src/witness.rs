@@ -22,7 +22,7 @@ use tokio::time::Instant;
 const MIN_SERVERS: usize = 2;
 
 /// Delay before a leadership transfer is retried.
-const TRANSFER_RETRY: Duration = Duration::from_secs(2);
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A witness that has been the leader for this long logs a warning.
 const WARN_AFTER: Duration = Duration::from_secs(10);
@@ -46,8 +46,11 @@ pub(crate) fn check_join(others: &[MemberInfo], joining: &Member) -> Result<(), 
     if let Some(witness) = witness.filter(|m| m.member.peer != joining.peer) {
         return Err(format!("the cluster already has a witness, {}; remove it first", witness.member.name()));
     }
-    if let Some(old) = others.iter().find(|m| !m.member.supports(WITNESSES)) {
-        return Err(format!("the version of {} does not support witnesses; upgrade it first", old.member.name()));
+    if let Some(outdated_member) = others.iter().find(|m| !m.member.supports(WITNESSES)) {
+        return Err(format!(
+            "the version of {} does not support witnesses; upgrade it first",
+            outdated_member.member.name()
+        ));
     }
     // A server at the same address is gone: the witness replaces it.
     let is_server = |m: &&MemberInfo| m.voter && !m.member.is_witness() && m.member.peer != joining.peer;
@@ -100,7 +103,7 @@ pub(crate) async fn hand_over(context: Arc<MemberContext>) {
             Some(id) => {
                 tracing::info!(to = id, "the witness hands leadership over");
                 let transferred = context.raft.trigger().transfer_leader(id).await.is_ok();
-                let _ = tokio::time::timeout(TRANSFER_RETRY, roles.changed()).await;
+                let _ = tokio::time::timeout(TRANSFER_RETRY_DELAY, roles.changed()).await;
                 !transferred
             }
             None => {
@@ -153,11 +156,15 @@ mod tests {
             "",
             "it has the old witness's address"
         );
-        let old = member(2, Member::default());
-        assert!(join_error(&[server(1), old.clone()], &witness(3)).contains("the version of 2:1 does not support"));
-        assert_eq!(join_error(&[server(1)], &old), "");
+        let outdated_member = member(2, Member::default());
         assert!(
-            join_error(&[server(1), server(3), witness(4)], &old).contains("does not support the cluster's witness")
+            join_error(&[server(1), outdated_member.clone()], &witness(3))
+                .contains("the version of 2:1 does not support")
+        );
+        assert_eq!(join_error(&[server(1)], &outdated_member), "");
+        assert!(
+            join_error(&[server(1), server(3), witness(4)], &outdated_member)
+                .contains("does not support the cluster's witness")
         );
     }
 
@@ -166,11 +173,11 @@ mod tests {
         let mut nodes: BTreeMap<MemberId, Member> = (1..=4).map(|id| (id, Member::default())).collect();
         nodes.insert(3, Member::default().into_witness());
         let membership = openraft::Membership::new(vec![[1, 2, 3].into()], nodes).unwrap();
-        let at = |index| log_id(1, index);
+        let entry_id = |index| log_id(1, index);
         RaftMetrics {
-            membership_config: Arc::new(Membership::new(Some(at(1)), membership)),
-            replication: Some((1..).zip(matched.map(|index| index.map(at))).collect()),
-            cluster_committed: Some(at(8)),
+            membership_config: Arc::new(Membership::new(Some(entry_id(1)), membership)),
+            replication: Some((1..).zip(matched.map(|index| index.map(entry_id))).collect()),
+            cluster_committed: Some(entry_id(8)),
             last_log_index: Some(9),
             ..RaftMetrics::new_initial(1)
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const NODES: usize = 5_000;
 const ZONES: usize = 10;
-const RUNNING: usize = 20_000;
+const RUNNING_PODS: usize = 20_000;
 const DECISIONS: usize = 20_000;
 const SEARCHES: usize = 200;
 
@@ -94,7 +94,7 @@ fn anti_affinity_rate(workloads: usize) -> f64 {
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 fn preemption_time(extra_spec: &Value) -> Duration {
     let mut simulation = cluster("4");
-    for i in 0..RUNNING {
+    for i in 0..RUNNING_PODS {
         let requests = json!([{"name": "c", "resources": {"requests": {"cpu": "1", "memory": "1Gi"}}}]);
         let spec = json!({"containers": requests, "priority": i % 7});
         let running = workload_pod(&format!("r{i}"), i % 50, &spec);
@@ -155,10 +155,10 @@ fn allocate_devices() -> Duration {
 }
 
 fn main() -> ExitCode {
-    let mut missed = false;
+    let mut is_target_missed = false;
     println!("{:<58}{:>16}{:>16}", "scheduler, 5,000 nodes", "measured", "target");
     let mut report_rate = |name: &str, measured: f64, target: f64| {
-        missed |= measured < target;
+        is_target_missed |= measured < target;
         println!("{name:<58}{measured:>14.0}/s{target:>14.0}/s");
     };
     report_rate("plain pods", plain_rate(), 20_000.0);
@@ -167,7 +167,7 @@ fn main() -> ExitCode {
     report_rate("required anti-affinity by host name, 100 workloads", anti_affinity_rate(100), 5_000.0);
     report_rate("required anti-affinity by host name, 5 workloads", anti_affinity_rate(5), 5_000.0);
     let mut report_duration = |name: &str, measured: Duration, target: Duration| {
-        missed |= measured > target;
+        is_target_missed |= measured > target;
         println!("{name:<58}{measured:>16.2?}{target:>16.2?}");
     };
     let limit = Duration::from_millis(2);
@@ -176,5 +176,5 @@ fn main() -> ExitCode {
         "whenUnsatisfiable": "DoNotSchedule", "labelSelector": app_selector(1)}]});
     report_duration("preemption with topology spread, 20,000 pods running", preemption_time(&skew), limit);
     report_duration("1,000 claims for 1,000 devices of a node", allocate_devices(), Duration::from_millis(100));
-    if missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    if is_target_missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

@@ -64,11 +64,11 @@ mod tests {
     #[test]
     fn an_attachment_counts_on_its_node_until_it_is_removed() {
         let attachment = |node: &str| Some(Attachment { node: node.into(), volume: "v".into() });
-        let (mut all, name) = (Attachments::default(), SmolStr::new("a"));
-        let count = |all: &Attachments, node: &str| all.volumes_on(node).count();
-        assert!(!all.set(&name, attachment("n1")) && !all.set(&name, attachment("n1")));
-        assert_eq!((count(&all, "n1"), count(&all, "n2")), (1, 0));
-        assert!(all.set(&name, None));
-        assert_eq!(count(&all, "n1"), 0);
+        let (mut attachments, name) = (Attachments::default(), SmolStr::new("a"));
+        let count = |attachments: &Attachments, node: &str| attachments.volumes_on(node).count();
+        assert!(!attachments.set(&name, attachment("n1")) && !attachments.set(&name, attachment("n1")));
+        assert_eq!((count(&attachments, "n1"), count(&attachments, "n2")), (1, 0));
+        assert!(attachments.set(&name, None));
+        assert_eq!(count(&attachments, "n1"), 0);
     }
 }

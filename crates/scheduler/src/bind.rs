@@ -125,8 +125,8 @@ impl Binder {
     /// Returns `Ok` if the pod is bound to `node` even though the response was lost, otherwise `timeout_error`.
     async fn confirm_bound(&self, pod: &PodInfo, node: &SmolStr, timeout_error: Status) -> Result<(), Status> {
         let found = self.writer.transport().get(&self.pods, &pod.name.namespace, &pod.name.name).await?;
-        let bound = PodInfo::read(&found).is_ok_and(|p| p.uid == pod.uid && p.node == *node);
-        if bound { Ok(()) } else { Err(timeout_error) }
+        let is_bound = PodInfo::read(&found).is_ok_and(|p| p.uid == pod.uid && p.node == *node);
+        if is_bound { Ok(()) } else { Err(timeout_error) }
     }
 
     /// Binds existing volumes to claims, requests provisioning for the other claims, and waits until all are bound.
@@ -140,15 +140,15 @@ impl Binder {
         for claim in plan.provision.iter().filter(|c| c.selected_node.is_empty()) {
             self.select_node(claim, node).await?;
         }
-        let bound = tokio::time::timeout(bind_timeout, self.wait_for_volumes(node, plan)).await;
-        bound.unwrap_or_else(|_| Err(Status::new(Reason::Timeout, "context deadline exceeded")))
+        let wait_result = tokio::time::timeout(bind_timeout, self.wait_for_volumes(node, plan)).await;
+        wait_result.unwrap_or_else(|_| Err(Status::new(Reason::Timeout, "context deadline exceeded")))
     }
 
     /// Waits until all claims of a plan are bound, and checks that the node still exists and can access their volumes:
     /// a provisioner may have created a volume elsewhere.
     async fn wait_for_volumes(&self, node: &SmolStr, plan: &VolumePlan) -> Result<(), Status> {
         let VolumeInformers { claims, volumes, nodes } = &self.informers;
-        let is_pending = |store: &Store| matches!(are_bound(plan, node, store), Ok(false));
+        let is_pending = |store: &Store| matches!(are_claims_bound(plan, node, store), Ok(false));
         let key = NamespacedName::new("", node.clone());
         tokio::select! {
             biased;
@@ -158,12 +158,14 @@ impl Binder {
         let Some(node_info) = nodes.get(&key) else {
             return Err(binding_error(format!("failed to get node {node:?}: node {node:?} not found")));
         };
-        are_bound(plan, node, &claims.store())?;
+        are_claims_bound(plan, node, &claims.store())?;
         // If the node cannot be decoded now, rely on the earlier version that the decision was based on.
         let Ok(node_info) = NodeInfo::read(&node_info.object) else { return Ok(()) };
         for claim in plan.claims() {
-            let bound = claims.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());
-            let Some(name) = bound.map(|bound| NamespacedName::new("", bound.volume.clone())) else { continue };
+            let bound_claim = claims.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());
+            let Some(name) = bound_claim.map(|bound_claim| NamespacedName::new("", bound_claim.volume.clone())) else {
+                continue;
+            };
             volumes.wait_until(|store| store.get(&name).is_some()).await;
             let volume = volumes.get(&name).and_then(|item| Volume::read(&item.object).ok());
             if volume.is_some_and(|volume| !volume.is_accessible_from(&node_info)) {
@@ -306,7 +308,7 @@ fn binding_error(message: String) -> Status {
 /// # Errors
 /// Fails if a claim can no longer be bound: it was deleted, or its provisioner cleared the selected node to request
 /// rescheduling, as happens when the node is removed.
-fn are_bound(plan: &VolumePlan, node: &SmolStr, store: &Store) -> Result<bool, Status> {
+fn are_claims_bound(plan: &VolumePlan, node: &SmolStr, store: &Store) -> Result<bool, Status> {
     let read_claim = |claim: &Claim| {
         let found = store.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());
         found.ok_or_else(|| binding_error(crate::volume::not_found(&claim.name.name)))

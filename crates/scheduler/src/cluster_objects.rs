@@ -146,7 +146,7 @@ fn set<K: std::hash::Hash + Eq, V>(map: &mut HashMap<K, V>, key: K, value: Optio
 }
 
 /// Sets or removes the value of a namespaced object.
-fn set_in<V>(map: &mut HashMap<SmolStr, HashMap<SmolStr, V>>, name: NamespacedName, value: Option<V>) {
+fn set_namespaced<V>(map: &mut HashMap<SmolStr, HashMap<SmolStr, V>>, name: NamespacedName, value: Option<V>) {
     let inner = map.entry(name.namespace.clone()).or_default();
     set(inner, name.name, value);
     if inner.is_empty() {
@@ -170,11 +170,11 @@ impl ClusterObjects {
     /// Returns the selector for default topology spread constraints: the requirements of all Services that select the
     /// pod, and of its controller. None if there are no requirements.
     pub(crate) fn default_selector(&self, pod: &PodInfo) -> Option<Selector> {
-        let mut all: Vec<Requirement> = Vec::new();
+        let mut combined_requirements: Vec<Requirement> = Vec::new();
         let mut add = |selector: &Selector| {
             let Selector::All(requirements) = selector else { return };
-            for r in requirements.iter().filter(|r| !all.contains(r)).cloned().collect::<Vec<_>>() {
-                all.push(r);
+            for r in requirements.iter().filter(|r| !combined_requirements.contains(r)).cloned().collect::<Vec<_>>() {
+                combined_requirements.push(r);
             }
         };
         let services = self.services.get(&pod.name.namespace).into_iter().flat_map(HashMap::values);
@@ -186,8 +186,8 @@ impl ClusterObjects {
                 add(selector);
             }
         }
-        all.sort_by(|a, b| (&a.key, &a.values).cmp(&(&b.key, &b.values)));
-        if all.is_empty() { None } else { Some(Selector::All(all)) }
+        combined_requirements.sort_by(|a, b| (&a.key, &a.values).cmp(&(&b.key, &b.values)));
+        if combined_requirements.is_empty() { None } else { Some(Selector::All(combined_requirements)) }
     }
 
     /// Applies a change to an object. Calls `report` with each cluster event that may make rejected pods schedulable.
@@ -213,7 +213,7 @@ impl ClusterObjects {
             WatchedKind::Service => {
                 let selector = |o: &Object| Ok(Selector::from_map(read_selector(o)?.spec.selector.as_ref()));
                 let selector = new.map(selector).transpose()?;
-                set_in(&mut self.services, name, selector.filter(|s| *s != Selector::Nothing));
+                set_namespaced(&mut self.services, name, selector.filter(|s| *s != Selector::Nothing));
             }
             WatchedKind::ReplicationController => {
                 self.set_workload("ReplicationController", name, new, Selector::from_map)?;
@@ -221,7 +221,7 @@ impl ClusterObjects {
             WatchedKind::ReplicaSet => self.set_workload("ReplicaSet", name, new, label_selector)?,
             WatchedKind::StatefulSet => self.set_workload("StatefulSet", name, new, label_selector)?,
             WatchedKind::PodDisruptionBudget => {
-                set_in(&mut self.budgets, name, new.map(Budget::read).transpose()?);
+                set_namespaced(&mut self.budgets, name, new.map(Budget::read).transpose()?);
             }
             WatchedKind::VolumeAttachment => {
                 if self.attachments.set(&name.name, new.map(Attachment::read).transpose()?) {

@@ -98,7 +98,7 @@ fn find_feasible_nodes(
     let nominated = snapshot.nominations.node_of(&pod.uid).unwrap_or(&pod.nominated);
     if let Some(slot) = snapshot.slot(nominated) {
         let mut nominated_only = FeasibleNodes::default();
-        nominated_only.test(slot, filters, &mut FilterStatus::default());
+        nominated_only.test_node(slot, filters, &mut FilterStatus::default());
         if !nominated_only.candidates.is_empty() {
             return nominated_only;
         }
@@ -107,7 +107,7 @@ fn find_feasible_nodes(
     if let Some((names, filter_index)) = &filters.node_names {
         let named_slots: Vec<usize> = names.iter().filter_map(|n| snapshot.slot(n)).collect();
         let excluded = snapshot.len() - named_slots.len();
-        named_slots.into_iter().for_each(|slot| result.test(slot, filters, &mut status));
+        named_slots.into_iter().for_each(|slot| result.test_node(slot, filters, &mut status));
         if excluded > 0 {
             let name = profile.filters[*filter_index].name();
             result.reasons.add(&format!("node(s) didn't satisfy plugin(s) [{name}]").into(), excluded);
@@ -122,7 +122,7 @@ fn find_feasible_nodes(
         if !snapshot.is_used(slot) {
             continue;
         }
-        result.test(slot, filters, &mut status);
+        result.test_node(slot, filters, &mut status);
         if result.candidates.len() >= nodes_to_find {
             break;
         }
@@ -131,7 +131,7 @@ fn find_feasible_nodes(
 }
 
 impl FeasibleNodes {
-    fn test(&mut self, slot: usize, filters: &PreparedFilters<'_>, status: &mut FilterStatus) {
+    fn test_node(&mut self, slot: usize, filters: &PreparedFilters<'_>, status: &mut FilterStatus) {
         status.clear();
         match filters.run_with_nominated_pods(slot, &mut WhatIf::default(), status) {
             None => self.candidates.push(slot),
@@ -208,11 +208,11 @@ fn select_host(
         return *only;
     }
     let totals = total_scores(pod, profile, snapshot, candidates);
-    let top = totals.iter().copied().max().unwrap_or(0);
-    let tied = totals.iter().filter(|t| **t == top).count();
-    let chosen = random_below(tied);
-    let mut tied = candidates.iter().zip(&totals).filter(|(_, t)| **t == top).map(|(slot, _)| *slot);
-    tied.nth(chosen).unwrap_or(candidates[0])
+    let best_score = totals.iter().copied().max().unwrap_or(0);
+    let tied = totals.iter().filter(|t| **t == best_score).count();
+    let chosen_index = random_below(tied);
+    let mut tied = candidates.iter().zip(&totals).filter(|(_, t)| **t == best_score).map(|(slot, _)| *slot);
+    tied.nth(chosen_index).unwrap_or(candidates[0])
 }
 
 /// Returns the weighted scores of all candidates.

@@ -66,7 +66,7 @@ fn check(case: &Case) {
     let mut chosen = BTreeSet::new();
     for n in 0..case.nodes.len().max(1) {
         snapshot.next_start_slot = 0;
-        match decide(&pod, &profile, &mut snapshot, &mut |below| n % below) {
+        match decide(&pod, &profile, &mut snapshot, &mut |bound| n % bound) {
             Decision::Place(node) => _ = chosen.insert(node.to_string()),
             Decision::Unschedulable(fit_error) => return check_fit_error(case, &fit_error),
         }

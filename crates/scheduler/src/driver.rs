@@ -101,8 +101,8 @@ impl Scheduler {
             while let Ok(delta) = feeds.pods.try_recv() {
                 self.handle_pod(&delta);
             }
-            while let Some(joined) = self.tasks.try_join_next() {
-                self.handle_finished_task(joined);
+            while let Some(join_result) = self.tasks.try_join_next() {
+                self.handle_finished_task(join_result);
             }
             if self.decide_burst() {
                 tokio::task::yield_now().await;
@@ -113,7 +113,7 @@ impl Scheduler {
                 Some((kind, delta)) = feeds.others.recv() => self.handle_other(kind, &delta),
                 Some(delta) = feeds.nodes.recv() => self.handle_node(&delta),
                 Some(delta) = feeds.pods.recv() => self.handle_pod(&delta),
-                Some(joined) = self.tasks.join_next() => self.handle_finished_task(joined),
+                Some(join_result) = self.tasks.join_next() => self.handle_finished_task(join_result),
                 () = sleep_until(wake), if wake.is_some() => {}
                 else => return,
             }
@@ -231,13 +231,14 @@ impl Scheduler {
             let _permit = if plan.volumes.is_empty() { writes.acquire_owned().await.ok() } else { None };
             let mut claim_revisions = Vec::new();
             let binding = async {
-                let (revisions, allocated) = binder.allocate_claims(&pod, &plan.claims).await;
+                let (revisions, allocation_result) = binder.allocate_claims(&pod, &plan.claims).await;
                 claim_revisions = revisions;
-                allocated?;
+                allocation_result?;
                 binder.bind(&pod, &node, &plan.volumes, bind_timeout).await
             };
-            let bound = AssertUnwindSafe(binding).catch_unwind().await.unwrap_or_else(|_| Err(report_panic(&pod)));
-            let retry = bound.err().map(|status| {
+            let bind_result =
+                AssertUnwindSafe(binding).catch_unwind().await.unwrap_or_else(|_| Err(report_panic(&pod)));
+            let retry = bind_result.err().map(|status| {
                 tracing::debug!(pod = %pod.name.name, %node, error = %status, "cannot bind the pod");
                 status.reason != Reason::NotFound
             });
@@ -282,8 +283,8 @@ impl Scheduler {
         self.queue.handle_event(event, &self.profiles, Instant::now());
     }
 
-    fn handle_finished_task(&mut self, joined: Result<TaskResult, JoinError>) {
-        match joined {
+    fn handle_finished_task(&mut self, join_result: Result<TaskResult, JoinError>) {
+        match join_result {
             Ok(result) => self.handle_result(result),
             // Bindings and evictions catch their panics. No state depends on the result of any other task.
             Err(error) => tracing::error!(%error, "a task of the scheduler failed"),
@@ -306,14 +307,14 @@ impl Scheduler {
                 self.snapshot.objects.storage.forget(&plan.volumes);
                 self.snapshot.objects.devices.finish(&plan.claims, &claim_revisions);
                 let Some(should_retry) = retry else { return };
-                let freed = self.snapshot.forget(&uid);
+                let freed_pod = self.snapshot.forget(&uid);
                 if should_retry {
                     self.queue.retry(&uid, now);
                 } else {
                     self.queue.remove(&uid);
                 }
-                if let Some(freed) = freed {
-                    self.handle_event(&ClusterEvent::AssignedPodRemoved(&freed));
+                if let Some(freed_pod) = freed_pod {
+                    self.handle_event(&ClusterEvent::AssignedPodRemoved(&freed_pod));
                 }
                 if !plan.claims.0.is_empty() {
                     self.handle_event(&ClusterEvent::Devices);
@@ -380,9 +381,9 @@ impl Scheduler {
         } else if !pod.node.is_empty() {
             self.queue.remove(&pod.uid);
             let pod = Arc::new(pod.without_constraints());
-            let assumed = self.snapshot.placed_on(&pod.uid).is_some();
+            let was_assumed = self.snapshot.placed_on(&pod.uid).is_some();
             match self.snapshot.add_pod(Arc::clone(&pod), &pod.node, false) {
-                Placement::New if !assumed => self.handle_event(&ClusterEvent::AssignedPodAdded(&pod)),
+                Placement::New if !was_assumed => self.handle_event(&ClusterEvent::AssignedPodAdded(&pod)),
                 Placement::Changed(old) => self.handle_event(&ClusterEvent::AssignedPodChanged(&old, &pod)),
                 Placement::New | Placement::Same => {}
             }

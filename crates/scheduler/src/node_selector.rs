@@ -29,16 +29,16 @@ impl RequiredNodeAffinity {
     }
     /// Returns the names of the only eligible nodes, if every term restricts `metadata.name`.
     pub(crate) fn names(&self) -> Option<HashSet<SmolStr>> {
-        let mut all = HashSet::new();
+        let mut names = HashSet::new();
         for term in &self.required.as_ref()?.node_selector_terms {
             let fields = term.match_fields.as_deref().unwrap_or_default();
             let is_name_requirement = |r: &&NodeSelectorRequirement| r.key == "metadata.name" && r.operator == "In";
             let values = |r: &NodeSelectorRequirement| -> HashSet<SmolStr> {
                 r.values.iter().flatten().map(SmolStr::from).collect()
             };
-            all.extend(fields.iter().filter(is_name_requirement).map(values).reduce(|a, b| &a & &b)?);
+            names.extend(fields.iter().filter(is_name_requirement).map(values).reduce(|a, b| &a & &b)?);
         }
-        Some(all)
+        Some(names)
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) struct DomainCounts {
     counts: Vec<i64>,
     nodes: Vec<u32>,
     /// Number of domains (with nodes) for each count.
-    levels: BTreeMap<i64, u32>,
+    domains_by_count: BTreeMap<i64, u32>,
     total: i64,
     domain_count: i64,
 }
@@ -78,7 +78,7 @@ impl DomainCounts {
             }
         }
         for (count, _) in domains.counts.iter().zip(&domains.nodes).filter(|(_, nodes)| **nodes > 0) {
-            *domains.levels.entry(*count).or_insert(0) += 1;
+            *domains.domains_by_count.entry(*count).or_insert(0) += 1;
             domains.domain_count += 1;
         }
         domains
@@ -92,13 +92,13 @@ impl DomainCounts {
         let old = self.counts[index];
         self.counts[index] += change;
         self.total += change;
-        if let Some(n) = self.levels.get_mut(&old) {
+        if let Some(n) = self.domains_by_count.get_mut(&old) {
             *n -= 1;
             if *n == 0 {
-                self.levels.remove(&old);
+                self.domains_by_count.remove(&old);
             }
         }
-        *self.levels.entry(old + change).or_insert(0) += 1;
+        *self.domains_by_count.entry(old + change).or_insert(0) += 1;
     }
     /// Returns true if the node in a slot is eligible.
     pub(crate) fn includes(&self, slot: usize) -> bool {
@@ -118,12 +118,13 @@ impl DomainCounts {
     }
     /// Returns the lowest count of all domains after a hypothetical `change` to the domain of the slot's node.
     pub(crate) fn lowest(&self, slot: usize, change: i64) -> i64 {
-        let mut levels = self.levels.iter();
-        let Some((lowest, n)) = levels.next() else { return 0 };
+        let mut domains_by_count = self.domains_by_count.iter();
+        let Some((lowest, n)) = domains_by_count.next() else { return 0 };
         let Some(index) = self.domain_index(slot).filter(|_| change != 0) else { return *lowest };
         let (old, new) = (self.counts[index], self.counts[index] + change);
-        let rest = if old == *lowest && *n == 1 { levels.next().map_or(new, |(next, _)| *next) } else { *lowest };
-        rest.min(new)
+        let lowest_of_others =
+            if old == *lowest && *n == 1 { domains_by_count.next().map_or(new, |(next, _)| *next) } else { *lowest };
+        lowest_of_others.min(new)
     }
 }
 
@@ -153,19 +154,21 @@ impl PodCountCache {
     /// Counts a pod that was added to a slot (`change` 1) or removed from it (-1).
     pub(crate) fn count_pod(&mut self, pod: &PodInfo, namespace: Option<&LabelList>, slot: usize, change: i64) {
         for key in self.index.candidates(&pod.labels) {
-            let Some(tally) = self.by_key.get_mut(key).filter(|t| t.selector.matches(pod, namespace)) else { continue };
-            let by_slot = Arc::make_mut(&mut tally.by_slot);
+            let Some(pod_count) = self.by_key.get_mut(key).filter(|t| t.selector.matches(pod, namespace)) else {
+                continue;
+            };
+            let by_slot = Arc::make_mut(&mut pod_count.by_slot);
             if by_slot.len() <= slot {
                 by_slot.resize(slot + 1, 0);
             }
             by_slot[slot] += change;
-            tally.domains.values_mut().for_each(|d| Arc::make_mut(d).add(slot, change));
+            pod_count.domains.values_mut().for_each(|d| Arc::make_mut(d).add(slot, change));
         }
     }
     /// Returns the number of pods that `selector` selects, by slot. `count` computes the numbers if they are not
     /// cached.
     pub(crate) fn by_slot(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> Arc<Vec<i64>> {
-        Arc::clone(&self.tally(selector, count).by_slot)
+        Arc::clone(&self.get_or_compute(selector, count).by_slot)
     }
     /// Returns the same counts per domain of a topology. `eligible` selects the nodes that count, and `group`
     /// identifies that selection.
@@ -177,28 +180,28 @@ impl PodCountCache {
         count: impl FnOnce() -> Vec<i64>,
         eligible: impl Fn(usize) -> bool,
     ) -> Arc<DomainCounts> {
-        let tally = self.tally(selector, count);
-        let by_slot = &tally.by_slot;
-        let counts = tally
+        let pod_count = self.get_or_compute(selector, count);
+        let by_slot = &pod_count.by_slot;
+        let counts = pod_count
             .domains
             .entry((key.clone(), Arc::clone(group)))
             .or_insert_with(|| Arc::new(DomainCounts::new(by_slot, topology, eligible)));
         Arc::clone(counts)
     }
-    fn tally(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> &mut PodCount {
+    fn get_or_compute(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> &mut PodCount {
         self.clock += 1;
         if !self.by_key.contains_key(&selector.key) {
             self.evict();
             self.index.insert(selector, Arc::clone(&selector.key));
         }
-        let tally = self.by_key.entry(Arc::clone(&selector.key)).or_insert_with(|| PodCount {
+        let pod_count = self.by_key.entry(Arc::clone(&selector.key)).or_insert_with(|| PodCount {
             selector: selector.clone(),
             by_slot: Arc::new(count()),
             domains: HashMap::new(),
             last_used: 0,
         });
-        tally.last_used = self.clock;
-        tally
+        pod_count.last_used = self.clock;
+        pod_count
     }
     fn evict(&mut self) {
         if self.by_key.len() < MAX_COUNTS {
@@ -208,10 +211,10 @@ impl PodCountCache {
         last_used.sort_unstable();
         let limit = last_used[last_used.len() / 2];
         let index = &mut self.index;
-        self.by_key.retain(|key, tally| {
-            let keep = tally.last_used > limit;
+        self.by_key.retain(|key, pod_count| {
+            let keep = pod_count.last_used > limit;
             if !keep {
-                index.remove(&tally.selector, key);
+                index.remove(&pod_count.selector, key);
             }
             keep
         });
@@ -230,7 +233,7 @@ mod tests {
             domain: vec![0, 1, 2, NO_DOMAIN],
             counts: vec![3, 1, 2],
             nodes: vec![1, 1, 1],
-            levels: BTreeMap::from([(3, 1), (1, 1), (2, 1)]),
+            domains_by_count: BTreeMap::from([(3, 1), (1, 1), (2, 1)]),
             total: 6,
             domain_count: 3,
         };

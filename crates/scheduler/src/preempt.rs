@@ -181,9 +181,12 @@ type Rank<'a> = (usize, i32, i64, usize, Reverse<(bool, &'a str)>);
 
 fn rank(candidate: &Candidate) -> Rank<'_> {
     let victims = &candidate.victims;
-    let top = victims.first().map_or(i32::MIN, |p| p.priority);
+    let highest_priority = victims.first().map_or(i32::MIN, |p| p.priority);
     let sum = victims.iter().map(|p| i64::from(p.priority) + (i64::from(i32::MAX) + 1)).sum();
-    let oldest =
-        victims.iter().filter(|p| p.priority == top).map(|p| (p.start_time.is_empty(), p.start_time.as_str())).min();
-    (candidate.violations, top, sum, victims.len(), Reverse(oldest.unwrap_or_default()))
+    let earliest_start = victims
+        .iter()
+        .filter(|p| p.priority == highest_priority)
+        .map(|p| (p.start_time.is_empty(), p.start_time.as_str()))
+        .min();
+    (candidate.violations, highest_priority, sum, victims.len(), Reverse(earliest_start.unwrap_or_default()))
 }

@@ -74,7 +74,7 @@ struct QueuedPodInfo {
     /// No event can shorten the backoff below this time while other pods are ready.
     not_before: Instant,
     /// The last message that was reported for the pod, and when.
-    reported: Option<(String, Instant)>,
+    last_report: Option<(String, Instant)>,
 }
 
 /// Pods of one scheduler that the same filters rejected. The relevance of an event's kind is checked once for the
@@ -132,7 +132,7 @@ impl Queue {
             arrival,
             queued_at,
             not_before: now,
-            reported: None,
+            last_report: None,
         };
         self.insert(uid, entry);
     }
@@ -199,10 +199,10 @@ impl Queue {
     /// event.
     pub(crate) fn should_report(&mut self, uid: &str, message: &str, now: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(uid) else { return false };
-        let stale = |(text, at): &(String, Instant)| text != message || now >= *at + MAX_UNSCHEDULABLE_DURATION;
-        let is_due = entry.reported.as_ref().is_none_or(stale);
+        let is_outdated = |(text, at): &(String, Instant)| text != message || now >= *at + MAX_UNSCHEDULABLE_DURATION;
+        let is_due = entry.last_report.as_ref().is_none_or(is_outdated);
         if is_due {
-            entry.reported = Some((message.to_owned(), now));
+            entry.last_report = Some((message.to_owned(), now));
         }
         is_due
     }

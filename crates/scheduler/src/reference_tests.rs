@@ -74,8 +74,9 @@ fn tolerates_node(pod: &Value, node: &Value) -> bool {
 }
 
 fn term_fits(term: &Value, node: &Value) -> bool {
-    let all = list(&term["matchExpressions"]);
-    !all.is_empty() && all.iter().all(|e| expression_matches(e, node["metadata"]["labels"].get(text(&e["key"]))))
+    let expressions = list(&term["matchExpressions"]);
+    !expressions.is_empty()
+        && expressions.iter().all(|e| expression_matches(e, node["metadata"]["labels"].get(text(&e["key"]))))
 }
 fn matches_node_affinity(pod: &Value, node: &Value) -> bool {
     let selector = pod["spec"]["nodeSelector"].as_object();
@@ -106,8 +107,8 @@ fn allocatable(node: &Value) -> [i64; 3] {
     [number(&a["cpu"]) * 1000, number(&a["memory"]), number(&a["example.com/gpu"])]
 }
 fn ports(pod: &Value) -> Vec<i64> {
-    let all = list(&pod["spec"]["containers"]).iter().flat_map(|c| list(&c["ports"]));
-    all.map(|p| number(&p["hostPort"])).collect()
+    let container_ports = list(&pod["spec"]["containers"]).iter().flat_map(|c| list(&c["ports"]));
+    container_ports.map(|p| number(&p["hostPort"])).collect()
 }
 
 impl ReferenceScheduler {
@@ -167,18 +168,19 @@ impl ReferenceScheduler {
     }
     fn count_matching_pods(&self, c: &Value, pod: &Value, n: usize) -> i64 {
         let namespace = &pod["metadata"]["namespace"];
-        let counts = |p: &&Value| {
+        let is_counted = |p: &&Value| {
             p["metadata"]["namespace"] == *namespace
                 && p["metadata"]["deletionTimestamp"].is_null()
                 && selects(&c["labelSelector"], &p["metadata"]["labels"])
         };
-        i64::try_from(self.pods_on(n).filter(counts).count()).expect("few")
+        i64::try_from(self.pods_on(n).filter(is_counted).count()).expect("few")
     }
     fn spread_fits(&self, pod: &Value, n: usize) -> bool {
-        let all = list(&pod["spec"]["topologySpreadConstraints"]);
-        let all: Vec<&Value> = all.iter().filter(|c| c["whenUnsatisfiable"] == "DoNotSchedule").collect();
-        let keys: Vec<&str> = all.iter().map(|c| text(&c["topologyKey"])).collect();
-        all.iter().all(|c| {
+        let constraints = list(&pod["spec"]["topologySpreadConstraints"]);
+        let constraints: Vec<&Value> =
+            constraints.iter().filter(|c| c["whenUnsatisfiable"] == "DoNotSchedule").collect();
+        let keys: Vec<&str> = constraints.iter().map(|c| text(&c["topologyKey"])).collect();
+        constraints.iter().all(|c| {
             let key = text(&c["topologyKey"]);
             let Some(node_domain) = label(&self.nodes[n], key) else { return false };
             let mut domains: BTreeMap<&str, i64> = BTreeMap::new();
@@ -248,8 +250,8 @@ impl ReferenceScheduler {
     fn node_affinity_scores(&self, pod: &Value, candidates: &[usize]) -> Vec<i64> {
         let preferred = &pod["spec"]["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"];
         let raw_score = |n: &usize| {
-            let fit = list(preferred).iter().filter(|p| term_fits(&p["preference"], &self.nodes[*n]));
-            fit.map(|p| number(&p["weight"])).sum()
+            let matching_terms = list(preferred).iter().filter(|p| term_fits(&p["preference"], &self.nodes[*n]));
+            matching_terms.map(|p| number(&p["weight"])).sum()
         };
         let raw: Vec<i64> = candidates.iter().map(raw_score).collect();
         let max = raw.iter().copied().max().unwrap_or(0);
@@ -305,8 +307,8 @@ impl ReferenceScheduler {
             }
             sum.round() as i64
         };
-        let all: Vec<i64> = scored.iter().map(|n| raw(*n)).collect();
-        let (max, min) = (all.iter().copied().max().unwrap_or(0), all.iter().copied().min().unwrap_or(0));
+        let raw_scores: Vec<i64> = scored.iter().map(|n| raw(*n)).collect();
+        let (max, min) = (raw_scores.iter().copied().max().unwrap_or(0), raw_scores.iter().copied().min().unwrap_or(0));
         let score = |n: &usize| match scored.contains(n) {
             false => 0,
             true if max == 0 => 100,
@@ -316,8 +318,8 @@ impl ReferenceScheduler {
     }
     fn default_spread(&self, pod: &Value) -> Vec<Value> {
         let mut labels = serde_json::Map::new();
-        let same = |s: &&Value| s["metadata"]["namespace"] == pod["metadata"]["namespace"];
-        for service in self.services.iter().filter(same) {
+        let is_in_same_namespace = |s: &&Value| s["metadata"]["namespace"] == pod["metadata"]["namespace"];
+        for service in self.services.iter().filter(is_in_same_namespace) {
             let selector = service["spec"]["selector"].as_object().expect("a selector");
             if selector.iter().all(|(k, v)| label(pod, k) == v.as_str()) {
                 labels.extend(selector.clone());
@@ -363,8 +365,8 @@ impl ReferenceScheduler {
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "as in Kubernetes")]
     fn image_locality_score(&self, pod: &Value, n: usize) -> i64 {
         let image_size = |node: &Value, image: &Value| {
-            let all = list(&node["status"]["images"]).iter();
-            all.filter(|i| list(&i["names"]).contains(image)).map(|i| number(&i["sizeBytes"])).next()
+            let images = list(&node["status"]["images"]).iter();
+            images.filter(|i| list(&i["names"]).contains(image)).map(|i| number(&i["sizeBytes"])).next()
         };
         let containers = list(&pod["spec"]["containers"]);
         let mut sum = 0;
@@ -463,12 +465,12 @@ fn decisions_match_the_reference_scheduler() {
             let mut pod = comparison.random.pod(&format!("new{i}"));
             // Pods that are being deleted are not scheduled.
             pod["metadata"].as_object_mut().expect("metadata").remove("deletionTimestamp");
-            let fits = comparison.compare(&pod);
-            match fits.is_empty() {
+            let feasible_nodes = comparison.compare(&pod);
+            match feasible_nodes.is_empty() {
                 true => unschedulable += 1,
                 false => {
                     feasible_somewhere += 1;
-                    let node = fits[comparison.random.below(fits.len())];
+                    let node = feasible_nodes[comparison.random.below(feasible_nodes.len())];
                     comparison.put(pod, node);
                 }
             }

@@ -125,16 +125,16 @@ fn profile(field: &Field<'_, '_>, root: &Field<'_, '_>, out: &mut Causes) -> Pro
     for point in EXTENSION_POINTS {
         check_plugins(&plugins.field(point), out);
     }
-    let multi = PluginSet::read(&plugins.field("multiPoint"));
+    let multi_point = PluginSet::read(&plugins.field("multiPoint"));
     let filters = PluginSet::read(&plugins.field("filter"));
     let scores = PluginSet::read(&plugins.field("score"));
     settings.filters =
-        select_plugins(&multi, &filters, |p| p.filter.is_some()).into_iter().map(|(p, _)| p.name).collect();
+        select_plugins(&multi_point, &filters, |p| p.filter.is_some()).into_iter().map(|(p, _)| p.name).collect();
     settings.scores =
-        select_plugins(&multi, &scores, |p| p.score.is_some()).into_iter().map(|(p, w)| (p.name, w)).collect();
+        select_plugins(&multi_point, &scores, |p| p.score.is_some()).into_iter().map(|(p, w)| (p.name, w)).collect();
     let post_filters = PluginSet::read(&plugins.field("postFilter"));
     settings.preempts =
-        select_plugins(&multi, &post_filters, |p| p.name == "DefaultPreemption").into_iter().next().is_some();
+        select_plugins(&multi_point, &post_filters, |p| p.name == "DefaultPreemption").into_iter().next().is_some();
     args::read(&field.field("pluginConfig"), &mut settings, out);
     settings
 }
@@ -166,7 +166,7 @@ impl<'v> PluginSet<'v> {
 /// Returns the plugins of an extension point: those that the point itself enables, then those of `multiPoint` and the
 /// defaults, unless the point disables them.
 fn select_plugins(
-    multi: &PluginSet<'_>,
+    multi_point: &PluginSet<'_>,
     point: &PluginSet<'_>,
     applies: impl Fn(&Plugin) -> bool,
 ) -> Vec<(&'static Plugin, i64)> {
@@ -175,9 +175,9 @@ fn select_plugins(
     for (name, _) in &point.enabled {
         chosen.extend(find(name).map(|p| (p, point.weight(name).unwrap_or(1))));
     }
-    let defaults = PLUGINS.iter().filter(|p| applies(p) && !multi.disables(p.name));
-    let defaults = defaults.map(|p| (p, multi.weight(p.name).unwrap_or(p.weight)));
-    let added = multi.enabled.iter().filter_map(|(name, _)| Some((find(name)?, multi.weight(name)?)));
+    let defaults = PLUGINS.iter().filter(|p| applies(p) && !multi_point.disables(p.name));
+    let defaults = defaults.map(|p| (p, multi_point.weight(p.name).unwrap_or(p.weight)));
+    let added = multi_point.enabled.iter().filter_map(|(name, _)| Some((find(name)?, multi_point.weight(name)?)));
     for (plugin, weight) in defaults.chain(added) {
         if !point.disables(plugin.name) && !chosen.iter().any(|(p, _)| p.name == plugin.name) {
             chosen.push((plugin, weight));

@@ -74,7 +74,7 @@ fn errors_have_their_field_paths() {
         }, {}],
         "extenders": [{"urlPrefix": "http://x"}],
     });
-    let all = validation_errors(&bad);
+    let errors = validation_errors(&bad);
     for (field, text) in [
         ("apiVersion", "Unsupported value"),
         ("podMaxBackoffSeconds", "must be greater than 0"),
@@ -87,8 +87,8 @@ fn errors_have_their_field_paths() {
         ("profiles[1].schedulerName", "Duplicate value"),
         ("extenders", "not supported"),
     ] {
-        let found = all.iter().any(|line| line.starts_with(&format!("{field}: ")) && line.contains(text));
-        assert!(found, "{field}: {text} is missing in {all:#?}");
+        let found = errors.iter().any(|line| line.starts_with(&format!("{field}: ")) && line.contains(text));
+        assert!(found, "{field}: {text} is missing in {errors:#?}");
     }
 }
 

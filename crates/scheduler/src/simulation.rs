@@ -99,7 +99,7 @@ impl Simulation {
     /// Makes a decision for a pod.
     pub fn decide(&mut self, pod: &SimulatedPod) -> ScheduleResult {
         let random = &mut self.random;
-        match decide(&pod.0, &self.profile, &mut self.snapshot, &mut |below| random_below(random, below)) {
+        match decide(&pod.0, &self.profile, &mut self.snapshot, &mut |bound| random_below(random, bound)) {
             Decision::Place(node) => ScheduleResult::Place(node.to_string()),
             Decision::Unschedulable(fit_error) => match fit_error.nomination {
                 Nomination::Node(node, victims) => ScheduleResult::Preempt(node.to_string(), victims.len()),

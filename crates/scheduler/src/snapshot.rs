@@ -82,7 +82,7 @@ pub(crate) struct Snapshot {
     /// Number of nodes with each flag.
     flag_counts: NodeFlagCounts,
     slots: HashMap<SmolStr, usize>,
-    free: Vec<usize>,
+    free_slots: Vec<usize>,
     columns: HashMap<SmolStr, Column>,
     /// Millicores and bytes by slot, with default requests for containers without requests.
     non_zero_requested: Vec<(i64, i64)>,
@@ -200,13 +200,13 @@ impl Snapshot {
         let term_keys = terms_of(pod).map(|(_, _, t)| &t.topology);
         let spread_keys = pod.spread_constraints.iter().map(|s| &s.topology).chain(defaults);
         let nodes = &self.nodes;
-        let all = || nodes.iter().enumerate().filter_map(|(slot, n)| Some((slot, n.as_ref()?)));
+        let all_nodes = || nodes.iter().enumerate().filter_map(|(slot, n)| Some((slot, n.as_ref()?)));
         for key in term_keys.chain(spread_keys) {
-            self.topologies.ensure(key, all());
+            self.topologies.ensure(key, all_nodes());
         }
         if std::mem::take(&mut self.stale) {
             for key in self.existing_terms.topologies() {
-                self.topologies.ensure(key, all());
+                self.topologies.ensure(key, all_nodes());
             }
             let topologies = &self.topologies;
             self.existing_terms.recount(|key| topologies.get(key));
@@ -266,7 +266,7 @@ impl Snapshot {
             column.allocatable[slot] = 0;
         }
         self.invalidate_topology(slot);
-        self.free.push(slot);
+        self.free_slots.push(slot);
         old
     }
     /// Drops the counts that depend on the labels of namespaces.
@@ -347,7 +347,7 @@ impl Snapshot {
         }
     }
     fn take_slot(&mut self, name: &SmolStr) -> usize {
-        let slot = self.free.pop().unwrap_or_else(|| {
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.nodes.push(None);
             self.flags.push(NodeFlags::default());
             self.non_zero_requested.push((0, 0));
@@ -414,8 +414,8 @@ impl Snapshot {
         if !pod.affinity.is_empty() {
             let nodes = &self.nodes;
             for (_, _, term) in terms_of(pod) {
-                let all = nodes.iter().enumerate().filter_map(|(slot, n)| Some((slot, n.as_ref()?)));
-                self.topologies.ensure(&term.topology, all);
+                let all_nodes = nodes.iter().enumerate().filter_map(|(slot, n)| Some((slot, n.as_ref()?)));
+                self.topologies.ensure(&term.topology, all_nodes);
             }
             let topologies = &self.topologies;
             self.existing_terms.count_pod(pod, slot, sign, |key| topologies.get(key));

@@ -182,8 +182,8 @@ impl Class {
     }
     fn allows(&self, node: &NodeInfo) -> bool {
         let fits = |term: &TopologySelectorTerm| {
-            let all = term.match_label_expressions.as_deref().unwrap_or_default();
-            all.iter().all(|e| node.label(&e.key).is_some_and(|v| e.values.iter().any(|w| w == v)))
+            let expressions = term.match_label_expressions.as_deref().unwrap_or_default();
+            expressions.iter().all(|e| node.label(&e.key).is_some_and(|v| e.values.iter().any(|w| w == v)))
         };
         self.topologies.is_empty() || self.topologies.iter().any(fits)
     }
@@ -424,12 +424,12 @@ impl StorageObjects {
         // If a volume is reserved for the claim, the claim will be bound to it, so no other volume can be used.
         let has_reserved = volumes().any(|v| v.is_for(claim));
         let is_free = |v: &&Arc<Volume>| {
-            let taken = plan.bind.iter().any(|(other, _)| other.name == v.name);
-            !taken && self.assumed_bindings.get(&v.name).is_none_or(|c| *c == claim.name)
+            let is_taken = plan.bind.iter().any(|(other, _)| other.name == v.name);
+            !is_taken && self.assumed_bindings.get(&v.name).is_none_or(|c| *c == claim.name)
         };
-        let fitting =
+        let candidates =
             volumes().filter(|v| v.is_for(claim) == has_reserved && v.is_accessible_from(node)).filter(is_free);
-        fitting.min_by(|a, b| (a.size, &a.name).cmp(&(b.size, &b.name)))
+        candidates.min_by(|a, b| (a.size, &a.name).cmp(&(b.size, &b.name)))
     }
     fn has_capacity(&self, claim: &Claim, class: &Class, node: &NodeInfo) -> bool {
         if !self.capacity_tracking.get(&class.provisioner).copied().unwrap_or(false) {

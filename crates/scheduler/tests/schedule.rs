@@ -56,12 +56,12 @@ impl Cluster {
     async fn wait_until_idle(&self) {
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
-    async fn node(&self, name: &str, cpu: &str) {
+    async fn create_node(&self, name: &str, cpu: &str) {
         let path = ObjectPath { resource: &self.nodes, namespace: "", name: "", subresource: "" };
         let node = json!({"metadata": {"name": name}, "status": {"allocatable": {"cpu": cpu, "memory": "4Gi", "pods": "110"}}});
         self.writer.create(path, &node).await.expect("node");
     }
-    async fn pod(&self, name: &str, cpu: &str) {
+    async fn create_pod(&self, name: &str, cpu: &str) {
         let path = ObjectPath { resource: &self.pods, namespace: "default", name: "", subresource: "" };
         let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]});
         self.writer.create(path, &json!({"metadata": {"name": name}, "spec": spec})).await.expect("pod");
@@ -84,10 +84,10 @@ impl Cluster {
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_pods_is_spread_and_never_overfills_a_node() {
     let c = Cluster::start();
-    c.node("a", "1").await;
-    c.node("b", "2").await;
+    c.create_node("a", "1").await;
+    c.create_node("b", "2").await;
     for i in 0..8 {
-        c.pod(&format!("p{i}"), "500m").await;
+        c.create_pod(&format!("p{i}"), "500m").await;
     }
     c.wait_until_idle().await;
     assert_eq!(c.assigned_nodes(), ["a", "a", "b", "b", "b", "b"]);
@@ -96,10 +96,10 @@ async fn a_burst_of_pods_is_spread_and_never_overfills_a_node() {
 #[tokio::test(start_paused = true)]
 async fn an_unschedulable_pod_has_a_message_and_is_scheduled_when_another_pod_is_deleted() {
     let c = Cluster::start();
-    c.node("a", "1").await;
-    c.pod("first", "1").await;
+    c.create_node("a", "1").await;
+    c.create_pod("first", "1").await;
     c.wait_until_idle().await;
-    c.pod("second", "1").await;
+    c.create_pod("second", "1").await;
     c.wait_until_idle().await;
     let condition = c.tree("second")["status"]["conditions"][0].clone();
     assert_eq!(
@@ -126,7 +126,7 @@ async fn an_unschedulable_pod_has_a_message_and_is_scheduled_when_another_pod_is
 #[tokio::test(start_paused = true)]
 async fn a_gated_pod_waits_for_its_gates() {
     let c = Cluster::start();
-    c.node("a", "1").await;
+    c.create_node("a", "1").await;
     let path = ObjectPath { resource: &c.pods, namespace: "default", name: "", subresource: "" };
     let spec = json!({"schedulerName": "default-scheduler", "schedulingGates": [{"name": "g"}], "containers": [{"name": "c"}]});
     c.writer.create(path, &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
@@ -141,7 +141,7 @@ async fn a_gated_pod_waits_for_its_gates() {
 #[tokio::test(start_paused = true)]
 async fn pods_of_other_schedulers_are_left_alone() {
     let c = Cluster::start();
-    c.node("a", "1").await;
+    c.create_node("a", "1").await;
     let path = ObjectPath { resource: &c.pods, namespace: "default", name: "", subresource: "" };
     let spec = json!({"schedulerName": "none", "containers": [{"name": "c"}]});
     c.writer.create(path, &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
@@ -169,16 +169,16 @@ fn assert_failed(c: &Cluster, error: &str) {
 #[tokio::test(start_paused = true)]
 async fn a_pod_preempts_one_of_lower_priority() {
     let c = Cluster::start();
-    c.node("a", "1").await;
-    let pod = |name: &str, priority: i32| {
+    c.create_node("a", "1").await;
+    let pod_with_priority = |name: &str, priority: i32| {
         let spec = json!({"schedulerName": "default-scheduler", "priority": priority,
             "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]});
         // A finalizer keeps the victim visible.
         json!({"metadata": {"name": name, "finalizers": ["example.com/keep"]}, "spec": spec})
     };
-    c.writer.create(object_path(&c.pods, "default", ""), &pod("lesser", 0)).await.expect("pod");
+    c.writer.create(object_path(&c.pods, "default", ""), &pod_with_priority("lesser", 0)).await.expect("pod");
     c.wait_until_idle().await;
-    c.writer.create(object_path(&c.pods, "default", ""), &pod("greater", 100)).await.expect("pod");
+    c.writer.create(object_path(&c.pods, "default", ""), &pod_with_priority("greater", 100)).await.expect("pod");
     c.wait_until_idle().await;
     let victim = c.tree("lesser");
     assert!(!victim["metadata"]["deletionTimestamp"].is_null(), "the victim is being deleted");
@@ -203,7 +203,7 @@ async fn a_pod_preempts_one_of_lower_priority() {
     );
 
     // Neither a pod of lower priority nor a second preemption interferes in the meantime.
-    c.writer.create(object_path(&c.pods, "default", ""), &pod("late", 50)).await.expect("pod");
+    c.writer.create(object_path(&c.pods, "default", ""), &pod_with_priority("late", 50)).await.expect("pod");
     c.wait_until_idle().await;
     let no_finalizers = json!({"metadata": {"finalizers": []}});
     c.writer
@@ -221,7 +221,7 @@ async fn a_pod_preempts_one_of_lower_priority() {
 #[tokio::test(start_paused = true)]
 async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
     let c = Cluster::start();
-    c.node("a", "4").await;
+    c.create_node("a", "4").await;
     let claims = typed::resource::<PersistentVolumeClaim>();
     let (volumes, classes) = (typed::resource::<PersistentVolume>(), typed::resource::<StorageClass>());
     for (name, provisioner) in [("local", "kubernetes.io/no-provisioner"), ("made", "example.com/disks")] {
@@ -249,7 +249,7 @@ async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
     assert_eq!(c.tree("p")["spec"]["nodeName"], Value::Null, "the pod is not bound before its claims");
 
     // Other pods are scheduled in the meantime.
-    c.pod("other", "1").await;
+    c.create_pod("other", "1").await;
     c.wait_until_idle().await;
     assert_eq!(c.assigned_nodes(), ["a"]);
 
@@ -281,7 +281,7 @@ async fn create_pod_with_new_volume(c: &Cluster) {
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_rescheduled_if_its_node_is_removed_during_provisioning() {
     let c = Cluster::start();
-    c.node("a", "4").await;
+    c.create_node("a", "4").await;
     create_pod_with_new_volume(&c).await;
     let claims = typed::resource::<PersistentVolumeClaim>();
     let selected = || {
@@ -290,7 +290,7 @@ async fn a_pod_is_rescheduled_if_its_node_is_removed_during_provisioning() {
     };
     assert_eq!(selected(), "a");
 
-    c.node("b", "4").await;
+    c.create_node("b", "4").await;
     c.writer.delete(object_path(&c.nodes, "", "a"), &DeleteOptions::default()).await.expect("delete");
     c.wait_until_idle().await;
     assert_failed(&c, "binding volumes: failed to get node \"a\": node \"a\" not found");
@@ -315,9 +315,9 @@ async fn a_pod_is_rescheduled_if_its_node_is_removed_during_provisioning() {
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_rescheduled_if_its_volume_is_created_elsewhere() {
     let c = Cluster::start();
-    c.node("a", "4").await;
+    c.create_node("a", "4").await;
     create_pod_with_new_volume(&c).await;
-    c.node("b", "4").await;
+    c.create_node("b", "4").await;
     let zone = json!({"metadata": {"labels": {"zone": "b"}}});
     c.writer.patch(object_path(&c.nodes, "", "b"), MERGE_PATCH, &zone).await.expect("a label");
 
@@ -343,7 +343,7 @@ async fn each_profile_schedules_its_own_pods() {
         "profiles": [{}, {"schedulerName": "careless", "plugins": {"filter": {"disabled": [{"name": "NodeResourcesFit"}]}}}],
     });
     let c = Cluster::start_with(Settings::read(&config).expect("settings"));
-    c.node("a", "1").await;
+    c.create_node("a", "1").await;
     for scheduler in ["default-scheduler", "careless", "nobody"] {
         let spec =
             json!({"schedulerName": scheduler, "containers": [{"name": "c", "resources": {"requests": {"cpu": "9"}}}]});
@@ -409,10 +409,10 @@ impl Transport for FaultyApi {
 #[tokio::test(start_paused = true)]
 async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resources() {
     let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(2) }));
-    c.node("a", "2").await;
-    c.pod("stuck", "1").await;
+    c.create_node("a", "2").await;
+    c.create_pod("stuck", "1").await;
     c.wait_until_idle().await;
-    c.pod("unlucky", "1").await;
+    c.create_pod("unlucky", "1").await;
     c.wait_until_idle().await;
     c.wait_until_idle().await;
     assert_eq!(c.tree("stuck")["spec"]["nodeName"], Value::Null);
@@ -420,7 +420,7 @@ async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resource
     let failed = events(&c, "FailedScheduling");
     let message = failed[0]["message"].as_str().expect("a message");
     assert!(message.starts_with("binding rejected: running Bind plugin \"DefaultBinder\": "), "{message}");
-    c.pod("late", "1").await;
+    c.create_pod("late", "1").await;
     c.wait_until_idle().await;
     assert_eq!(c.tree("late")["spec"]["nodeName"], Value::Null, "a pod that is being bound counts on its node");
 }
@@ -428,9 +428,9 @@ async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resource
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_retried_if_its_binding_panics() {
     let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(1) }));
-    c.node("a", "1").await;
+    c.create_node("a", "1").await;
     c.wait_until_idle().await;
-    c.pod("panicking", "1").await;
+    c.create_pod("panicking", "1").await;
     c.wait_until_idle().await;
     assert_eq!(c.tree("panicking")["spec"]["nodeName"], "a");
 }
@@ -438,7 +438,7 @@ async fn a_pod_is_retried_if_its_binding_panics() {
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_retried_if_its_volume_no_longer_exists() {
     let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(1) }));
-    c.node("a", "4").await;
+    c.create_node("a", "4").await;
     let volumes = typed::resource::<PersistentVolume>();
     let spec = json!({"storageClassName": "made", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
     let volume = json!({"metadata": {"name": "v"}, "spec": spec, "status": {"phase": "Available"}});
@@ -452,8 +452,8 @@ async fn a_pod_is_retried_if_its_volume_no_longer_exists() {
 #[tokio::test(start_paused = true)]
 async fn a_pod_waits_for_its_device_which_is_allocated_before_binding() {
     let c = Cluster::start();
-    c.node("a", "4").await;
-    c.node("b", "4").await;
+    c.create_node("a", "4").await;
+    c.create_node("b", "4").await;
     let create = |resource: Resource, namespace: &'static str, object: Value| {
         let writer = c.writer.clone();
         async move {
@@ -500,7 +500,7 @@ async fn a_pod_waits_for_its_device_which_is_allocated_before_binding() {
 #[tokio::test(start_paused = true)]
 async fn claim_conflicts_are_retried_without_failing_the_binding() {
     let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(3) }));
-    c.node("a", "4").await;
+    c.create_node("a", "4").await;
     let class = json!({"metadata": {"name": "gpu"}, "spec": {}});
     c.writer.create(object_path(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
     let pool = json!({"name": "a", "generation": 1, "resourceSliceCount": 1});
@@ -530,7 +530,7 @@ async fn claim_conflicts_are_retried_without_failing_the_binding() {
 #[tokio::test(start_paused = true)]
 async fn a_pod_gets_a_claim_for_its_extended_resources() {
     let c = Cluster::start();
-    c.node("a", "4").await;
+    c.create_node("a", "4").await;
     let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
     c.writer.create(object_path(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
     let pool = json!({"name": "a", "generation": 1, "resourceSliceCount": 1});

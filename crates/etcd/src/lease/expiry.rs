@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long after its deadline a follower deletes a lease.
-const BACKUP_DELAY: Duration = Duration::from_secs(3);
+const FOLLOWER_DELAY: Duration = Duration::from_secs(3);
 
 /// Delay after a failed deletion.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ async fn watch_leases(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()>
     let mut leadership = api.store.leadership();
     let mut next_attempt = Instant::now();
     loop {
-        let delay = if leadership.borrow_and_update().leading { Duration::ZERO } else { BACKUP_DELAY };
+        let delay = if leadership.borrow_and_update().leading { Duration::ZERO } else { FOLLOWER_DELAY };
         let due = api.deadlines.next().and_then(|at| at.checked_add(delay)).map(|at| at.max(next_attempt));
         let wake = due.unwrap_or_else(|| Instant::now() + MAX_SLEEP);
         tokio::select! {

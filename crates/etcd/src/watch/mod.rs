@@ -24,10 +24,10 @@ use tonic::{Request, Response, Status, Streaming};
 const QUEUE_LENGTH: usize = 16;
 
 /// The header that clients set to get an error when there is no leader.
-const REQUIRE_LEADER: &str = "hasleader";
+const REQUIRE_LEADER_HEADER: &str = "hasleader";
 
 /// How long the cluster can be without a leader before the streams of those clients end, as in etcd.
-const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[tonic::async_trait]
 impl wire::watch_server::Watch for Handler {
@@ -46,7 +46,7 @@ impl wire::watch_server::Watch for Handler {
         tokio::spawn(async move {
             tokio::select! {
                 () = session.run(requests) => {}
-                () = lost_leader(leadership), if requires_leader => {
+                () = wait_for_leader_loss(leadership), if requires_leader => {
                     // This only fails if the client is gone or does not read.
                     let _ = sender.try_send(Err(error::NO_LEADER.into()));
                 }
@@ -59,17 +59,17 @@ impl wire::watch_server::Watch for Handler {
 }
 
 fn requires_leader(metadata: &MetadataMap) -> bool {
-    metadata.get(REQUIRE_LEADER).is_some_and(|value| value.as_bytes() == b"true")
+    metadata.get(REQUIRE_LEADER_HEADER).is_some_and(|value| value.as_bytes() == b"true")
 }
 
-/// Waits until there has been no leader for [`LEADERLESS_LIMIT`].
-async fn lost_leader(mut leadership: watch::Receiver<Leadership>) {
+/// Waits until there has been no leader for [`LEADERLESS_TIMEOUT`].
+async fn wait_for_leader_loss(mut leadership: watch::Receiver<Leadership>) {
     loop {
         if leadership.wait_for(|state| state.leader.is_none()).await.is_err() {
             return;
         }
         let elected = leadership.wait_for(|state| state.leader.is_some());
-        if !matches!(tokio::time::timeout(LEADERLESS_LIMIT, elected).await, Ok(Ok(_))) {
+        if !matches!(tokio::time::timeout(LEADERLESS_TIMEOUT, elected).await, Ok(Ok(_))) {
             return;
         }
     }

@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_STREAM_WATCHES: usize = 10_000;
 
 /// A watch ID, its event source, and the result of reading one batch from that source.
-type Read = (i64, EventSource, Result<Batch, StoreError>);
+type CompletedRead = (i64, EventSource, Result<Batch, StoreError>);
 
 /// The stream has ended.
 struct Closed;
@@ -46,7 +46,7 @@ pub(super) struct Session {
     responses: mpsc::Sender<Result<wire::WatchResponse, Status>>,
     watchers: HashMap<i64, Watcher>,
     /// One pending read for each watch.
-    pending_reads: FuturesUnordered<Abortable<BoxFuture<'static, Read>>>,
+    pending_reads: FuturesUnordered<Abortable<BoxFuture<'static, CompletedRead>>>,
     /// The watch ID at which the search for an unused ID starts.
     next_id: i64,
     /// The store revision at the time of the client's pending progress request.
@@ -168,9 +168,9 @@ impl Session {
         if self.watchers.contains_key(&request.watch_id) && request.watch_id != 0 {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
-        let allowed = self.api.check_client(&self.client, self.api.keyspace.permissions_to_read(range)).await;
+        let authorization = self.api.check_client(&self.client, self.api.keyspace.permissions_to_read(range)).await;
         // The format in which Go's gRPC library prints an error.
-        allowed.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))?;
+        authorization.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))?;
         let weight = 1 + (request.key.len() + request.range_end.len()) / 1024;
         let permit = self.api.watch_permits.clone().try_acquire_many_owned(weight as u32).ok();
         permit.filter(|_| self.watchers.len() < MAX_STREAM_WATCHES).ok_or_else(|| error::TOO_MANY_REQUESTS.to_string())
@@ -205,15 +205,15 @@ impl Session {
     }
 
     /// Sends the events that the store has returned.
-    async fn deliver(&mut self, read: Result<Read, Aborted>) -> Result<(), Closed> {
+    async fn deliver(&mut self, read: Result<CompletedRead, Aborted>) -> Result<(), Closed> {
         let Ok((id, source, batch)) = read else { return Ok(()) };
         let batch = match batch {
             Ok(batch) => batch,
             Err(error) => return self.cancel(id, error).await,
         };
-        let allowed = self.check_again(id).await;
+        let authorization = self.check_again(id).await;
         let Some(watcher) = self.watchers.get(&id) else { return Ok(()) };
-        let events = match allowed.and_then(|()| watcher.select(&self.api, &batch)) {
+        let events = match authorization.and_then(|()| watcher.select(&self.api, &batch)) {
             Ok(events) => events,
             Err(status) => {
                 self.watchers.remove(&id);

@@ -76,14 +76,17 @@ async fn authentication_is_reported_as_disabled() {
     let mut auth = AuthClient::new(server.channel());
     let status = auth.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
     assert!(!status.enabled);
-    let enabled = auth.auth_enable(AuthEnableRequest {}).await;
-    assert_eq!(error_text(enabled), "FailedPrecondition: etcdserver: root user does not exist");
-    let token = auth.authenticate(AuthenticateRequest::default()).await;
-    assert_eq!(error_text(token), "FailedPrecondition: etcdserver: authentication is not enabled");
-    let user = auth.user_get(AuthUserGetRequest { name: "anna".into() }).await;
-    assert_eq!(error_text(user), "FailedPrecondition: etcdserver: user name not found");
-    let added = auth.user_add(AuthUserAddRequest::default()).await;
-    assert!(error_text(added).starts_with("PermissionDenied: etcdserver: permission denied: users have certificates"));
+    let enable_result = auth.auth_enable(AuthEnableRequest {}).await;
+    assert_eq!(error_text(enable_result), "FailedPrecondition: etcdserver: root user does not exist");
+    let authenticate_result = auth.authenticate(AuthenticateRequest::default()).await;
+    assert_eq!(error_text(authenticate_result), "FailedPrecondition: etcdserver: authentication is not enabled");
+    let get_user_result = auth.user_get(AuthUserGetRequest { name: "anna".into() }).await;
+    assert_eq!(error_text(get_user_result), "FailedPrecondition: etcdserver: user name not found");
+    let add_user_result = auth.user_add(AuthUserAddRequest::default()).await;
+    assert!(
+        error_text(add_user_result)
+            .starts_with("PermissionDenied: etcdserver: permission denied: users have certificates")
+    );
 }
 
 #[tokio::test]

@@ -76,13 +76,13 @@ async fn leases_have_etcds_limits_and_errors() {
     let granted = grant(0, 1).await.unwrap().into_inner();
     assert!(granted.id > 0);
     assert_eq!(granted.ttl, 2, "the shortest time to live");
-    let exists = "FailedPrecondition: etcdserver: lease already exists";
-    assert_eq!(error_text(grant(granted.id, 60).await), exists);
+    let exists_error = "FailedPrecondition: etcdserver: lease already exists";
+    assert_eq!(error_text(grant(granted.id, 60).await), exists_error);
     assert_eq!(error_text(grant(5, 9_000_000_001).await), "OutOfRange: etcdserver: too large lease TTL");
-    let revoked = server.lease().lease_revoke(LeaseRevokeRequest { id: 5 }).await;
-    assert_eq!(error_text(revoked), "NotFound: etcdserver: requested lease not found");
-    let unknown = server.time_to_live(5).await;
-    assert_eq!((unknown.id, unknown.ttl, unknown.granted_ttl), (5, -1, 0));
+    let revoke_result = server.lease().lease_revoke(LeaseRevokeRequest { id: 5 }).await;
+    assert_eq!(error_text(revoke_result), "NotFound: etcdserver: requested lease not found");
+    let unknown_lease = server.time_to_live(5).await;
+    assert_eq!((unknown_lease.id, unknown_lease.ttl, unknown_lease.granted_ttl), (5, -1, 0));
 }
 
 #[tokio::test]

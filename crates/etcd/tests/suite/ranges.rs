@@ -81,8 +81,8 @@ async fn invalid_requests_have_etcds_errors() {
     for (request, expected) in puts {
         assert_eq!(error_text(server.kv().put(request).await), expected);
     }
-    let deleted = server.kv().delete_range(delete("", "")).await;
-    assert_eq!(error_text(deleted), "InvalidArgument: etcdserver: key is not provided");
+    let delete_result = server.kv().delete_range(delete("", "")).await;
+    assert_eq!(error_text(delete_result), "InvalidArgument: etcdserver: key is not provided");
 }
 
 /// Formats an entry as `key=value create_revision/mod_revision/version`.
@@ -124,20 +124,20 @@ async fn compacted_revisions_are_not_available() {
     for value in ["1", "2", "3", "4", "5"] {
         server.put("a", value).await;
     }
-    let compacted = "OutOfRange: etcdserver: mvcc: required revision has been compacted";
+    let compacted_error = "OutOfRange: etcdserver: mvcc: required revision has been compacted";
     let compact = async |revision| {
         let compaction = CompactionRequest { revision, physical: true };
         server.kv().compact(compaction).await
     };
     let read_at = async |revision| server.kv().range(RangeRequest { revision, ..range("a", "") }).await;
     compact(4).await.unwrap();
-    assert_eq!(error_text(read_at(3).await), compacted);
+    assert_eq!(error_text(read_at(3).await), compacted_error);
     assert_eq!(format_range(&read_at(4).await.unwrap().into_inner()), "a=3 (1)", "the compacted revision itself stays");
-    assert_eq!(error_text(compact(4).await), compacted);
-    let future = "OutOfRange: etcdserver: mvcc: required revision is a future revision";
-    assert_eq!(error_text(compact(99).await), future);
+    assert_eq!(error_text(compact(4).await), compacted_error);
+    let future_error = "OutOfRange: etcdserver: mvcc: required revision is a future revision";
+    assert_eq!(error_text(compact(99).await), future_error);
     compact(5).await.unwrap();
-    assert_eq!(error_text(read_at(4).await), compacted);
+    assert_eq!(error_text(read_at(4).await), compacted_error);
     assert_eq!(format_range(&read_at(0).await.unwrap().into_inner()), "a=5 (1)");
 }
 
@@ -148,12 +148,12 @@ async fn revisions_beyond_the_history_count_as_compacted() {
     for value in ["1", "2", "3"] {
         server.put("a", value).await;
     }
-    let old = server.kv().range(RangeRequest { revision: 2, ..range("a", "") }).await;
-    assert_eq!(error_text(old), "OutOfRange: etcdserver: mvcc: required revision has been compacted");
+    let result = server.kv().range(RangeRequest { revision: 2, ..range("a", "") }).await;
+    assert_eq!(error_text(result), "OutOfRange: etcdserver: mvcc: required revision has been compacted");
 }
 
 #[tokio::test]
-async fn a_deleted_range_contains_exactly_the_earlier_puts() {
+async fn range_deletion_removes_exactly_the_keys_put_before_it() {
     let server = TestServer::start().await;
     let puts = join_all((0..100).map(|number| server.put(format!("k/{number}"), "1")));
     let mut kv = server.kv();

@@ -31,7 +31,7 @@ impl Watches {
     }
 
     /// Opens a stream with one watch.
-    async fn with(server: &TestServer, request: WatchCreateRequest) -> Self {
+    async fn open_with_watch(server: &TestServer, request: WatchCreateRequest) -> Self {
         let mut watches = Self::open(server).await;
         let created = watches.create(request).await;
         assert!(created.created && !created.canceled, "{created:?}");
@@ -63,8 +63,8 @@ impl Watches {
             assert!(revisions.clone().min().is_none_or(|first| first > last), "after {last}: {response:?}");
             last = revisions.max().unwrap_or(last);
             events.extend(response.events.iter().map(format_event));
-            let reported = response.header.unwrap().revision;
-            assert!(reported >= last);
+            let header_revision = response.header.unwrap().revision;
+            assert!(header_revision >= last);
             if response.watch_id == -1 {
                 return events.join(", ");
             }
@@ -119,9 +119,10 @@ async fn watches_return_matching_events_in_order() {
         ("without deletions", filtered(FilterType::Nodelete), "a=1@2, aa=2@3, a=3@4, a=5@6, c=5@6"),
     ];
     for (name, request, expected) in cases {
-        assert_eq!(Watches::with(&server, request).await.events().await, expected, "{name}");
+        assert_eq!(Watches::open_with_watch(&server, request).await.events().await, expected, "{name}");
     }
-    let mut watches = Watches::with(&server, WatchCreateRequest { start_revision: 0, ..watch("a", "z") }).await;
+    let mut watches =
+        Watches::open_with_watch(&server, WatchCreateRequest { start_revision: 0, ..watch("a", "z") }).await;
     assert_eq!(watches.events().await, "", "only new events");
     server.put("b", "6").await;
     assert_eq!(watches.events().await, "b=6@7");
@@ -131,7 +132,8 @@ async fn watches_return_matching_events_in_order() {
 #[tokio::test]
 async fn a_watch_can_begin_in_the_future() {
     let server = TestServer::start().await;
-    let mut watches = Watches::with(&server, WatchCreateRequest { start_revision: 5, ..watch("a", "z") }).await;
+    let mut watches =
+        Watches::open_with_watch(&server, WatchCreateRequest { start_revision: 5, ..watch("a", "z") }).await;
     for value in ["2", "3", "4", "5", "6"] {
         server.put("a", value).await;
     }
@@ -153,12 +155,13 @@ async fn watch_from_a_compacted_revision_is_cancelled() {
     assert!(cancellation.canceled && cancellation.watch_id == created.watch_id);
     assert_eq!(cancellation.compact_revision, 3);
     assert_eq!(cancellation.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
-    let mut from_compacted = Watches::with(&server, WatchCreateRequest { start_revision: 3, ..watch("a", "") }).await;
+    let mut from_compacted =
+        Watches::open_with_watch(&server, WatchCreateRequest { start_revision: 3, ..watch("a", "") }).await;
     assert_eq!(from_compacted.events().await, "a=3@3, a=4@4", "the compacted revision itself is available");
 }
 
 #[tokio::test]
-async fn watches_of_a_stream_have_ids() {
+async fn watch_ids_are_unique_within_a_stream() {
     let server = TestServer::start().await;
     let mut watches = Watches::open(&server).await;
     let mut created = Vec::new();
@@ -184,7 +187,7 @@ async fn watches_of_a_stream_have_ids() {
 #[tokio::test]
 async fn a_watch_ends_when_its_client_may_no_longer_read() {
     let server = TestServer::start().await;
-    let mut watches = Watches::with(&server, watch("a", "")).await;
+    let mut watches = Watches::open_with_watch(&server, watch("a", "")).await;
     server.put("a", "1").await;
     assert_eq!(watches.events().await, "a=1@2");
     server.deny([Permission::ReadKeys]);
@@ -201,12 +204,13 @@ async fn a_watch_ends_when_its_client_may_no_longer_read() {
 #[tokio::test]
 async fn an_idle_watch_reports_the_revision() {
     let server = TestServer::with_store(MemoryStore::new(), Duration::from_millis(20)).await;
-    let mut watches = Watches::with(&server, WatchCreateRequest { progress_notify: true, ..watch("a", "") }).await;
+    let mut watches =
+        Watches::open_with_watch(&server, WatchCreateRequest { progress_notify: true, ..watch("a", "") }).await;
     let current = server.put("b", "1").await;
     loop {
-        let report = watches.next().await;
-        assert!(report.events.is_empty() && report.watch_id == 0);
-        let revision = report.header.unwrap().revision;
+        let notification = watches.next().await;
+        assert!(notification.events.is_empty() && notification.watch_id == 0);
+        let revision = notification.header.unwrap().revision;
         assert!((1..=current).contains(&revision));
         if revision == current {
             return;
@@ -223,9 +227,9 @@ async fn large_responses_are_fragmented_on_request() {
         server.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
     }
     let request = WatchCreateRequest { start_revision: 3, prev_kv: true, ..watch("a", "z") };
-    let mut whole = Watches::with(&server, request.clone()).await;
-    assert_eq!(whole.next().await.events.len(), 2);
-    let mut fragmented = Watches::with(&server, WatchCreateRequest { fragment: true, ..request }).await;
+    let mut unfragmented = Watches::open_with_watch(&server, request.clone()).await;
+    assert_eq!(unfragmented.next().await.events.len(), 2);
+    let mut fragmented = Watches::open_with_watch(&server, WatchCreateRequest { fragment: true, ..request }).await;
     for fragment in [true, false] {
         let part = fragmented.next().await;
         assert_eq!((part.events.len(), part.fragment), (1, fragment));
@@ -236,7 +240,7 @@ async fn large_responses_are_fragmented_on_request() {
 #[tokio::test]
 async fn a_slow_client_misses_no_event() {
     let server = TestServer::start().await;
-    let mut watches = Watches::with(&server, watch("k/", "k0")).await;
+    let mut watches = Watches::open_with_watch(&server, watch("k/", "k0")).await;
     join_all((0..500).map(|number| server.put(format!("k/{number}"), vec![b'x'; 2_000]))).await;
     let events = watches.events().await;
     assert_eq!(events.split(", ").count(), 500);

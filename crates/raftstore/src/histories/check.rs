@@ -33,9 +33,9 @@ impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Inconclusive(reason) => write!(f, "inconclusive: {reason}"),
-            Self::Violations(all) => {
-                writeln!(f, "{} violations", all.len())?;
-                all.iter().take(MAX_LISTED_VIOLATIONS).try_for_each(|violation| writeln!(f, "  {violation}"))
+            Self::Violations(violations) => {
+                writeln!(f, "{} violations", violations.len())?;
+                violations.iter().take(MAX_LISTED_VIOLATIONS).try_for_each(|violation| writeln!(f, "  {violation}"))
             }
         }
     }

@@ -33,10 +33,10 @@ const READ_AFTER_WRITE_ONE_IN: usize = 2;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before a watch is opened again.
-const WATCH_RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Time after which a watcher reopens its watch. Slow watchers keep theirs open.
-const WATCH_TIME: Duration = Duration::from_secs(5);
+const WATCH_DURATION: Duration = Duration::from_secs(5);
 
 /// Longest pause of a slow watcher, in milliseconds.
 const MAX_WATCHER_PAUSE_MILLIS: usize = 6_000;
@@ -97,7 +97,7 @@ impl Client {
             tokio::time::sleep(Duration::from_micros(pause)).await;
             let members = members();
             if members.is_empty() {
-                tokio::time::sleep(WATCH_RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             let member = self.choose(&members).clone();
@@ -105,8 +105,8 @@ impl Client {
             let response = self.send(&member, request).await;
             self.member = response.is_some().then(|| member.member());
             if matches!(response, Some(Response::Written(Ok(_)))) && self.random.one_in(READ_AFTER_WRITE_ONE_IN) {
-                let reader = self.random.choose(&members).clone();
-                self.send_within(READ_TIMEOUT, &reader, Request::Read(KEYS.into())).await;
+                let read_member = self.random.choose(&members).clone();
+                self.send_within(READ_TIMEOUT, &read_member, Request::Read(KEYS.into())).await;
             }
         }
     }
@@ -115,8 +115,8 @@ impl Client {
     /// clients keep working while one member is partitioned.
     fn choose<'a, E: Endpoint>(&mut self, members: &'a [E]) -> &'a E {
         let last = members.iter().find(|member| Some(member.member()) == self.member);
-        let stays = !self.random.one_in(SWITCH_MEMBER_ONE_IN);
-        last.filter(|_| stays).unwrap_or_else(|| self.random.choose(members))
+        let keeps_member = !self.random.one_in(SWITCH_MEMBER_ONE_IN);
+        last.filter(|_| keeps_member).unwrap_or_else(|| self.random.choose(members))
     }
 
     /// Sends a request, and records its outcome.
@@ -246,7 +246,7 @@ pub(crate) async fn watch_continuously<E: Endpoint>(
         if let (None, Some(Error::Compacted(oldest))) = watcher.watch(1, 1).await {
             watcher.watch(oldest, 1).await;
         }
-        tokio::time::sleep(WATCH_RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -266,10 +266,10 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
     /// that refused or ended the watch.
     async fn watch(&mut self, from: Revision, max_items: usize) -> (Option<Revision>, Option<Error>) {
         let Some(member) = (self.find_member)() else { return (None, None) };
-        let Some(opened) = member.watch(self.prefix.into(), from).await else { return (None, None) };
+        let Some(open_result) = member.watch(self.prefix.into(), from).await else { return (None, None) };
         let (member, prefix) = (member.member(), self.prefix.into());
         let mut record = WatchRecord { member, prefix, from, items: Vec::new(), error: None };
-        match opened {
+        match open_result {
             Ok(watch) => self.read(watch, max_items, &mut record).await,
             Err(error) => record.error = Some(error),
         }
@@ -278,9 +278,9 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
         (last, error)
     }
 
-    /// Reads items until the watch ends, reaches the revision in `until`, or has been open for `WATCH_TIME`.
+    /// Reads items until the watch ends, reaches the revision in `until`, or has been open for `WATCH_DURATION`.
     async fn read(&mut self, mut watch: Box<dyn Watch>, max_items: usize, record: &mut WatchRecord) {
-        let end = Instant::now() + WATCH_TIME;
+        let end = Instant::now() + WATCH_DURATION;
         let mut last_revision = record.from - 1;
         while record.items.len() < max_items && last_revision < *self.until.borrow_and_update() {
             let item = tokio::select! {

@@ -204,9 +204,9 @@ fn check_order(positions: &[(&Operation, Position)], violations: &mut Vec<String
                 latest = Some(earlier);
             }
         }
-        if let Some((earlier, at)) = latest.filter(|(_, latest)| latest.rank() > position.rank()) {
+        if let Some((earlier, earlier_position)) = latest.filter(|(_, latest)| latest.rank() > position.rank()) {
             violations.push(format!(
-                "linearizability: {position:?} comes before {at:?}, which had ended: \
+                "linearizability: {position:?} comes before {earlier_position:?}, which had ended: \
                  {operation:?} began after {earlier:?}"
             ));
         }
@@ -230,15 +230,16 @@ fn check_stale_reads(history: &History, violations: &mut Vec<String>) {
         operations.sort_by_key(|(operation, _)| operation.returned);
         let mut highest: Vec<(Moment, Revision)> = Vec::with_capacity(operations.len());
         for (operation, member_revision) in &operations {
-            let before = highest.last().map_or(0, |(_, revision)| *revision);
-            highest.push((operation.returned, before.max(*member_revision)));
+            let highest_so_far = highest.last().map_or(0, |(_, revision)| *revision);
+            highest.push((operation.returned, highest_so_far.max(*member_revision)));
         }
         for (operation, member_revision) in operations {
             let earlier = highest.partition_point(|(returned, _)| *returned < operation.called);
-            let before = earlier.checked_sub(1).map_or(0, |last| highest[last].1);
-            if member_revision < before {
-                violations
-                    .push(format!("monotonic reads: the member had already returned revision {before}: {operation:?}"));
+            let highest_so_far = earlier.checked_sub(1).map_or(0, |last| highest[last].1);
+            if member_revision < highest_so_far {
+                violations.push(format!(
+                    "monotonic reads: the member had already returned revision {highest_so_far}: {operation:?}"
+                ));
             }
         }
     }

@@ -69,10 +69,10 @@ impl Log {
             }
             match &event.current {
                 Some(kv) => {
-                    let created = before.map_or(revision, |kv| kv.create_revision);
+                    let create_revision = before.map_or(revision, |kv| kv.create_revision);
                     let version = before.map_or(1, |kv| kv.version + 1);
                     let found = (&kv.key, kv.mod_revision, kv.create_revision, kv.version);
-                    if found != (&event.key, revision, created, version) {
+                    if found != (&event.key, revision, create_revision, version) {
                         violations.push(format!("key metadata: revision {revision} has wrong metadata: {event:?}"));
                     }
                     keys.insert(event.key.clone(), kv.clone());
@@ -108,11 +108,13 @@ pub(super) fn apply(keys: &Keys, txn: &Txn, revision: Revision) -> Result<Keys, 
     let holds = |guard: &Guard| match guard {
         Guard::Absent(key) => !keys.contains_key(key),
         Guard::Present(key) => keys.contains_key(key),
-        Guard::Revision(key, at) => keys.get(key).is_some_and(|kv| kv.mod_revision == *at),
+        Guard::Revision(key, expected_revision) => {
+            keys.get(key).is_some_and(|kv| kv.mod_revision == *expected_revision)
+        }
         Guard::Below(..) => unreachable!("clients have no counters"),
     };
-    if let Some(failed) = txn.guards.iter().position(|guard| !holds(guard)) {
-        return Err(failed);
+    if let Some(failed_index) = txn.guards.iter().position(|guard| !holds(guard)) {
+        return Err(failed_index);
     }
     let mut keys = keys.clone();
     for op in &txn.ops {

@@ -69,11 +69,12 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
         self.clients.join_all().await;
         tokio::time::sleep(EXPIRY_WAIT).await;
         let client = Client::new(self.recorder.clone(), self.count, 0, self.pause);
-        let written = tokio::time::timeout(RECOVERY_TIMEOUT, write_until_applied(client, &self.find_members)).await;
-        let last = written.map_err(|_| "the cluster accepts no writes after the faults have ended")?;
+        let write_result =
+            tokio::time::timeout(RECOVERY_TIMEOUT, write_until_applied(client, &self.find_members)).await;
+        let last = write_result.map_err(|_| "the cluster accepts no writes after the faults have ended")?;
         self.until.send_replace(last);
-        let watched = tokio::time::timeout(RECOVERY_TIMEOUT, self.watches.join_all()).await;
-        watched.map_err(|_| format!("watch progress: a watch does not reach revision {last}"))?;
+        let watch_result = tokio::time::timeout(RECOVERY_TIMEOUT, self.watches.join_all()).await;
+        watch_result.map_err(|_| format!("watch progress: a watch does not reach revision {last}"))?;
         Ok((self.recorder.history(), last))
     }
 }

@@ -99,7 +99,7 @@ fn a_correct_history_is_accepted() {
 }
 
 /// Changes the events of one item of a watch.
-fn change(history: &mut History, watch: usize, item: usize, edit: impl Fn(&mut Vec<Event>)) {
+fn edit_events(history: &mut History, watch: usize, item: usize, edit: impl Fn(&mut Vec<Event>)) {
     let (_, WatchItem::Events(_, events)) = &mut history.watches[watch].items[item] else { panic!("no events") };
     let mut changed = events.to_vec();
     edit(&mut changed);
@@ -121,7 +121,9 @@ fn every_kind_of_violation_is_found() {
             let request = Request::ReadStale("k/".into());
             h.operations.push(Operation { called, returned, request, ..h.operations[2].clone() });
         }),
-        ("key metadata", "a version is wrong", |h| change(h, 0, 1, |e| e[0].current.as_mut().unwrap().version = 7)),
+        ("key metadata", "a version is wrong", |h| {
+            edit_events(h, 0, 1, |e| e[0].current.as_mut().unwrap().version = 7)
+        }),
         ("consistent lists", "a key is missing in a list", |h| {
             let Some(Response::Keys(Ok(listing))) = &mut h.operations[2].response else { panic!("no list") };
             listing.keys.pop();
@@ -132,19 +134,19 @@ fn every_kind_of_violation_is_found() {
         ("expiry", "a key expires too early", |h| h.watches[0].items[2].0.at = Duration::ZERO),
         ("identical members", "two members have different events", |h| {
             h.watches.push(h.watches[0].clone());
-            change(h, 2, 0, |e| drop(e.pop()));
+            edit_events(h, 2, 0, |e| drop(e.pop()));
         }),
         ("atomicity", "a failed write was applied", |h| {
             h.operations[0].response = Some(Response::Written(Err(Error::NoLeader(String::new()))));
         }),
-        ("atomicity", "half of a write was applied", |h| change(h, 0, 1, |e| drop(e.remove(0)))),
+        ("atomicity", "half of a write was applied", |h| edit_events(h, 0, 1, |e| drop(e.remove(0)))),
         ("atomicity", "a revision belongs to no write", |h| drop(h.operations.remove(0))),
         ("watch order", "an event arrives twice", |h| {
             let first = h.watches[1].items[0].clone();
             h.watches[1].items.push(first);
         }),
         ("watch completeness", "an event is missing", |h| drop(h.watches[1].items.remove(1))),
-        ("watch contents", "a revision is split", |h| change(h, 1, 1, |e| e.truncate(1))),
+        ("watch contents", "a revision is split", |h| edit_events(h, 1, 1, |e| e.truncate(1))),
         ("watch completeness", "progress comes before its events", |h| {
             let moment = h.watches[1].items[0].0;
             h.watches[1].items.insert(0, (moment, WatchItem::Progress(3)));
@@ -157,10 +159,13 @@ fn every_kind_of_violation_is_found() {
     ];
     for (guarantee, description, change) in changes {
         let mut history = correct_history();
-        change(&mut history);
+        edit_events(&mut history);
         match check(&history) {
-            Err(Failure::Violations(all)) => {
-                assert!(all.iter().any(|violation| violation.contains(guarantee)), "{description}: {all:#?}");
+            Err(Failure::Violations(violations)) => {
+                assert!(
+                    violations.iter().any(|violation| violation.contains(guarantee)),
+                    "{description}: {violations:#?}"
+                );
             }
             other => panic!("{description}: {other:?}"),
         }
@@ -199,14 +204,14 @@ fn overlapping_history(random: &mut Random) -> History {
 
 /// Gives one operation the times or the response of another operation.
 fn corrupt(history: &mut History, random: &mut Random) {
-    let (one, other) = (random.below(history.operations.len()), random.below(history.operations.len()));
+    let (target, source) = (random.below(history.operations.len()), random.below(history.operations.len()));
     if random.one_in(2) {
-        let (called, returned) = (history.operations[other].called, history.operations[other].returned);
-        history.operations[one].called = called;
-        history.operations[one].returned = returned;
+        let (called, returned) = (history.operations[source].called, history.operations[source].returned);
+        history.operations[target].called = called;
+        history.operations[target].returned = returned;
     } else {
-        let response = history.operations[other].response.clone();
-        history.operations[one].response = response;
+        let response = history.operations[source].response.clone();
+        history.operations[target].response = response;
     }
 }
 

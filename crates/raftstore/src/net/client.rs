@@ -61,7 +61,7 @@ impl RaftNetworkFactory<Types> for Network {
 impl Network {
     fn link(&self, target: MemberId, node: &Member, channel_kind: ChannelKind) -> PeerLink {
         let content = match (self.is_witness, node.is_witness()) {
-            (true, _) => SnapshotContent::Missing,
+            (true, _) => SnapshotContent::Nothing,
             (false, true) => SnapshotContent::Position,
             (false, false) => SnapshotContent::State,
         };
@@ -86,7 +86,7 @@ enum SnapshotContent {
     /// Only the position in the log and the membership: a witness has no state.
     Position,
     /// This member is a witness itself, so it has nothing to send. The receiver must wait for a server.
-    Missing,
+    Nothing,
 }
 
 /// A connection to one member.
@@ -157,9 +157,9 @@ impl PeerLink {
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + 'static,
     {
         let mut client = self.client(self.channel_kind).await?;
-        let opening = client.replicate(input.map(append_to_wire));
-        let responses = match tokio::time::timeout(OPEN_STREAM_TIMEOUT, opening).await {
-            Ok(opened) => opened.map_err(|s| self.handle_failure(self.channel_kind, &s))?.into_inner(),
+        let open_stream = client.replicate(input.map(append_to_wire));
+        let responses = match tokio::time::timeout(OPEN_STREAM_TIMEOUT, open_stream).await {
+            Ok(result) => result.map_err(|s| self.handle_failure(self.channel_kind, &s))?.into_inner(),
             Err(elapsed) => return Err(network_error(&elapsed)),
         };
         Ok(responses
@@ -263,7 +263,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         let has_valid_state = match self.content {
             SnapshotContent::State => !self.data.is_damaged() && !is_undecided(),
             SnapshotContent::Position => !self.data.is_damaged(),
-            SnapshotContent::Missing => false,
+            SnapshotContent::Nothing => false,
         };
         if !has_valid_state {
             return Err(StreamingError::Unreachable(Unreachable::from_string(
@@ -272,7 +272,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         }
         tracing::info!(target = self.target, revision = snapshot.snapshot.revision, "sending a snapshot");
         tokio::select! {
-            sent = self.send_snapshot(vote, snapshot) => sent.map_err(StreamingError::from),
+            result = self.send_snapshot(vote, snapshot) => result.map_err(StreamingError::from),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }

@@ -156,9 +156,9 @@ impl Peers {
             let connector = connector.clone();
             async move { connector.connect(&uri).await.map(TokioIo::new) }
         });
-        let connecting = endpoint.connect_with_connector(connector);
-        match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-            Ok(connected) => connected.map_err(|error| root_cause(&error)),
+        let connect = endpoint.connect_with_connector(connector);
+        match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
+            Ok(result) => result.map_err(|error| root_cause(&error)),
             Err(_) => Err("timed out".into()),
         }
     }

@@ -36,14 +36,14 @@ impl<Req, Resp> RequestStream<Req, Resp> {
         F: Future<Output = Result<Response<Streaming<Resp>>, Status>>,
     {
         let open_stream = self.0.lock().take();
-        let sent = match open_stream {
+        let send_result = match open_stream {
             // If the stream has ended in the meantime, `try_send` gives the request back.
             Some(open_stream) => {
                 open_stream.requests.try_send(request).map(|()| open_stream).map_err(|e| e.into_inner())
             }
             None => Err(request),
         };
-        let mut stream = match sent {
+        let mut stream = match send_result {
             Ok(open_stream) => open_stream,
             Err(request) => {
                 let (requests, receiver) = mpsc::channel(1);

@@ -101,13 +101,13 @@ fn unavailable_status(error: impl std::fmt::Display) -> Status {
 impl Service {
     /// Returns true if this member is the leader and the caller is a member. A member that was removed while running is
     /// unaware of its removal and no longer receives the log, so it must not be served.
-    fn leads(&self, caller: Option<u64>) -> bool {
-        self.context.leads() && caller.is_none_or(|id| self.context.has_member(id))
+    fn is_leader_for(&self, caller: Option<u64>) -> bool {
+        self.context.is_leader_for() && caller.is_none_or(|id| self.context.has_member(id))
     }
 
     /// Returns the read index if this member is the caller's leader and a quorum confirms its leadership.
     async fn confirmed_index(&self, caller: Option<u64>) -> Result<wire::ReadIndexResponse, Status> {
-        if !self.leads(caller) {
+        if !self.is_leader_for(caller) {
             return Ok(wire::ReadIndexResponse::default());
         }
         let index = barrier::confirmed_read_index(&self.context).await.map_err(unavailable_status)?;
@@ -234,8 +234,8 @@ impl Peer for Service {
 
     async fn snapshot(&self, request: Request<Streaming<wire::SnapshotChunk>>) -> Reply<wire::SnapshotResponse> {
         let (vote, snapshot) = self.receive_snapshot(request.into_inner()).await?;
-        let installed = self.context.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable_status)?;
-        Ok(Response::new(wire::SnapshotResponse { vote: Some(vote_to_wire(&installed.vote)) }))
+        let response = self.context.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable_status)?;
+        Ok(Response::new(wire::SnapshotResponse { vote: Some(vote_to_wire(&response.vote)) }))
     }
 
     async fn transfer_leader(&self, request: Request<wire::TransferRequest>) -> Reply<wire::TransferResponse> {
@@ -263,7 +263,7 @@ impl Peer for Service {
     }
 
     async fn propose(&self, request: Request<wire::ProposeRequest>) -> Reply<wire::ProposeResponse> {
-        let is_callers_leader = self.leads(caller(request.metadata()));
+        let is_callers_leader = self.is_leader_for(caller(request.metadata()));
         let request = request.into_inner();
         if !is_callers_leader {
             return Ok(Response::new(wire::ProposeResponse { proposed: false, full: false }));
@@ -288,7 +288,7 @@ impl Peer for Service {
         }
         let member = Member { peer: member.peer, meta: member.meta.into_iter().collect() };
         let result = match check_copy(&self.context, request.id, request.run).await {
-            Ok(()) if !self.context.leads() => {
+            Ok(()) if !self.context.is_leader_for() => {
                 // Use the caller's new address right away: electing a leader may need its vote, and only a leader can
                 // record the address in the log.
                 self.context.peers.set_address(request.id, &member.peer);
@@ -314,7 +314,7 @@ impl Peer for Service {
         if id == self.context.id {
             transfer_leadership(&self.context, |_| true).await;
         }
-        if !self.context.leads() {
+        if !self.context.is_leader_for() {
             let elsewhere = Some(leader_hint(&self.context));
             return Ok(Response::new(wire::RemoveResponse { elsewhere, refused: String::new() }));
         }

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Delay before a member tries again to join.
-const JOIN_RETRY: Duration = Duration::from_millis(300);
+const JOIN_RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// Holds about thirty entries, so that members that were down receive snapshots.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 6_000 };
@@ -157,7 +157,7 @@ impl Cluster {
         tokio::spawn(async move {
             let join = async {
                 while run.store.ensure_member(others.as_deref()).await.is_err() && !run.store.is_removed() {
-                    tokio::time::sleep(JOIN_RETRY).await;
+                    tokio::time::sleep(JOIN_RETRY_DELAY).await;
                 }
                 run.is_ready.store(!run.store.is_removed(), Ordering::Relaxed);
             };

@@ -48,23 +48,23 @@ impl Rows {
         }
     }
 
-    fn record<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
+    fn meta_record<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
         decode(self.0[Family::Meta as usize].get(key)?, "meta").ok()
     }
 
     /// Returns the vote.
     pub(super) fn vote(&self) -> Option<Vote> {
-        self.record(meta::VOTE)
+        self.meta_record(meta::VOTE)
     }
 
     /// Returns the last purged entry.
     pub(super) fn purged(&self) -> Option<LogId> {
-        self.record(meta::PURGED)
+        self.meta_record(meta::PURGED)
     }
 
     /// Returns the last applied entry.
     pub(super) fn applied(&self) -> Option<LogId> {
-        self.record::<Applied>(meta::APPLIED)?.last
+        self.meta_record::<Applied>(meta::APPLIED)?.last
     }
 
     /// Returns the term of a log entry, if it is in the log or is the last purged entry.

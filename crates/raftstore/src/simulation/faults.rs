@@ -87,8 +87,8 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
     let mut cluster = Cluster::new(seed);
     for id in 1..=MEMBERS {
         if let Some(first) = cluster.running().first() {
-            let allocated = first.store.allocate_id().await.map_err(|error| error.to_string())?;
-            assert_eq!(allocated, id);
+            let allocated_id = first.store.allocate_id().await.map_err(|error| error.to_string())?;
+            assert_eq!(allocated_id, id);
         }
         if id == MEMBERS && seed.is_multiple_of(WITNESS_ONE_IN) {
             cluster.witnesses.insert(id);
@@ -283,8 +283,8 @@ async fn replace(cluster: &mut Cluster, old_id: MemberId) -> Result<(), String> 
 async fn compare(cluster: &mut Cluster, last: Revision) -> Result<(), String> {
     let servers = cluster.servers();
     for run in &servers {
-        let reached = cluster.with_checks(run.store.wait_for(last, RECOVERY_TIMEOUT)).await;
-        reached.map_err(|error| format!("member {} does not catch up: {error}", run.id))?;
+        let wait_result = cluster.with_checks(run.store.wait_for(last, RECOVERY_TIMEOUT)).await;
+        wait_result.map_err(|error| format!("member {} does not catch up: {error}", run.id))?;
         cluster.invariants.lock().check_state(run.id, run.store.checksum());
     }
     cluster.wait_for(RECOVERY_TIMEOUT, |cluster| cluster.running().iter().any(Run::leads)).await;

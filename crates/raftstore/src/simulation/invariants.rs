@@ -18,7 +18,7 @@ pub(super) type Disks = BTreeMap<MemberId, Arc<Disk>>;
 /// A log entry that a member has written.
 struct WrittenEntry {
     /// The term of the entry before it, if it was known.
-    previous: Option<u64>,
+    previous_term: Option<u64>,
     row: Bytes,
 }
 
@@ -62,16 +62,17 @@ impl Invariants {
             return self.add_violation(format!("member {member} writes a damaged entry"));
         };
         let (term, index) = (entry.log_id.leader_id.term, entry.log_id.index);
-        let previous = index.checked_sub(1).and_then(|before| rows.term_at(before));
+        let previous_term = index.checked_sub(1).and_then(|before| rows.term_at(before));
         match self.entries.get_mut(&(term, index)) {
             Some(existing) => {
-                let differs = existing.row != *row || existing.previous.zip(previous).is_some_and(|(a, b)| a != b);
-                existing.previous = existing.previous.or(previous);
+                let differs =
+                    existing.row != *row || existing.previous_term.zip(previous_term).is_some_and(|(a, b)| a != b);
+                existing.previous_term = existing.previous_term.or(previous_term);
                 if differs {
                     self.add_violation(format!("member {member} has a different entry {index} of term {term}"));
                 }
             }
-            None => drop(self.entries.insert((term, index), WrittenEntry { previous, row: row.clone() })),
+            None => drop(self.entries.insert((term, index), WrittenEntry { previous_term, row: row.clone() })),
         }
     }
 
@@ -105,9 +106,9 @@ impl Invariants {
             }
             Some(_) => {}
             None => {
-                let earlier = self.committed.iter().rev().find(|(_, entry_term)| **entry_term < term);
+                let last_earlier_commit = self.committed.iter().rev().find(|(_, entry_term)| **entry_term < term);
                 if let Some((index, entry_term)) =
-                    earlier.filter(|(index, entry_term)| !rows.contains(**index, **entry_term))
+                    last_earlier_commit.filter(|(index, entry_term)| !rows.contains(**index, **entry_term))
                 {
                     let message =
                         format!("the leader {member} of term {term} lacks entry {index} of term {entry_term}");
@@ -153,13 +154,14 @@ impl Invariants {
     /// term.
     pub(super) fn old_append(&self, term: u64, max_entries: usize) -> Option<AppendEntriesRequest<Types>> {
         let leader = *self.leaders.get(&term)?;
-        let mut entries = self.entries.range((term, 0)..(term + 1, 0)).filter(|(_, entry)| entry.previous.is_some());
+        let mut entries =
+            self.entries.range((term, 0)..(term + 1, 0)).filter(|(_, entry)| entry.previous_term.is_some());
         let (&(_, first), oldest) = entries.next()?;
         let following = self.entries.range((term, first)..(term + 1, 0)).take(max_entries);
         let decoded = following.map(|((_, index), entry)| decode_entry(*index, &entry.row).ok());
         Some(AppendEntriesRequest {
             vote: Vote { leader_id: RaftLeaderId::new(term, leader), committed: true },
-            prev_log_id: Some(log_id(oldest.previous?, first.checked_sub(1)?)),
+            prev_log_id: Some(log_id(oldest.previous_term?, first.checked_sub(1)?)),
             entries: decoded.collect::<Option<Vec<Entry>>>()?,
             leader_commit: None,
         })
@@ -171,7 +173,7 @@ impl Invariants {
         let ((_, first), entry) = self.entries.range((term, 0)..(term + 1, 0)).next()?;
         Some(VoteRequest {
             vote: Vote { leader_id: RaftLeaderId::new(term, leader), committed: false },
-            last_log_id: Some(log_id(entry.previous?, first.checked_sub(1)?)),
+            last_log_id: Some(log_id(entry.previous_term?, first.checked_sub(1)?)),
             leadership_transfer: false,
         })
     }

@@ -37,7 +37,7 @@ pub(super) struct Network {
     listeners: Mutex<BTreeMap<String, Listener>>,
     cuts: watch::Sender<Cuts>,
     /// One message in this many breaks its connection. 0 means none.
-    losses: Mutex<usize>,
+    loss_one_in: Mutex<usize>,
     /// The factor by which all delays are multiplied.
     delay_factor: AtomicUsize,
     /// For each pair of members (lower ID first), a token that closes all connections between them.
@@ -50,7 +50,7 @@ impl Network {
             random: Mutex::new(random),
             listeners: Mutex::default(),
             cuts: watch::Sender::default(),
-            losses: Mutex::new(0),
+            loss_one_in: Mutex::new(0),
             delay_factor: AtomicUsize::new(1),
             links: Mutex::default(),
         })
@@ -58,9 +58,9 @@ impl Network {
 
     /// Makes a member reachable at an address until it crashes.
     pub(super) fn listen(&self, address: &str, member: MemberId, crash_token: CancellationToken) -> Incoming {
-        let (incoming, accepted) = mpsc::unbounded_channel();
+        let (incoming, receiver) = mpsc::unbounded_channel();
         self.listeners.lock().insert(address.to_owned(), Listener { member, incoming, crash_token });
-        accepted
+        receiver
     }
 
     /// Stops all messages in these directions. They arrive after [`Self::heal`], if their connections still exist.
@@ -70,7 +70,7 @@ impl Network {
 
     /// Makes one message in `one_in` break its connection.
     pub(super) fn set_loss_rate(&self, one_in: usize) {
-        *self.losses.lock() = one_in;
+        *self.loss_one_in.lock() = one_in;
     }
 
     /// Multiplies all delays.
@@ -79,14 +79,14 @@ impl Network {
     }
 
     /// Returns the token that ends all connections between two members.
-    fn link(&self, one: MemberId, other: MemberId) -> CancellationToken {
-        self.links.lock().entry((one.min(other), one.max(other))).or_default().clone()
+    fn link(&self, first: MemberId, second: MemberId) -> CancellationToken {
+        self.links.lock().entry((first.min(second), first.max(second))).or_default().clone()
     }
 
     /// Breaks all connections between two members. Messages in flight are lost.
-    pub(super) fn disconnect(&self, one: MemberId, other: MemberId) {
+    pub(super) fn disconnect(&self, first: MemberId, second: MemberId) {
         // Later connections get another token.
-        let link = self.links.lock().remove(&(one.min(other), one.max(other)));
+        let link = self.links.lock().remove(&(first.min(second), first.max(second)));
         if let Some(link) = link {
             link.cancel();
         }
@@ -102,9 +102,9 @@ impl Network {
     /// Waits until a message would arrive. Returns false if the message is lost, which breaks the connection.
     async fn deliver(&self, from: MemberId, to: MemberId) -> bool {
         let (delay, is_lost) = {
-            let (mut random, losses) = (self.random.lock(), *self.losses.lock());
+            let (mut random, loss_one_in) = (self.random.lock(), *self.loss_one_in.lock());
             let max_delay = if random.one_in(50) { 60_000 } else { 8_000 };
-            let is_lost = losses > 0 && random.one_in(losses);
+            let is_lost = loss_one_in > 0 && random.one_in(loss_one_in);
             let delay = 300 + random.below(max_delay * self.delay_factor.load(Ordering::Relaxed));
             (Duration::from_micros(delay as u64), is_lost)
         };

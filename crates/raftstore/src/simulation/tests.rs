@@ -20,11 +20,11 @@ const QUICK_BUGS: [KnownBug; 3] =
 const MAX_RUNS: u64 = 100;
 
 /// Seconds after which a run is killed. It usually needs one or two.
-const TIMEOUT: &str = "120";
+const TIMEOUT_SECONDS: &str = "120";
 
 /// Environment variables of the soak test: its duration in minutes, and the first seed.
-const MINUTES: &str = "KYBERN_SOAK_MINUTES";
-const FIRST_SEED: &str = "KYBERN_SOAK_SEED";
+const MINUTES_ENV: &str = "KYBERN_SOAK_MINUTES";
+const FIRST_SEED_ENV: &str = "KYBERN_SOAK_SEED";
 
 /// Prefix of the output lines that the parent process reads.
 const REPORT_PREFIX: &str = "SIMULATION ";
@@ -48,7 +48,7 @@ fn one_seed() {
 fn simulate(seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
     let directory = TempDir::new().unwrap();
     let mut command = Command::new("timeout");
-    command.args(["--signal=KILL", TIMEOUT]).arg(std::env::current_exe().unwrap());
+    command.args(["--signal=KILL", TIMEOUT_SECONDS]).arg(std::env::current_exe().unwrap());
     command.args(["--ignored", "--exact", "simulation::tests::one_seed", "--nocapture"]);
     command.env(SEED, seed.to_string()).env(DIRECTORY, directory.path());
     if let Some(bug) = bug {
@@ -122,7 +122,7 @@ fn find(bug: KnownBug) -> Option<(u64, String)> {
 }
 
 fn find_all(bugs: &[KnownBug]) {
-    let (next, missed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let (next, missed_bugs) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let search = || {
         while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
             match find(*bug) {
@@ -130,13 +130,13 @@ fn find_all(bugs: &[KnownBug]) {
                     let (name, line) = (format!("{bug:?}"), finding.lines().next().unwrap_or_default());
                     println!("{name:<26} {runs:>4} runs   {line:.120}");
                 }
-                None => missed.lock().push(bug),
+                None => missed_bugs.lock().push(bug),
             }
         }
     };
     on_all_processors(search);
-    let missed = missed.into_inner();
-    assert!(missed.is_empty(), "not found in {MAX_RUNS} runs: {missed:?}");
+    let missed_bugs = missed_bugs.into_inner();
+    assert!(missed_bugs.is_empty(), "not found in {MAX_RUNS} runs: {missed_bugs:?}");
 }
 
 #[test]
@@ -156,8 +156,8 @@ fn every_known_bug_is_found() {
 #[ignore = "runs for KYBERN_SOAK_MINUTES"]
 fn many_seeds() {
     let env_number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let end = Instant::now() + Duration::from_secs(60 * env_number(MINUTES).unwrap_or(1));
-    let next = AtomicU64::new(env_number(FIRST_SEED).unwrap_or(1));
+    let end = Instant::now() + Duration::from_secs(60 * env_number(MINUTES_ENV).unwrap_or(1));
+    let next = AtomicU64::new(env_number(FIRST_SEED_ENV).unwrap_or(1));
     let runs = simulate_all(|| (Instant::now() < end).then(|| next.fetch_add(1, Ordering::Relaxed)));
     println!("{} runs, {} inconclusive, {} failures", runs.count, runs.inconclusive, runs.failures.len());
     assert!(runs.failures.is_empty(), "{}", runs.failures.join("\n"));

@@ -226,18 +226,18 @@ impl RaftStateMachine<Types> for Applier {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: State) -> io::Result<()> {
-        let old = self.applied.generation;
-        assert!(old == 0 || !is_on(KnownBug::SecondSnapshotPanics), "a second snapshot");
-        self.write_generation(&state, old + 1).await?;
+        let old_generation = self.applied.generation;
+        assert!(old_generation == 0 || !is_on(KnownBug::SecondSnapshotPanics), "a second snapshot");
+        self.write_generation(&state, old_generation + 1).await?;
         self.applied = Applied {
             last: meta.last_log_id,
             membership: meta.last_membership.clone(),
             revision: state.revision,
-            generation: old + 1,
+            generation: old_generation + 1,
         };
         let rows = vec![
             self.applied_row(),
-            RowChange::DeleteRange(Family::State, state_key(0, b""), state_key(old + 1, b"")),
+            RowChange::DeleteRange(Family::State, state_key(0, b""), state_key(old_generation + 1, b"")),
             RowChange::DeleteRange(Family::Events, revision_key(0), revision_key(Revision::MAX)),
         ];
         self.disk.sync(rows).await?;

@@ -145,7 +145,7 @@ impl Draft<'_> {
                     before.as_deref(),
                     key,
                     value,
-                    Meta { offset, lease: *lease, ttl: ttl.unwrap_or(0) },
+                    PutOptions { offset, lease: *lease, ttl: ttl.unwrap_or(0) },
                 ))
             }
             Op::Delete(_) if before.is_none() => return Ok((None, None)),
@@ -157,7 +157,7 @@ impl Draft<'_> {
                     return Ok((before.clone(), before));
                 }
                 let value = Bytes::from(new.to_string());
-                Some(self.next_version(before.as_deref(), key, value, Meta { offset: None, lease: 0, ttl: 0 }))
+                Some(self.next_version(before.as_deref(), key, value, PutOptions { offset: None, lease: 0, ttl: 0 }))
             }
         };
         self.stage(op_key(op), before.clone(), after.clone());
@@ -173,30 +173,30 @@ impl Draft<'_> {
         let stored_key = after.as_ref().or(before.as_ref()).map_or(key, |kv| &kv.key).clone();
         self.staged.push(StagedChange { key: stored_key, before, after });
         // The first change above the limit starts the index, and adds all earlier changes to it too.
-        let indexed = self.positions.len();
+        let indexed_count = self.positions.len();
         if self.staged.len() > MAX_LINEAR_SEARCH {
-            let new = self.staged.iter().enumerate().skip(indexed);
-            self.positions.extend(new.map(|(position, change)| (change.key.clone(), position)));
+            let unindexed_changes = self.staged.iter().enumerate().skip(indexed_count);
+            self.positions.extend(unindexed_changes.map(|(position, change)| (change.key.clone(), position)));
         }
     }
 
     /// Returns the key's next state. A new key is copied, because `key` may be a slice of a log buffer.
-    fn next_version(&self, before: Option<&KeyValue>, key: &Bytes, value: Bytes, meta: Meta) -> Arc<KeyValue> {
+    fn next_version(&self, before: Option<&KeyValue>, key: &Bytes, value: Bytes, options: PutOptions) -> Arc<KeyValue> {
         Arc::new(KeyValue {
             key: before.map_or_else(|| Bytes::copy_from_slice(key), |kv| kv.key.clone()),
             value,
             create_revision: before.map_or(self.revision, |kv| kv.create_revision),
             mod_revision: self.revision,
             version: before.map_or(1, |kv| kv.version + 1),
-            lease: meta.lease,
-            revision_offset: meta.offset,
-            ttl: meta.ttl,
+            lease: options.lease,
+            revision_offset: options.offset,
+            ttl: options.ttl,
         })
     }
 }
 
 /// The fields of a put besides the value.
-struct Meta {
+struct PutOptions {
     offset: Option<u32>,
     lease: i64,
     ttl: u64,

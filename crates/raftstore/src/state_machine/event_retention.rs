@@ -26,12 +26,12 @@ pub(crate) struct EventRetention {
     segments: VecDeque<EventSegment>,
     bytes: usize,
     /// Rows below this revision have been dropped.
-    trimmed: Revision,
+    trimmed_below: Revision,
 }
 
 impl EventRetention {
     pub(crate) fn new(retention: Retention) -> Self {
-        Self { retention, segments: VecDeque::new(), bytes: 0, trimmed: 0 }
+        Self { retention, segments: VecDeque::new(), bytes: 0, trimmed_below: 0 }
     }
 
     /// Counts the row of a commit.
@@ -63,10 +63,10 @@ impl EventRetention {
             self.segments.pop_front();
         }
         let first_revision = self.segments.front()?.first_revision;
-        if first_revision <= self.trimmed {
+        if first_revision <= self.trimmed_below {
             return None;
         }
-        self.trimmed = first_revision;
+        self.trimmed_below = first_revision;
         Some(first_revision - 1)
     }
 

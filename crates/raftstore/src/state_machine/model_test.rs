@@ -24,7 +24,7 @@ fn holds(model: &Model, guard: &Guard) -> bool {
 }
 
 /// Returns the next model and whether anything changed, or `None` if the transaction fails.
-fn step(model: &Model, txn: &Txn, next: u64) -> Option<(Model, bool)> {
+fn step(model: &Model, txn: &Txn, next_revision: u64) -> Option<(Model, bool)> {
     if !txn.guards.iter().all(|guard| holds(model, guard)) {
         return None;
     }
@@ -50,8 +50,8 @@ fn step(model: &Model, txn: &Txn, next: u64) -> Option<(Model, bool)> {
             }
         };
         let key = String::from_utf8(key.to_vec()).unwrap();
-        let (created, version) = model.get(&key).map_or((next, 0), |kv| (kv.1, kv.3));
-        model.insert(key, (value, created, next, version + 1));
+        let (create_revision, version) = model.get(&key).map_or((next_revision, 0), |kv| (kv.1, kv.3));
+        model.insert(key, (value, create_revision, next_revision, version + 1));
         changed = true;
     }
     Some((model, changed))

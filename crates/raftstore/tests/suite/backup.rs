@@ -19,8 +19,8 @@ fn contents(view: &dyn View) -> Vec<KeyValue> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
-    let old = Cluster::new(2).await;
-    let store: Arc<dyn Store> = old.nodes[1].store.clone();
+    let old_cluster = Cluster::new(2).await;
+    let store: Arc<dyn Store> = old_cluster.nodes[1].store.clone();
     for n in 0..200 {
         put(&store, &format!("k{n}"), &"v".repeat(n * 30)).await;
     }
@@ -28,7 +28,7 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     let put_with_revision =
         Op::Put { key: "stamped".into(), value: "<>".into(), revision_offset: Some(1), lease: 0, ttl: Some(3_600) };
     store.txn(ops(vec![put_with_revision])).await.unwrap();
-    let (before, snapshot) = (store.view(), old.nodes[1].store.snapshot());
+    let (before, snapshot) = (store.view(), old_cluster.nodes[1].store.snapshot());
     put(&store, "later", "1").await;
 
     let dir = Arc::new(TempDir::new().unwrap());
@@ -39,7 +39,7 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     builder.finish("restored", snapshot.revision).unwrap();
     assert_eq!(RaftStore::identity(dir.path()).unwrap(), Some(("restored".to_owned(), RaftStore::FIRST_MEMBER)));
 
-    let first = Node::start(dir.clone(), config(dir.path(), None, free_port(), &old.tls)).await;
+    let first = Node::start(dir.clone(), config(dir.path(), None, free_port(), &old_cluster.tls)).await;
     first.store.ensure_member(None).await.unwrap();
     let peer = format!("127.0.0.1:{}", first.port);
     assert_eq!(first.store.members().iter().map(|m| m.member.peer.as_str()).collect::<Vec<_>>(), [peer.as_str()]);
@@ -68,11 +68,11 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     assert_eq!(put(&restored, "k0", "new").await, before.revision() + REVISION_BUMP + 1);
 
     let id = first.store.allocate_id().await.unwrap();
-    assert!(old.nodes.iter().all(|node| node.store.id() != id), "ids of old members are not reused");
-    let other = Arc::new(TempDir::new().unwrap());
-    let mut joining = config(other.path(), Some(id), free_port(), &old.tls);
+    assert!(old_cluster.nodes.iter().all(|node| node.store.id() != id), "ids of old members are not reused");
+    let joining_dir = Arc::new(TempDir::new().unwrap());
+    let mut joining = config(joining_dir.path(), Some(id), free_port(), &old_cluster.tls);
     joining.cluster = Some("restored".to_owned());
-    let second = Node::start(other, joining).await;
+    let second = Node::start(joining_dir, joining).await;
     second.store.join(&[peer]).await.unwrap();
     let revision = first.store.read_barrier().await.unwrap();
     second.store.wait_for(revision, TIMEOUT).await.unwrap();

@@ -136,8 +136,9 @@ impl Drop for Node {
     /// Waits for all tasks to finish, so that the database is closed when the last handle is dropped.
     fn drop(&mut self) {
         let runtime = self.runtime.take();
-        let stopped = std::thread::spawn(move || runtime.map(|r| r.shutdown_timeout(Duration::from_secs(10)))).join();
-        assert!(stopped.is_ok());
+        let join_result =
+            std::thread::spawn(move || runtime.map(|r| r.shutdown_timeout(Duration::from_secs(10)))).join();
+        assert!(join_result.is_ok());
     }
 }
 
@@ -312,7 +313,7 @@ pub async fn events_until(watch: &mut Box<dyn Watch>, until: Revision) -> Vec<(R
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let mut received = Vec::new();
     loop {
-        let reached = match next(watch).await.unwrap() {
+        let last_revision = match next(watch).await.unwrap() {
             WatchItem::Progress(revision) => revision,
             WatchItem::Events(revision, events) => {
                 for event in events.iter() {
@@ -323,7 +324,7 @@ pub async fn events_until(watch: &mut Box<dyn Watch>, until: Revision) -> Vec<(R
                 revision
             }
         };
-        if reached >= until {
+        if last_revision >= until {
             return received;
         }
     }

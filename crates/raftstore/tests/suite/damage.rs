@@ -50,9 +50,13 @@ async fn a_member_with_different_data_refuses_all_requests() {
         let reason =
             tokio::time::timeout(TIMEOUT, damaged.wait_for_damage()).await.expect("the damage is already recorded");
         assert!(reason.contains("damaged"), "{reason}");
-        let (read, written) = tokio::join!(damaged.read_barrier(), damaged.txn(ops(vec![put_op("k", "2")])));
-        assert!(matches!(&read, Err(Error::NoLeader(reason)) if reason.contains("damaged")), "{read:?}");
-        assert!(matches!(&written, Err(Error::NoLeader(reason)) if reason.contains("damaged")), "{written:?}");
+        let (read_result, write_result) =
+            tokio::join!(damaged.read_barrier(), damaged.txn(ops(vec![put_op("k", "2")])));
+        assert!(matches!(&read_result, Err(Error::NoLeader(reason)) if reason.contains("damaged")), "{read_result:?}");
+        assert!(
+            matches!(&write_result, Err(Error::NoLeader(reason)) if reason.contains("damaged")),
+            "{write_result:?}"
+        );
         let (dir, port) = cluster.kill(2);
         cluster.restart(dir, port).await;
     }
@@ -97,8 +101,8 @@ async fn two_servers_with_different_data_work_until_one_is_removed() {
     let id = healthy.allocate_id().await.unwrap();
     let third = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
     let peers = [format!("127.0.0.1:{}", cluster.nodes[0].port)];
-    let joined = tokio::time::timeout(Duration::from_secs(1), third.store.join(&peers)).await;
-    assert!(!matches!(joined, Ok(Ok(()))), "it could get a copy of the damaged data");
+    let join_result = tokio::time::timeout(Duration::from_secs(1), third.store.join(&peers)).await;
+    assert!(!matches!(join_result, Ok(Ok(()))), "it could get a copy of the damaged data");
     retry(|| healthy.remove_member(damaged.id())).await;
     retry(|| third.store.join(&peers)).await;
     let revision = healthy.read_barrier().await.unwrap();

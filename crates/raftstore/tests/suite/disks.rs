@@ -19,7 +19,7 @@ impl Disks {
         self.0[id as usize - 1].store(full, Ordering::Relaxed);
     }
 
-    fn probe(self: &Arc<Self>, config: &mut Config) {
+    fn install_probe(self: &Arc<Self>, config: &mut Config) {
         let (disks, id) = (self.clone(), config.id.unwrap_or(RaftStore::FIRST_MEMBER));
         config.disk_probe = Arc::new(move |_| {
             let full = disks.0[id as usize - 1].load(Ordering::Relaxed);
@@ -29,7 +29,7 @@ impl Disks {
 }
 
 /// Returns the disk usage of a member's files.
-fn size(node: &Node) -> u64 {
+fn disk_usage(node: &Node) -> u64 {
     let files = std::fs::read_dir(node.dir()).unwrap().filter_map(|file| file.unwrap().metadata().ok());
     files.map(|file| file.blocks() * 512).sum()
 }
@@ -56,7 +56,7 @@ async fn disk_usage_is_bounded_if_the_objects_do_not_grow() {
     for _ in 0..70 {
         let writes = (0..OBJECTS).map(|n| store.txn(ops(vec![put_op(&format!("k{n}"), &value)])));
         assert!(futures::future::join_all(writes).await.iter().all(Result::is_ok));
-        largest = cluster.nodes.iter().map(size).fold(largest, u64::max);
+        largest = cluster.nodes.iter().map(disk_usage).fold(largest, u64::max);
     }
     let bound = 2 * LIMIT + 2 * OBJECTS * VALUE_BYTES + ROCKSDB_OVERHEAD;
     assert!(largest < bound as u64, "{} of {} MB", largest / 1_000_000, bound / 1_000_000);
@@ -64,7 +64,7 @@ async fn disk_usage_is_bounded_if_the_objects_do_not_grow() {
 
 async fn cluster() -> (Cluster, Arc<Disks>) {
     let disks = Arc::<Disks>::default();
-    let cluster = Cluster::with(3, |config| disks.probe(config)).await;
+    let cluster = Cluster::with(3, |config| disks.install_probe(config)).await;
     (cluster, disks)
 }
 
@@ -144,12 +144,12 @@ async fn full_disks_refuse_new_data_but_accept_updates_and_deletions() {
     wait_for_full_disks(&cluster, |full_disks| full_disks.members == [1, 2] && full_disks.refuses_data).await;
     for node in &cluster.nodes {
         let store = &node.store;
-        let (written, deleted) =
+        let (write_result, delete_result) =
             tokio::join!(store.txn(ops(vec![put_op("k", "1")])), store.txn(ops(vec![delete_op("k")])));
-        assert_eq!(written, Err(Error::NoSpace));
-        assert!(deleted.is_ok(), "{deleted:?}");
-        let replaced = Txn { guards: vec![Guard::Present("old".into())], ..ops(vec![put_op("old", "2")]) };
-        assert!(store.txn(replaced).await.is_ok(), "existing values can be changed");
+        assert_eq!(write_result, Err(Error::NoSpace));
+        assert!(delete_result.is_ok(), "{delete_result:?}");
+        let replace = Txn { guards: vec![Guard::Present("old".into())], ..ops(vec![put_op("old", "2")]) };
+        assert!(store.txn(replace).await.is_ok(), "existing values can be changed");
         assert!(store.read_barrier().await.is_ok() && store.get(b"k").is_none());
     }
     disks.fill(3, true);

@@ -59,7 +59,7 @@ guarantees! {
     a_transaction_of_the_current_term_is_applied;
     an_oversized_transaction_is_refused;
     events_are_ordered_unique_and_complete;
-    a_transaction_is_one_item;
+    a_transaction_is_delivered_as_one_watch_item;
     a_watch_resumes_where_it_ended;
     progress_reaches_idle_prefixes;
     only_events_under_the_prefix_are_delivered;
@@ -109,8 +109,8 @@ async fn a_read_after_the_barrier_sees_acknowledged_writes(fixture: TestStores) 
     for n in 0..10 {
         let (writer, reader) =
             (&fixture.stores[n % fixture.stores.len()], &fixture.stores[(n + 1) % fixture.stores.len()]);
-        let written = put(writer, "k", &n.to_string()).await;
-        assert!(reader.read_barrier().await.unwrap() >= written);
+        let write_revision = put(writer, "k", &n.to_string()).await;
+        assert!(reader.read_barrier().await.unwrap() >= write_revision);
         assert_eq!(reader.get(b"k").unwrap().value, n.to_string());
     }
 }
@@ -154,8 +154,8 @@ async fn revision_is_inserted_at_the_revision_offset(fixture: TestStores) {
     let kv = fixture.last().get(b"k").unwrap();
     assert_eq!(kv.value, format!("{{\"rv\":\"{}\",\"x\":1}}", revision(&outcome)));
     assert_eq!(kv.revision_offset, Some(7));
-    let outside = Op::Put { key: "o".into(), value, revision_offset: Some(99), lease: 0, ttl: None };
-    fixture.last().txn(ops(vec![outside])).await.unwrap();
+    let put_outside_value = Op::Put { key: "o".into(), value, revision_offset: Some(99), lease: 0, ttl: None };
+    fixture.last().txn(ops(vec![put_outside_value])).await.unwrap();
     assert_eq!(fixture.last().get(b"o").unwrap().revision_offset, None);
 }
 
@@ -209,8 +209,8 @@ async fn only_revisions_within_the_window_are_readable(fixture: TestStores) {
     let current = store.view().revision();
     let oldest = store.oldest();
     assert!(oldest > first && oldest < current, "the window is short: {oldest} of {first} to {current}");
-    for at in oldest - 1..=current {
-        assert_eq!(store.view_at(at).unwrap().get(b"k").unwrap().mod_revision, at);
+    for revision in oldest - 1..=current {
+        assert_eq!(store.view_at(revision).unwrap().get(b"k").unwrap().mod_revision, revision);
     }
     assert_eq!(store.view_at(oldest - 2).err(), Some(Error::Compacted(oldest - 1)));
     assert_eq!(store.view_at(current + 1).err(), Some(Error::Future(current)));
@@ -228,8 +228,8 @@ fn expiring(key: &'static str, seconds: u64) -> Op {
 async fn a_key_never_expires_early(fixture: TestStores) {
     let store = fixture.last();
     let start = tokio::time::Instant::now();
-    let at = revision(&store.txn(ops(vec![expiring("k", 1), put_op("stays", "1")])).await.unwrap());
-    let mut watch = store.watch("k".into(), at + 1).unwrap();
+    let write_revision = revision(&store.txn(ops(vec![expiring("k", 1), put_op("stays", "1")])).await.unwrap());
+    let mut watch = store.watch("k".into(), write_revision + 1).unwrap();
     loop {
         if let WatchItem::Events(_, events) = next(&mut watch).await.unwrap() {
             assert!(events[0].current.is_none());
@@ -251,14 +251,14 @@ async fn a_renewed_key_outlives_its_first_ttl(fixture: TestStores) {
 
 async fn guards_are_evaluated_and_failures_are_reported(fixture: TestStores) {
     let store = fixture.last();
-    let at = put(store, "k", "1").await;
+    let write_revision = put(store, "k", "1").await;
     let cases = [
         (Guard::Absent("k".into()), false),
         (Guard::Absent("other".into()), true),
         (Guard::Present("k".into()), true),
         (Guard::Present("other".into()), false),
-        (Guard::Revision("k".into(), at), true),
-        (Guard::Revision("k".into(), at - 1), false),
+        (Guard::Revision("k".into(), write_revision), true),
+        (Guard::Revision("k".into(), write_revision - 1), false),
         (Guard::Revision("other".into(), 0), false),
         (Guard::Below("count".into(), 3, 3), true),
         (Guard::Below("count".into(), 4, 3), false),
@@ -328,8 +328,8 @@ async fn a_transaction_of_a_past_term_is_refused() {
 async fn an_oversized_transaction_is_refused(fixture: TestStores) {
     let value = "x".repeat(kybern_raftstore::model::MAX_TXN_BYTES);
     assert!(matches!(fixture.last().txn(ops(vec![put_op("k", &value)])).await, Err(Error::TooLarge(_))));
-    let fits = &value[..value.len() - 1];
-    assert!(fixture.last().txn(ops(vec![put_op("k", fits)])).await.is_ok());
+    let largest_value = &value[..value.len() - 1];
+    assert!(fixture.last().txn(ops(vec![put_op("k", largest_value)])).await.is_ok());
 }
 
 async fn events_are_ordered_unique_and_complete(fixture: TestStores) {
@@ -347,22 +347,25 @@ async fn events_are_ordered_unique_and_complete(fixture: TestStores) {
         }
     });
     futures::future::join_all(writers).await;
-    let mut all = Vec::new();
+    let mut events_by_member = Vec::new();
     for watch in &mut watches {
-        all.push(events_until(watch, start + 120).await);
+        events_by_member.push(events_until(watch, start + 120).await);
     }
-    let revisions: Vec<u64> = all[0].iter().map(|event| event.0).collect();
+    let revisions: Vec<u64> = events_by_member[0].iter().map(|event| event.0).collect();
     assert_eq!(revisions, (start + 1..=start + 120).collect::<Vec<_>>());
-    assert!(all.iter().all(|events| *events == all[0]), "the members delivered different events");
+    assert!(
+        events_by_member.iter().all(|events| *events == events_by_member[0]),
+        "the members delivered different events"
+    );
 }
 
-async fn a_transaction_is_one_item(fixture: TestStores) {
+async fn a_transaction_is_delivered_as_one_watch_item(fixture: TestStores) {
     let store = fixture.last();
     let mut watch = store.watch("/".into(), 0).unwrap();
     let outcome = store.txn(ops(vec![put_op("/a", "1"), put_op("/b", "1"), put_op("x", "1")])).await.unwrap();
     loop {
-        if let WatchItem::Events(at, events) = next(&mut watch).await.unwrap() {
-            assert_eq!(at, revision(&outcome));
+        if let WatchItem::Events(event_revision, events) = next(&mut watch).await.unwrap() {
+            assert_eq!(event_revision, revision(&outcome));
             assert_eq!(events.iter().map(|e| &e.key[..]).collect::<Vec<_>>(), [b"/a", b"/b"]);
             break;
         }
@@ -377,18 +380,18 @@ async fn a_watch_resumes_where_it_ended(fixture: TestStores) {
     }
     let mut all_events = store.watch("k".into(), start).unwrap();
     let all_events = events_until(&mut all_events, start + 9).await;
-    let mut head = store.watch("k".into(), start).unwrap();
-    let WatchItem::Events(last_seen, _) = next(&mut head).await.unwrap() else { panic!("an event comes first") };
-    drop(head);
-    let mut tail = store.watch("k".into(), last_seen + 1).unwrap();
-    assert_eq!(events_until(&mut tail, start + 9).await, all_events[1..]);
+    let mut first_watch = store.watch("k".into(), start).unwrap();
+    let WatchItem::Events(last_seen, _) = next(&mut first_watch).await.unwrap() else { panic!("an event comes first") };
+    drop(first_watch);
+    let mut resumed_watch = store.watch("k".into(), last_seen + 1).unwrap();
+    assert_eq!(events_until(&mut resumed_watch, start + 9).await, all_events[1..]);
 }
 
 async fn progress_reaches_idle_prefixes(fixture: TestStores) {
     let store = fixture.last();
     let mut quiet = store.watch("/quiet/".into(), 0).unwrap();
-    let at = put(store, "/busy/1", "1").await;
-    assert!(events_until(&mut quiet, at).await.is_empty());
+    let busy_write = put(store, "/busy/1", "1").await;
+    assert!(events_until(&mut quiet, busy_write).await.is_empty());
     let before_barrier = put(store, "/busy/2", "1").await;
     let barrier = store.read_barrier().await.unwrap();
     assert!(barrier >= before_barrier);
@@ -421,15 +424,15 @@ async fn events_carry_previous_values_except_for_creations(fixture: TestStores) 
     put(store, "k", "3").await;
     let mut watch = store.watch("k".into(), start).unwrap();
     let mut last = None;
-    let mut shapes = Vec::new();
-    while shapes.len() < 4 {
+    let mut value_presence = Vec::new();
+    while value_presence.len() < 4 {
         if let WatchItem::Events(_, events) = next(&mut watch).await.unwrap() {
             assert_eq!(events[0].previous, last);
             last = events[0].current.clone();
-            shapes.push((events[0].previous.is_some(), events[0].current.is_some()));
+            value_presence.push((events[0].previous.is_some(), events[0].current.is_some()));
         }
     }
-    assert_eq!(shapes, [(false, true), (true, true), (true, false), (false, true)]);
+    assert_eq!(value_presence, [(false, true), (true, true), (true, false), (false, true)]);
     assert!(last.is_some_and(|kv| kv.create_revision == kv.mod_revision), "the event is a creation");
 }
 
@@ -477,13 +480,13 @@ async fn old_events_are_evicted_from_the_window() {
     let store = fixture.first();
     let old = put(store, "k", "1").await;
     tokio::time::advance(Duration::from_secs(200)).await;
-    let young = put(store, "k", "2").await;
+    let recent = put(store, "k", "2").await;
     assert_eq!(store.oldest(), old);
     tokio::time::advance(Duration::from_secs(101)).await;
-    assert_eq!(store.oldest(), young);
+    assert_eq!(store.oldest(), recent);
     assert_eq!(store.view_at(old).unwrap().get(b"k").unwrap().value, "1", "the state the window begins with");
     tokio::time::advance(Duration::from_secs(200)).await;
-    assert_eq!(store.oldest(), young + 1);
-    assert_eq!(store.watch("k".into(), young).err(), Some(Error::Compacted(young + 1)));
-    assert_eq!(store.view_at(young).unwrap().revision(), young, "the current state is always readable");
+    assert_eq!(store.oldest(), recent + 1);
+    assert_eq!(store.watch("k".into(), recent).err(), Some(Error::Compacted(recent + 1)));
+    assert_eq!(store.view_at(recent).unwrap().revision(), recent, "the current state is always readable");
 }

@@ -143,7 +143,7 @@ async fn a_killed_leader_loses_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by another test as a child process"]
 async fn writer_process() {
-    let parent = std::env::var(CHILD_DIR).unwrap();
+    let parent = std::env::var(CHILD_DIR_ENV).unwrap();
     let mut node_dir = TempDir::new_in(&parent).unwrap();
     // The parent process reads the directory after this one was killed.
     node_dir.disable_cleanup(true);
@@ -158,7 +158,7 @@ async fn writer_process() {
     }
 }
 
-const CHILD_DIR: &str = "KYBERN_TEST_CHILD_DIR";
+const CHILD_DIR_ENV: &str = "KYBERN_TEST_CHILD_DIR";
 
 fn config_of(dir: &Path) -> kybern_raftstore::node::Config {
     let config = config(&dir.join("db"), Some(1), free_port(), &Tls::new());
@@ -170,7 +170,7 @@ async fn acknowledged_writes_survive_the_kill_of_the_process() {
     let dir = Arc::new(TempDir::new().unwrap());
     let mut child = tokio::process::Command::new(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", "members::writer_process", "--nocapture"])
-        .env(CHILD_DIR, dir.path())
+        .env(CHILD_DIR_ENV, dir.path())
         .stdout(std::process::Stdio::piped())
         .kill_on_drop(true)
         .spawn()
@@ -340,8 +340,8 @@ async fn a_peer_of_another_ca_or_cluster_is_refused() {
         let mut foreign = config(dir.path(), Some(2), free_port(), &tls);
         foreign.cluster = Some(name.to_owned());
         let foreign = Node::start(dir, foreign).await;
-        let joined = tokio::time::timeout(Duration::from_secs(1), foreign.store.join(&first)).await;
-        assert!(!matches!(joined, Ok(Ok(()))));
+        let join_result = tokio::time::timeout(Duration::from_secs(1), foreign.store.join(&first)).await;
+        assert!(!matches!(join_result, Ok(Ok(()))));
         drop(foreign);
     }
     assert_eq!(cluster.nodes.remove(0).store.members().len(), 1);

@@ -43,8 +43,8 @@ async fn an_unreachable_new_member_does_not_block_the_cluster() {
     unreachable.advertise.peer = format!("127.0.0.1:{}", free_port());
     let joining = Node::start(dir.clone(), unreachable).await;
     let first = [peer(&cluster.nodes[0])];
-    let joined = tokio::time::timeout(Duration::from_secs(3), joining.store.join(&first)).await;
-    assert!(joined.is_err(), "{joined:?}");
+    let join_result = tokio::time::timeout(Duration::from_secs(3), joining.store.join(&first)).await;
+    assert!(join_result.is_err(), "{join_result:?}");
     let leader = store(&cluster.nodes[0]);
     put(&leader, "k", "1").await;
     leader.read_barrier().await.unwrap();
@@ -62,8 +62,8 @@ async fn half_open_handshakes_time_out_and_do_not_block_members() {
     put(&store(&cluster.nodes[1]), "k", "1").await;
     for mut connection in idle {
         let mut received = Vec::new();
-        let closed = tokio::time::timeout(TIMEOUT, connection.read_to_end(&mut received)).await;
-        assert!(closed.is_ok(), "a connection without a handshake stays open");
+        let read_result = tokio::time::timeout(TIMEOUT, connection.read_to_end(&mut received)).await;
+        assert!(read_result.is_ok(), "a connection without a handshake stays open");
     }
 }
 
@@ -91,8 +91,12 @@ async fn an_attempt_to_join_with_a_wrong_address_can_be_corrected_or_undone() {
             cluster.nodes[0].store.remove_member(id).await.unwrap();
         }
         let restarted = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
-        let joined = restarted.store.ensure_member(Some(&first)).await;
-        assert_eq!((joined.is_ok(), restarted.store.is_removed()), (is_corrected, !is_corrected), "{joined:?}");
+        let join_result = restarted.store.ensure_member(Some(&first)).await;
+        assert_eq!(
+            (join_result.is_ok(), restarted.store.is_removed()),
+            (is_corrected, !is_corrected),
+            "{join_result:?}"
+        );
         let record = cluster.nodes[0].store.members().into_iter().find(|m| m.id == id);
         assert_eq!(record.map(|m| (m.voter, m.member.peer)), is_corrected.then(|| (true, peer(&restarted))));
         cluster.nodes[0].store.remove_member(id).await.unwrap();
@@ -101,7 +105,7 @@ async fn an_attempt_to_join_with_a_wrong_address_can_be_corrected_or_undone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_does_not_return_with_its_old_data() {
+async fn a_removed_member_cannot_rejoin_with_its_old_data() {
     let mut cluster = Cluster::new(3).await;
     let (dir, port) = cluster.kill(2);
     cluster.nodes[0].store.remove_member(3).await.unwrap();
@@ -118,9 +122,9 @@ async fn a_member_that_is_removed_while_it_runs_serves_nothing() {
     let removed = store(&cluster.nodes[2]);
     cluster.nodes[0].store.remove_member(3).await.unwrap();
     let write = guarded(Vec::new(), vec![put_op("k", "1")]);
-    let (read, written) = tokio::join!(removed.read_barrier(), removed.txn(write));
-    assert!(matches!(read, Err(Error::NoLeader(_))), "{read:?}");
-    assert!(matches!(written, Err(Error::NoLeader(_))), "{written:?}");
+    let (read_result, write_result) = tokio::join!(removed.read_barrier(), removed.txn(write));
+    assert!(matches!(read_result, Err(Error::NoLeader(_))), "{read_result:?}");
+    assert!(matches!(write_result, Err(Error::NoLeader(_))), "{write_result:?}");
     assert!(cluster.nodes[0].store.get(b"k").is_none());
 }
 
@@ -206,8 +210,8 @@ async fn a_member_can_change_its_address() {
         member_list.iter().any(|m| m.id == id && m.member.peer == new_address)
     })
     .await;
-    let written = put(&store(&cluster.nodes[0]), "k", "1").await;
-    cluster.nodes[index].store.wait_for(written, TIMEOUT).await.unwrap();
+    let write_revision = put(&store(&cluster.nodes[0]), "k", "1").await;
+    cluster.nodes[index].store.wait_for(write_revision, TIMEOUT).await.unwrap();
 }
 
 /// The other member has no quorum, so it cannot commit the new address. It has the longer log, so only it can become
@@ -242,26 +246,26 @@ async fn a_reinstalled_member_replaces_the_old_member_at_its_address() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let lost = cluster.nodes.remove(if leader == 2 { 1 } else { 2 });
-    let (former, port) = (lost.store.id(), lost.port);
+    let (former_id, port) = (lost.store.id(), lost.port);
     drop(lost);
     let reinstalled = start_new_member(&cluster, port).await;
     reinstalled.store.ensure_member(Some(&[peer(&cluster.nodes[0])])).await.unwrap();
     let members = reinstalled.store.members();
     assert_eq!(members.len(), 3, "{members:?}");
-    assert!(members.iter().all(|m| m.voter && m.id != former), "{members:?}");
+    assert!(members.iter().all(|m| m.voter && m.id != former_id), "{members:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_needed_for_the_quorum_cannot_be_removed() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
-    let dead = cluster.nodes.remove(if leader == 2 { 1 } else { 2 }).store.id();
+    let dead_id = cluster.nodes.remove(if leader == 2 { 1 } else { 2 }).store.id();
     // Wait until the stopped member counts as dead. Until then, another member could be removed.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    let needed = cluster.nodes[1].store.id();
-    let result = cluster.nodes[0].store.remove_member(needed).await;
+    let needed_id = cluster.nodes[1].store.id();
+    let result = cluster.nodes[0].store.remove_member(needed_id).await;
     assert!(matches!(&result, Err(Error::NoLeader(reason)) if reason.contains("no quorum")), "{result:?}");
-    cluster.nodes[0].store.remove_member(dead).await.unwrap();
+    cluster.nodes[0].store.remove_member(dead_id).await.unwrap();
     put(&store(&cluster.nodes[0]), "k", "1").await;
     assert_eq!(cluster.nodes[0].store.members().len(), 2);
 }

@@ -14,18 +14,18 @@ const REVISION_BUMP: Revision = 1_000_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_three_members_becomes_a_new_cluster() {
-    let mut old = Cluster::new(3).await;
-    let writer: Arc<dyn Store> = old.nodes[0].store.clone();
+    let mut old_cluster = Cluster::new(3).await;
+    let writer: Arc<dyn Store> = old_cluster.nodes[0].store.clone();
     put(&writer, "early", "1").await;
-    old.nodes[2].store.read_barrier().await.unwrap();
-    let lagging_member = old.kill(2);
+    old_cluster.nodes[2].store.read_barrier().await.unwrap();
+    let lagging_member = old_cluster.kill(2);
     let mut last = 0;
     for n in 0..200 {
         last = put(&writer, &format!("k{n}"), "1").await;
     }
-    old.nodes[1].store.wait_for(last, TIMEOUT).await.unwrap();
+    old_cluster.nodes[1].store.wait_for(last, TIMEOUT).await.unwrap();
     drop(writer);
-    let (lost, survivor) = (old.kill(0), old.kill(0));
+    let (lost, survivor) = (old_cluster.kill(0), old_cluster.kill(0));
 
     let newer = StoppedMember::open(survivor.0.path()).unwrap();
     let older = StoppedMember::open(lagging_member.0.path()).unwrap();
@@ -38,7 +38,8 @@ async fn one_of_three_members_becomes_a_new_cluster() {
         Some(("recovered".to_owned(), RaftStore::FIRST_MEMBER))
     );
 
-    let recovered = Node::start(survivor.0.clone(), config(survivor.0.path(), None, survivor.1, &old.tls)).await;
+    let recovered =
+        Node::start(survivor.0.clone(), config(survivor.0.path(), None, survivor.1, &old_cluster.tls)).await;
     recovered.store.ensure_member(None).await.unwrap();
     let store: Arc<dyn Store> = recovered.store.clone();
     assert_eq!(store.view().revision(), last + REVISION_BUMP);
@@ -47,11 +48,12 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     assert_eq!(put(&store, "k0", "2").await, last + REVISION_BUMP + 1);
 
     let peer = [format!("127.0.0.1:{}", recovered.port)];
-    let former = Node::start(lost.0.clone(), config(lost.0.path(), None, lost.1, &old.tls)).await;
+    let former = Node::start(lost.0.clone(), config(lost.0.path(), None, lost.1, &old_cluster.tls)).await;
     assert!(former.store.ensure_member(Some(&peer)).await.is_err(), "it belongs to the old cluster");
     drop(former);
     let dir = Arc::new(TempDir::new().unwrap());
-    let mut joining = config(dir.path(), Some(recovered.store.allocate_id().await.unwrap()), free_port(), &old.tls);
+    let mut joining =
+        config(dir.path(), Some(recovered.store.allocate_id().await.unwrap()), free_port(), &old_cluster.tls);
     joining.cluster = Some("recovered".to_owned());
     let joining = Node::start(dir, joining).await;
     joining.store.join(&peer).await.unwrap();
@@ -60,7 +62,7 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     assert_eq!(joining.store.checksum(), recovered.store.checksum());
     drop(store);
     let restarted = recovered.kill();
-    let restarted = Node::start(restarted.clone(), config(restarted.path(), None, survivor.1, &old.tls)).await;
+    let restarted = Node::start(restarted.clone(), config(restarted.path(), None, survivor.1, &old_cluster.tls)).await;
     restarted.store.catch_up().await.unwrap();
     assert_eq!(restarted.store.get(b"early").unwrap().value, "1", "the new data is on disk");
 }

@@ -41,18 +41,18 @@ async fn assert_equal(a: &Node, b: &Node) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_servers_and_a_witness_survive_the_loss_of_any_one() {
-    for lost in 0..3 {
+    for lost_index in 0..3 {
         let mut cluster = cluster().await;
         let before = write(&cluster.nodes[0], "before").await;
-        let (dir, port) = cluster.kill(lost);
+        let (dir, port) = cluster.kill(lost_index);
         let during_outage = write(&cluster.nodes[0], "during").await;
         let revision_of = |key: &str| cluster.nodes[0].store.get(key.as_bytes()).map(|kv| kv.mod_revision);
         assert_eq!(
             (revision_of("before"), revision_of("during")),
             (Some(before), Some(during_outage)),
-            "without member {lost}"
+            "without member {lost_index}"
         );
-        let configure: fn(&mut Config) = if lost == WITNESS { as_witness } else { |_| {} };
+        let configure: fn(&mut Config) = if lost_index == WITNESS { as_witness } else { |_| {} };
         cluster.restart_with((dir, port), configure).await;
         let servers: Vec<&Node> = cluster.nodes.iter().filter(|node| !is_witness(node)).collect();
         assert_equal(servers[0], servers[1]).await;

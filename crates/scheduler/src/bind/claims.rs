@@ -25,11 +25,11 @@ impl Binder {
     pub(crate) async fn allocate_claims(&self, pod: &PodInfo, plan: &ClaimPlan) -> (Vec<u64>, Result<(), Status>) {
         let mut revisions = Vec::new();
         for planned in &plan.0 {
-            let allocated = match self.create_claim(pod, planned).await {
+            let result = match self.create_claim(pod, planned).await {
                 Ok(planned) => self.allocate_claim(pod, &planned).await.map_err(needed_object_error),
                 Err(status) => Err(status),
             };
-            match allocated {
+            match result {
                 Ok(revision) => revisions.push(revision),
                 Err(status) => {
                     if status.reason != Reason::NotFound {

@@ -216,8 +216,8 @@ impl Search<'_, '_> {
         };
         let are_equally_usable = |request: &PreparedRequest| {
             (0..request.selectors.len()).all(|alternative| {
-                let both = (is_usable(request, alternative, a), is_usable(request, alternative, b));
-                matches!(both, (Ok(a), Ok(b)) if a == b)
+                let results = (is_usable(request, alternative, a), is_usable(request, alternative, b));
+                matches!(results, (Ok(a), Ok(b)) if a == b)
             })
         };
         inventory.is_taken(a) == inventory.is_taken(b)
@@ -252,13 +252,13 @@ impl Search<'_, '_> {
             return Ok(false);
         }
         let [local, shared] = allocator.inventory.candidate_devices(self.node);
-        let mut failed: Vec<usize> = Vec::new();
+        let mut failed_devices: Vec<usize> = Vec::new();
         for (position, device) in local.iter().chain(shared).copied().enumerate().skip(from) {
             let choice = self.choice(request, alternative, device);
             if !self.is_free(choice) || !self.matches(request, choice)? {
                 continue;
             }
-            if failed.iter().any(|tried| self.is_interchangeable(*tried, device)) {
+            if failed_devices.iter().any(|failed_device| self.is_interchangeable(*failed_device, device)) {
                 continue;
             }
             if !self.push(choice)? {
@@ -268,7 +268,7 @@ impl Search<'_, '_> {
                 return Ok(true);
             }
             self.chosen.pop();
-            failed.push(device);
+            failed_devices.push(device);
         }
         Ok(false)
     }
@@ -277,7 +277,7 @@ impl Search<'_, '_> {
     fn choose_all(&mut self, index: usize, alternative: usize) -> Result<bool, String> {
         let allocator = self.allocator;
         let request = &allocator.requests[index];
-        let before = self.chosen.len();
+        let initial_len = self.chosen.len();
         let [local, shared] = allocator.inventory.candidate_devices(self.node);
         let mut is_complete = !allocator.inventory.is_changing(self.node);
         for device in local.iter().chain(shared).copied() {
@@ -286,10 +286,10 @@ impl Search<'_, '_> {
                 is_complete = self.is_free(choice) && self.push(choice)?;
             }
         }
-        if is_complete && self.chosen.len() > before && self.allocate_from(index + 1)? {
+        if is_complete && self.chosen.len() > initial_len && self.allocate_from(index + 1)? {
             return Ok(true);
         }
-        self.chosen.truncate(before);
+        self.chosen.truncate(initial_len);
         Ok(false)
     }
 

@@ -38,9 +38,9 @@ impl DeviceObjects {
         }
         let explicit = self.classes.iter().filter(|(_, class)| class.extended_resource == resource);
         // If several classes have this name, the newest wins. Ties go to the first by name.
-        let latest = explicit.max_by_key(|(name, class)| (class.created, Reverse(*name)));
+        let newest_class = explicit.max_by_key(|(name, class)| (class.created, Reverse(*name)));
         let implicit = || self.classes.get_key_value(resource.strip_prefix(CLASS_PREFIX)?);
-        latest.or_else(implicit).map(|(name, _)| name)
+        newest_class.or_else(implicit).map(|(name, _)| name)
     }
 
     /// Returns the claim for the extended resources that a pod needs and a node does not offer itself. The claim does
@@ -122,15 +122,15 @@ impl NodeAllocator<'_> {
     /// # Errors
     /// The reason why the allocation fails.
     pub(crate) fn check(&self, node: &NodeInfo) -> Result<(), String> {
-        let offered = self.claimable.iter().filter(|resource| offers(node, resource)).count();
-        let allocated = match &self.without_extended {
-            Some(without_extended) if offered == self.claimable.len() => without_extended.allocate(node),
-            Some(_) if offered > 0 => {
+        let offered_count = self.claimable.iter().filter(|resource| offers(node, resource)).count();
+        let result = match &self.without_extended {
+            Some(without_extended) if offered_count == self.claimable.len() => without_extended.allocate(node),
+            Some(_) if offered_count > 0 => {
                 let claims = self.claims.iter().cloned().chain(self.devices.extended_claim(self.pod, node));
                 self.devices.allocator(&claims.collect::<Vec<_>>())?.allocate(node)
             }
             _ => self.with_extended.allocate(node),
         };
-        allocated.map(drop)
+        result.map(drop)
     }
 }

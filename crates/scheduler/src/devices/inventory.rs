@@ -39,10 +39,10 @@ pub(crate) struct Inventory {
     /// Devices that do not belong to a single node.
     shared: Vec<usize>,
     /// The nodes that have access to pools that are being updated.
-    changing: Vec<DeviceNodes>,
+    nodes_with_changing_pools: Vec<DeviceNodes>,
     taken: Vec<bool>,
     /// Number of claims that use each device.
-    uses: HashMap<DeviceId, u32>,
+    use_counts: HashMap<DeviceId, u32>,
     selectors: Mutex<HashMap<Arc<str>, Arc<Selector>>>,
 }
 
@@ -52,7 +52,7 @@ impl Inventory {
     pub(crate) fn rebuild<'a>(&mut self, slices: impl Iterator<Item = &'a Slice>) {
         let mut pools: HashMap<(&SmolStr, &SmolStr), Vec<&Slice>> = HashMap::new();
         slices.for_each(|slice| pools.entry((&slice.driver, &slice.pool)).or_default().push(slice));
-        *self = Self { uses: std::mem::take(&mut self.uses), ..Self::default() };
+        *self = Self { use_counts: std::mem::take(&mut self.use_counts), ..Self::default() };
         let mut pools: Vec<_> = pools.into_iter().collect();
         pools.sort_by_key(|(name, _)| *name);
         for (_, slices) in pools {
@@ -62,8 +62,8 @@ impl Inventory {
             let mut devices: Vec<&Arc<Device>> = current.iter().flat_map(|slice| &slice.devices).collect();
             let is_distinct = devices.iter().all(|device| names.insert(&device.id));
             if !is_distinct || current.iter().any(|slice| slice.count != current.len()) {
-                self.changing.extend(devices.into_iter().map(|device| device.nodes.clone()));
-                self.changing.dedup();
+                self.nodes_with_changing_pools.extend(devices.into_iter().map(|device| device.nodes.clone()));
+                self.nodes_with_changing_pools.dedup();
                 continue;
             }
             devices.sort_by(|a, b| a.id.device.cmp(&b.id.device));
@@ -76,22 +76,22 @@ impl Inventory {
             DeviceNodes::One(node) => self.by_node.entry(node.clone()).or_default().push(position),
             DeviceNodes::Selected(_) | DeviceNodes::All => self.shared.push(position),
         }
-        self.taken.push(self.uses.contains_key(&device.id));
+        self.taken.push(self.use_counts.contains_key(&device.id));
         self.positions.insert(device.id.clone(), position);
         self.devices.push(Arc::clone(device));
     }
 
     /// Increments the use count of a device.
     pub(crate) fn take(&mut self, id: &DeviceId) {
-        *self.uses.entry(id.clone()).or_default() += 1;
+        *self.use_counts.entry(id.clone()).or_default() += 1;
         self.set_taken(id, true);
     }
     /// Decrements the use count of a device.
     pub(crate) fn release(&mut self, id: &DeviceId) {
-        let Some(count) = self.uses.get_mut(id) else { return };
+        let Some(count) = self.use_counts.get_mut(id) else { return };
         *count -= 1;
         if *count == 0 {
-            self.uses.remove(id);
+            self.use_counts.remove(id);
             self.set_taken(id, false);
         }
     }
@@ -114,7 +114,7 @@ impl Inventory {
     }
     /// Returns true if the node can access a pool that is being updated, so its list of devices is incomplete.
     pub(crate) fn is_changing(&self, node: &NodeInfo) -> bool {
-        self.changing.iter().any(|nodes| nodes.contains(node))
+        self.nodes_with_changing_pools.iter().any(|nodes| nodes.contains(node))
     }
 
     /// Returns the compiled selector of an expression.

@@ -121,10 +121,10 @@ impl Slice {
         let spec = slice.get("spec").unwrap_or(&tree::NULL);
         let driver = SmolStr::new(tree::text(spec, "driver"));
         let pool = SmolStr::new(tree::text(spec, "pool.name"));
-        let (common, per_device) = (DeviceNodes::read(spec)?, tree::flag(spec, "perDeviceNodeSelection"));
+        let (slice_nodes, per_device) = (DeviceNodes::read(spec)?, tree::flag(spec, "perDeviceNodeSelection"));
         let device = |device: &Value| {
             let id = DeviceId { driver: driver.clone(), pool: pool.clone(), device: tree::text(device, "name").into() };
-            let nodes = if per_device { DeviceNodes::read(device)? } else { common.clone() };
+            let nodes = if per_device { DeviceNodes::read(device)? } else { slice_nodes.clone() };
             Device::read(id, nodes, device).map(Arc::new)
         };
         Ok(Self {

@@ -43,8 +43,8 @@ fn cluster() -> DeviceObjects {
     let config = json!([{"opaque": {"driver": "gpu.example.com", "parameters": {"of": "class"}}}]);
     devices.set_class("gpu".into(), class(json!({"selectors": driver, "config": config})));
     devices.set_class("tpu".into(), class(json!({"selectors": [{"cel": {"expression": "device.driver == 'tpu'"}}]})));
-    let many = [device("d0", "old", 0), device("d1", "new", 0), device("d2", "new", 1), device("d3", "old", 1)];
-    add_slice(&mut devices, &slice("a", &json!(many)));
+    let node_devices = [device("d0", "old", 0), device("d1", "new", 0), device("d2", "new", 1), device("d3", "old", 1)];
+    add_slice(&mut devices, &slice("a", &json!(node_devices)));
     add_slice(&mut devices, &slice("b", &json!([device("d0", "old", 0)])));
     devices.refresh();
     devices
@@ -85,7 +85,7 @@ fn selectors(source: &str) -> Value {
 fn requests_get_the_first_devices_that_match() {
     const NEW: &str = "device.attributes['gpu.example.com'].model == 'new'";
     let matching = |attribute: &str| json!([{"matchAttribute": format!("gpu.example.com/{attribute}")}]);
-    let none = || json!([]);
+    let no_constraints = || json!([]);
     let all = |extra_fields: Value| {
         let mut request = json!({"allocationMode": "All", "count": 0});
         request.as_object_mut().expect("an object").extend(extra_fields.as_object().expect("an object").clone());
@@ -97,19 +97,19 @@ fn requests_get_the_first_devices_that_match() {
     ]);
     let failed = Err("cannot allocate all claims");
     let cases = [
-        ("one", json!([exactly("r", json!({}))]), none(), Ok("r=d0")),
-        ("a selector", json!([exactly("r", json!({"selectors": selectors(NEW)}))]), none(), Ok("r=d1")),
-        ("several", json!([exactly("r", json!({"count": 3}))]), none(), Ok("r=d0 r=d1 r=d2")),
-        ("too many", json!([exactly("r", json!({"count": 5}))]), none(), failed),
-        ("far too many", json!([exactly("r", json!({"count": i64::MAX}))]), none(), failed),
-        ("another class", json!([exactly("r", json!({"deviceClassName": "tpu"}))]), none(), failed),
-        ("all", json!([all(json!({}))]), none(), Ok("r=d0 r=d1 r=d2 r=d3")),
-        ("all of a model", json!([all(json!({"selectors": selectors(NEW)}))]), none(), Ok("r=d1 r=d2")),
-        ("all, but no device matches", json!([all(json!({"deviceClassName": "tpu"}))]), none(), failed),
+        ("one", json!([exactly("r", json!({}))]), no_constraints(), Ok("r=d0")),
+        ("a selector", json!([exactly("r", json!({"selectors": selectors(NEW)}))]), no_constraints(), Ok("r=d1")),
+        ("several", json!([exactly("r", json!({"count": 3}))]), no_constraints(), Ok("r=d0 r=d1 r=d2")),
+        ("too many", json!([exactly("r", json!({"count": 5}))]), no_constraints(), failed),
+        ("far too many", json!([exactly("r", json!({"count": i64::MAX}))]), no_constraints(), failed),
+        ("another class", json!([exactly("r", json!({"deviceClassName": "tpu"}))]), no_constraints(), failed),
+        ("all", json!([all(json!({}))]), no_constraints(), Ok("r=d0 r=d1 r=d2 r=d3")),
+        ("all of a model", json!([all(json!({"selectors": selectors(NEW)}))]), no_constraints(), Ok("r=d1 r=d2")),
+        ("all, but no device matches", json!([all(json!({"deviceClassName": "tpu"}))]), no_constraints(), failed),
         (
             "backtracking frees a device for the second request",
             json!([exactly("any", json!({"count": 3})), exactly("new", json!({"selectors": selectors(NEW)}))]),
-            none(),
+            no_constraints(),
             Ok("any=d0 any=d1 any=d3 new=d2"),
         ),
         ("of one model", json!([exactly("r", json!({"count": 2}))]), matching("model"), Ok("r=d0 r=d3")),
@@ -135,20 +135,25 @@ fn requests_get_the_first_devices_that_match() {
         (
             "the first alternative that works",
             json!([{"name": "r", "firstAvailable": alternatives}]),
-            none(),
+            no_constraints(),
             Ok("r/few=d1 r/few=d2"),
         ),
-        ("capacity", json!([exactly("r", json!({"capacity": {"requests": {"memory": "10Gi"}}}))]), none(), Ok("r=d2")),
+        (
+            "capacity",
+            json!([exactly("r", json!({"capacity": {"requests": {"memory": "10Gi"}}}))]),
+            no_constraints(),
+            Ok("r=d2"),
+        ),
         (
             "a selector that fails",
             json!([exactly("r", json!({"selectors": selectors("device.attributes['gpu.example.com'].speed > 1")}))]),
-            none(),
+            no_constraints(),
             Err("request r: CEL runtime error: no such key: speed"),
         ),
         (
             "no such class",
             json!([exactly("r", json!({"deviceClassName": "fpga"}))]),
-            none(),
+            no_constraints(),
             Err("request r: device class fpga does not exist"),
         ),
     ];
@@ -163,23 +168,23 @@ fn requests_get_the_first_devices_that_match() {
 #[test]
 fn interchangeable_devices_are_not_tried_in_every_order() {
     let mut devices = cluster();
-    let many: Vec<Value> = (0..12).map(|n| device(&format!("d{n:02}"), "new", n % 2)).collect();
-    add_slice(&mut devices, &slice("c", &json!(many)));
+    let node_devices: Vec<Value> = (0..12).map(|n| device(&format!("d{n:02}"), "new", n % 2)).collect();
+    add_slice(&mut devices, &slice("c", &json!(node_devices)));
     devices.refresh();
     let names: Vec<String> = (0..13).map(|n| format!("c{n}")).collect();
-    let one = json!({"requests": [exactly("r", json!({}))]});
-    names.iter().for_each(|name| add_claim(&mut devices, name, 1, &one, &json!({})));
+    let single_device = json!({"requests": [exactly("r", json!({}))]});
+    names.iter().for_each(|name| add_claim(&mut devices, name, 1, &single_device, &json!({})));
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     assert_eq!(allocate(&devices, &names[1..], "c").map(|devices| devices.len()), Ok(12));
     // Reaching the step limit would give a different message.
     assert_eq!(allocate(&devices, &names, "c"), Err("cannot allocate all claims".into()));
     // Devices that differ in a constraint are all tried.
-    let same_node = json!([{"matchAttribute": "gpu.example.com/numa"}]);
-    let six = json!({"requests": [exactly("r", json!({"count": 6}))], "constraints": same_node});
-    let first_node = selectors("device.attributes['gpu.example.com'].numa == 0");
-    let one = json!({"requests": [exactly("r", json!({"selectors": first_node}))]});
-    add_claim(&mut devices, "six", 1, &six, &json!({}));
-    add_claim(&mut devices, "one", 1, &one, &json!({}));
+    let same_numa_node = json!([{"matchAttribute": "gpu.example.com/numa"}]);
+    let six_devices = json!({"requests": [exactly("r", json!({"count": 6}))], "constraints": same_numa_node});
+    let first_numa_node = selectors("device.attributes['gpu.example.com'].numa == 0");
+    let single_device = json!({"requests": [exactly("r", json!({"selectors": first_numa_node}))]});
+    add_claim(&mut devices, "six", 1, &six_devices, &json!({}));
+    add_claim(&mut devices, "one", 1, &single_device, &json!({}));
     let chosen = allocate(&devices, &["six", "one"], "c").expect("devices of both NUMA nodes");
     assert_eq!(chosen, ["r=d01", "r=d03", "r=d05", "r=d07", "r=d09", "r=d11", "r=d00"]);
 }
@@ -187,17 +192,17 @@ fn interchangeable_devices_are_not_tried_in_every_order() {
 #[test]
 fn devices_are_exclusive_except_for_admin_access() {
     let mut devices = cluster();
-    let one = json!({"requests": [exactly("r", json!({}))]});
+    let single_device = json!({"requests": [exactly("r", json!({}))]});
     let result = json!({"request": "r", "driver": "gpu.example.com", "pool": "b", "device": "d0"});
-    add_claim(&mut devices, "first", 1, &one, &json!({"allocation": {"devices": {"results": [result]}}}));
-    add_claim(&mut devices, "second", 1, &one, &json!({}));
-    add_claim(&mut devices, "third", 1, &one, &json!({}));
+    add_claim(&mut devices, "first", 1, &single_device, &json!({"allocation": {"devices": {"results": [result]}}}));
+    add_claim(&mut devices, "second", 1, &single_device, &json!({}));
+    add_claim(&mut devices, "third", 1, &single_device, &json!({}));
     let admin = json!({"requests": [exactly("r", json!({"adminAccess": true}))]});
     add_claim(&mut devices, "admin", 1, &admin, &json!({}));
     assert_eq!(allocate(&devices, &["second"], "b"), Err("cannot allocate all claims".into()));
     assert_eq!(allocate(&devices, &["admin"], "b"), Ok(vec!["r=d0".into()]));
     assert_eq!(allocate(&devices, &["second", "third"], "a"), Ok(vec!["r=d0".into(), "r=d1".into()]));
-    add_claim(&mut devices, "first", 2, &one, &json!({}));
+    add_claim(&mut devices, "first", 2, &single_device, &json!({}));
     assert_eq!(allocate(&devices, &["second"], "b"), Ok(vec!["r=d0".into()]));
     assert_eq!(allocate(&devices, &["second", "third"], "b"), Err("cannot allocate all claims".into()));
 }
@@ -213,9 +218,9 @@ fn only_complete_pools_and_tolerated_devices_count() {
     add_slice(&mut devices, &slice("b", &json!([tainted])));
     devices.refresh();
     assert!(allocate(&devices, &["c"], "b").is_err() && allocate(&devices, &["tolerant"], "b").is_ok());
-    let mut half = slice("b", &json!([device("d0", "old", 0)]));
-    half["spec"]["pool"] = json!({"name": "b", "generation": 2, "resourceSliceCount": 2});
-    add_slice(&mut devices, &half);
+    let mut incomplete_pool = slice("b", &json!([device("d0", "old", 0)]));
+    incomplete_pool["spec"]["pool"] = json!({"name": "b", "generation": 2, "resourceSliceCount": 2});
+    add_slice(&mut devices, &incomplete_pool);
     devices.refresh();
     assert!(allocate(&devices, &["c"], "b").is_err());
 }
@@ -239,8 +244,8 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
     let is_free = |devices: &DeviceObjects| allocate(devices, &["second"], "b").is_ok();
     devices.assume(&plan);
     assert!(!is_free(&devices));
-    let pending = devices.claims_of(&pod(&["first"])).expect_err("it is being allocated");
-    assert_eq!(pending, "resource claim ml/first is in the process of being allocated");
+    let reason = devices.claims_of(&pod(&["first"])).expect_err("it is being allocated");
+    assert_eq!(reason, "resource claim ml/first is in the process of being allocated");
     devices.finish(&plan, &[3]);
     add_claim(&mut devices, "first", 2, &spec, &json!({}));
     assert!(!is_free(&devices), "the observed claim is older than the allocation");
@@ -281,7 +286,7 @@ fn extended_resources_are_devices_of_a_class() {
     let allocator = devices.node_allocator(&pod, &[]).expect("an allocator");
     let rejected = Err("cannot allocate all claims".to_owned());
     let both = ["example.com/gpu", "deviceclass.resource.kubernetes.io/gpu"];
-    for (node, claimed, expected) in [
+    for (node, request_count, expected) in [
         (offering("a", &[]), Some(2), Ok(())),
         (offering("b", &[]), Some(2), rejected.clone()),
         (offering("b", &both[..1]), Some(1), Ok(())),
@@ -289,7 +294,7 @@ fn extended_resources_are_devices_of_a_class() {
         (offering("b", &both), None, Ok(())),
     ] {
         let claim = devices.extended_claim(&pod, &node);
-        assert_eq!(claim.as_ref().map(|claim| claim.requests.len()), claimed);
+        assert_eq!(claim.as_ref().map(|claim| claim.requests.len()), request_count);
         assert_eq!(allocator.check(&node), expected, "{node:?}");
         assert!(claim.is_none_or(|claim| claim.name.name == "p-extended-resources-1"));
     }

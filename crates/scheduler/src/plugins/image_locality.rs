@@ -31,9 +31,9 @@ impl Score for ImageLocality {
         let scaled = move |size: i64, nodes: u32| (size as f64 * (f64::from(nodes) / snapshot.len() as f64)) as i64;
         Some(Box::new(move |slot| {
             let Some(node) = snapshot.node(slot) else { return 0 };
-            let present =
+            let scaled_sizes =
                 node_counts.iter().filter_map(|(image, nodes)| Some(scaled(*node.images.get(*image)?, *nodes)));
-            100 * (present.fold(0_i64, i64::saturating_add).clamp(MIN_THRESHOLD, max_threshold) - MIN_THRESHOLD)
+            100 * (scaled_sizes.fold(0_i64, i64::saturating_add).clamp(MIN_THRESHOLD, max_threshold) - MIN_THRESHOLD)
                 / (max_threshold - MIN_THRESHOLD)
         }))
     }

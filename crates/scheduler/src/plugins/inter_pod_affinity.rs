@@ -200,11 +200,11 @@ impl Score for InterPodAffinity {
             return None;
         }
         Some(Box::new(move |slot| {
-            let add = |(topology, source): &(&Topology, Source<'_>)| match source {
+            let contribution = |(topology, source): &(&Topology, Source<'_>)| match source {
                 Source::Pods(domains, weight) => domains.count(topology.domain_of(slot)) * weight,
                 Source::Existing(existing, factor) => existing.weight(topology.domain_of(slot)) * factor,
             };
-            sources.iter().map(add).sum()
+            sources.iter().map(contribution).sum()
         }))
     }
 }

@@ -11,21 +11,21 @@ use k8s_openapi::api::core::v1::{NodeAffinity, NodeSelector, PreferredScheduling
 /// The plugin, with the affinity that its configuration adds to every pod.
 #[derive(Default)]
 pub(super) struct NodeAffinityPlugin {
-    added: Option<NodeSelector>,
+    added_required: Option<NodeSelector>,
     added_preferred: Vec<PreferredSchedulingTerm>,
 }
 
 impl NodeAffinityPlugin {
     /// Returns the plugin with `addedAffinity` from its configuration.
-    pub(super) fn new(added: Option<NodeAffinity>) -> Self {
-        let added = added.unwrap_or_default();
+    pub(super) fn new(added_required: Option<NodeAffinity>) -> Self {
+        let added_required = added_required.unwrap_or_default();
         Self {
-            added: added.required_during_scheduling_ignored_during_execution,
-            added_preferred: added.preferred_during_scheduling_ignored_during_execution.unwrap_or_default(),
+            added_required: added_required.required_during_scheduling_ignored_during_execution,
+            added_preferred: added_required.preferred_during_scheduling_ignored_during_execution.unwrap_or_default(),
         }
     }
     fn fits(&self, pod: &PodInfo, node: &NodeInfo) -> bool {
-        self.added.as_ref().is_none_or(|a| any_matches(a, node))
+        self.added_required.as_ref().is_none_or(|a| any_matches(a, node))
             && pod.required_node_affinity.as_ref().is_none_or(|affinity| affinity.fits(node))
     }
 }
@@ -45,12 +45,12 @@ impl Filter for NodeAffinityPlugin {
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        if pod.required_node_affinity.is_none() && self.added.is_none() {
+        if pod.required_node_affinity.is_none() && self.added_required.is_none() {
             return PreFilterResult::Skip;
         }
         let test: FilterFn<'a> = Box::new(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
-            if self.added.as_ref().is_some_and(|a| !any_matches(a, node)) {
+            if self.added_required.as_ref().is_some_and(|a| !any_matches(a, node)) {
                 status.reject_unresolvable("node(s) didn't match scheduler-enforced node affinity");
             } else if pod.required_node_affinity.as_ref().is_some_and(|affinity| !affinity.fits(node)) {
                 status.reject_unresolvable("node(s) didn't match Pod's node affinity/selector");

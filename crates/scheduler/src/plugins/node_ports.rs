@@ -29,8 +29,8 @@ impl Filter for NodePorts {
             return PreFilterResult::Skip;
         }
         PreFilterResult::test(move |slot, what_if, status| {
-            let taken = snapshot.pods(slot).iter().any(|p| collide(pod, p) && !what_if.is_removed(p));
-            if taken || what_if.added().iter().any(|p| collide(pod, p)) {
+            let has_collision = snapshot.pods(slot).iter().any(|p| collide(pod, p) && !what_if.is_removed(p));
+            if has_collision || what_if.added().iter().any(|p| collide(pod, p)) {
                 status.reject("node(s) didn't have free ports for the requested pod ports");
             }
         })

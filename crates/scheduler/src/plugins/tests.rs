@@ -64,9 +64,11 @@ fn node_events_requeue_only_pods_that_may_now_fit() {
     );
     let large = pod("p", json!({"containers": [{"resources": {"requests": {"cpu": "3"}}}]}));
     let restarting = pod("p", json!({"containers": [{"restartPolicyRules": [{"action": "RestartAllContainers"}]}]}));
-    let declares = |features: Value| node(json!({"status": {"declaredFeatures": features}}));
-    let (older, newer) =
-        (declares(json!(["Other"])), declares(json!(["Other", "RestartAllContainersOnContainerExits"])));
+    let node_with_features = |features: Value| node(json!({"status": {"declaredFeatures": features}}));
+    let (without_feature, with_feature) = (
+        node_with_features(json!(["Other"])),
+        node_with_features(json!(["Other", "RestartAllContainersOnContainerExits"])),
+    );
     let changed = |old, new| ClusterEvent::NodeChanged(old, new);
     let cases = [
         ("NodeUnschedulable", &plain, changed(&cordoned, &bare), true),
@@ -83,9 +85,9 @@ fn node_events_requeue_only_pods_that_may_now_fit() {
         ("InterPodAffinity", &with_anti_affinity, changed(&bare, &labelled), true),
         ("InterPodAffinity", &with_anti_affinity, changed(&bare, &cordoned), false),
         ("NodePorts", &plain, changed(&bare, &labelled), false),
-        ("NodeDeclaredFeatures", &restarting, changed(&older, &newer), true),
-        ("NodeDeclaredFeatures", &restarting, changed(&newer, &newer), false),
-        ("NodeDeclaredFeatures", &restarting, ClusterEvent::NodeAdded(&older), false),
+        ("NodeDeclaredFeatures", &restarting, changed(&without_feature, &with_feature), true),
+        ("NodeDeclaredFeatures", &restarting, changed(&with_feature, &with_feature), false),
+        ("NodeDeclaredFeatures", &restarting, ClusterEvent::NodeAdded(&without_feature), false),
     ];
     for (filter, pod, event, expected) in cases {
         assert_eq!(requeues(filter, pod, &event), expected, "{filter} by {event:?}");
@@ -131,10 +133,10 @@ fn pod_events_requeue_only_pods_that_were_blocked_by_or_require_that_pod() {
 #[test]
 fn claim_events_requeue_only_pods_that_use_the_claim() {
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "mine"}});
-    let user = pod("p", json!({"containers": [{}], "volumes": [volume]}));
+    let claim_user = pod("p", json!({"containers": [{}], "volumes": [volume]}));
     for filter in ["VolumeBinding", "VolumeZone", "VolumeRestrictions", "NodeVolumeLimits"] {
-        assert!(requeues(filter, &user, &ClusterEvent::Claim(&NamespacedName::new("d", "mine"))), "{filter}");
-        assert!(!requeues(filter, &user, &ClusterEvent::Claim(&NamespacedName::new("d", "other"))), "{filter}");
-        assert!(!requeues(filter, &user, &ClusterEvent::Claim(&NamespacedName::new("e", "mine"))), "{filter}");
+        assert!(requeues(filter, &claim_user, &ClusterEvent::Claim(&NamespacedName::new("d", "mine"))), "{filter}");
+        assert!(!requeues(filter, &claim_user, &ClusterEvent::Claim(&NamespacedName::new("d", "other"))), "{filter}");
+        assert!(!requeues(filter, &claim_user, &ClusterEvent::Claim(&NamespacedName::new("e", "mine"))), "{filter}");
     }
 }

@@ -62,17 +62,18 @@ impl TopologySpread {
 
 /// Returns the counts of a constraint over its eligible nodes.
 fn counts(
-    c: &SpreadConstraint,
-    all: &[SpreadConstraint],
+    constraint: &SpreadConstraint,
+    constraints: &[SpreadConstraint],
     require_all_keys: bool,
     pod: &PodInfo,
     snapshot: &Snapshot,
 ) -> Option<Arc<DomainCounts>> {
-    let keys: Vec<&SmolStr> = if require_all_keys { all.iter().map(|c| &c.topology).collect() } else { Vec::new() };
-    let node_affinity = pod.required_node_affinity.as_ref().filter(|_| c.honor_affinity);
-    let tolerations = c.honor_taints.then_some(&pod.tolerations);
+    let keys: Vec<&SmolStr> =
+        if require_all_keys { constraints.iter().map(|constraint| &constraint.topology).collect() } else { Vec::new() };
+    let node_affinity = pod.required_node_affinity.as_ref().filter(|_| constraint.honor_affinity);
+    let tolerations = constraint.honor_taints.then_some(&pod.tolerations);
     let group = format!("{keys:?}{:?}{tolerations:?}", node_affinity.map(|affinity| &affinity.key)).into();
-    snapshot.domains(&c.selector, &c.topology, &group, |node: &NodeInfo| {
+    snapshot.domains(&constraint.selector, &constraint.topology, &group, |node: &NodeInfo| {
         keys.iter().all(|k| node.label(k).is_some())
             && node_affinity.is_none_or(|affinity| affinity.fits(node))
             && tolerations.is_none_or(|t| tolerates_node(t, node))
@@ -86,15 +87,15 @@ struct HardConstraint<'a> {
     domains: Arc<DomainCounts>,
     /// 1 if the constraint selects the pod itself, otherwise 0.
     self_match: i64,
-    lowest: i64,
+    lowest_count: i64,
 }
 
 impl HardConstraint<'_> {
-    fn lowest(&self, slot: usize, delta: i64) -> i64 {
+    fn lowest_count(&self, slot: usize, delta: i64) -> i64 {
         if self.domains.domain_count() < self.spread.min_domains {
             return 0;
         }
-        if delta == 0 { self.lowest } else { self.domains.lowest(slot, delta) }
+        if delta == 0 { self.lowest_count } else { self.domains.lowest_count(slot, delta) }
     }
 }
 
@@ -127,37 +128,37 @@ impl Filter for TopologySpread {
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        let all = self.constraints(pod, snapshot, true);
-        let rule = |spread: &SpreadConstraint| {
-            let domains = counts(spread, &all, true, pod, snapshot)?;
+        let constraints = self.constraints(pod, snapshot, true);
+        let hard_constraint = |spread: &SpreadConstraint| {
+            let domains = counts(spread, &constraints, true, pod, snapshot)?;
             let self_match = i64::from(snapshot.matches(&spread.selector, pod));
-            let lowest = domains.lowest(0, 0);
+            let lowest_count = domains.lowest_count(0, 0);
             Some(HardConstraint {
                 spread: spread.clone(),
                 topology: snapshot.topology(&spread.topology)?,
                 domains,
                 self_match,
-                lowest,
+                lowest_count,
             })
         };
-        let rules: Vec<HardConstraint<'a>> = all.iter().filter_map(rule).collect();
-        if rules.is_empty() {
+        let hard_constraints: Vec<HardConstraint<'a>> = constraints.iter().filter_map(hard_constraint).collect();
+        if hard_constraints.is_empty() {
             return PreFilterResult::Skip;
         }
         PreFilterResult::test(move |slot, what_if, status| {
-            for rule in &rules {
-                let domain = rule.topology.domain_of(slot);
+            for hard_constraint in &hard_constraints {
+                let domain = hard_constraint.topology.domain_of(slot);
                 if domain == NO_DOMAIN {
                     let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
                     return status.reject_unresolvable(reason);
                 }
-                let delta = if what_if.is_empty() || !rule.domains.includes(slot) {
+                let delta = if what_if.is_empty() || !hard_constraint.domains.includes(slot) {
                     0
                 } else {
-                    what_if.pod_delta(|p| i64::from(snapshot.matches(&rule.spread.selector, p)))
+                    what_if.pod_delta(|p| i64::from(snapshot.matches(&hard_constraint.spread.selector, p)))
                 };
-                let domain_count = rule.domains.count(domain) + delta + rule.self_match;
-                if domain_count - rule.lowest(slot, delta) > rule.spread.max_skew {
+                let domain_count = hard_constraint.domains.count(domain) + delta + hard_constraint.self_match;
+                if domain_count - hard_constraint.lowest_count(slot, delta) > hard_constraint.spread.max_skew {
                     return status.reject("node(s) didn't match pod topology spread constraints");
                 }
             }
@@ -188,9 +189,10 @@ impl Score for TopologySpread {
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "pod counts for a score")]
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, candidates: &[usize]) -> Option<ScoreFn<'a>> {
-        let all = self.constraints(pod, snapshot, false);
+        let spread_constraints = self.constraints(pod, snapshot, false);
         let require_all_keys = !pod.spread_constraints.is_empty() || !self.system_defaulted;
-        let topologies: Vec<&Topology> = all.iter().filter_map(|c| snapshot.topology(&c.topology)).collect();
+        let topologies: Vec<&Topology> =
+            spread_constraints.iter().filter_map(|c| snapshot.topology(&c.topology)).collect();
         if topologies.is_empty() {
             return None;
         }
@@ -203,14 +205,20 @@ impl Score for TopologySpread {
             let pod_counts = if is_per_node {
                 PodCounts::Nodes(snapshot.by_slot(&c.selector))
             } else {
-                PodCounts::Domains(counts(c, &all, require_all_keys, pod, snapshot)?)
+                PodCounts::Domains(counts(c, &spread_constraints, require_all_keys, pod, snapshot)?)
             };
             let scored = candidates.iter().copied().filter(|s| is_scored(*s));
-            let size = if is_per_node { scored.count() } else { count_domains(scored, topology) };
+            let domain_count = if is_per_node { scored.count() } else { count_domains(scored, topology) };
             // The more domains there are, the higher the weight of a pod in one of them.
-            Some(SoftConstraint { topology, pod_counts, weight: ((size + 2) as f64).ln(), skew: c.max_skew - 1 })
+            Some(SoftConstraint {
+                topology,
+                pod_counts,
+                weight: ((domain_count + 2) as f64).ln(),
+                skew: c.max_skew - 1,
+            })
         };
-        let constraints: Vec<SoftConstraint<'a>> = all.iter().zip(topologies).filter_map(soft_constraint).collect();
+        let constraints: Vec<SoftConstraint<'a>> =
+            spread_constraints.iter().zip(topologies).filter_map(soft_constraint).collect();
         Some(Box::new(move |slot| {
             if !is_scored(slot) {
                 return IGNORED;

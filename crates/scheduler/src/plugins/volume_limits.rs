@@ -46,11 +46,11 @@ impl Filter for VolumeLimits {
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         let limits = &snapshot.objects.storage.limits;
-        let new: HashSet<(SmolStr, SmolStr)> = volumes(pod, snapshot).into_iter().collect();
-        if new.is_empty() || limits.is_empty() {
+        let new_volumes: HashSet<(SmolStr, SmolStr)> = volumes(pod, snapshot).into_iter().collect();
+        if new_volumes.is_empty() || limits.is_empty() {
             return PreFilterResult::Skip;
         }
-        let drivers: HashSet<SmolStr> = new.iter().map(|(driver, _)| driver.clone()).collect();
+        let drivers: HashSet<SmolStr> = new_volumes.iter().map(|(driver, _)| driver.clone()).collect();
         PreFilterResult::test(move |slot, what_if, status| {
             let Some(node) = snapshot.node(slot) else { return };
             let Some(limits) = limits.get(&node.name) else { return };
@@ -63,7 +63,7 @@ impl Filter for VolumeLimits {
                 let Some(limit) = limits.0.get(driver) else { return false };
                 let count_for_driver =
                     |set: &HashSet<(SmolStr, SmolStr)>| set.iter().filter(|(d, _)| d == driver).count();
-                let additional = new.difference(&used).filter(|(d, _)| d == driver).count();
+                let additional = new_volumes.difference(&used).filter(|(d, _)| d == driver).count();
                 additional > 0 && i64::try_from(count_for_driver(&used) + additional).is_ok_and(|n| n > *limit)
             };
             if drivers.iter().any(exceeds_limit) {

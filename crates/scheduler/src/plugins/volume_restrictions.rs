@@ -36,9 +36,9 @@ impl Filter for VolumeRestrictions {
         EventKinds::NODE_ADDED.union(EventKinds::ASSIGNED_POD_REMOVED).union(EventKinds::CLAIM)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-        let uses = |claim: &ClaimRef| pod.claims.iter().any(|c| c.name == claim.name);
+        let is_used = |claim: &ClaimRef| pod.claims.iter().any(|c| c.name == claim.name);
         match event {
-            ClusterEvent::AssignedPodRemoved(removed) => collide(pod, removed) || removed.claims.iter().any(uses),
+            ClusterEvent::AssignedPodRemoved(removed) => collide(pod, removed) || removed.claims.iter().any(is_used),
             ClusterEvent::Claim(name) => pod.claims.iter().any(|c| c.name == **name),
             _ => true,
         }
@@ -52,7 +52,7 @@ impl Filter for VolumeRestrictions {
                 Some(_) => {}
             }
         }
-        let users: i64 = exclusive.iter().map(|c| i64::from(snapshot.claim_users(&c.name) > 0)).sum();
+        let claims_in_use: i64 = exclusive.iter().map(|c| i64::from(snapshot.claim_users(&c.name) > 0)).sum();
         if pod.disks.is_empty() && exclusive.is_empty() {
             return PreFilterResult::Skip;
         }
@@ -61,11 +61,11 @@ impl Filter for VolumeRestrictions {
             if has_collision || what_if.added().iter().any(|p| collide(pod, p)) {
                 return status.reject("node(s) had no available disk");
             }
-            let uses = |p: &PodInfo| {
+            let count_claims = |p: &PodInfo| {
                 let is_used_by_pod = |c: &&&ClaimRef| p.claims.iter().any(|o| o.name == c.name);
                 i64::try_from(exclusive.iter().filter(is_used_by_pod).count()).unwrap_or(i64::MAX)
             };
-            if users + what_if.pod_delta(uses) > 0 {
+            if claims_in_use + what_if.pod_delta(count_claims) > 0 {
                 let reason =
                     "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
                 status.reject(reason);

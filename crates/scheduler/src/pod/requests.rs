@@ -154,9 +154,10 @@ pub(super) fn extended_requests(spec: &Spec) -> Vec<ExtendedRequest> {
         let extended = container.resources.requests.iter().filter(|(name, _)| name.contains('/'));
         for (position, (resource, value)) in extended.enumerate() {
             let count = usize::try_from(amount(resource, value)).unwrap_or(0);
-            let mut later = requests.iter().filter(|r| is_init && r.resource == *resource && r.count == count);
-            let shared = later.next().map(|later| later.claim_request.clone());
-            let claim_request = shared.unwrap_or_else(|| format_smolstr!("container-{index}-request-{position}"));
+            let mut later_requests = requests.iter().filter(|r| is_init && r.resource == *resource && r.count == count);
+            let shared_request = later_requests.next().map(|later_requests| later_requests.claim_request.clone());
+            let claim_request =
+                shared_request.unwrap_or_else(|| format_smolstr!("container-{index}-request-{position}"));
             let (container, resource) = (container.name.clone(), resource.clone());
             requests.push(ExtendedRequest { container, resource, count, claim_request });
         }
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn reused_requests_equal_the_peak_with_defaults() {
+    fn non_zero_requests_equal_the_peak_with_default_requests() {
         let lists = [json!({}), json!({"cpu": "1"}), json!({"cpu": "0", "memory": "1Mi"})];
         for (init, main) in lists.iter().flat_map(|init| lists.iter().map(move |main| (init, main))) {
             let pod = json!({"spec": {

@@ -85,7 +85,7 @@ impl PodSelector {
             _ => None,
         };
         self.parts.iter().find_map(|p| match &p.selector {
-            Selector::All(all) => all.iter().find_map(exact),
+            Selector::All(requirements) => requirements.iter().find_map(exact),
             Selector::Nothing => None,
         })
     }
@@ -184,12 +184,12 @@ pub(crate) fn spread_constraint(
     labels: &LabelList,
 ) -> SpreadConstraint {
     let mut label_selector = selector(constraint.label_selector.as_ref());
-    if let Selector::All(all) = &mut label_selector {
+    if let Selector::All(requirements) = &mut label_selector {
         for key in &constraint.match_label_keys {
             let Some(value) = labels.as_slice().value(key) else { continue };
             let requirement = Requirement { key: key.clone(), operator: Operator::In, values: vec![value.into()] };
-            if !all.contains(&requirement) {
-                all.push(requirement);
+            if !requirements.contains(&requirement) {
+                requirements.push(requirement);
             }
         }
     }

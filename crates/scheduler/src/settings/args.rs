@@ -38,16 +38,16 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
         "NodeResourcesFit" => settings.args.fit = fit(args, out),
         "NodeResourcesBalancedAllocation" => {
             let resources = args.field("resources");
-            for weight in resources.items().filter(|r| r.field("weight").int().is_some_and(|w| w != 1)) {
-                weight.field("weight").invalid("must be 1", out);
+            for resource in resources.items().filter(|r| r.field("weight").int().is_some_and(|w| w != 1)) {
+                resource.field("weight").invalid("must be 1", out);
             }
             settings.args.balanced = resource_weights(&resources, out);
         }
         "InterPodAffinity" => {
-            let weight = args.field("hardPodAffinityWeight");
-            weight.in_range(0..=100, out);
+            let resource = args.field("hardPodAffinityWeight");
+            resource.in_range(0..=100, out);
             settings.args.affinity = AffinityArgs {
-                hard_weight: weight.int().unwrap_or(1),
+                hard_weight: resource.int().unwrap_or(1),
                 ignore_existing_preferred: args.field("ignorePreferredTermsOfExistingPods").flag(),
             };
         }
@@ -106,13 +106,13 @@ fn fit(args: &Field<'_, '_>, out: &mut Causes) -> FitArgs {
     let strategy = args.field("scoringStrategy");
     let kind = strategy.field("type");
     kind.optional_one_of(&["LeastAllocated", "MostAllocated", "RequestedToCapacityRatio"], out);
-    let chosen = match kind.text() {
+    let scoring_strategy = match kind.text() {
         "MostAllocated" => ScoringStrategy::MostAllocated,
         "RequestedToCapacityRatio" => ScoringStrategy::RequestedToCapacityRatio(ratio(&strategy, out)),
         _ => ScoringStrategy::LeastAllocated,
     };
     FitArgs {
-        strategy: chosen,
+        strategy: scoring_strategy,
         resources: resource_weights(&strategy.field("resources"), out),
         ignored: texts("ignoredResources"),
         ignored_groups: texts("ignoredResourceGroups"),
@@ -131,11 +131,11 @@ fn ratio(strategy: &Field<'_, '_>, out: &mut Causes) -> Vec<(i64, i64)> {
         let (utilization, score) = (point.field("utilization"), point.field("score"));
         utilization.in_range(0..=100, out);
         score.in_range(0..=10, out);
-        let next = utilization.int().unwrap_or(0);
-        if points.last().is_some_and(|(last, _)| next <= *last) {
+        let percent = utilization.int().unwrap_or(0);
+        if points.last().is_some_and(|(last, _)| percent <= *last) {
             utilization.invalid("utilization values must be sorted in increasing order", out);
         }
-        points.push((next, score.int().unwrap_or(0) * 10));
+        points.push((percent, score.int().unwrap_or(0) * 10));
     }
     points
 }

@@ -95,8 +95,8 @@ impl Cluster {
         let id = match self.find_members()().first() {
             None => FIRST_MEMBER,
             Some(member) => {
-                let allocated: Option<Result<MemberId, Error>> = member.send(&Command::AllocateId).await;
-                allocated.ok_or("no response")?.map_err(|error| format!("cannot allocate an id: {error}"))?
+                let allocate_result: Option<Result<MemberId, Error>> = member.send(&Command::AllocateId).await;
+                allocate_result.ok_or("no response")?.map_err(|error| format!("cannot allocate an id: {error}"))?
             }
         };
         self.hosts.add(id);
@@ -207,8 +207,8 @@ impl Cluster {
     /// Removes a member from the cluster, and ends its process.
     pub(super) async fn remove(&mut self, id: MemberId) -> bool {
         let Some(other) = self.find_members()().into_iter().find(|member| member.id != id) else { return false };
-        let removed: Option<Result<(), Error>> = other.send(&Command::Remove(id)).await;
-        if !matches!(removed, Some(Ok(()))) {
+        let remove_result: Option<Result<(), Error>> = other.send(&Command::Remove(id)).await;
+        if !matches!(remove_result, Some(Ok(()))) {
             return false;
         }
         self.kill(id);

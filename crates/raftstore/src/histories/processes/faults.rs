@@ -105,7 +105,7 @@ async fn record_history(cluster: &mut Cluster, fault: Fault, injected_faults: &m
     let session = Session::start(find_members, &members, (CLIENTS, PAUSE), &mut cluster.random);
     for _ in 0..ROUNDS {
         pause(cluster, 500).await;
-        let before = session.recorder.history().operations.len();
+        let operations_before = session.recorder.history().operations.len();
         *injected_faults += usize::from(inject(cluster, fault).await?);
         cluster.recover().await?;
         if fault == Fault::FullDisk {
@@ -113,7 +113,7 @@ async fn record_history(cluster: &mut Cluster, fault: Fault, injected_faults: &m
             let is_refused =
                 |response: &Option<Response>| matches!(response, Some(Response::Written(Err(Error::NoSpace))));
             *injected_faults +=
-                usize::from(operations[before..].iter().any(|operation| is_refused(&operation.response)));
+                usize::from(operations[operations_before..].iter().any(|operation| is_refused(&operation.response)));
         }
     }
     let (history, last) = session.finish().await?;
@@ -155,10 +155,10 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
         }
         Fault::SlowSync => {
             let delay = 50 + cluster.random.below(400) as u64;
-            let slowed: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(delay)).await;
+            let slow_response: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(delay)).await;
             pause(cluster, 4_000).await;
-            let healed: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(0)).await;
-            return Ok(slowed.and(healed).is_some());
+            let reset_response: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(0)).await;
+            return Ok(slow_response.and(reset_response).is_some());
         }
         Fault::FailedSync => {
             let _: Option<()> = cluster.remote(victim).send(&Command::FailSyncs).await;
@@ -250,8 +250,8 @@ async fn fill_disks(cluster: &mut Cluster, ids: &[MemberId]) -> Result<(), Strin
     let files: Vec<PathBuf> =
         ids.iter().map(|id| cluster.directory.path().join(format!("{id}.disk")).join("filler")).collect();
     for path in &files {
-        let free = crate::disk_space::disk_usage(path.parent().unwrap_or(path)).map_err(|error| error.to_string())?;
-        let size = free.available.saturating_sub(LEFT_ON_FULL_DISK).to_string();
+        let usage = crate::disk_space::disk_usage(path.parent().unwrap_or(path)).map_err(|error| error.to_string())?;
+        let size = usage.available.saturating_sub(LEFT_ON_FULL_DISK).to_string();
         super::hosts::run("fallocate", &["--length", &size, &path.to_string_lossy()]);
     }
     pause(cluster, 5_000).await;

@@ -172,8 +172,8 @@ async fn serve(store: Arc<RaftStore>, stream: UnixStream) {
 }
 
 async fn send_items(watch: Result<Box<dyn Watch>, Error>, mut stream: Framed<UnixStream, LengthDelimitedCodec>) {
-    let opened = watch.as_ref().map(|_| ()).map_err(Error::clone);
-    let Ok(()) = stream.send(Bytes::from(encode(&opened))).await else { return };
+    let open_result = watch.as_ref().map(|_| ()).map_err(Error::clone);
+    let Ok(()) = stream.send(Bytes::from(encode(&open_result))).await else { return };
     let Ok(mut watch) = watch else { return };
     loop {
         let item = tokio::select! {
@@ -239,8 +239,8 @@ impl Endpoint for Remote {
 
     async fn watch(&self, prefix: Bytes, from: Revision) -> Option<Result<Box<dyn Watch>, Error>> {
         let mut stream = open(&self.socket, &Command::Watch(prefix, from)).await?;
-        let opened: Result<(), Error> = receive(&mut stream).await?;
-        Some(opened.map(|()| Box::new(RemoteWatch(stream)) as Box<dyn Watch>))
+        let open_result: Result<(), Error> = receive(&mut stream).await?;
+        Some(open_result.map(|()| Box::new(RemoteWatch(stream)) as Box<dyn Watch>))
     }
 }
 

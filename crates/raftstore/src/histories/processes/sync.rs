@@ -46,10 +46,11 @@ fn sync(call: c_long, file: c_int) -> c_int {
     }
     std::thread::sleep(Duration::from_millis(DELAY.load(Ordering::Relaxed)));
     // Only data that was written before the call is guaranteed to be on disk after it.
-    let synced = record().and_then(|record| Some((record, std::fs::metadata(format!("/proc/self/fd/{file}")).ok()?)));
+    let record_and_metadata =
+        record().and_then(|record| Some((record, std::fs::metadata(format!("/proc/self/fd/{file}")).ok()?)));
     // SAFETY: the call only takes a file descriptor, and checks it.
     let result = unsafe { syscall(call, file) } as c_int;
-    if let Some((mut record, metadata)) = synced.filter(|_| result == 0) {
+    if let Some((mut record, metadata)) = record_and_metadata.filter(|_| result == 0) {
         let line = format!("{} {}\n", metadata.ino(), metadata.len());
         record.write_all(line.as_bytes()).expect("the record of syncs");
     }
@@ -70,13 +71,13 @@ pub(super) fn lose_unsynced(directory: &Path, record: &Path, random: &mut Random
         let (inode, length) = line.split_once(' ')?;
         Some((inode.parse::<u64>().ok()?, length.parse::<u64>().ok()?))
     });
-    let synced: HashMap<u64, u64> = syncs.collect();
+    let synced_lengths: HashMap<u64, u64> = syncs.collect();
     let mut lost_bytes = 0;
     for file in std::fs::read_dir(directory)? {
         let file = file?;
         let metadata = file.metadata()?;
         let length = metadata.len();
-        let synced_length = synced.get(&metadata.ino()).copied().unwrap_or(0).min(length);
+        let synced_length = synced_lengths.get(&metadata.ino()).copied().unwrap_or(0).min(length);
         // Part of the unsynced data may have reached the disk, possibly ending in the middle of a record.
         let torn_length = if random.one_in(2) { random.below((length - synced_length) as usize + 1) as u64 } else { 0 };
         if synced_length + torn_length < length {

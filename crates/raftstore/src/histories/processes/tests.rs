@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Number of conclusive histories that [`power_losses`] needs, and the maximum number that it runs.
-const CHECKED_HISTORIES: usize = 50;
+const MIN_CONCLUSIVE_HISTORIES: usize = 50;
 const MAX_HISTORIES: usize = 100;
 
 /// The results of all histories with one fault.
@@ -106,13 +106,19 @@ async fn many_histories() {
 #[ignore = "takes about ten minutes"]
 async fn power_losses() {
     let sum = |table: &BTreeMap<String, Row>, column: fn(&Row) -> usize| table.values().map(column).sum::<usize>();
-    let checked = |table: &BTreeMap<String, Row>| sum(table, |row| row.histories - row.inconclusive);
+    let conclusive_count = |table: &BTreeMap<String, Row>| sum(table, |row| row.histories - row.inconclusive);
     let is_enough = |table: &BTreeMap<String, Row>| {
-        checked(table) >= CHECKED_HISTORIES || sum(table, |row| row.histories) >= MAX_HISTORIES || violated(table) > 0
+        conclusive_count(table) >= MIN_CONCLUSIVE_HISTORIES
+            || sum(table, |row| row.histories) >= MAX_HISTORIES
+            || violated(table) > 0
     };
     let table = run_many(&[Fault::PowerLoss, Fault::PowerLossOfMajority], is_enough).await;
     assert_eq!(violated(&table), 0, "acknowledged writes were lost, or other guarantees broken");
-    assert!(checked(&table) >= CHECKED_HISTORIES, "only {} histories are conclusive", checked(&table));
+    assert!(
+        conclusive_count(&table) >= MIN_CONCLUSIVE_HISTORIES,
+        "only {} histories are conclusive",
+        conclusive_count(&table)
+    );
     let (losses, writes) = (sum(&table, |row| row.injected_faults), sum(&table, |row| row.writes));
     println!("{losses} power losses, 0 of {writes} acknowledged writes lost");
 }
