@@ -45,7 +45,7 @@ pub struct KeyValue {
 pub(crate) struct Lease {
     #[prost(int64, tag = "1")]
     pub(crate) id: i64,
-    /// In seconds.
+    /// The TTL in seconds.
     #[prost(int64, tag = "2")]
     pub(crate) ttl: i64,
 }

@@ -22,7 +22,7 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// Maximum size of a request in bytes.
 pub(crate) const MAX_REQUEST: usize = 3 << 19;
 
-/// Maximum number of long requests (for many keys) that run concurrently. Further requests wait.
+/// Maximum number of long requests (those that cover many keys) that run concurrently. Further requests wait.
 const MAX_LONG_REQUESTS: usize = 8;
 
 /// Maximum number of watches on all streams. A watch counts once more for each KiB of its key range.

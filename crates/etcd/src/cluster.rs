@@ -19,7 +19,7 @@ pub struct Member {
     pub client_url: Option<String>,
     /// True if it does not vote yet.
     pub is_learner: bool,
-    /// True for a witness. It votes, but has no keys, so it must not lead.
+    /// True for a witness: a member that votes but stores no keys, and so must not become the leader.
     pub is_witness: bool,
     /// True if its disk is full.
     pub is_disk_full: bool,
@@ -30,7 +30,7 @@ pub struct Member {
 /// The Raft progress and database size of this member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberStatus {
-    /// Index of the last Raft log entry that is known on this member to be committed.
+    /// Index of the last committed Raft log entry, as seen by this member.
     pub committed_index: u64,
     /// Index of the last applied entry.
     pub applied_index: u64,

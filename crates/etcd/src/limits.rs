@@ -105,7 +105,7 @@ impl Reservation {
     }
 }
 
-/// Returns a body that fails at the first message for which there is no memory.
+/// Returns a body that fails at the first message for which no memory can be reserved.
 fn limit_body(body: Body, reservation: Arc<Mutex<Reservation>>) -> Body {
     let chunks = AxumBody::new(body).into_data_stream().map(move |chunk| {
         let chunk = chunk.map_err(|error| Status::from_error(error.into_inner()))?;
@@ -144,7 +144,8 @@ where
             let response: http::Response<Body> = Status::from(error::TOO_MANY_REQUESTS).into_http();
             return Box::pin(std::future::ready(Ok(response)));
         };
-        // A stream holds the reservation through its body. A unary call drops its body early, but keeps the message.
+        // A stream's body holds the reservation. A unary call drops its body early but keeps the message, so the
+        // response future holds the reservation too.
         let reservation = Arc::new(Mutex::new(reservation));
         let response = self.service.call(request.map(|body| limit_body(body, reservation.clone())));
         Box::pin(async move {

@@ -7,7 +7,7 @@ use crate::model::{Guard, Op, Revision, Txn};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Identifies a proposal by the run of the member that made it and a sequence number within that run.
+/// Identifies a proposal by the proposing member's run (one process lifetime) and a sequence number within that run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ProposalId {
     /// Identifies one run of a member, from start to stop. See `pending::new_run`.

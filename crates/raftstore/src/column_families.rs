@@ -73,7 +73,7 @@ pub(crate) mod meta {
     pub(crate) const PURGED: &[u8] = b"purged";
     /// [`super::Applied`].
     pub(crate) const APPLIED: &[u8] = b"applied";
-    /// A text that explains why the state must not be used. Absent on healthy members.
+    /// The reason why the state must not be used. Absent on healthy members.
     pub(crate) const DAMAGED: &[u8] = b"damaged";
 }
 

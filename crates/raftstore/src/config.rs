@@ -39,7 +39,7 @@ impl Default for ElectionTiming {
 /// snapshot.
 #[derive(Debug, Clone, Copy)]
 pub struct LogLimits {
-    /// The limit in bytes. If the stored objects are larger than this, their size is the limit instead, because a
+    /// The limit in bytes. If the stored objects are larger than this, their total size is the limit instead, because a
     /// snapshot would not be smaller than the log.
     pub bytes: u64,
 }

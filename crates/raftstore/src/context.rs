@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long a request that has definitely not been sent waits for a leader.
+/// How long a request waits for a leader to be elected. Applies only to requests that have definitely not been sent.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum delay before a refused request is sent again if the known leader has not changed.
@@ -57,7 +57,7 @@ pub(crate) struct MemberContext {
     pub(crate) space: Arc<DiskSpace>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) data: Arc<DataHealth>,
-    /// True on a witness, see `witness`.
+    /// True on a witness. See the `witness` module.
     pub(crate) is_witness: bool,
     /// Handles the messages that servers send to a witness.
     pub(crate) message_handler: OnceLock<Arc<dyn MessageHandler>>,

@@ -139,7 +139,8 @@ impl DataHealth {
         drop(self.health.send_replace(Err(problem)));
     }
 
-    /// Updates the `damaged` metric with whether this leader has found servers that differ without a majority.
+    /// Sets the `damaged` metric if this member's data is damaged, or if `is_undecided` is true: this leader has found
+    /// servers that differ without a majority.
     fn set_undecided_metric(&self, is_undecided: bool) {
         self.metrics.damaged.set(i64::from(is_undecided || self.health.borrow().is_err()));
     }
@@ -256,7 +257,7 @@ pub(crate) async fn check_majority_checksum(
 }
 
 fn difference_at(revision: Revision) -> String {
-    format!("it differs from that of the others at revision {revision}")
+    format!("it differs from the other members' data at revision {revision}")
 }
 
 /// Compares this member's applied entries with the leader's entries, once for each leader. If they differ, this member
@@ -276,14 +277,14 @@ pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRe
             // Raft refuses the entries of a former leader.
             return LogComparison::Incomplete;
         }
-        // A member that is restored from an image taken before the others joined has no record of them, so it elects
+        // A member restored from a disk image that predates the other members has no record of them, so it elects
         // itself.
         if is_alone && vote.committed && leader.term == vote.leader_id.term && leader != vote.leader_id {
             return LogComparison::Different;
         }
         compare_log(&leader_entries, state.local_committed().copied(), |index| state.log_ids.get(index))
     });
-    // An error means that the member stops.
+    // An error means that the member is stopping.
     let comparison = comparison.await.unwrap_or(LogComparison::Incomplete);
     if comparison != LogComparison::Incomplete {
         compared_term.fetch_max(leader.term, Ordering::Relaxed);
@@ -297,9 +298,9 @@ pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRe
 /// The result of comparing a leader's entries with this member's applied entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LogComparison {
-    /// All of them are equal.
+    /// All applied entries match the leader's entries.
     Equal,
-    /// At least one differs.
+    /// At least one applied entry differs.
     Different,
     /// More entries have to be compared.
     Incomplete,
@@ -334,8 +335,8 @@ pub(crate) async fn checksum_at(context: &MemberContext, revision: Revision) -> 
     run_blocking(move || state.checksum()).await.map_err(|_| Error::Stopped)
 }
 
-/// Requests the checksum of a member's state. If it differs from `majority_checksum`, the member refuses all requests from then
-/// on. Returns `None` if the member does not respond or does not support the request.
+/// Requests the checksum of a member's state. If it differs from `majority_checksum`, the member refuses all requests
+/// from then on. Returns `None` if the member does not respond or does not support the request.
 async fn request_checksum(
     context: &MemberContext,
     member: &MemberInfo,
@@ -396,7 +397,7 @@ mod tests {
             (&[(4, 1), (5, 2), (6, 2), (7, 3)], Equal),
             (&[(7, 2)], Equal),
             (&[(4, 1), (5, 1), (6, 1)], Different),
-            // Raft overwrites entries that are not applied yet, and makes the leader send earlier ones.
+            // Raft overwrites unapplied entries, and makes the leader send earlier entries.
             (&[(7, 3)], Incomplete),
             (&[(9, 3)], Incomplete),
         ];

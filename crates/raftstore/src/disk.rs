@@ -17,8 +17,7 @@ use tokio::time::Instant;
 /// Rows are merged into database writes of about this many bytes.
 const MERGE_LIMIT: usize = 8 << 20;
 
-/// The size of a write batch's header, and the most that a row adds to its key and value: a tag, the family and two
-/// lengths.
+/// The size of a write batch's header, and the maximum overhead of a row: a tag, the family and two lengths.
 const BATCH_HEADER_BYTES: usize = 12;
 const ROW_OVERHEAD_BYTES: usize = 12;
 
@@ -27,7 +26,7 @@ const ROW_OVERHEAD_BYTES: usize = 12;
 pub(crate) enum RowChange {
     Put(Family, Bytes, Bytes),
     Delete(Family, Bytes),
-    /// From the first key (inclusive) to the second (exclusive).
+    /// Deletes the rows from the first key (inclusive) to the second (exclusive).
     DeleteRange(Family, Bytes, Bytes),
     /// Drops the rows up to this key (inclusive), which are no longer read. SST files that hold only such rows are
     /// deleted without being read. Other files stay until all of their rows are dropped.
@@ -137,7 +136,7 @@ impl Database {
             // The caller may be gone.
             let _ = sender.send(());
         });
-        receiver.await.map_err(|_| std::io::Error::other("the store's writer has ended"))
+        receiver.await.map_err(|_| std::io::Error::other("the store's writer has stopped"))
     }
 
     /// Queues rows without a sync. They become durable with the next synced job.

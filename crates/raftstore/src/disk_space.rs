@@ -26,15 +26,15 @@ use tokio::time::Instant;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a member with a full disk waits without a leader before it stands for election. This is several times as
-/// long as the other members need to elect one of themselves.
+/// long as the other members need to elect a leader among themselves.
 const FORCED_ELECTION_DELAY: Duration = Duration::from_secs(3);
 
 /// Disk space that new data must leave free. The smaller of the two limits applies.
 #[derive(Debug, Clone, Copy)]
 pub struct DiskReserve {
-    /// In bytes.
+    /// The limit in bytes.
     pub bytes: u64,
-    /// In percent of the disk.
+    /// The limit as a percentage of the disk's size.
     pub percent: u64,
 }
 
@@ -126,7 +126,7 @@ pub(crate) struct DiskSpace {
     full_disks: watch::Sender<FullDisks>,
     /// An error while this member's disk is full and others have free space.
     health: watch::Sender<Result<(), String>>,
-    /// The last report of every other member, with its time.
+    /// For every other member, the time of its last report and whether its disk was full.
     reports: Mutex<HashMap<MemberId, (Instant, bool)>>,
     /// Notified when a member's report differs from its previous report.
     report_changed: Notify,
@@ -182,7 +182,8 @@ impl DiskSpace {
     /// Stores the state of the members' disks, as received from the leader or as determined by it.
     pub(crate) fn update(&self, full_disks: FullDisks) {
         self.full_disks.send_if_modified(|current| std::mem::replace(current, full_disks.clone()) != full_disks);
-        // If the disks of a quorum are full, this member serves reads and deletions as well as any other.
+        // If a quorum of the disks is full, this member is no worse than any other: it still serves reads and
+        // deletions.
         let health = if self.is_full() && !full_disks.refuses_data {
             Err(format!("the disk of {} is full", self.dir.display()))
         } else {

@@ -130,7 +130,7 @@ pub(crate) async fn run<S: Store>(
     }
 }
 
-/// Proposes the deletion of every expired key, guarded by the revision that has expired.
+/// Proposes the deletion of every expired key, on the condition that the key has not been written again.
 async fn propose_due<S: Store>(store: &S, deadlines: &Deadlines, term: u64) -> Result<(), Error> {
     loop {
         let due = deadlines.take_due(&*store.view());

@@ -13,8 +13,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 /// entry while the other waits for the next. Proposals that arrive in the meantime form the next group.
 const IN_FLIGHT: usize = 2;
 
-/// Limits the groups in flight. Each term has its own slots, so requests to an unresponsive former leader do not delay
-/// requests to its successor.
+/// Limits the number of groups in flight. Each term has its own slots, so requests to an unresponsive former leader do
+/// not delay requests to its successor.
 pub(crate) struct Slots {
     term: u64,
     semaphore: Arc<Semaphore>,

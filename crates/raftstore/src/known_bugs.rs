@@ -1,4 +1,4 @@
-//! Bugs that other stores had. Tests switch them on, one at a time, to prove that the simulation finds them.
+//! Bugs that other stores have had. Tests switch them on, one at a time, to prove that the simulation finds them.
 //!
 //! Outside test builds, [`is_on`] is a constant, and the compiler removes the bugs.
 

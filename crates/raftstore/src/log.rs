@@ -17,7 +17,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Size of the flushed entries kept in memory for replication and apply, in bytes.
+/// Maximum total size, in bytes, of the flushed entries that stay in memory to be replicated and applied.
 const CACHE_BYTES: usize = 8 << 20;
 
 /// Approximate maximum size of one read for replication, in bytes. At least one entry is returned.
@@ -156,7 +156,7 @@ impl State {
     }
 }
 
-/// Returns the bytes that an entry is charged in the cache and in a read.
+/// Returns the size that an entry counts for in the cache and in a read: its payload plus a fixed overhead.
 fn size(entry: &Entry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Normal(batch) => batch.0.len(),

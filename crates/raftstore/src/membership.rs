@@ -162,9 +162,10 @@ fn check_data(context: &MemberContext, joining: &Member) -> Result<(), String> {
     Err("the data of the servers differs, and it is unknown whose is damaged; see `kybern doctor` on a server".into())
 }
 
-/// Returns true if a new member, which has just responded, replaces `old_member`. That is the case if `old_member` had the same
-/// address, and therefore no longer exists. It is also the case if `old_member` has the same name, never became a voter and
-/// does not respond: it is then left over from a failed attempt to join, for example with a wrong address.
+/// Returns true if a new member, which has just responded, replaces `old_member`. That is the case if `old_member` had
+/// the same address, and therefore no longer exists. It is also the case if `old_member` has the same name, never
+/// became a voter and does not respond: it is then left over from a failed attempt to join, for example with a wrong
+/// address.
 fn replaces(member: &Member, old_member: &MemberInfo, is_alive: bool) -> bool {
     old_member.member.peer == member.peer
         || (!old_member.voter && !is_alive && old_member.member.name() == member.name())

@@ -49,8 +49,8 @@ pub enum Guard {
     Revision(Bytes, Revision),
     /// The key must exist.
     Present(Bytes),
-    /// The value of the counter key (decimal text, 0 if absent) plus the delta must not exceed the maximum.
-    /// Written by the matching [`Op::Add`].
+    /// Contains a key, a delta and a maximum: the value of the counter key (decimal text, 0 if absent) plus the delta
+    /// must not exceed the maximum. The counter is written by [`Op::Add`].
     Below(Bytes, i64, i64),
 }
 
@@ -67,7 +67,7 @@ pub enum Op {
         revision_offset: Option<u32>,
         /// The lease ID, or 0.
         lease: i64,
-        /// Seconds until the leader proposes the key's deletion (used for events). `None` means never.
+        /// Seconds until the leader proposes the key's deletion (used for Kubernetes Events). `None` means never.
         ttl: Option<u64>,
     },
     /// Deletes a key if it exists.

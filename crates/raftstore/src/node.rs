@@ -362,7 +362,7 @@ impl RaftStore {
             self.context.pending.stop();
             self.context.replica.stop();
             if self.context.raft.shutdown().await.is_err() {
-                tracing::warn!("Raft ended before it was stopped");
+                tracing::warn!("Raft had already stopped before the shutdown");
             }
             let mut tasks = std::mem::take(&mut *self.tasks.lock());
             tasks.shutdown().await;
@@ -435,7 +435,8 @@ pub(crate) fn damaged(data_dir: &Path, reason: impl std::fmt::Display) -> StartE
     StartError::Damaged { path: data_dir.to_owned(), reason: reason.to_string() }
 }
 
-/// Returns true if the directory has ever held a database. The write-ahead log is created last.
+/// Returns true if the directory has ever held a database. RocksDB creates the write-ahead log last, so a directory
+/// without one holds at most an unfinished, empty database.
 fn has_data(data_dir: &Path) -> bool {
     let names = std::fs::read_dir(data_dir)
         .into_iter()

@@ -38,7 +38,7 @@ pub(crate) struct Proposal {
 }
 
 enum Origin {
-    /// The number of the caller's proposal ID.
+    /// A local caller's proposal, with the sequence number of its proposal ID.
     Caller(u64),
     /// Forwarded proposals, valid in this term only. The reply is true if they were proposed.
     Member { term: u64, reply: oneshot::Sender<bool> },

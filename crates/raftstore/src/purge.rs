@@ -12,7 +12,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Timeout for building a snapshot, which is only a pointer copy. After a timeout, the next purge makes up for it.
+/// Timeout for building a snapshot, which is only a pointer copy. After a timeout, the next purge removes the entries
+/// instead.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval at which a witness checks whether servers have caught up.

@@ -26,8 +26,8 @@ impl Default for Retention {
     }
 }
 
-/// Size of the window in memory after the store's watchers have read it at startup: enough for a watcher that falls
-/// behind. Values that only the window refers to would otherwise use much of a busy member's memory.
+/// Size of the window in memory after the store's watchers have read it at startup. This is enough for a watcher that
+/// falls behind. With a larger window, values that only the window refers to would use much of a busy member's memory.
 const SHRUNK_WINDOW_BYTES: usize = 8 << 20;
 
 /// Bytes charged for each event besides its previous value: the event, its key and its share of the window.
@@ -103,7 +103,7 @@ impl History {
         self.window.front().map_or(self.current.revision + 1, |entry| entry.commit.revision)
     }
 
-    /// Returns the commits from revision `from` on.
+    /// Returns the commits starting at revision `from`.
     ///
     /// # Errors
     /// `Compacted` if `from` is older than the window, `Future` if it is later than the next revision.

@@ -86,8 +86,8 @@ pub trait Store: Send + Sync + 'static {
     /// Proposes a transaction, and forwards it if this member is not the leader. Returns after the transaction is
     /// durable on a quorum and applied by this member.
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, Error>;
-    /// Watches keys that start with `prefix` (empty: all), from revision `from` on (0: from now on). Earlier
-    /// events are replayed from the window.
+    /// Watches keys that start with `prefix` (empty for all keys), starting at revision `from` (0 for the next
+    /// revision). Earlier events are replayed from the window.
     ///
     /// # Errors
     /// `Compacted` if `from` is older than the window, `Future` if it is in the future.

@@ -27,7 +27,7 @@ const WITNESS_KEY: &str = "witness";
 /// members support it.
 const FEATURES_KEY: &str = "features";
 
-/// The feature name for support of witnesses.
+/// The name of the feature that indicates support for witnesses.
 pub(crate) const WITNESSES: &str = "witnesses";
 
 impl Member {

@@ -139,8 +139,8 @@ impl WatchHub {
         self.inner.lock().history.state_at(revision)
     }
 
-    /// Starts a watch of a prefix. Its queue already contains the window's events from revision `from` on (0:
-    /// none).
+    /// Starts a watch of a prefix. Its queue already contains the window's events starting at revision `from`, or no
+    /// events if `from` is 0.
     pub(crate) fn watch(self: &Arc<Self>, prefix: Bytes, from: Revision) -> Result<Subscription, Error> {
         let mut inner = self.inner.lock();
         if inner.stopped {

@@ -47,7 +47,7 @@ struct FeasibleNodes {
     rejected_by: UnschedulablePlugins,
     /// Rejected nodes on which preemption might help.
     potential_nodes: Vec<usize>,
-    /// Number of slots examined.
+    /// Number of node slots of the snapshot that were examined.
     examined: usize,
 }
 

@@ -32,7 +32,7 @@ const BURST: usize = 64;
 
 /// The result of a task that carries out a decision.
 enum TaskResult {
-    /// The binding has finished. `retry` is None on success, otherwise it is true if the pod should be retried.
+    /// The binding has finished. `retry` is None if it succeeded. After a failure, it says whether to retry the pod.
     Bound { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
     /// The pod's status has been updated.
     Reported,
@@ -153,7 +153,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns the plan for the pod's volumes and devices on its node, which has passed the filters for them.
+    /// Returns the plan for the pod's volumes and devices on a node that has passed the volume and device filters.
     fn plan(&self, pod: &PodInfo, node: &str) -> BindPlan {
         let mut plan = BindPlan::default();
         let objects = &self.snapshot.objects;

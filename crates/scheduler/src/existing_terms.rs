@@ -11,9 +11,9 @@ use std::sync::Arc;
 /// The effect of a placed pod's term on the pods that it selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum TermKind {
-    /// Excludes them from the domain.
+    /// Excludes the selected pods from the domain.
     RequiredAntiAffinity,
-    /// The placed pod requires them, which raises the score of the node.
+    /// The placed pod requires the selected pods, which raises the score of the node.
     RequiredAffinity,
     /// Raises or, with a negative weight, lowers the score of the node.
     Preferred,
@@ -93,8 +93,8 @@ pub(crate) struct ExistingTerms {
 }
 
 impl ExistingTerms {
-    /// Counts a pod that was added to a slot (`sign` 1) or removed from it (-1). The topologies of its terms must
-    /// exist.
+    /// Counts a pod that was added to a node slot (`sign` is 1) or removed from it (`sign` is -1). The topologies of
+    /// its terms must exist.
     pub(crate) fn count_pod<'t>(
         &mut self,
         pod: &PodInfo,

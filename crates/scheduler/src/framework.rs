@@ -89,7 +89,7 @@ impl<'a> WhatIf<'a> {
     pub(crate) fn added(&self) -> &[&'a PodInfo] {
         &self.added
     }
-    /// Returns the change in a pod count in which each pod counts as `weight`.
+    /// Returns the total `weight` of the added pods minus the total `weight` of the removed pods.
     pub(crate) fn pod_delta(&self, weight: impl Fn(&PodInfo) -> i64) -> i64 {
         self.added.iter().map(|p| weight(p)).sum::<i64>() - self.removed.iter().map(|p| weight(p)).sum::<i64>()
     }
@@ -104,7 +104,7 @@ impl<'a> WhatIf<'a> {
     }
 }
 
-/// Tests one node and records the reasons why it does not fit.
+/// Tests one node, given by its slot in the snapshot, and records the reasons why it does not fit.
 pub(crate) type FilterFn<'a> = Box<dyn Fn(usize, &WhatIf<'_>, &mut FilterStatus) + 'a>;
 
 /// A filter's result for a pod before any node is tested.
@@ -129,7 +129,7 @@ impl<'a> PreFilterResult<'a> {
 /// Scores one node; higher is better. [`Normalize`] converts the scores of all candidates to 0..=100.
 pub(crate) type ScoreFn<'a> = Box<dyn Fn(usize) -> i64 + 'a>;
 
-/// Marks a node that a plugin does not score; becomes 0.
+/// The raw score of a node that a plugin does not score. It is normalized to 0.
 pub(crate) const IGNORED: i64 = i64::MIN;
 
 /// A plugin that excludes nodes.

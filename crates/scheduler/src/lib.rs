@@ -129,7 +129,7 @@ async fn feeds(informers: &SharedInformerFactory, cancel: &CancellationToken) ->
         let sender = sender.clone();
         // Queue the existing objects before the first decision.
         while let Ok(delta) = deltas.try_recv() {
-            // The receiver still exists.
+            // This cannot fail, because the receiver still exists.
             _ = sender.send((kind, delta));
         }
         tokio::spawn(cancel.clone().run_until_cancelled_owned(forward(kind, deltas, sender)));

@@ -151,7 +151,7 @@ impl PodCountCache {
         self.by_key.clear();
         self.index = LabelIndex::default();
     }
-    /// Counts a pod that was added to a slot (`change` 1) or removed from it (-1).
+    /// Counts a pod that was added to a slot (`change` is 1) or removed from it (`change` is -1).
     pub(crate) fn count_pod(&mut self, pod: &PodInfo, namespace: Option<&LabelList>, slot: usize, change: i64) {
         for key in self.index.candidates(&pod.labels) {
             let Some(pod_count) = self.by_key.get_mut(key).filter(|t| t.selector.matches(pod, namespace)) else {
@@ -170,8 +170,8 @@ impl PodCountCache {
     pub(crate) fn by_slot(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> Arc<Vec<i64>> {
         Arc::clone(&self.get_or_compute(selector, count).by_slot)
     }
-    /// Returns the same counts per domain of a topology. `eligible` selects the nodes that count, and `group`
-    /// identifies that selection.
+    /// Returns the number of pods that `selector` selects in each domain of a topology. `eligible` selects the nodes
+    /// that count, and `group` identifies that selection.
     pub(crate) fn domains(
         &mut self,
         selector: &PodSelector,

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 /// An unschedulable pod is retried after this time, in case the relevant event was missed.
 const MAX_UNSCHEDULABLE_DURATION: Duration = Duration::from_secs(300);
-/// A requeued pod may skip its backoff for this many attempts after it or one of its claims has changed. Without the
-/// limit, thousands of pods that fit nowhere would keep the scheduler busy at every event.
+/// Number of attempts for which a requeued pod may skip its backoff, counted from the last change to the pod or one of
+/// its claims. Without the limit, thousands of pods that fit nowhere would keep the scheduler busy at every event.
 const EAGER_ATTEMPTS: u32 = 3;
 
 /// Backoff after rejections and errors.

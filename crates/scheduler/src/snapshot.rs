@@ -385,7 +385,7 @@ impl Snapshot {
             }
         }
     }
-    /// Adds (`sign` 1) or removes (-1) a pod in everything that is kept per slot.
+    /// Updates all per-slot data for a pod that was added (`sign` is 1) or removed (`sign` is -1).
     fn count(&mut self, slot: usize, pod: &Arc<PodInfo>, sign: i64) {
         for (resource, amount) in &pod.requests {
             let used = &mut self.column_mut(resource).used[slot];

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long after its deadline a follower deletes a lease.
+/// How long a follower waits after a lease's deadline before it deletes the lease.
 const FOLLOWER_DELAY: Duration = Duration::from_secs(3);
 
 /// Delay after a failed deletion.

@@ -20,7 +20,7 @@ use kybern_wire::etcd as wire;
 use revoke::{Revocation, keys_of, revoke};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Range of the time to live in seconds, as in etcd.
+/// Minimum and maximum time to live in seconds, as in etcd.
 const MIN_TTL: i64 = 2;
 const MAX_TTL: i64 = 9_000_000_000;
 

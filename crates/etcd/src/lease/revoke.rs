@@ -26,7 +26,7 @@ struct Deletion {
     bytes: usize,
     /// True if the next transaction must delete the rest.
     is_partial: bool,
-    /// The lease, if any, that loses only some of its keys in this transaction.
+    /// The lease, if any, of which this transaction deletes only some keys.
     partial_lease: Option<i64>,
 }
 

@@ -6,7 +6,8 @@ use kybern_wire::etcd::request_op::Request as Operation;
 use kybern_wire::etcd::{PutRequest, RequestOp, TxnRequest};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of comparisons, and of operations in each branch. Nested transactions get the remainder.
+/// Maximum number of comparisons, and of operations in each branch. A nested transaction may use only what its parent
+/// leaves of this limit.
 const MAX_OPS: usize = 128;
 
 /// Checks a transaction.

@@ -160,7 +160,7 @@ fn requests(txn: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     txn.success.iter().chain(&txn.failure)
 }
 
-/// Returns true if a transaction involves key ranges, past revisions or nested transactions, which can be numerous.
+/// Returns true if a transaction involves key ranges, past revisions or nested transactions, all of which can be slow.
 fn may_take_long(txn: &TxnRequest) -> bool {
     let is_long = |op: &RequestOp| match &op.request {
         Some(Operation::Range(range)) => !range.range_end.is_empty() || range.revision > 0,

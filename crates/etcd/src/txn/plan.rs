@@ -86,7 +86,7 @@ pub(super) fn plan(api: &Api, view: &dyn View, txn: &TxnRequest, has_lock: bool)
     let Planner { guards, ops, depends_on_range, compares_objects, .. } = planner;
     if !ops.is_empty() && compares_objects {
         // The API server's writes do not respect the lock.
-        let reason = "a transaction that writes can compare single keys under /registry/, but no ranges";
+        let reason = "a transaction that writes can compare single keys under /registry/, but not ranges";
         return Err(Status::unimplemented(reason).into());
     }
     if !ops.is_empty() && depends_on_range && !has_lock {

@@ -13,8 +13,8 @@ use prost::Message;
 use std::sync::Arc;
 use tonic::Status;
 
-/// Maximum total size of the range results in a response, in bytes. Each range can contain all objects. 128 single keys
-/// always fit.
+/// Maximum total size of the range results in a response, in bytes. Without it, every range could return all objects.
+/// The limit is high enough for 128 reads of single keys.
 const MAX_READ: usize = 256 << 20;
 
 /// The results of a transaction's operations.
@@ -80,8 +80,8 @@ impl<'a> Results<'a> {
                 self.read_bytes += response.encoded_len();
                 if self.read_bytes > MAX_READ {
                     return Err(Status::resource_exhausted(format!(
-                        "cannot answer the transaction, although it has run: its ranges have more than {} MiB; read \
-                         them with separate requests",
+                        "the transaction has run, but its range results are more than {} MiB; read \
+                         the ranges with separate requests",
                         MAX_READ >> 20
                     )));
                 }

@@ -36,7 +36,7 @@ const MAX_STREAM_WATCHES: usize = 10_000;
 /// A watch ID, its event source, and the result of reading one batch from that source.
 type CompletedRead = (i64, EventSource, Result<Batch, StoreError>);
 
-/// The stream has ended.
+/// The error that is returned when the stream has ended.
 struct Closed;
 
 /// All watches of one stream.

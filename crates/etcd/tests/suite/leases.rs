@@ -97,7 +97,7 @@ async fn renewals_return_the_time_to_live() {
     }
 }
 
-/// A lease must also never expire early, which `src/lease/deadlines.rs` tests with a simulated clock.
+/// `src/lease/deadlines.rs` uses a simulated clock to test that a lease never expires early.
 #[tokio::test]
 async fn an_expired_lease_is_deleted_with_its_keys() {
     let server = TestServer::start().await;

@@ -69,7 +69,7 @@ async fn objects_are_read_only() {
     assert!(error_text(server.kv().txn(all).await).starts_with("Unimplemented: "));
 }
 
-/// The runtime of this test has only one thread.
+/// This test's runtime has only one thread, so any other thread is outside the runtime.
 #[tokio::test]
 async fn transactions_encode_ranges_of_objects_outside_the_runtime() {
     let server = server_with_objects().await;

@@ -69,7 +69,7 @@ async fn transactions_choose_a_branch_and_see_their_own_writes() {
         ("a range", txn([over_range(changed)], [Operation::DeleteRange(delete("a", "z"))], [all()]), "true: deleted 2"),
         ("an empty range", txn([over_range(is_version("a", 0))], [write("c", "1")], []), "true: put"),
         (
-            "a range with a difference",
+            "a range with a key that does not match",
             txn([over_range(is_version("a", 2))], [write("c", "2")], [all()]),
             "false: c=1 (1)",
         ),

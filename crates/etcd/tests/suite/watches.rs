@@ -90,8 +90,8 @@ fn watch(key: &'static str, range_end: &'static str) -> WatchCreateRequest {
     WatchCreateRequest { key, range_end, start_revision: 1, ..WatchCreateRequest::default() }
 }
 
-/// A watch returns each matching event from its start revision on exactly once, in order, and with the correct previous
-/// value.
+/// Beginning at its start revision, a watch returns each matching event exactly once, in order, and with the correct
+/// previous value.
 #[tokio::test]
 async fn watches_return_matching_events_in_order() {
     let server = TestServer::start().await;
@@ -106,7 +106,7 @@ async fn watches_return_matching_events_in_order() {
         ("a key", watch("a", ""), "a=1@2, a=3@4, a deleted@5, a=5@6"),
         ("a range", watch("a", "b"), "a=1@2, aa=2@3, a=3@4, a deleted@5, a=5@6"),
         (
-            "all keys from a revision on",
+            "all keys, starting at a revision",
             WatchCreateRequest { start_revision: 5, ..watch("\0", "\0") },
             "a deleted@5, a=5@6, c=5@6",
         ),

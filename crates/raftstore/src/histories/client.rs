@@ -32,7 +32,7 @@ const READ_AFTER_WRITE_ONE_IN: usize = 2;
 /// Timeout of the read that follows a write. It is short, so that a partitioned member does not stall the client.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Delay before a watch is opened again.
+/// Delay before a watch is reopened, or before a client retries when no member is running.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Time after which a watcher reopens its watch. Slow watchers keep theirs open.
@@ -219,7 +219,7 @@ impl Client {
 }
 
 /// Watches a prefix on one member from the first revision, and resumes whenever the watch ends. Returns when it reaches
-/// the revision in `until`. With `pause_random`, the watcher is slow: it pauses at random.
+/// the revision in `until`. If `pause_random` is set, the watcher is slow: it pauses at random.
 pub(crate) async fn watch_continuously<E: Endpoint>(
     find_member: impl Fn() -> Option<E> + Send,
     prefix: &'static str,

@@ -124,7 +124,7 @@ pub(crate) struct WatchRecord {
     /// The requested first revision.
     pub(crate) from: Revision,
     pub(crate) items: Vec<(Moment, WatchItem)>,
-    /// The error that refused or ended it. `None` if the client or the connection ended it.
+    /// The error that rejected or ended the watch. `None` if the client or the connection ended it.
     pub(crate) error: Option<Error>,
 }
 

@@ -128,7 +128,7 @@ fn check_write(
     match response {
         Ok(TxnOutcome::Applied { revision, changed, previous }) => {
             if applied != Some(*revision) {
-                return Err(format!("durability: an acknowledged write is lost, it was applied at {applied:?}"));
+                return Err(format!("durability: an acknowledged write is lost or misplaced; found at {applied:?}"));
             }
             let states = |keys: Option<&Keys>| -> Vec<Option<KeyValue>> {
                 txn.ops.iter().map(|op| keys.and_then(|keys| keys.get(key(op))).cloned()).collect()
@@ -145,7 +145,7 @@ fn check_write(
                 return Err(format!("atomicity: a refused write was applied at {applied:?}"));
             }
             if apply(keys, txn, revision + 1).err() != Some(*index) || current.as_ref() != keys.get(guard.key()) {
-                return Err("linearizability: the guard that was reported as failed holds".to_owned());
+                return Err("linearizability: a guard that holds was reported as failed".to_owned());
             }
             Ok(Some(Position::Read(*revision)))
         }

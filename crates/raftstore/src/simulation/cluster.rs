@@ -32,10 +32,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before a member tries again to join.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// Holds about thirty entries, so that members that were down receive snapshots.
+/// A log of about thirty entries, so that members that were down receive snapshots.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 6_000 };
 
-/// Holds about a hundred events.
+/// A replay window of about a hundred events.
 const SHORT_RETENTION: Retention = Retention { bytes: 40_000, age: Duration::from_secs(300) };
 
 /// The size of each disk.
@@ -50,7 +50,7 @@ pub(super) struct Run {
     pub(super) store: Arc<RaftStore>,
     pub(super) disk: Arc<Disk>,
     crash_token: CancellationToken,
-    /// True when it belongs to the cluster and may serve clients.
+    /// True once the member belongs to the cluster and may serve clients.
     is_ready: Arc<AtomicBool>,
 }
 

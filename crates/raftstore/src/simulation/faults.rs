@@ -216,7 +216,7 @@ async fn recover(cluster: &mut Cluster) -> Result<(), String> {
     if cluster.wait_for(RECOVERY_TIMEOUT, is_ready).await {
         Ok(())
     } else {
-        Err("the cluster does not recover".to_owned())
+        Err("the cluster did not recover".to_owned())
     }
 }
 
@@ -284,7 +284,7 @@ async fn compare(cluster: &mut Cluster, last: Revision) -> Result<(), String> {
     let servers = cluster.servers();
     for run in &servers {
         let wait_result = cluster.with_checks(run.store.wait_for(last, RECOVERY_TIMEOUT)).await;
-        wait_result.map_err(|error| format!("member {} does not catch up: {error}", run.id))?;
+        wait_result.map_err(|error| format!("member {} did not catch up: {error}", run.id))?;
         cluster.invariants.lock().check_state(run.id, run.store.checksum());
     }
     cluster.wait_for(RECOVERY_TIMEOUT, |cluster| cluster.running().iter().any(Run::leads)).await;

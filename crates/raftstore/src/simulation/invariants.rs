@@ -123,7 +123,7 @@ impl Invariants {
         let (index, term) = (committed.index, committed.leader_id.term);
         match self.committed.insert(index, term) {
             Some(other) if other != term => {
-                self.add_violation(format!("entry {index} is committed in {other} and {term}"))
+                self.add_violation(format!("entry {index} is committed in terms {other} and {term}"))
             }
             Some(_) => {}
             // Older entries may have been committed under a different membership.

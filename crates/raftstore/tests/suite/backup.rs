@@ -47,7 +47,7 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     let view = restored.view();
     assert_eq!(view.revision(), before.revision() + REVISION_BUMP);
     let (original, copy) = (contents(before.as_ref()), contents(view.as_ref()));
-    assert_eq!((original.len(), copy.len()), (200, 200), "199 keys and the stamped one");
+    assert_eq!((original.len(), copy.len()), (200, 200), "199 keys and the key \"stamped\"");
     for (original, copy) in original.iter().zip(&copy) {
         assert_eq!(
             (&copy.key, copy.mod_revision, copy.version),

@@ -105,7 +105,7 @@ fn disk_usage_megabytes(dir: &Path) -> BTreeMap<String, u64> {
     }
     for file in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
         let Ok(metadata) = file.metadata() else { continue };
-        let kind = if file.path().extension().is_some_and(|x| x == "log") { "write-ahead log" } else { "all else" };
+        let kind = if file.path().extension().is_some_and(|x| x == "log") { "write-ahead log" } else { "other files" };
         for kind in ["total", kind] {
             *sizes.entry(kind.to_owned()).or_default() += metadata.blocks() * 512;
         }

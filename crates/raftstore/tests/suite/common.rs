@@ -121,7 +121,7 @@ impl Node {
         }
     }
 
-    /// Returns its data directory.
+    /// Returns the member's data directory.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }

@@ -102,7 +102,7 @@ async fn two_servers_with_different_data_work_until_one_is_removed() {
     let third = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
     let peers = [format!("127.0.0.1:{}", cluster.nodes[0].port)];
     let join_result = tokio::time::timeout(Duration::from_secs(1), third.store.join(&peers)).await;
-    assert!(!matches!(join_result, Ok(Ok(()))), "it could get a copy of the damaged data");
+    assert!(!matches!(join_result, Ok(Ok(()))), "the join must fail: it could copy the damaged data");
     retry(|| healthy.remove_member(damaged.id())).await;
     retry(|| third.store.join(&peers)).await;
     let revision = healthy.read_barrier().await.unwrap();

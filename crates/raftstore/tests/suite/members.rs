@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::Instant;
 
-/// Smaller than the data that these tests write.
+/// A log limit that is smaller than the data that these tests write.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 10_000 };
 
 fn store(node: &Node) -> Arc<dyn Store> {

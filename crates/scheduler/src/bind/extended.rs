@@ -36,7 +36,10 @@ impl Binder {
         if claim.deleting || claim.owner != pod.uid || !requests(&claim).eq(requests(desired)) {
             let options = DeleteOptions { uid: Some(claim.uid.to_string()), ..DeleteOptions::default() };
             self.writer.delete(ObjectPath { name, ..path }, &options).await.map_err(needed_object_error)?;
-            return Err(Status::new(Reason::Conflict, format!("claim {namespace}/{name} was for other devices")));
+            return Err(Status::new(
+                Reason::Conflict,
+                format!("claim {namespace}/{name} did not match the pod's requests"),
+            ));
         }
         let status = json!({"extendedResourceClaimStatus": status(pod, desired)});
         let patch = json!({"metadata": {"uid": pod.uid}, "status": status});

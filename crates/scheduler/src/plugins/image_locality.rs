@@ -5,8 +5,8 @@ use crate::framework::{Normalize, Score, ScoreFn};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 
-/// Smaller images are pulled too quickly to matter. Above [`MAX_CONTAINER_THRESHOLD`] per container, size makes no
-/// difference.
+/// Images below `MIN_THRESHOLD` bytes are pulled too quickly to matter. Above [`MAX_CONTAINER_THRESHOLD`] per
+/// container, size makes no difference.
 const MIN_THRESHOLD: i64 = 23 << 20;
 const MAX_CONTAINER_THRESHOLD: i64 = 1000 << 20;
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub(crate) struct AffinityArgs {
     /// Weight of an existing pod's required affinity to the pod in the score (`hardPodAffinityWeight`).
     pub(crate) hard_weight: i64,
-    /// Existing pods' preferences count only for pods that have preferences themselves.
+    /// If true, existing pods' preferences count only for pods that have preferences themselves.
     pub(crate) ignore_existing_preferred: bool,
 }
 

@@ -62,7 +62,7 @@ struct ResourceRequest<'a> {
     column: Option<&'a Column>,
     amount: i64,
     reason: Reason,
-    /// True if nodes that do not offer the resource may have devices for it.
+    /// True if a DeviceClass backs the resource, so that a node that does not offer it may provide it through a claim.
     is_claimable: bool,
 }
 
@@ -142,7 +142,7 @@ impl Score for ResourcesFit {
             for request in &weighted_requests {
                 let Some((used, allocatable)) = request.usage_on(snapshot, slot) else { continue };
                 let score = strategy.score(used, allocatable);
-                // Resources that the shape scores 0 do not lower the mean.
+                // With RequestedToCapacityRatio, resources that score 0 do not lower the mean.
                 if score > 0 || !matches!(strategy, ScoringStrategy::RequestedToCapacityRatio(_)) {
                     sum += score * request.weight;
                     weights += request.weight;

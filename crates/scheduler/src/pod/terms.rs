@@ -42,7 +42,7 @@ pub(crate) struct PodSelector {
     /// Identifies the selector.
     pub(crate) key: Arc<str>,
     parts: Vec<NamespacedSelector>,
-    /// Pods that are being deleted do not count.
+    /// True if pods that are being deleted are not selected.
     skip_terminating: bool,
 }
 

@@ -234,7 +234,7 @@ impl Cluster {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                return Err(format!("members {missing:?} do not recover; see their logs"));
+                return Err(format!("members {missing:?} did not recover; see their logs"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

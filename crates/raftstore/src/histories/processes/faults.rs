@@ -23,8 +23,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// Minimum number of acknowledged writes in a conclusive history.
 const MIN_WRITES: usize = 100;
 
-/// Maximum number of checks, at most a second apart, of whether the other members have purged entries that a
-/// partitioned member needs. On a busy machine, the clients take a long time to fill a log.
+/// How many times to check, at most a second apart, whether the other members have purged entries that a partitioned
+/// member needs. On a busy machine, the clients take a long time to fill a log.
 const MAX_PURGE_CHECKS: usize = 100;
 
 /// Free space left on a full disk, in bytes: less than the store's reserve, but enough for its log.
@@ -168,7 +168,7 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
         }
         Fault::FullDisk => {
             fill_disks(cluster, &ids[..2]).await?;
-            // The refused writes of the clients show that it took effect.
+            // The caller detects that this fault took effect from the clients' refused writes.
             return Ok(false);
         }
         Fault::PowerLoss => return Ok(cluster.power_off(&[victim]) > 0),

@@ -194,7 +194,7 @@ async fn member_process() {
     set_pdeathsig(Signal::SIGKILL).unwrap();
     let settings: Settings = serde_json::from_str(&std::env::var(SETTINGS).unwrap()).unwrap();
     let store = RaftStore::start(settings.config(), &mut Registry::default()).await.unwrap();
-    // Left by the previous run.
+    // Remove the socket that the previous run left behind.
     let _ = std::fs::remove_file(&settings.socket);
     let listener = UnixListener::bind(&settings.socket).unwrap();
     loop {
