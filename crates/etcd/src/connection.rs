@@ -48,7 +48,7 @@ pub fn accept(listener: TcpListener, tls: Arc<ServerConfig>) -> ReceiverStream<s
                 accepted = listener.accept() => accepted,
                 () = sender.closed() => return,
             };
-            let Ok((stream, peer)) = accepted else {
+            let Ok((stream, from)) = accepted else {
                 tokio::time::sleep(ACCEPT_DELAY).await;
                 continue;
             };
@@ -56,8 +56,8 @@ pub fn accept(listener: TcpListener, tls: Arc<ServerConfig>) -> ReceiverStream<s
             handshakes.spawn(async move {
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream, permits)).await {
                     Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
-                    Ok(Err(error)) => tracing::debug!(%peer, %error, "cannot accept the connection of an etcd client"),
-                    Err(_) => tracing::debug!(%peer, "the TLS handshake of an etcd client timed out"),
+                    Ok(Err(error)) => tracing::debug!(%from, %error, "cannot accept the connection of an etcd client"),
+                    Err(_) => tracing::debug!(%from, "the TLS handshake of an etcd client timed out"),
                 }
             });
         }

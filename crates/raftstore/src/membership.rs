@@ -469,8 +469,7 @@ mod tests {
         let first_step_id = raft.append_membership(first_step, EntryPayload::Blank, []).await.unwrap().log_id;
         let is_complete = |metrics: &RaftMetrics<Types>| {
             let config = &metrics.membership_config;
-            config.log_id().is_some_and(|log_id_of_config| log_id_of_config > first_step_id)
-                && config.get_joint_config().len() == 1
+            config.log_id().is_some_and(|id| id > first_step_id) && config.get_joint_config().len() == 1
         };
         raft.wait(Some(Duration::from_secs(30))).metrics(is_complete, "the second step").await.unwrap();
         store.shutdown().await;

@@ -128,7 +128,7 @@ fn check_write(
     match response {
         Ok(TxnOutcome::Applied { revision, changed, previous }) => {
             if applied != Some(*revision) {
-                return Err(format!("durability: an acknowledged write is lost or misplaced; found at {applied:?}"));
+                return Err(format!("durability: an acknowledged write is lost; the log has it at {applied:?}"));
             }
             let states = |keys: Option<&Keys>| -> Vec<Option<KeyValue>> {
                 txn.ops.iter().map(|op| keys.and_then(|keys| keys.get(key(op))).cloned()).collect()

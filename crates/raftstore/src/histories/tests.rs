@@ -159,7 +159,7 @@ fn every_kind_of_violation_is_found() {
     ];
     for (guarantee, description, change) in changes {
         let mut history = correct_history();
-        edit_events(&mut history);
+        change(&mut history);
         match check(&history) {
             Err(Failure::Violations(violations)) => {
                 assert!(

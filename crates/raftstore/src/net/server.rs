@@ -102,7 +102,7 @@ impl Service {
     /// Returns true if this member is the leader and the caller is a member. A member that was removed while running is
     /// unaware of its removal and no longer receives the log, so it must not be served.
     fn is_leader_for(&self, caller: Option<u64>) -> bool {
-        self.context.is_leader_for() && caller.is_none_or(|id| self.context.has_member(id))
+        self.context.leads() && caller.is_none_or(|id| self.context.has_member(id))
     }
 
     /// Returns the read index if this member is the caller's leader and a quorum confirms its leadership.
@@ -288,7 +288,7 @@ impl Peer for Service {
         }
         let member = Member { peer: member.peer, meta: member.meta.into_iter().collect() };
         let result = match check_copy(&self.context, request.id, request.run).await {
-            Ok(()) if !self.context.is_leader_for() => {
+            Ok(()) if !self.context.leads() => {
                 // Use the caller's new address right away: electing a leader may need its vote, and only a leader can
                 // record the address in the log.
                 self.context.peers.set_address(request.id, &member.peer);
@@ -314,7 +314,7 @@ impl Peer for Service {
         if id == self.context.id {
             transfer_leadership(&self.context, |_| true).await;
         }
-        if !self.context.is_leader_for() {
+        if !self.context.leads() {
             let elsewhere = Some(leader_hint(&self.context));
             return Ok(Response::new(wire::RemoveResponse { elsewhere, refused: String::new() }));
         }

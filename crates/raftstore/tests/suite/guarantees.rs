@@ -154,8 +154,8 @@ async fn revision_is_inserted_at_the_revision_offset(fixture: TestStores) {
     let kv = fixture.last().get(b"k").unwrap();
     assert_eq!(kv.value, format!("{{\"rv\":\"{}\",\"x\":1}}", revision(&outcome)));
     assert_eq!(kv.revision_offset, Some(7));
-    let put_outside_value = Op::Put { key: "o".into(), value, revision_offset: Some(99), lease: 0, ttl: None };
-    fixture.last().txn(ops(vec![put_outside_value])).await.unwrap();
+    let put_with_bad_offset = Op::Put { key: "o".into(), value, revision_offset: Some(99), lease: 0, ttl: None };
+    fixture.last().txn(ops(vec![put_with_bad_offset])).await.unwrap();
     assert_eq!(fixture.last().get(b"o").unwrap().revision_offset, None);
 }
 

@@ -17,11 +17,11 @@ pub(super) struct NodeAffinityPlugin {
 
 impl NodeAffinityPlugin {
     /// Returns the plugin with `addedAffinity` from its configuration.
-    pub(super) fn new(added_required: Option<NodeAffinity>) -> Self {
-        let added_required = added_required.unwrap_or_default();
+    pub(super) fn new(added_affinity: Option<NodeAffinity>) -> Self {
+        let added_affinity = added_affinity.unwrap_or_default();
         Self {
-            added_required: added_required.required_during_scheduling_ignored_during_execution,
-            added_preferred: added_required.preferred_during_scheduling_ignored_during_execution.unwrap_or_default(),
+            added_required: added_affinity.required_during_scheduling_ignored_during_execution,
+            added_preferred: added_affinity.preferred_during_scheduling_ignored_during_execution.unwrap_or_default(),
         }
     }
     fn fits(&self, pod: &PodInfo, node: &NodeInfo) -> bool {

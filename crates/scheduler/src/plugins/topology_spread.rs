@@ -95,7 +95,7 @@ impl HardConstraint<'_> {
         if self.domains.domain_count() < self.spread.min_domains {
             return 0;
         }
-        if delta == 0 { self.lowest_count } else { self.domains.lowest_count(slot, delta) }
+        if delta == 0 { self.lowest_count } else { self.domains.lowest(slot, delta) }
     }
 }
 
@@ -132,7 +132,7 @@ impl Filter for TopologySpread {
         let hard_constraint = |spread: &SpreadConstraint| {
             let domains = counts(spread, &constraints, true, pod, snapshot)?;
             let self_match = i64::from(snapshot.matches(&spread.selector, pod));
-            let lowest_count = domains.lowest_count(0, 0);
+            let lowest_count = domains.lowest(0, 0);
             Some(HardConstraint {
                 spread: spread.clone(),
                 topology: snapshot.topology(&spread.topology)?,

@@ -155,7 +155,7 @@ pub(super) fn extended_requests(spec: &Spec) -> Vec<ExtendedRequest> {
         for (position, (resource, value)) in extended.enumerate() {
             let count = usize::try_from(amount(resource, value)).unwrap_or(0);
             let mut later_requests = requests.iter().filter(|r| is_init && r.resource == *resource && r.count == count);
-            let shared_request = later_requests.next().map(|later_requests| later_requests.claim_request.clone());
+            let shared_request = later_requests.next().map(|request| request.claim_request.clone());
             let claim_request =
                 shared_request.unwrap_or_else(|| format_smolstr!("container-{index}-request-{position}"));
             let (container, resource) = (container.name.clone(), resource.clone());

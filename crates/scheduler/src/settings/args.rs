@@ -44,10 +44,10 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
             settings.args.balanced = resource_weights(&resources, out);
         }
         "InterPodAffinity" => {
-            let resource = args.field("hardPodAffinityWeight");
-            resource.in_range(0..=100, out);
+            let weight = args.field("hardPodAffinityWeight");
+            weight.in_range(0..=100, out);
             settings.args.affinity = AffinityArgs {
-                hard_weight: resource.int().unwrap_or(1),
+                hard_weight: weight.int().unwrap_or(1),
                 ignore_existing_preferred: args.field("ignorePreferredTermsOfExistingPods").flag(),
             };
         }
