@@ -121,21 +121,21 @@ impl Lexer<'_> {
         }
         let mut text = self.take_while(|c| c.is_ascii_digit()).to_owned();
         let digit_at = |rest: &str, position: usize| rest.as_bytes().get(position).is_some_and(u8::is_ascii_digit);
-        let mut fraction = false;
+        let mut is_double = false;
         if self.rest.starts_with('.') && digit_at(self.rest, 1) {
             text.push_str(self.take(1));
             text.push_str(self.take_while(|c| c.is_ascii_digit()));
-            fraction = true;
+            is_double = true;
         }
         if self.rest.starts_with(['e', 'E']) {
             let sign = usize::from(self.rest[1..].starts_with(['+', '-']));
             if digit_at(self.rest, 1 + sign) {
                 text.push_str(self.take(1 + sign));
                 text.push_str(self.take_while(|c| c.is_ascii_digit()));
-                fraction = true;
+                is_double = true;
             }
         }
-        if fraction { Token::Double(text) } else { self.integer(text) }
+        if is_double { Token::Double(text) } else { self.integer(text) }
     }
 
     fn integer(&mut self, digits: String) -> Token {

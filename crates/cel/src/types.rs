@@ -184,13 +184,13 @@ impl Bindings {
     fn assignable(&mut self, left: &Type, right: &Type) -> bool {
         if let Type::Variable(number) = right {
             match self.substitute(left, *number) {
-                Substitution::Fits => return true,
-                Substitution::Contradicts => return false,
+                Substitution::Compatible => return true,
+                Substitution::Incompatible => return false,
                 Substitution::Circular => {}
             }
         }
         if let Type::Variable(number) = left {
-            return matches!(self.substitute(right, *number), Substitution::Fits);
+            return matches!(self.substitute(right, *number), Substitution::Compatible);
         }
         if left.is_unchecked() || right.is_unchecked() {
             return true;
@@ -208,26 +208,26 @@ impl Bindings {
 
     fn substitute(&mut self, replacement: &Type, variable: u32) -> Substitution {
         if *replacement == Type::Variable(variable) {
-            return Substitution::Fits;
+            return Substitution::Compatible;
         }
         let Some(bound) = self.bound.get(&variable).cloned() else {
             if self.mentions(replacement, variable) {
                 return Substitution::Circular;
             }
             self.bind(variable, replacement.clone());
-            return Substitution::Fits;
+            return Substitution::Compatible;
         };
         if *replacement == bound {
-            return Substitution::Fits;
+            return Substitution::Compatible;
         }
         if !self.assignable(replacement, &bound) {
-            return Substitution::Contradicts;
+            return Substitution::Incompatible;
         }
         let general = more_general(replacement, &bound).clone();
         if !self.mentions(&general, variable) {
             self.bind(variable, general);
         }
-        Substitution::Fits
+        Substitution::Compatible
     }
 
     fn mentions(&self, ty: &Type, variable: u32) -> bool {
@@ -240,8 +240,8 @@ impl Bindings {
 }
 
 enum Substitution {
-    Fits,
-    Contradicts,
+    Compatible,
+    Incompatible,
     Circular,
 }
 

@@ -170,8 +170,8 @@ mod tests {
         let loaded: BTreeSet<&str> = preloaded.into_iter().chain(["main.js"]).collect();
         assert_eq!(loaded, modules);
         let others = [INDEX, "style.css", "icon.svg"];
-        let first = FILES.iter().filter(|file| modules.contains(file.name) || others.contains(&file.name));
-        let size: usize = first.map(|file| file.gzip.len()).sum();
+        let first_page_files = FILES.iter().filter(|file| modules.contains(file.name) || others.contains(&file.name));
+        let size: usize = first_page_files.map(|file| file.gzip.len()).sum();
         assert!(size > 0 && size <= MAX_FIRST_PAGE, "{size} bytes");
     }
 

@@ -30,7 +30,7 @@ fn store<K: k8s_openapi::Resource>(objects: impl Iterator<Item = Value>) -> Sour
     let extract = extract_fns.get(&resource);
     let item = |tree: Value| {
         let object = codec::parse_object(tree.to_string().as_bytes()).expect("an object");
-        let extract = extract.map(|make| make(&object));
+        let extract = extract.map(|extract_fn| extract_fn(&object));
         Item { object, extract }
     };
     let store: Store = objects.map(item).collect();

@@ -175,7 +175,7 @@ pub(crate) fn sources(kinds: &ServedKinds, objects: &[Value]) -> Arc<[Source]> {
         let (api_version, kind) = (tree["apiVersion"].as_str().unwrap_or("v1"), tree["kind"].as_str().expect("kind"));
         let resource = kinds.by_owner(api_version, kind).expect("a known kind").resource;
         let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("object");
-        let extract = extract_fns.get(&resource).map(|make| make(&object));
+        let extract = extract_fns.get(&resource).map(|extract_fn| extract_fn(&object));
         let entry = (resource.group.clone(), resource.plural.clone());
         stores.entry(entry).or_insert_with(|| (resource, Store::default())).1.insert(Item { object, extract });
     }
@@ -204,17 +204,17 @@ fn merge(target: &mut Value, patch: &Value) {
 
 fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
     let mut objects: Vec<Value> = file.objects.iter().chain(&case.objects).cloned().collect();
-    let named = |o: &Value, name: &str| {
+    let is_named = |o: &Value, name: &str| {
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
         format!("{} {}", text(&o["kind"]), text(&o["metadata"]["name"])) == name
     };
-    for (at, patch) in &case.with {
-        let object = objects.iter_mut().find(|o| named(o, at));
-        merge(object.unwrap_or_else(|| panic!("{}: no {at}", case.name)), patch);
+    for (target, patch) in &case.with {
+        let object = objects.iter_mut().find(|o| is_named(o, target));
+        merge(object.unwrap_or_else(|| panic!("{}: no {target}", case.name)), patch);
     }
     for omitted in &case.without {
-        let at = objects.iter().position(|o| named(o, omitted));
-        objects.remove(at.unwrap_or_else(|| panic!("{}: no {omitted}", case.name)));
+        let target = objects.iter().position(|o| is_named(o, omitted));
+        objects.remove(target.unwrap_or_else(|| panic!("{}: no {omitted}", case.name)));
     }
     objects
 }

@@ -25,7 +25,7 @@ pub(crate) fn claim_objects<'a, K: Kind, O: Kind>(
 pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
     view: &'a View,
     owner: &'a Object,
-    belongs: impl Fn(&Object) -> bool,
+    matches: impl Fn(&Object) -> bool,
 ) -> (Vec<&'a Item>, Plan) {
     let store = view.of::<K>();
     let mut plan = Plan::none();
@@ -34,7 +34,7 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
         if item.object.metadata.controller().is_none_or(|c| c.uid != owner.metadata.uid) {
             continue;
         }
-        if belongs(&item.object) {
+        if matches(&item.object) {
             owned.push(item);
         } else if item.object.metadata.deletion_timestamp.is_none() && owner.metadata.deletion_timestamp.is_none() {
             let other_owners = item
@@ -48,7 +48,7 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
             plan.add_action(set_owners::<K>(&item.object, other_owners));
         }
     }
-    let adopted = adopt::<K, O>(view, owner, belongs);
+    let adopted = adopt::<K, O>(view, owner, matches);
     if !adopted.is_empty() {
         plan.require(Precondition::Alive {
             object: ObjectRef::typed::<O>(owner.metadata.namespace.clone(), owner.metadata.name.clone()),
@@ -59,13 +59,13 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
     (owned, plan)
 }
 
-fn adopt<K: Kind, O: Kind>(view: &View, owner: &Object, belongs: impl Fn(&Object) -> bool) -> Vec<Action> {
+fn adopt<K: Kind, O: Kind>(view: &View, owner: &Object, matches: impl Fn(&Object) -> bool) -> Vec<Action> {
     if owner.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }
     let orphans = view.of::<K>().orphans(&owner.metadata.namespace);
     orphans
-        .filter(|item| item.object.metadata.deletion_timestamp.is_none() && belongs(&item.object))
+        .filter(|item| item.object.metadata.deletion_timestamp.is_none() && matches(&item.object))
         .map(|item| {
             let mut owners: Vec<OwnerReference> =
                 item.object.metadata.owner_references.iter().map(owner_reference).collect();

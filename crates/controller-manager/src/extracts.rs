@@ -148,13 +148,13 @@ impl JobPodExtract {
 fn finish_time(object: &Object, meta: &MetadataView, status: &PodStatusView) -> i64 {
     let finish_times: Option<Vec<i64>> =
         status.container_statuses.iter().map(ContainerStatusView::finished_at).collect();
-    let not_ready = || {
+    let not_ready_since = || {
         let ready = status.conditions.iter().find(|c| c.kind == "Ready" && c.status == "False");
         ready.and_then(|c| c.last_transition_time).map(Timestamp::as_second)
     };
-    let deleted = || object.metadata.deletion_timestamp.map(|at| at - meta.deletion_grace_period_seconds);
+    let deleted_at = || object.metadata.deletion_timestamp.map(|at| at - meta.deletion_grace_period_seconds);
     let last_finish = finish_times.and_then(|finish_times| finish_times.into_iter().max());
-    last_finish.or_else(not_ready).or_else(deleted).unwrap_or(object.metadata.creation_timestamp)
+    last_finish.or_else(not_ready_since).or_else(deleted_at).unwrap_or(object.metadata.creation_timestamp)
 }
 
 #[derive(Deserialize, Default)]
@@ -333,8 +333,8 @@ impl PodExtract {
         let ready = view.status.conditions.iter().find(|c| c.kind == "Ready");
         let is_unschedulable = view.status.conditions.iter().any(|c| c.kind == "PodScheduled" && c.status == "False");
         let job = JobPodExtract::from_object(object, &view.metadata, &view.status);
-        let disrupted = view.status.conditions.iter().find(|c| c.kind == "DisruptionTarget" && c.status == "True");
-        let disrupted = disrupted.map(|c| c.last_transition_time.map_or(0, |t| t.as_second()));
+        let disruption = view.status.conditions.iter().find(|c| c.kind == "DisruptionTarget" && c.status == "True");
+        let disruption = disruption.map(|c| c.last_transition_time.map_or(0, |t| t.as_second()));
         let is_shut_down =
             object.metadata.deletion_timestamp.is_some() && view.metadata.deletion_grace_period_seconds == 0;
         let cost =
@@ -365,7 +365,7 @@ impl PodExtract {
                 .collect(),
             claims: volumes.iter().filter_map(|v| v.claim(&object.metadata.name)).collect(),
             job,
-            disruption_time: disrupted,
+            disruption_time: disruption,
         }
     }
 }

@@ -41,8 +41,8 @@ impl ServedKinds {
 
     /// Returns the namespaced resources whose objects expire. Controllers do not watch them.
     pub(crate) fn expiring(&self) -> Vec<Resource> {
-        let expiring = |def: &&KindDef| def.ttl.is_some() && def.storage_resource.is_none() && def.namespaced();
-        self.all().filter(expiring).filter_map(resource).collect()
+        let is_expiring = |def: &&KindDef| def.ttl.is_some() && def.storage_resource.is_none() && def.namespaced();
+        self.all().filter(is_expiring).filter_map(resource).collect()
     }
 
     /// Returns the collection for the kind in an owner reference, or None if the kind is not served.

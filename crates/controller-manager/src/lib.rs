@@ -137,12 +137,16 @@ const CUSTOM_KINDS_DEBOUNCE: Duration = Duration::from_millis(500);
 /// Runs all controllers until `cancel` is cancelled.
 pub async fn run(config: Config, cancel: CancellationToken) {
     let steady = SteadyClock::new(Arc::clone(&config.clock));
-    let shared = (config.transports)(NAME);
+    let shared_transport = (config.transports)(NAME);
     let holder = format!("{}_{}", config.server_name, config.term);
-    let lease =
-        lease::acquire(Writer::new(Arc::clone(&shared), NAME, config.term), NAME, holder, Arc::clone(&config.clock));
+    let lease = lease::acquire(
+        Writer::new(Arc::clone(&shared_transport), NAME, config.term),
+        NAME,
+        holder,
+        Arc::clone(&config.clock),
+    );
     let runtime = Runtime {
-        informers: SharedInformerFactory::new(shared, extract_fns(&steady), cancel.clone()),
+        informers: SharedInformerFactory::new(shared_transport, extract_fns(&steady), cancel.clone()),
         transports: config.transports,
         clock: config.clock,
         ids: config.ids,
@@ -199,7 +203,7 @@ async fn run_for_all_kinds(
             let (runtime, stop) = (runtime.clone(), stop.clone());
             tasks.spawn(async move { runtime.run(def, stop).await });
         }
-        let changed = async {
+        let custom_kinds_changed = async {
             while custom.changed().await.is_ok() {
                 tokio::time::sleep(CUSTOM_KINDS_DEBOUNCE).await;
                 if kinds_and_scopes(&custom.borrow_and_update()) != initial_kinds {
@@ -208,13 +212,13 @@ async fn run_for_all_kinds(
             }
             std::future::pending().await
         };
-        let has_changed = async {
+        let any_change = async {
             tokio::select! {
-                () = changed => {}
+                () = custom_kinds_changed => {}
                 Ok(()) = aggregated.changed() => {}
             }
         };
-        cancel.run_until_cancelled(has_changed).await;
+        cancel.run_until_cancelled(any_change).await;
         stop.cancel();
         while tasks.join_next().await.is_some() {}
     }

@@ -58,7 +58,7 @@ pub(crate) fn next_available_time<'a>(
     if min_ready <= 0 {
         return None;
     }
-    pods.filter_map(|m| m.available_time(min_ready)).filter(|at| *at > now).min()
+    pods.filter_map(|pod| pod.available_time(min_ready)).filter(|at| *at > now).min()
 }
 
 /// Counts the matching items, as a number for a status.

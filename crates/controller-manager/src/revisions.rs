@@ -91,19 +91,16 @@ pub(crate) enum HistoryState<'a> {
 
 /// Reads the history of an object of the kind `O` and updates it: adopts and releases revisions, stores the current
 /// template, and gives it the highest number.
-pub(crate) fn sync_history<'a, O: Kind>(
-    view: &'a View,
-    subject: &RevisionedSet<'a>,
-) -> Result<HistoryState<'a>, Error> {
-    let mut state = sync_revisions::<O>(view, subject)?;
+pub(crate) fn sync_history<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>) -> Result<HistoryState<'a>, Error> {
+    let mut state = sync_revisions::<O>(view, set)?;
     if let HistoryState::Pending(plan) = &mut state {
         plan.requeue_after(Duration::ZERO);
     }
     Ok(state)
 }
 
-fn sync_revisions<'a, O: Kind>(view: &'a View, subject: &RevisionedSet<'a>) -> Result<HistoryState<'a>, Error> {
-    let (owned, claims) = claim_objects::<ControllerRevision, O>(view, subject.owner, subject.selector);
+fn sync_revisions<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>) -> Result<HistoryState<'a>, Error> {
+    let (owned, claims) = claim_objects::<ControllerRevision, O>(view, set.owner, set.selector);
     if !claims.is_empty() {
         return Ok(HistoryState::Pending(claims));
     }
@@ -111,30 +108,31 @@ fn sync_revisions<'a, O: Kind>(view: &'a View, subject: &RevisionedSet<'a>) -> R
     let mut revisions = owned.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
     revisions
         .sort_by_key(|r| (r.number(), r.item.object.metadata.creation_timestamp, r.item.object.metadata.name.clone()));
-    let data = template_patch(subject.template)?;
-    let mut equal: Vec<usize> = (0..revisions.len()).filter(|i| revisions[*i].revision_data() == Some(&data)).collect();
-    if equal.is_empty()
-        && let Some(desired) = normalize_template(subject.template)
+    let data = template_patch(set.template)?;
+    let mut matching: Vec<usize> =
+        (0..revisions.len()).filter(|i| revisions[*i].revision_data() == Some(&data)).collect();
+    if matching.is_empty()
+        && let Some(desired) = normalize_template(set.template)
     {
         // A template that was stored by an older release may have a different form.
         let stored_template =
             |i: &usize| revisions[*i].template().ok().and_then(|stored_template| normalize_template(&stored_template));
-        equal = (0..revisions.len()).filter(|i| stored_template(i).as_ref() == Some(&desired)).collect();
+        matching = (0..revisions.len()).filter(|i| stored_template(i).as_ref() == Some(&desired)).collect();
     }
-    let next = |except: &[usize]| {
+    let next_number = |except: &[usize]| {
         let others = revisions.iter().enumerate().filter(|(i, _)| !except.contains(i));
         others.map(|(_, r)| r.number()).max().unwrap_or(0).saturating_add(1)
     };
-    let Some(latest) = equal.pop() else {
-        return create_revision::<O>(view, subject, data, next(&[])).map(HistoryState::Pending);
+    let Some(latest) = matching.pop() else {
+        return create_revision::<O>(view, set, data, next_number(&[])).map(HistoryState::Pending);
     };
-    let number = next(&[&equal[..], &[latest]].concat());
+    let number = next_number(&[&matching[..], &[latest]].concat());
     if revisions[latest].number() < number {
         let mut plan = Plan::none();
         plan.add_action(update_revision_number(revisions[latest].item, number));
         return Ok(HistoryState::Pending(plan));
     }
-    Ok(HistoryState::Ready(RevisionHistory { revisions, latest, duplicates: equal }))
+    Ok(HistoryState::Ready(RevisionHistory { revisions, latest, duplicates: matching }))
 }
 
 impl<'a> RevisionHistory<'a> {
@@ -176,25 +174,25 @@ fn template_patch(template: &PodTemplateSpec) -> Result<Value, Error> {
 }
 
 /// Stores the current template in a new revision, or increments the collision count if the name is taken.
-fn create_revision<O: Kind>(view: &View, subject: &RevisionedSet<'_>, data: Value, number: i64) -> Result<Plan, Error> {
+fn create_revision<O: Kind>(view: &View, set: &RevisionedSet<'_>, data: Value, number: i64) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let (owner, hash) = (&subject.owner.metadata, short_hash(&data, subject.collision_count));
+    let (owner, hash) = (&set.owner.metadata, short_hash(&data, set.collision_count));
     let prefix: String = owner.name.chars().take(MAX_PREFIX).collect();
     let name = format!("{prefix}-{hash}");
     if view.get::<ControllerRevision>(&owner.namespace, &name).is_some() {
-        let count = subject.collision_count.unwrap_or(0).saturating_add(1);
-        plan.add_action(patch_status::<O>(subject.owner, json!({"collisionCount": count})));
+        let count = set.collision_count.unwrap_or(0).saturating_add(1);
+        plan.add_action(patch_status::<O>(set.owner, json!({"collisionCount": count})));
         return Ok(plan);
     }
-    let mut labels = subject.template.metadata.as_ref().and_then(|m| m.labels.clone()).unwrap_or_default();
-    labels.insert(subject.hash_label.into(), hash);
+    let mut labels = set.template.metadata.as_ref().and_then(|m| m.labels.clone()).unwrap_or_default();
+    labels.insert(set.hash_label.into(), hash);
     let revision = ControllerRevision {
         metadata: ObjectMeta {
             name: Some(name),
             namespace: Some(owner.namespace.to_string()),
             labels: Some(labels),
-            annotations: subject.annotations.cloned(),
-            owner_references: Some(vec![controller_reference::<O>(subject.owner)]),
+            annotations: set.annotations.cloned(),
+            owner_references: Some(vec![controller_reference::<O>(set.owner)]),
             ..ObjectMeta::default()
         },
         data: Some(RawExtension(data)),

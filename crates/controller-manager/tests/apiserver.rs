@@ -129,10 +129,10 @@ impl Cluster {
     }
     async fn create_rbac_object(&self, path: &str, object: &Value) {
         let resource = path.rsplit('/').next().unwrap_or_default();
-        let object_path = kybern_client::transport::Resource::new("rbac.authorization.k8s.io", "v1", resource);
+        let path_of_object = kybern_client::transport::Resource::new("rbac.authorization.k8s.io", "v1", resource);
         let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
-        let object_path = ObjectPath { resource: &object_path, namespace, name: "", subresource: "" };
-        self.writer.create(object_path, object).await.expect("an RBAC object");
+        let path_of_object = ObjectPath { resource: &path_of_object, namespace, name: "", subresource: "" };
+        self.writer.create(path_of_object, object).await.expect("an RBAC object");
     }
     async fn create<K: k8s_openapi::Resource>(&self, object: Value) {
         self.create_in::<K>("default", object).await;
@@ -151,9 +151,9 @@ impl Cluster {
     }
     async fn wait_until<K: k8s_openapi::Resource>(&self, expectation: &str, condition: impl Fn(&Store) -> bool) {
         let informer = self.informer::<K>();
-        let reached = tokio::time::timeout(Duration::from_secs(20), informer.wait_until(condition)).await;
+        let result = tokio::time::timeout(Duration::from_secs(20), informer.wait_until(condition)).await;
         let objects: Vec<Value> = informer.list().iter().filter_map(|i| i.object.tree().ok()).collect();
-        assert!(reached.is_ok(), "timed out waiting for: {expectation}; current objects: {}", json!(objects));
+        assert!(result.is_ok(), "timed out waiting for: {expectation}; current objects: {}", json!(objects));
     }
     /// Simulates the nodes: all pods are running and ready, and have addresses.
     async fn run_pods(&self, count: usize) {
@@ -298,24 +298,24 @@ async fn custom_resources_are_established_garbage_collected_and_deleted_with_the
         s.get(&NamespacedName::new("", "foos.example.com")).is_none()
     })
     .await;
-    let accepted = |s: &Store| has_condition(s, "others.example.com", "Established");
-    c.wait_until::<CustomResourceDefinition>("the second definition is established", accepted).await;
+    let is_established = |s: &Store| has_condition(s, "others.example.com", "Established");
+    c.wait_until::<CustomResourceDefinition>("the second definition is established", is_established).await;
 }
 
 #[tokio::test]
 async fn definition_is_established_once_a_conflicting_name_is_released() {
     let c = Cluster::start().await;
-    let named = |plural: &str, kind: &str| {
+    let with_short_name = |plural: &str, kind: &str| {
         let mut definition = definition(plural, kind);
         definition["spec"]["names"]["shortNames"] = json!(["f"]);
         definition
     };
-    c.create_global::<CustomResourceDefinition>(named("foos", "Foo")).await;
+    c.create_global::<CustomResourceDefinition>(with_short_name("foos", "Foo")).await;
     c.wait_until::<CustomResourceDefinition>("it is established", |s| {
         has_condition(s, "foos.example.com", "Established")
     })
     .await;
-    c.create_global::<CustomResourceDefinition>(named("others", "Other")).await;
+    c.create_global::<CustomResourceDefinition>(with_short_name("others", "Other")).await;
     let has_conflict =
         |s: &Store| value_at(s, "", "others.example.com", "/status/conditions/0/reason") == "ShortNamesConflict";
     c.wait_until::<CustomResourceDefinition>("its short name is taken", has_conflict).await;
@@ -323,8 +323,8 @@ async fn definition_is_established_once_a_conflicting_name_is_released() {
     let path = ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
     let patch = json!({"spec": {"names": {"shortNames": ["g"]}}});
     c.writer.patch(path, MERGE_PATCH, &patch).await.expect("another short name");
-    let accepted = |s: &Store| has_condition(s, "others.example.com", "Established");
-    c.wait_until::<CustomResourceDefinition>("it has the short name", accepted).await;
+    let is_established = |s: &Store| has_condition(s, "others.example.com", "Established");
+    c.wait_until::<CustomResourceDefinition>("it has the short name", is_established).await;
 }
 
 #[tokio::test]
@@ -337,12 +337,12 @@ async fn objects_are_deleted_with_a_definition_that_was_just_established() {
     let foo = json!({"apiVersion": "example.com/v1", "kind": "Foo", "metadata": {"name": "a"}});
     for _ in 0..2 {
         c.create_global::<CustomResourceDefinition>(definition("foos", "Foo")).await;
-        let established = |s: &Store| has_condition(s, "foos.example.com", "Established");
-        c.wait_until::<CustomResourceDefinition>("it is established", established).await;
+        let is_established = |s: &Store| has_condition(s, "foos.example.com", "Established");
+        c.wait_until::<CustomResourceDefinition>("it is established", is_established).await;
         c.writer.create(path, &foo).await.expect("the earlier definition's object was deleted");
         c.writer.delete(name, &Default::default()).await.expect("delete");
-        let gone = |s: &Store| s.get(&NamespacedName::new("", "foos.example.com")).is_none();
-        c.wait_until::<CustomResourceDefinition>("it is gone", gone).await;
+        let is_gone = |s: &Store| s.get(&NamespacedName::new("", "foos.example.com")).is_none();
+        c.wait_until::<CustomResourceDefinition>("it is gone", is_gone).await;
     }
 }
 
@@ -400,9 +400,9 @@ async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
         c.wait_until::<Pod>("the next pod is updated", |s| image(s, pod) == "web:2").await;
         c.run_pods(2).await;
     }
-    let done =
+    let is_updated =
         |s: &Store| status(s, "updatedReplicas") == 2 && status(s, "currentRevision") == status(s, "updateRevision");
-    c.wait_until::<StatefulSet>("the update is complete", done).await;
+    c.wait_until::<StatefulSet>("the update is complete", is_updated).await;
     // The stored patch restores the old template, as with `kubectl rollout undo`.
     c.wait_until::<ControllerRevision>("both templates are kept", |s| s.len() == 2).await;
     let revisions = c.informer::<ControllerRevision>().list();
@@ -419,7 +419,7 @@ async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
     };
     c.wait_until::<ControllerRevision>("revision 1 is renumbered to 3", |s| numbers(s) == [2, 3]).await;
 
-    c.wait_until::<StatefulSet>("the rollback is complete", |s| status(s, "readyReplicas") == 2 && done(s)).await;
+    c.wait_until::<StatefulSet>("the rollback is complete", |s| status(s, "readyReplicas") == 2 && is_updated(s)).await;
     let scale = ObjectPath { subresource: "scale", ..path };
     c.writer.patch(scale, MERGE_PATCH, &json!({"spec": {"replicas": 1}})).await.expect("scale");
     c.wait_until::<PersistentVolumeClaim>("the second pod's claim is deleted", |s| s.len() == 1).await;

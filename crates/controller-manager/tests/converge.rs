@@ -328,12 +328,16 @@ async fn a_namespace_gets_its_default_objects_and_is_emptied_when_deleted() {
 fn every_controller_has_a_role_that_can_read_its_watched_resources() {
     let roles = roles();
     let deployment = roles.iter().find(|r| r.name == "deployment-controller").expect("role");
-    let may = |verb: &str, resource: &str| {
+    let is_allowed = |verb: &str, resource: &str| {
         deployment
             .rules
             .iter()
             .any(|r| r.verbs.iter().any(|v| v == verb) && r.resources.iter().flatten().any(|name| name == resource))
     };
-    assert!(may("watch", "replicasets") && may("create", "replicasets") && may("patch", "deployments/status"));
-    assert!(!may("create", "pods") && !may("get", "secrets"));
+    assert!(
+        is_allowed("watch", "replicasets")
+            && is_allowed("create", "replicasets")
+            && is_allowed("patch", "deployments/status")
+    );
+    assert!(!is_allowed("create", "pods") && !is_allowed("get", "secrets"));
 }

@@ -87,11 +87,11 @@ impl Cluster {
     }
     async fn wait_until<K: k8s_openapi::Resource>(&self, expectation: &str, condition: impl Fn(&Store) -> bool) {
         let informer = self.informer::<K>();
-        let reached = tokio::time::timeout(Duration::from_secs(20), informer.wait_until(condition)).await;
+        let result = tokio::time::timeout(Duration::from_secs(20), informer.wait_until(condition)).await;
         let objects = informer.list().iter().filter_map(|i| i.object.tree().ok()).fold(String::new(), |text, tree| {
             format!("{text}\n{} {} {}", tree["metadata"]["name"], tree["metadata"]["finalizers"], tree["status"])
         });
-        assert!(reached.is_ok(), "timed out waiting for: {expectation}; current objects: {objects}");
+        assert!(result.is_ok(), "timed out waiting for: {expectation}; current objects: {objects}");
     }
     /// Reports the result of the first running pod twice, like a node that repeats its requests.
     async fn finish_pod(&self, phase: &str) {
@@ -136,7 +136,7 @@ async fn a_job_counts_every_pod_once_although_its_controller_is_killed_repeatedl
     c.create::<Job>(json!({"metadata": {"name": "work"}, "spec":
         {"parallelism": 4, "completions": COMPLETIONS, "backoffLimit": 100, "template": template()}}))
         .await;
-    let mut seen: BTreeSet<String> = BTreeSet::new();
+    let mut pod_uids: BTreeSet<String> = BTreeSet::new();
     for round in 0..COMPLETIONS {
         let controllers = c.controllers();
         // The number of writes before the kill is different in each round.
@@ -147,7 +147,7 @@ async fn a_job_counts_every_pod_once_although_its_controller_is_killed_repeatedl
             tokio::task::yield_now().await;
         }
         drop(controllers);
-        seen.extend(c.informer::<Pod>().list().iter().map(|p| p.object.metadata.uid.to_string()));
+        pod_uids.extend(c.informer::<Pod>().list().iter().map(|p| p.object.metadata.uid.to_string()));
     }
     let _controllers = c.controllers();
     c.wait_until::<Job>("the job is complete", |s| has_condition(s, "work", "Complete")).await;
@@ -156,7 +156,7 @@ async fn a_job_counts_every_pod_once_although_its_controller_is_killed_repeatedl
     assert_eq!((&status["failed"], &status["uncountedTerminatedPods"]), (&Value::Null, &json!({})), "{status}");
     let pods = c.informer::<Pod>().list();
     assert_eq!(pods.len(), COMPLETIONS, "there is no surplus pod");
-    assert!(seen.len() <= COMPLETIONS, "no pod was created and deleted again");
+    assert!(pod_uids.len() <= COMPLETIONS, "no pod was created and deleted again");
     assert!(pods.iter().all(|p| p.object.metadata.finalizers.is_empty()), "no pod has the finalizer any more");
 }
 

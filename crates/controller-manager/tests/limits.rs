@@ -76,10 +76,10 @@ impl CountingTransport {
             return Ok(());
         }
         count.writes += 1;
-        let creates = matches!(write, Write::Create(_)) && target.subresource.is_empty();
+        let is_create = matches!(write, Write::Create(_)) && target.subresource.is_empty();
         match *self.shared.rejected.lock() {
             RejectedWrites::Nothing => Ok(()),
-            RejectedWrites::Creates if !creates => Ok(()),
+            RejectedWrites::Creates if !is_create => Ok(()),
             _ => Err(Status::new(Reason::Forbidden, format!("\"x-{}\" is forbidden", count.writes))),
         }
     }
@@ -132,8 +132,8 @@ impl PausedClock {
 
 impl Clock for PausedClock {
     fn now(&self) -> Timestamp {
-        let passed = SignedDuration::try_from(self.start.1.elapsed()).expect("a short time");
-        self.start.0 + passed
+        let elapsed = SignedDuration::try_from(self.start.1.elapsed()).expect("a short time");
+        self.start.0 + elapsed
     }
     fn monotonic(&self) -> std::time::Instant {
         Instant::now().into_std()

@@ -153,8 +153,8 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
             let pods = pods_by_ordinal(api);
             assert!(pods.keys().all(|o| (start..start + replicas).contains(o)), "seed {seed}: {:?}", pods.keys());
             let first_unready = (start..start + replicas).find(|o| !pods.get(o).is_some_and(is_available));
-            let after = pods.keys().filter(|o| first_unready.is_some_and(|f| **o > f)).count();
-            assert!(parallel || after == 0, "seed {seed}: a pod did not wait for its predecessor");
+            let later_pod_count = pods.keys().filter(|o| first_unready.is_some_and(|f| **o > f)).count();
+            assert!(parallel || later_pod_count == 0, "seed {seed}: a pod did not wait for its predecessor");
         };
         sim.run_until_idle(&check_order).await;
         assert_eq!(count_available(&sim.api), replicas, "seed {seed}");
@@ -165,8 +165,8 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
                 available >= replicas - max_unavailable,
                 "seed {seed}: {available} of {replicas}-{max_unavailable}"
             );
-            let below = pods_by_ordinal(api).into_iter().filter(|(o, _)| *o < start + partition);
-            assert!(below.into_iter().all(|(_, p)| image(&p) == "web:1"), "seed {seed}: below the partition");
+            let below_partition = pods_by_ordinal(api).into_iter().filter(|(o, _)| *o < start + partition);
+            assert!(below_partition.into_iter().all(|(_, p)| image(&p) == "web:1"), "seed {seed}: below the partition");
         };
         sim.patch::<StatefulSet>("web", new_template("web:2")).await;
         sim.run_until_idle(&check).await;

@@ -66,12 +66,12 @@ impl Controller for ControllerService {
     ) -> RpcResult<pb::ControllerUnpublishVolumeResponse> {
         let request = request.into_inner();
         let detach = move |driver: &Driver| {
-            let detached = driver.store.update_volume(&request.volume_id, |volume| {
+            let result = driver.store.update_volume(&request.volume_id, |volume| {
                 volume.nodes.retain(|node, _| !request.node_id.is_empty() && *node != request.node_id);
                 Ok(())
             });
             // A deleted volume counts as detached.
-            detached.map(drop).or_else(|e| if e.code() == tonic::Code::NotFound { Ok(()) } else { Err(e) })?;
+            result.map(drop).or_else(|e| if e.code() == tonic::Code::NotFound { Ok(()) } else { Err(e) })?;
             Ok(pb::ControllerUnpublishVolumeResponse {})
         };
         self.0.handle("ControllerUnpublishVolume", detach).await
@@ -92,7 +92,10 @@ impl Controller for ControllerService {
             let entry = |(id, volume): (String, Volume)| {
                 let published_node_ids = volume.nodes.keys().cloned().collect();
                 let status = list_volumes_response::VolumeStatus { published_node_ids, volume_condition: None };
-                list_volumes_response::Entry { volume: Some(describe(driver, &id, &volume)), status: Some(status) }
+                list_volumes_response::Entry {
+                    volume: Some(describe_volume(driver, &id, &volume)),
+                    status: Some(status),
+                }
             };
             Ok(pb::ListVolumesResponse { entries: volumes.into_iter().map(entry).collect(), next_token })
         };
@@ -157,7 +160,7 @@ impl Controller for ControllerService {
     ) -> RpcResult<pb::ControllerExpandVolumeResponse> {
         let request = request.into_inner();
         let expand = move |driver: &Driver| {
-            let capacity = size(request.capacity_range.as_ref())?;
+            let capacity = volume_size(request.capacity_range.as_ref())?;
             let volume = driver.store.update_volume(&request.volume_id, |volume| {
                 volume.capacity = volume.capacity.max(capacity);
                 Ok(())
@@ -176,7 +179,10 @@ impl Controller for ControllerService {
             let volume = driver.store.volume(&id)?;
             let published_node_ids = volume.nodes.keys().cloned().collect();
             let status = controller_get_volume_response::VolumeStatus { published_node_ids, volume_condition: None };
-            Ok(pb::ControllerGetVolumeResponse { volume: Some(describe(driver, &id, &volume)), status: Some(status) })
+            Ok(pb::ControllerGetVolumeResponse {
+                volume: Some(describe_volume(driver, &id, &volume)),
+                status: Some(status),
+            })
         };
         self.0.handle("ControllerGetVolume", find).await
     }
@@ -207,7 +213,7 @@ fn create_volume(driver: &Driver, request: pb::CreateVolumeRequest) -> Result<pb
     });
     let range = request.capacity_range.as_ref();
     let desired = Volume {
-        capacity: size(range)?,
+        capacity: volume_size(range)?,
         block,
         source,
         nodes: BTreeMap::new(),
@@ -217,11 +223,11 @@ fn create_volume(driver: &Driver, request: pb::CreateVolumeRequest) -> Result<pb
     if range.is_some_and(|range| range.limit_bytes > 0 && volume.capacity > range.limit_bytes) {
         return Err(Status::already_exists("the volume exists and is larger than the limit"));
     }
-    Ok(pb::CreateVolumeResponse { volume: Some(describe(driver, &id, &volume)) })
+    Ok(pb::CreateVolumeResponse { volume: Some(describe_volume(driver, &id, &volume)) })
 }
 
 /// Returns the size of a volume for a requested range.
-fn size(range: Option<&pb::CapacityRange>) -> Result<i64, Status> {
+fn volume_size(range: Option<&pb::CapacityRange>) -> Result<i64, Status> {
     let (required, limit) = range.map_or((0, 0), |range| (range.required_bytes, range.limit_bytes));
     let bytes = required.max(MIN_SIZE);
     if limit > 0 && bytes > limit {
@@ -276,8 +282,10 @@ fn validate(
 
 fn list_snapshots(driver: &Driver, request: &pb::ListSnapshotsRequest) -> Result<pb::ListSnapshotsResponse, Status> {
     let mut snapshots = driver.store.snapshots()?;
-    let passes = |filter: &str, actual: &str| filter.is_empty() || filter == actual;
-    snapshots.retain(|id, s| passes(&request.snapshot_id, id) && passes(&request.source_volume_id, &s.volume));
+    let matches_filter = |filter: &str, actual: &str| filter.is_empty() || filter == actual;
+    snapshots.retain(|id, s| {
+        matches_filter(&request.snapshot_id, id) && matches_filter(&request.source_volume_id, &s.volume)
+    });
     let (snapshots, next_token) = page(snapshots, &request.starting_token, request.max_entries);
     let entry = |(id, snapshot): (String, Snapshot)| {
         let snapshot = Some(describe_snapshot(driver, id, snapshot)?);
@@ -297,7 +305,7 @@ pub fn page<T>(all: BTreeMap<String, T>, token: &str, max: i32) -> (Vec<(String,
     (page, next.unwrap_or_default())
 }
 
-fn describe(driver: &Driver, id: &str, volume: &Volume) -> pb::Volume {
+fn describe_volume(driver: &Driver, id: &str, volume: &Volume) -> pb::Volume {
     let source = volume.source.clone().map(|source| match source {
         Source::Snapshot(snapshot_id) => ContentSource::Snapshot(SnapshotSource { snapshot_id }),
         Source::Volume(volume_id) => ContentSource::Volume(VolumeSource { volume_id }),

@@ -56,10 +56,14 @@ impl Faults {
     /// Delays the response to a call until the fault file is removed. Each delayed call appends a line to
     /// `faults/METHOD.delayed`, so that tests can count them.
     pub async fn delay(&self, method: &str) {
-        let (file, list) = (self.dir.join(method), self.dir.join(format!("{method}.delayed")));
-        let result = File::options().create(true).append(true).open(&list).and_then(|mut list| list.write_all(b"x\n"));
+        let (file, delayed_log) = (self.dir.join(method), self.dir.join(format!("{method}.delayed")));
+        let result = File::options()
+            .create(true)
+            .append(true)
+            .open(&delayed_log)
+            .and_then(|mut delayed_log| delayed_log.write_all(b"x\n"));
         if let Err(error) = result {
-            tracing::warn!(file = %list.display(), %error, "cannot record a delayed call");
+            tracing::warn!(file = %delayed_log.display(), %error, "cannot record a delayed call");
         }
         while file.exists() {
             tokio::time::sleep(CHECK_INTERVAL).await;

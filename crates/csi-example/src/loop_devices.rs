@@ -36,16 +36,16 @@ fn losetup(arguments: &[&Path]) -> Result<String, Status> {
 /// # Errors
 /// When the kernel has no loop devices.
 pub fn attach(file: &Path) -> Result<PathBuf, Status> {
-    let mut attached = Ok(String::new());
+    let mut result = Ok(String::new());
     for _ in 0..ATTEMPTS {
         if let Some(device) = device_of(file) {
             return Ok(device);
         }
-        let free = losetup(&[Path::new("-f")])?;
-        attached = losetup(&[Path::new(&free), file]);
+        let free_device = losetup(&[Path::new("-f")])?;
+        result = losetup(&[Path::new(&free_device), file]);
     }
     let missing = || Status::internal(format!("{} has no device", file.display()));
-    attached.and_then(|_| device_of(file).ok_or_else(missing))
+    result.and_then(|_| device_of(file).ok_or_else(missing))
 }
 
 /// Updates the size of a volume's loop device to match its file.

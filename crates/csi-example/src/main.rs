@@ -105,12 +105,12 @@ async fn serve(arguments: &Arguments) -> Result<()> {
             _ => std::future::pending().await,
         }
     };
-    let mut terminated = signal(SignalKind::terminate())?;
+    let mut sigterm = signal(SignalKind::terminate())?;
     tracing::info!(name = arguments.name, socket = %arguments.socket.display(), "serving");
     tokio::select! {
         served = services => served?,
         registered = registration => registered?,
-        _ = terminated.recv() => {}
+        _ = sigterm.recv() => {}
     }
     // Removing the registration socket unregisters the driver from the node.
     let Some(dir) = &arguments.registration_dir else { return Ok(()) };

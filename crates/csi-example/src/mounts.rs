@@ -9,13 +9,13 @@ use std::path::Path;
 /// # Errors
 /// When the `mount` system call fails.
 pub fn bind(from: &Path, to: &Path, read_only: bool) -> io::Result<()> {
-    let nothing = None::<&str>;
+    let none = None::<&str>;
     if !is_mounted(to)? {
-        mount(Some(from), to, nothing, MsFlags::MS_BIND, nothing)?;
+        mount(Some(from), to, none, MsFlags::MS_BIND, none)?;
     }
     if read_only {
         // A bind mount ignores `MS_RDONLY`, so it takes a remount.
-        mount(nothing, to, nothing, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, nothing)?;
+        mount(none, to, none, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, none)?;
     }
     Ok(())
 }
@@ -37,11 +37,11 @@ pub fn unmount(path: &Path) -> io::Result<()> {
 /// When the mount is in use.
 pub fn remove(path: &Path) -> io::Result<()> {
     unmount(path)?;
-    let removed = match std::fs::remove_dir(path) {
+    let result = match std::fs::remove_dir(path) {
         Err(e) if e.kind() == ErrorKind::NotADirectory => std::fs::remove_file(path),
-        removed => removed,
+        result => result,
     };
-    match removed {
+    match result {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
         _ => Ok(()),
     }

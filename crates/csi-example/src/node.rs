@@ -161,12 +161,12 @@ fn publish(driver: &Driver, request: &pb::NodePublishVolumeRequest) -> Result<pb
         }
         staging
     };
-    let created = if source.is_dir() {
+    let result = if source.is_dir() {
         create_dir_all(target)
     } else {
         File::options().create(true).append(true).open(target).map(drop)
     };
-    created.and_then(|()| mounts::bind(&source, target, request.readonly)).map_err(io_error("mount", target))?;
+    result.and_then(|()| mounts::bind(&source, target, request.readonly)).map_err(io_error("mount", target))?;
     Ok(pb::NodePublishVolumeResponse {})
 }
 

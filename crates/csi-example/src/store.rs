@@ -111,9 +111,11 @@ impl Store {
     }
 
     fn write<T: Serialize>(dir: &Path, properties: &T) -> Result<(), Status> {
-        let (file, new) = (dir.join(PROPERTIES), dir.join("properties.new"));
+        let (file, temp_file) = (dir.join(PROPERTIES), dir.join("properties.new"));
         let text = serde_json::to_vec(properties).map_err(|e| io_error("write", &file)(e.into()))?;
-        std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &file)).map_err(io_error("write", &file))
+        std::fs::write(&temp_file, text)
+            .and_then(|()| std::fs::rename(&temp_file, &file))
+            .map_err(io_error("write", &file))
     }
 
     /// Returns all volumes or all snapshots, ordered by ID.
@@ -133,11 +135,13 @@ impl Store {
         properties: &T,
         fill: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<(), Status> {
-        let (dir, new) = (self.item_dir(kind, id)?, self.dir.join(kind).join(format!("{id}.new")));
-        remove(&new)?;
-        create_dir_all(&new).and_then(|()| fill(&new.join(CONTENT))).map_err(io_error("create", &new))?;
-        Self::write(&new, properties)?;
-        std::fs::rename(&new, &dir).map_err(io_error("create", &dir))
+        let (dir, temp_dir) = (self.item_dir(kind, id)?, self.dir.join(kind).join(format!("{id}.new")));
+        remove(&temp_dir)?;
+        create_dir_all(&temp_dir)
+            .and_then(|()| fill(&temp_dir.join(CONTENT)))
+            .map_err(io_error("create", &temp_dir))?;
+        Self::write(&temp_dir, properties)?;
+        std::fs::rename(&temp_dir, &dir).map_err(io_error("create", &dir))
     }
 
     /// Returns a volume.

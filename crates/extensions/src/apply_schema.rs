@@ -48,9 +48,11 @@ fn object(schema: &Schema, is_resource: bool) -> Option<ApiType> {
     if schema.properties.is_empty() && schema.preserve_unknown_fields && !is_resource {
         return None;
     }
-    let declared = schema.properties.iter().filter(|(name, _)| !is_resource || !TYPE_AND_METADATA.contains(&&**name));
-    let mut fields: Vec<Field> =
-        declared.map(|(name, property)| field(name, schema_node(property, property.embedded_resource))).collect();
+    let declared_fields =
+        schema.properties.iter().filter(|(name, _)| !is_resource || !TYPE_AND_METADATA.contains(&&**name));
+    let mut fields: Vec<Field> = declared_fields
+        .map(|(name, property)| field(name, schema_node(property, property.embedded_resource)))
+        .collect();
     if is_resource {
         let metadata = schema::node(OBJECT_META).unwrap_or(SchemaNode::from_type(ApiType::Any));
         let text = || SchemaNode::from_type(ApiType::String);

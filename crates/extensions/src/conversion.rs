@@ -191,14 +191,14 @@ fn group_version(api_version: &str) -> String {
 
 /// Replaces the metadata of a converted object with the original's metadata, except for labels and annotations.
 fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), String> {
-    let returned = match converted.get_mut("metadata").map(Value::take) {
+    let returned_metadata = match converted.get_mut("metadata").map(Value::take) {
         None => return Err("missing metadata in converted object".to_owned()),
-        Some(Value::Object(returned)) => returned,
+        Some(Value::Object(returned_metadata)) => returned_metadata,
         Some(other) => return Err(format!("invalid metadata of type {} in converted object", go_type(&other))),
     };
     let mut metadata = original["metadata"].as_object().cloned().unwrap_or_default();
     for field in CONVERTED_METADATA {
-        match returned.get(field) {
+        match returned_metadata.get(field) {
             None | Some(Value::Null) => drop(metadata.remove(field)),
             Some(Value::Object(entries)) => {
                 check_string_values(field, entries)?;
@@ -311,7 +311,7 @@ mod tests {
     fn invalid_responses_have_specific_errors() {
         let success =
             |objects: Value| json!({"uid": "1", "result": {"status": "Success"}, "convertedObjects": objects});
-        let changed = |pointer: &str, value: Value| {
+        let response_with = |pointer: &str, value: Value| {
             let mut object = object("v2", "a");
             *object.pointer_mut(pointer).expect(pointer) = value;
             success(json!([object]))
@@ -323,21 +323,21 @@ mod tests {
             (json!({"uid": "1", "result": {}}), "failed: response.result.status was '', not 'Success'"),
             (success(json!([])), "returned 0 objects, expected 1"),
             (
-                changed("/apiVersion", json!("example.com/v3")),
+                response_with("/apiVersion", json!("example.com/v3")),
                 "returned invalid object at index 0: invalid groupVersion (expected example.com/v2, received example.com/v3)",
             ),
             (
-                changed("/kind", json!("Bar")),
+                response_with("/kind", json!("Bar")),
                 "returned invalid object at index 0: invalid kind (expected Foo, received Bar)",
             ),
-            (changed("/metadata/name", json!("b")), "returned invalid object: must have the same name: a != b"),
+            (response_with("/metadata/name", json!("b")), "returned invalid object: must have the same name: a != b"),
             (
-                changed("/metadata/namespace", json!("m")),
+                response_with("/metadata/namespace", json!("m")),
                 "returned invalid object: must have the same namespace: n != m",
             ),
-            (changed("/metadata/uid", json!("w")), "returned invalid object: must have the same UID: u != w"),
+            (response_with("/metadata/uid", json!("w")), "returned invalid object: must have the same UID: u != w"),
             (
-                changed("/metadata", json!({"name": "a", "namespace": "n", "uid": "u", "labels": {"a": 1}})),
+                response_with("/metadata", json!({"name": "a", "namespace": "n", "uid": "u", "labels": {"a": 1}})),
                 "returned invalid metadata: metadata.labels[a] must be a string, but is int64 in converted object",
             ),
         ];
@@ -347,10 +347,11 @@ mod tests {
             let expected = format!("conversion webhook for example.com/v1, Kind=Foo {expected}");
             assert_eq!(result.expect_err(&expected), expected);
         }
-        let two = success(json!([object("v2", "a"), object("v2", "a")]));
+        let two_objects = success(json!([object("v2", "a"), object("v2", "a")]));
         let objects = [object("v1", "a"), object("v1", "b")];
-        let error =
-            webhook.read_response(&response("v1", &two), "1", "example.com/v2", &objects).expect_err("an error");
+        let error = webhook
+            .read_response(&response("v1", &two_objects), "1", "example.com/v2", &objects)
+            .expect_err("an error");
         let expected = "returned invalid converted object at index 1: must have the same name: b != a";
         assert_eq!(error, format!("conversion webhook for example.com/v1, Kind=Foo {expected}"));
     }
@@ -360,10 +361,10 @@ mod tests {
         let body = json!({"response": {"result": {"status": "Success"}, "convertedObjects": [object("v2", "a")]}});
         let body = body.to_string().into_bytes();
         let objects = [object("v1", "a")];
-        let lax = webhook(json!(["v1beta1"])).read_response(&body, "1", "example.com/v2", &objects);
-        assert!(lax.is_ok(), "{lax:?}");
-        let strict =
+        let lenient_result = webhook(json!(["v1beta1"])).read_response(&body, "1", "example.com/v2", &objects);
+        assert!(lenient_result.is_ok(), "{lenient_result:?}");
+        let strict_error =
             webhook(json!(["v1"])).read_response(&body, "1", "example.com/v2", &objects).expect_err("an error");
-        assert!(strict.ends_with("got /, Kind="), "{strict}");
+        assert!(strict_error.ends_with("got /, Kind="), "{strict_error}");
     }
 }

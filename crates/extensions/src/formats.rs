@@ -107,12 +107,12 @@ fn is_cidr(text: &str) -> bool {
 }
 
 fn is_mac(text: &str) -> bool {
-    let separated = |separator: char, length: usize| {
+    let is_separated_by = |separator: char, length: usize| {
         let parts: Vec<&str> = text.split(separator).collect();
         let count = parts.len() * length / 2;
         matches!(count, 6 | 8 | 20) && parts.iter().all(|part| part.len() == length && is_hex(part))
     };
-    separated(':', 2) || separated('-', 2) || separated('.', 4)
+    is_separated_by(':', 2) || is_separated_by('-', 2) || is_separated_by('.', 4)
 }
 
 fn isbn_digits(text: &str) -> Vec<u32> {
@@ -136,11 +136,11 @@ fn is_isbn13(text: &str) -> bool {
 
 fn is_credit_card(text: &str) -> bool {
     let digits: Vec<u32> = text.chars().filter_map(|c| c.to_digit(10)).collect();
-    let doubled = |(position, digit): (usize, &u32)| {
+    let luhn_value = |(position, digit): (usize, &u32)| {
         let value = if position % 2 == 1 { digit * 2 } else { *digit };
         if value > 9 { value - 9 } else { value }
     };
-    let sum: u32 = digits.iter().rev().enumerate().map(doubled).sum();
+    let sum: u32 = digits.iter().rev().enumerate().map(luhn_value).sum();
     (13..=19).contains(&digits.len())
         && sum.is_multiple_of(10)
         && text.chars().all(|c| c.is_ascii_digit() || "- ".contains(c))
@@ -163,8 +163,8 @@ fn is_duration(text: &str) -> bool {
 }
 
 fn is_date_time(text: &str) -> bool {
-    let separated = text.as_bytes().get(10).is_some_and(|c| matches!(c, b'T' | b't' | b' '));
-    separated && text.parse::<jiff::Timestamp>().is_ok()
+    let has_separator = text.as_bytes().get(10).is_some_and(|c| matches!(c, b'T' | b't' | b' '));
+    has_separator && text.parse::<jiff::Timestamp>().is_ok()
 }
 
 #[cfg(test)]

@@ -108,9 +108,9 @@ impl Segment {
     fn field(text: &str) -> Option<(Self, &str)> {
         let mut escaped = false;
         let end = text.find(|c| {
-            let ends = !escaped && matches!(c, '.' | '[');
+            let is_end = !escaped && matches!(c, '.' | '[');
             escaped = !escaped && c == '\\';
-            ends
+            is_end
         });
         let (name, rest) = text.split_at(end.unwrap_or(text.len()));
         match name {

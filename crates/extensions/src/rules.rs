@@ -49,12 +49,13 @@ pub struct CompiledRule {
 
 impl CompiledRule {
     pub(crate) fn new(rule: &Rule, schema: &Schema, decl_type: &Arc<DeclType>) -> Self {
-        let old = if rule.optional_old_self {
+        let old_type = if rule.optional_old_self {
             Arc::new(DeclType::simple(CelType::optional(decl_type.ty.clone()), 0, 1))
         } else {
             Arc::clone(decl_type)
         };
-        let environment = Environment::new().with_variable("self", Arc::clone(decl_type)).with_variable("oldSelf", old);
+        let environment =
+            Environment::new().with_variable("self", Arc::clone(decl_type)).with_variable("oldSelf", old_type);
         let compile = |source: &str, result_type: &CelType, error_prefix: &str, type_error: &str| {
             let program =
                 Program::compile(source, &environment).map_err(|e| format!("{error_prefix}compilation failed: {e}"))?;
@@ -400,8 +401,8 @@ impl RulesEvaluation<'_> {
             "" => format!("failed rule: {}", compiled.text()),
             message => message.to_owned(),
         });
-        let inner = compiled.field_path.as_deref().map(|field_path| path.field(field_path));
-        let path = inner.as_ref().unwrap_or(path);
+        let rule_path = compiled.field_path.as_deref().map(|field_path| path.field(field_path));
+        let path = rule_path.as_ref().unwrap_or(path);
         let value_text = match value {
             Json::String(text) => Some(format!("{text:?}")),
             Json::Int(int) => Some(int.to_string()),

@@ -249,16 +249,16 @@ fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>
         validate(first, value, None, path, out);
     }
     if let [first, ..] = &checks.one_of[..] {
-        let valid = checks.one_of.iter().filter(|schema| passes(schema)).count();
-        let found = match valid {
+        let valid_count = checks.one_of.iter().filter(|schema| passes(schema)).count();
+        let found = match valid_count {
             1 => None,
             0 => Some("Found none valid".to_owned()),
-            _ => Some(format!("Found {valid} valid alternatives")),
+            _ => Some(format!("Found {valid_count} valid alternatives")),
         };
         if let Some(found) = found {
             out.add(error(&format!("must validate one and only one schema (oneOf). {found}")), false);
         }
-        if valid == 0 {
+        if valid_count == 0 {
             validate(first, value, None, path, out);
         }
     }
@@ -268,14 +268,14 @@ fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>
 }
 
 fn check_all_of(schemas: &[Schema], value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) {
-    let mut valid = 0;
+    let mut valid_count = 0;
     for schema in schemas {
         let previous_count = out.causes.len();
         validate(schema, value, None, path, out);
-        valid += usize::from(out.causes.len() == previous_count);
+        valid_count += usize::from(out.causes.len() == previous_count);
     }
-    if valid < schemas.len() {
-        let suffix = if valid == 0 { ". None validated" } else { "" };
+    if valid_count < schemas.len() {
+        let suffix = if valid_count == 0 { ". None validated" } else { "" };
         let text = format!("{:?} must validate all the schemas (allOf){suffix}", path.to_string());
         out.add(path.invalid_only(text), false);
     }
@@ -339,11 +339,11 @@ impl<'a, 'k> KeyedItems<'a, 'k> {
 
     /// Returns the old item that has the same keys as `new_item`, which is at `index` in the new list.
     pub fn find(&self, index: usize, new_item: Json<'_>) -> Option<Json<'a>> {
-        let same = |key: &SmolStr, item: Json<'a>| match (item.get(key), new_item.get(key)) {
+        let has_same_key = |key: &SmolStr, item: Json<'a>| match (item.get(key), new_item.get(key)) {
             (Some(a), Some(b)) => a.equals(b),
             (a, b) => a.is_none() && b.is_none(),
         };
-        if let Some(item) = self.list.item(index).filter(|item| self.keys.iter().all(|key| same(key, *item))) {
+        if let Some(item) = self.list.item(index).filter(|item| self.keys.iter().all(|key| has_same_key(key, *item))) {
             return Some(item);
         }
         let indexes = self.indexes.get_or_init(|| {
@@ -357,9 +357,9 @@ impl<'a, 'k> KeyedItems<'a, 'k> {
 /// Reports duplicate items in sets and in lists with keys, unless the old object has duplicates too.
 pub fn check_unique(schema: &Schema, object: Json<'_>, old: Option<Json<'_>>, out: &mut ValidationErrors) {
     let has_duplicates = |object: Json<'_>| {
-        let mut first = ValidationErrors::with_size_limit(0);
-        find_duplicates(schema, object, &Path::ROOT, &mut first);
-        !first.causes.is_empty()
+        let mut errors = ValidationErrors::with_size_limit(0);
+        find_duplicates(schema, object, &Path::ROOT, &mut errors);
+        !errors.causes.is_empty()
     };
     if has_duplicates(object) && !old.is_some_and(has_duplicates) {
         find_duplicates(schema, object, &Path::ROOT, out);

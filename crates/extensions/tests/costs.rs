@@ -52,8 +52,8 @@ fn costs(schema: &serde_json::Value, object: &serde_json::Value, expression: &st
     let decl_type = decl_type_of(&Schema::parse(schema), true, "self").ok_or("no CEL type")?;
     let environment = Environment::new().with_variable("self", decl_type.clone());
     let program = Program::compile(expression, &environment).map_err(|e| e.to_string())?;
-    let this = Value::read(Json::from(object), Some(&decl_type)).map_err(|e| e.to_string())?;
-    let variables = [this];
+    let self_value = Value::read(Json::from(object), Some(&decl_type)).map_err(|e| e.to_string())?;
+    let variables = [self_value];
     let outcome = program.evaluate(&variables, Limits { cost: 1_000_000, interrupted: None });
     let actual = match outcome.result {
         Ok(Value::Bool(true)) => Ok(outcome.cost),

@@ -98,7 +98,7 @@ pub(crate) fn from_base64<'a>(text: &str) -> Result<Value<'a>> {
     Ok(Value::Bytes(bytes?.into()))
 }
 
-fn number<T: std::str::FromStr>(text: &str, function: &str) -> Result<T> {
+fn parse_number<T: std::str::FromStr>(text: &str, function: &str) -> Result<T> {
     text.parse().map_err(|_| EvalError::new(format!("strconv.{function}: parsing {text:?}: invalid syntax")))
 }
 
@@ -108,7 +108,7 @@ fn to_double<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         [Value::Double(double)] => *double,
         [Value::Int(int)] => *int as f64,
         [Value::Uint(uint)] => *uint as f64,
-        [Value::String(text)] => number(text, "ParseFloat")?,
+        [Value::String(text)] => parse_number(text, "ParseFloat")?,
         _ => return Err(EvalError::NoSuchOverload),
     }))
 }
@@ -120,7 +120,7 @@ fn to_int<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         [Value::Uint(uint)] => i64::try_from(*uint).or_else(|_| out_of_range("integer overflow"))?,
         [Value::Double(double)] if double.abs() < 9_223_372_036_854_775_807.0 => *double as i64,
         [Value::Double(_)] => return out_of_range("integer overflow"),
-        [Value::String(text)] => number(text, "ParseInt")?,
+        [Value::String(text)] => parse_number(text, "ParseInt")?,
         [Value::Timestamp(timestamp, _)] => timestamp.as_second(),
         [Value::Duration(nanoseconds)] => *nanoseconds,
         _ => return Err(EvalError::NoSuchOverload),
@@ -139,7 +139,7 @@ fn to_uint<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         [Value::Int(int)] => u64::try_from(*int).or_else(|_| out_of_range(overflow))?,
         [Value::Double(double)] if (0.0..18_446_744_073_709_551_615.0).contains(double) => *double as u64,
         [Value::Double(_)] => return out_of_range(overflow),
-        [Value::String(text)] => number(text, "ParseUint")?,
+        [Value::String(text)] => parse_number(text, "ParseUint")?,
         _ => return Err(EvalError::NoSuchOverload),
     }))
 }

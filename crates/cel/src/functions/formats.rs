@@ -77,7 +77,7 @@ fn named<'a>(name: &str) -> Option<Value<'a>> {
     FORMATS.iter().find(|format| format.name == name).map(Value::Format)
 }
 
-fn constant<'a>(name: &str) -> Result<Value<'a>> {
+fn builtin_format<'a>(name: &str) -> Result<Value<'a>> {
     named(name).ok_or(crate::error::EvalError::NoSuchOverload)
 }
 
@@ -93,17 +93,17 @@ pub(super) const TABLE: &[Row] = &[
         Cost::Fixed(1),
         |a| arguments!(a, Value::String(name) => Ok(named(name).map_or(Value::Optional(None), Value::some))),
     ),
-    ("format.dns1123Label() -> NamedFormat", Cost::Fixed(1), |_| constant("dns1123Label")),
-    ("format.dns1123Subdomain() -> NamedFormat", Cost::Fixed(1), |_| constant("dns1123Subdomain")),
-    ("format.dns1035Label() -> NamedFormat", Cost::Fixed(1), |_| constant("dns1035Label")),
-    ("format.qualifiedName() -> NamedFormat", Cost::Fixed(1), |_| constant("qualifiedName")),
-    ("format.dns1123LabelPrefix() -> NamedFormat", Cost::Fixed(1), |_| constant("dns1123LabelPrefix")),
-    ("format.dns1123SubdomainPrefix() -> NamedFormat", Cost::Fixed(1), |_| constant("dns1123SubdomainPrefix")),
-    ("format.dns1035LabelPrefix() -> NamedFormat", Cost::Fixed(1), |_| constant("dns1035LabelPrefix")),
-    ("format.labelValue() -> NamedFormat", Cost::Fixed(1), |_| constant("labelValue")),
-    ("format.uri() -> NamedFormat", Cost::Fixed(1), |_| constant("uri")),
-    ("format.uuid() -> NamedFormat", Cost::Fixed(1), |_| constant("uuid")),
-    ("format.byte() -> NamedFormat", Cost::Fixed(1), |_| constant("byte")),
-    ("format.date() -> NamedFormat", Cost::Fixed(1), |_| constant("date")),
-    ("format.datetime() -> NamedFormat", Cost::Fixed(1), |_| constant("datetime")),
+    ("format.dns1123Label() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("dns1123Label")),
+    ("format.dns1123Subdomain() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("dns1123Subdomain")),
+    ("format.dns1035Label() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("dns1035Label")),
+    ("format.qualifiedName() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("qualifiedName")),
+    ("format.dns1123LabelPrefix() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("dns1123LabelPrefix")),
+    ("format.dns1123SubdomainPrefix() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("dns1123SubdomainPrefix")),
+    ("format.dns1035LabelPrefix() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("dns1035LabelPrefix")),
+    ("format.labelValue() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("labelValue")),
+    ("format.uri() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("uri")),
+    ("format.uuid() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("uuid")),
+    ("format.byte() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("byte")),
+    ("format.date() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("date")),
+    ("format.datetime() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("datetime")),
 ];

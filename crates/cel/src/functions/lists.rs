@@ -106,14 +106,14 @@ fn sum<'a>(arguments: &[Value<'a>], zero: Value<'a>) -> Result<Value<'a>> {
 }
 
 fn max<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    extreme(arguments, "max", Ordering::Less)
+    min_or_max(arguments, "max", Ordering::Less)
 }
 
 fn min<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    extreme(arguments, "min", Ordering::Greater)
+    min_or_max(arguments, "min", Ordering::Greater)
 }
 
-fn extreme<'a>(arguments: &[Value<'a>], name: &str, replaced_if: Ordering) -> Result<Value<'a>> {
+fn min_or_max<'a>(arguments: &[Value<'a>], name: &str, replaced_if: Ordering) -> Result<Value<'a>> {
     let mut items = items(arguments)?.into_iter();
     let mut best = items.next().ok_or_else(|| EvalError::new(format!("{name} called on empty list")))?;
     for item in items {

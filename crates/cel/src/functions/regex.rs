@@ -69,7 +69,7 @@ fn from_re2(source: &str) -> Cow<'_, str> {
     while let Some(c) = rest.chars().next() {
         let after = &rest[c.len_utf8()..];
         rest = match c {
-            '\\' => escape(after, in_class, &mut out),
+            '\\' => translate_escape(after, in_class, &mut out),
             '[' if !in_class => {
                 in_class = true;
                 open_class(after, &mut out)
@@ -129,7 +129,7 @@ fn is_repetition(after: &str) -> bool {
     !min.is_empty() && digits(min) && digits(max)
 }
 
-fn escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s str {
+fn translate_escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s str {
     let Some(c) = rest.chars().next() else {
         out.push('\\');
         return rest;
@@ -152,7 +152,7 @@ fn escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s str {
         }
         ('Q', false) => {
             let end = after.find("\\E").unwrap_or(after.len());
-            out.push_str(&regex::escape(&after[..end]));
+            out.push_str(&regex::translate_escape(&after[..end]));
             return after.get(end + 2..).unwrap_or_default();
         }
         ('0'..='7', _) if after.starts_with(|c: char| c.is_digit(8)) || c == '0' => {

@@ -12,9 +12,9 @@ pub(super) const TABLE: &[Row] = &[
     ("semver(string, bool) -> Semver", Cost::Scan, semver),
     ("isSemver(string) -> bool", Cost::Scan, is_semver),
     ("isSemver(string, bool) -> bool", Cost::Scan, is_semver),
-    (".major(Semver) -> int", Cost::Fixed(1), |a| number(a, 0)),
-    (".minor(Semver) -> int", Cost::Fixed(1), |a| number(a, 1)),
-    (".patch(Semver) -> int", Cost::Fixed(1), |a| number(a, 2)),
+    (".major(Semver) -> int", Cost::Fixed(1), |a| version_number(a, 0)),
+    (".minor(Semver) -> int", Cost::Fixed(1), |a| version_number(a, 1)),
+    (".patch(Semver) -> int", Cost::Fixed(1), |a| version_number(a, 2)),
     (".isGreaterThan(Semver, Semver) -> bool", Cost::Fixed(1), |a| compare(a).map(|order| Value::Bool(order.is_gt()))),
     (".isLessThan(Semver, Semver) -> bool", Cost::Fixed(1), |a| compare(a).map(|order| Value::Bool(order.is_lt()))),
     (".compareTo(Semver, Semver) -> int", Cost::Fixed(1), |a| compare(a).map(|order| Value::Int(order as i64))),
@@ -90,7 +90,7 @@ fn parse_number(text: &str) -> std::result::Result<u64, String> {
     text.parse().map_err(|_| format!("version number {text:?} is out of range"))
 }
 
-fn identifier(part: &str) -> std::result::Result<Identifier, String> {
+fn parse_identifier(part: &str) -> std::result::Result<Identifier, String> {
     if !is_identifier(part) {
         return Err(format!("Invalid character(s) found in prerelease {part:?}"));
     }
@@ -135,7 +135,7 @@ fn is_semver<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(Value::Bool(parse(arguments)?.is_ok()))
 }
 
-fn number<'a>(arguments: &[Value<'a>], index: usize) -> Result<Value<'a>> {
+fn version_number<'a>(arguments: &[Value<'a>], index: usize) -> Result<Value<'a>> {
     arguments!(arguments, Value::Semver(version) => {
         Ok(Value::Int(i64::try_from(version.numbers[index]).unwrap_or(i64::MAX)))
     })

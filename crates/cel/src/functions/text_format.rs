@@ -19,7 +19,7 @@ pub(super) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     while let Some(percent) = rest.find('%') {
         out.push_str(&rest[..percent]);
         rest = &rest[percent + 1..];
-        let (precision, after) = precision(rest)?;
+        let (precision, after) = parse_precision(rest)?;
         let clause = after.chars().next().ok_or_else(|| EvalError::new("unexpected end of string"))?;
         rest = &after[clause.len_utf8()..];
         if clause == '%' {
@@ -28,14 +28,14 @@ pub(super) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         }
         let value = values.get(next_index).map_err(|_| EvalError::new(format!("index {next_index} out of range")))?;
         next_index += 1;
-        write(&mut out, clause, precision, &value)?;
+        write_clause(&mut out, clause, precision, &value)?;
         check_text(out.len())?;
     }
     out.push_str(rest);
     Ok(Value::text(out))
 }
 
-fn precision(text: &str) -> Result<(usize, &str)> {
+fn parse_precision(text: &str) -> Result<(usize, &str)> {
     let Some(after) = text.strip_prefix('.') else { return Ok((DEFAULT_PRECISION, text)) };
     let end = after.find(|c: char| !c.is_ascii_digit()).unwrap_or(after.len());
     match after[..end].parse() {
@@ -44,7 +44,7 @@ fn precision(text: &str) -> Result<(usize, &str)> {
     }
 }
 
-fn write(out: &mut String, clause: char, precision: usize, value: &Value<'_>) -> Result<()> {
+fn write_clause(out: &mut String, clause: char, precision: usize, value: &Value<'_>) -> Result<()> {
     let clause_error = || {
         let requirement = match clause {
             'd' => "decimal clause can only be used on integers",
@@ -62,14 +62,14 @@ fn write(out: &mut String, clause: char, precision: usize, value: &Value<'_>) ->
         ('d', Value::Int(int)) => int.to_string(),
         ('d', Value::Uint(uint)) => uint.to_string(),
         ('f', Value::Double(double)) if double.is_finite() => group_thousands(&format!("{double:.precision$}")),
-        ('e', Value::Double(double)) if double.is_finite() => scientific(*double, precision),
+        ('e', Value::Double(double)) if double.is_finite() => format_scientific(*double, precision),
         ('f' | 'e', Value::Double(double)) => double_text(*double),
-        ('b', Value::Int(int)) => signed(*int, |n| format!("{n:b}")),
+        ('b', Value::Int(int)) => format_signed(*int, |n| format!("{n:b}")),
         ('b', Value::Uint(uint)) => format!("{uint:b}"),
         ('b', Value::Bool(flag)) => u8::from(*flag).to_string(),
-        ('o', Value::Int(int)) => signed(*int, |n| format!("{n:o}")),
+        ('o', Value::Int(int)) => format_signed(*int, |n| format!("{n:o}")),
         ('o', Value::Uint(uint)) => format!("{uint:o}"),
-        ('x' | 'X', Value::Int(int)) => signed(*int, |n| format!("{n:x}")),
+        ('x' | 'X', Value::Int(int)) => format_signed(*int, |n| format!("{n:x}")),
         ('x' | 'X', Value::Uint(uint)) => format!("{uint:x}"),
         ('x' | 'X', Value::String(text)) => hexadecimal(text.as_bytes()),
         ('x' | 'X', Value::Bytes(bytes)) => hexadecimal(bytes),
@@ -83,12 +83,12 @@ fn write(out: &mut String, clause: char, precision: usize, value: &Value<'_>) ->
     Ok(())
 }
 
-fn signed(int: i64, format_digits: fn(u64) -> String) -> String {
+fn format_signed(int: i64, format_digits: fn(u64) -> String) -> String {
     format!("{}{}", if int < 0 { "-" } else { "" }, format_digits(int.unsigned_abs()))
 }
 
 fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect_within_limit()
 }
 
 /// Inserts a comma after every three digits before the decimal point.
@@ -110,14 +110,14 @@ fn group_thousands(number: &str) -> String {
 }
 
 /// Formats a number as `3.14×10⁰⁰`.
-fn scientific(double: f64, precision: usize) -> String {
+fn format_scientific(double: f64, precision: usize) -> String {
     let text = format!("{double:.precision$e}");
     let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let (sign, exponent) = exponent.strip_prefix('-').map_or(("", exponent), |exponent| ("⁻", exponent));
     let superscript = format!("{exponent:0>2}")
         .chars()
         .filter_map(|c| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(c.to_digit(10)? as usize))
-        .collect::<String>();
+        .collect_within_limit::<String>();
     format!("{digits}×10{sign}{superscript}")
 }
 
@@ -130,30 +130,30 @@ fn format_as_string(value: &Value<'_>) -> Result<String> {
         Value::Duration(nanoseconds) => seconds_text(*nanoseconds),
         Value::Type(ty) => ty.to_string().split('(').next().unwrap_or_default().to_owned(),
         Value::List(list) => {
-            let items = collect(list.iter().map(|item| format_nested(&item?)))?;
+            let items = collect_within_limit(list.iter().map(|item| format_nested(&item?)))?;
             format!("[{}]", items.join(", "))
         }
         Value::Map(map) => {
-            let mut entries = collect(map.entries()?.into_iter().map(entry))?;
+            let mut entries = collect_within_limit(map.entries()?.into_iter().map(format_entry))?;
             entries.sort();
             format!("{{{}}}", entries.join(", "))
         }
-        other => scalar(other)?,
+        other => format_scalar(other)?,
     })
 }
 
 /// Collects strings, and fails once their total length exceeds the limit.
-fn collect(texts: impl Iterator<Item = Result<String>>) -> Result<Vec<String>> {
+fn collect_within_limit(texts: impl Iterator<Item = Result<String>>) -> Result<Vec<String>> {
     let mut length = 0;
     let counted = texts.map(|text| {
         let text = text?;
         length += text.len();
         check_text(length).map(|()| text)
     });
-    counted.collect()
+    counted.collect_within_limit()
 }
 
-fn scalar(value: &Value<'_>) -> Result<String> {
+fn format_scalar(value: &Value<'_>) -> Result<String> {
     Ok(match value {
         Value::String(text) => text.to_string(),
         Value::Bool(flag) => flag.to_string(),
@@ -168,7 +168,7 @@ fn scalar(value: &Value<'_>) -> Result<String> {
     })
 }
 
-fn entry((key, value): (Key<'_>, Value<'_>)) -> Result<String> {
+fn format_entry((key, value): (Key<'_>, Value<'_>)) -> Result<String> {
     Ok(format!("{}:{}", format_nested(&key.into_value())?, format_nested(&value)?))
 }
 

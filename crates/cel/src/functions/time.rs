@@ -81,7 +81,7 @@ pub(super) fn to_timestamp<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let timestamp = match arguments {
         [Value::Timestamp(timestamp, offset)] => Some((*timestamp, *offset)),
         [Value::Int(seconds)] => Timestamp::from_second(*seconds).ok().map(|timestamp| (timestamp, Offset::UTC)),
-        [Value::String(text)] => rfc3339(text),
+        [Value::String(text)] => parse_rfc3339(text),
         _ => return Err(EvalError::NoSuchOverload),
     };
     timestamp
@@ -95,7 +95,7 @@ const MIN_SECOND: i64 = -62_135_596_800;
 const MAX_SECOND: i64 = 253_402_300_799;
 
 /// Parses a timestamp and returns it with its original offset.
-fn rfc3339(text: &str) -> Option<(Timestamp, Offset)> {
+fn parse_rfc3339(text: &str) -> Option<(Timestamp, Offset)> {
     // jiff accepts more forms than RFC 3339: the `T` and the offset are required here.
     text.as_bytes().get(10).filter(|c| matches!(c, b'T' | b't'))?;
     let offset = match text.split_at_checked(text.len().checked_sub(6)?) {
@@ -112,7 +112,7 @@ pub(super) fn timestamp_text(timestamp: Timestamp, offset: Offset) -> String {
 
 /// Parses a field of format `date` or `date-time`.
 pub(crate) fn schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
-    let parsed = if text.len() == 10 { rfc3339(&format!("{text}T00:00:00Z")) } else { rfc3339(text) };
+    let parsed = if text.len() == 10 { parse_rfc3339(&format!("{text}T00:00:00Z")) } else { parse_rfc3339(text) };
     parsed
         .map(|(timestamp, offset)| Value::Timestamp(timestamp, offset))
         .ok_or_else(|| EvalError::new(format!("Invalid date-time formatted string {text}: unable to parse")))

@@ -55,7 +55,7 @@ impl Url {
         if text.chars().any(|c| c.is_ascii_control()) {
             return error("net/url: invalid control character in URL");
         }
-        let (scheme, rest) = match scheme(text) {
+        let (scheme, rest) = match split_scheme(text) {
             Ok(split) => split,
             Err(reason) => return error(reason),
         };
@@ -75,12 +75,12 @@ impl Url {
             path = after;
             let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
             url.user = user.into();
-            url.host = match host_and_port(host) {
+            url.host = match validate_host(host) {
                 Ok(host) => host,
                 Err(reason) => return error(&reason),
             };
         }
-        if let Some(sequence) = bad_escape(path) {
+        if let Some(sequence) = find_invalid_escape(path) {
             return error(&format!("invalid URL escape {sequence:?}"));
         }
         url.path = escape_path(path);
@@ -100,7 +100,7 @@ impl Url {
     }
 }
 
-fn scheme(text: &str) -> std::result::Result<(String, &str), &'static str> {
+fn split_scheme(text: &str) -> std::result::Result<(String, &str), &'static str> {
     for (position, c) in text.char_indices() {
         match c {
             'a'..='z' | 'A'..='Z' => {}
@@ -114,7 +114,7 @@ fn scheme(text: &str) -> std::result::Result<(String, &str), &'static str> {
     if first.contains(':') { Err("first path segment in URL cannot contain colon") } else { Ok((String::new(), text)) }
 }
 
-fn host_and_port(host: &str) -> std::result::Result<String, String> {
+fn validate_host(host: &str) -> std::result::Result<String, String> {
     let port = if host.starts_with('[') {
         host.split_once(']').ok_or("missing ']' in host")?.1
     } else {
@@ -132,7 +132,7 @@ fn host_and_port(host: &str) -> std::result::Result<String, String> {
 }
 
 /// Returns the first invalid escape sequence: a `%` that is not followed by two hexadecimal digits.
-fn bad_escape(text: &str) -> Option<String> {
+fn find_invalid_escape(text: &str) -> Option<String> {
     let bytes = text.as_bytes();
     let bad = |position: usize| {
         bytes.get(position + 1..position + 3).is_none_or(|two| !two.iter().all(u8::is_ascii_hexdigit))
@@ -169,7 +169,7 @@ fn query<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn unescape(text: &str) -> Option<String> {
-    if bad_escape(text).is_some() {
+    if find_invalid_escape(text).is_some() {
         return None;
     }
     let mut bytes = Vec::with_capacity(text.len());

@@ -45,8 +45,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
     let index = conditions.iter().position(|c| c.type_.as_deref() == Some(DANGLING));
     let old = index.map(|p| conditions.remove(p)).unwrap_or_default();
-    let same = old.status.as_deref() == Some(status);
-    let since = old.last_transition_time.filter(|_| same).unwrap_or_else(|| context.time());
+    let is_unchanged = old.status.as_deref() == Some(status);
+    let since = old.last_transition_time.filter(|_| is_unchanged).unwrap_or_else(|| context.time());
     conditions.push(FlowSchemaCondition {
         type_: Some(DANGLING.into()),
         status: Some(status.into()),

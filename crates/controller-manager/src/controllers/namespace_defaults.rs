@@ -86,9 +86,10 @@ fn keys_for_config_map(delta: &Delta, view: &View) -> Vec<Key> {
     if metadata.name == ROOT_CA_CONFIG_MAP {
         return vec![Key::new("", metadata.namespace.clone())];
     }
-    let published = [certificates::CONFIG_MAP, certificates::CLIENT_CA_CONFIG_MAP].contains(&metadata.name.as_str())
+    let is_published_ca = [certificates::CONFIG_MAP, certificates::CLIENT_CA_CONFIG_MAP]
+        .contains(&metadata.name.as_str())
         && metadata.namespace == certificates::NAMESPACE;
-    if published { view.of::<Namespace>().iter().map(Key::of).collect() } else { Vec::new() }
+    if is_published_ca { view.of::<Namespace>().iter().map(Key::of).collect() } else { Vec::new() }
 }
 
 fn plan_root_ca(context: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Plan, Error> {

@@ -47,11 +47,11 @@ fn plan(context: &PlanContext<'_>, key: &Key, cluster: ClusterCidrs) -> Result<P
     let Some(item) = context.view.get::<Node>("", &key.name).filter(|i| !has_pod_cidrs(i)) else { return Ok(plan) };
     let nodes = context.view.of::<Node>().iter().filter_map(Item::extract::<NodeExtract>);
     let taken: HashSet<IpNet> = nodes.flat_map(|r| r.pod_cidrs).flatten().collect();
-    let free: Option<Vec<String>> = cluster
+    let free_cidrs: Option<Vec<String>> = cluster
         .ranges()
         .map(|cluster_cidr| node_cidrs(cluster_cidr).find(|r| !taken.contains(r)).map(|r| r.to_string()))
         .collect();
-    let Some(free) = free else {
+    let Some(free_cidrs) = free_cidrs else {
         plan.add_event(EventRecord {
             involved_object: reference::<Node>(&item.object),
             warning: true,
@@ -63,8 +63,8 @@ fn plan(context: &PlanContext<'_>, key: &Key, cluster: ClusterCidrs) -> Result<P
     let node: Node = decode(item)?;
     let mut updated = node.clone();
     let spec = updated.spec.get_or_insert_default();
-    spec.pod_cidr = free.first().cloned();
-    spec.pod_cidrs = Some(free);
+    spec.pod_cidr = free_cidrs.first().cloned();
+    spec.pod_cidrs = Some(free_cidrs);
     plan.add_action(patch_object(&node, &updated, "")?);
     // A node is assigned its range only once, so this is the moment to report it as registered.
     plan.add_event(EventRecord {

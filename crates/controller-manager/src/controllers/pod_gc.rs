@@ -28,21 +28,21 @@ const TERMINATED_KEY_KIND: &str = "ended";
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
-    let missing = Arc::new(MissingNodes::default());
-    let nodes = {
-        let missing = Arc::clone(&missing);
+    let missing_nodes = Arc::new(MissingNodes::default());
+    let node_keys = {
+        let missing_nodes = Arc::clone(&missing_nodes);
         move |delta: &Delta, view: &View| {
-            delta.new.iter().for_each(|node| missing.node_found(&node.object.metadata.name));
+            delta.new.iter().for_each(|node| missing_nodes.node_found(&node.object.metadata.name));
             keys_for_node(delta, view)
         }
     };
     ControllerDef {
         name: "pod-garbage-collector",
-        watches: vec![Watch::mapped::<Pod>(keys_for_pod), Watch::mapped::<Node>(nodes)],
+        watches: vec![Watch::mapped::<Pod>(keys_for_pod), Watch::mapped::<Node>(node_keys)],
         writes: vec![Access::to::<Pod>(&["delete"]), Access::sub::<Pod>("status", &["patch", "update"])],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |context, key| plan(context, key, &missing)),
+        plan: Arc::new(move |context, key| plan(context, key, &missing_nodes)),
     }
 }
 

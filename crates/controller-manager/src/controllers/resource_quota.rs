@@ -24,7 +24,7 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let collections = kinds.collections();
     let defs = collections.iter().filter_map(|k| Some((k, Arc::new(kinds.find(&k.resource)?.clone()))));
     let defs: Vec<_> = defs.collect();
-    let counted: Arc<[Arc<KindDef>]> =
+    let countable_kinds: Arc<[Arc<KindDef>]> =
         defs.iter().filter(|(_, def)| quota::is_countable(def)).map(|(_, def)| Arc::clone(def)).collect();
     let mut watches = vec![Watch::mapped::<ResourceQuota>(keys_for_quota)];
     let others = defs.into_iter().filter(|(k, _)| k.namespaced && k.resource.plural != ResourceQuota::URL_PATH_SEGMENT);
@@ -38,7 +38,7 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         writes: vec![Access::sub::<ResourceQuota>("status", &["update", "patch"])],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |context, key| plan(context, key, &counted)),
+        plan: Arc::new(move |context, key| plan(context, key, &countable_kinds)),
     }
 }
 
@@ -64,11 +64,11 @@ fn keys_for_object(def: &KindDef, delta: &Delta, view: &View) -> Vec<Key> {
     }
     let tree = |i: &Option<Item>| i.as_ref().and_then(|i| i.object.tree().ok()).unwrap_or_default();
     let (old, new) = (tree(&delta.old), tree(&delta.new));
-    let differs = |i: &&Item| {
+    let is_usage_changed = |i: &&Item| {
         let quota = Quota::from_object(&i.object.tree().unwrap_or_default());
         quota.limited_usage(def, &old) != quota.limited_usage(def, &new)
     };
-    quotas().filter(differs).map(Key::of).collect()
+    quotas().filter(is_usage_changed).map(Key::of).collect()
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key, kinds: &[Arc<KindDef>]) -> Result<Plan, Error> {
@@ -101,8 +101,8 @@ fn calculate_usage(view: &View, namespace: &str, quota: &Quota, kinds: &[Arc<Kin
         } else if quota.scopes.is_empty() {
             let number = i64::try_from(objects.count()).unwrap_or(i64::MAX);
             let amounts = quota::usage(def, &Value::Null).into_keys().map(|name| (name, Quantity::from_int(number)));
-            let bounded: BTreeMap<_, _> = amounts.filter(|(name, _)| quota.hard.contains_key(name)).collect();
-            quota::add(&mut used, &bounded);
+            let limited_amounts: BTreeMap<_, _> = amounts.filter(|(name, _)| quota.hard.contains_key(name)).collect();
+            quota::add(&mut used, &limited_amounts);
         }
     }
     Ok(used)

@@ -25,8 +25,8 @@ pub(crate) fn def() -> ControllerDef {
 
 /// Returns all aggregated roles, because the changed role may be part of any of them. There are only a few.
 fn keys_for_role(_: &Delta, view: &View) -> Vec<Key> {
-    let aggregates = |i: &&Item| decode::<ClusterRole>(i).is_ok_and(|r| r.aggregation_rule.is_some());
-    view.of::<ClusterRole>().iter().filter(aggregates).map(Key::of).collect()
+    let is_aggregated = |i: &&Item| decode::<ClusterRole>(i).is_ok_and(|r| r.aggregation_rule.is_some());
+    view.of::<ClusterRole>().iter().filter(is_aggregated).map(Key::of).collect()
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {

@@ -57,7 +57,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) ->
     };
     let account = context.view.get::<ServiceAccount>(&key.namespace, &name).map(|i| i.object.metadata.uid.to_string());
     let expected_uid = annotation(SERVICE_ACCOUNT_UID_KEY);
-    let Some(uid) = account.filter(|uid| expected_uid.as_ref().is_none_or(|w| w == uid)) else {
+    let Some(uid) = account.filter(|uid| expected_uid.as_ref().is_none_or(|expected| expected == uid)) else {
         // The view may not yet contain the service account, so check with the API server.
         let object = ObjectRef::typed::<ServiceAccount>(key.namespace.clone(), name);
         plan.require(Precondition::Absent { object, uid: expected_uid.unwrap_or_default().into() });
@@ -67,8 +67,9 @@ fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) ->
     let mut updated = secret.clone();
     let data = updated.data.get_or_insert_default();
     data.insert("namespace".into(), ByteString(key.namespace.as_bytes().to_vec()));
-    let root = context.view.find::<ConfigMap>(&key.namespace, ROOT_CA_CONFIG_MAP)?.and_then(|m| m.data?.remove(CA_KEY));
-    data.extend(root.map(|pem| (CA_KEY.to_owned(), ByteString(pem.into_bytes()))));
+    let root_ca =
+        context.view.find::<ConfigMap>(&key.namespace, ROOT_CA_CONFIG_MAP)?.and_then(|m| m.data?.remove(CA_KEY));
+    data.extend(root_ca.map(|pem| (CA_KEY.to_owned(), ByteString(pem.into_bytes()))));
     if data.get("token").is_none_or(|t| t.0.is_empty()) {
         let (namespace, secret_uid) = (key.namespace.as_str(), item.object.metadata.uid.as_str());
         let request =

@@ -95,16 +95,16 @@ fn set_ready_condition(
 
 /// Returns true if a Service has an address that is in this ServiceCIDR and in no other ServiceCIDR that will remain.
 fn has_addresses(view: &View, item: &Item) -> Result<bool, Error> {
-    let own = ranges(item)?;
+    let own_ranges = ranges(item)?;
     let mut others = Vec::new();
     for other in view.of::<ServiceCIDR>().iter().filter(|o| o.object.metadata.deletion_timestamp.is_none()) {
         others.extend(ranges(other)?);
     }
-    let within = |ranges: &[IpNet], address: &IpAddr| ranges.iter().any(|r| r.contains(address));
+    let is_within = |ranges: &[IpNet], address: &IpAddr| ranges.iter().any(|r| r.contains(address));
     let managed =
         view.of::<IPAddress>().iter().filter(|a| a.object.metadata.label(MANAGED_BY_LABEL) == Some(IP_ALLOCATOR));
     let mut addresses = managed.filter_map(|a| a.object.metadata.name.parse::<IpAddr>().ok());
-    Ok(addresses.any(|a| within(&own, &a) && !within(&others, &a)))
+    Ok(addresses.any(|a| is_within(&own_ranges, &a) && !is_within(&others, &a)))
 }
 
 fn ranges(item: &Item) -> Result<Vec<IpNet>, Error> {

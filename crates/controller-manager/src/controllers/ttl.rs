@@ -44,12 +44,12 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
 
 /// Returns the new TTL of a node, or None if the current one is in its range.
 fn desired_ttl(extract: &NodeExtract, count: usize) -> Option<&'static str> {
-    let fits = |(min, max, _): &&(usize, usize, &str)| (*min..=*max).contains(&count);
+    let is_in_range = |(min, max, _): &&(usize, usize, &str)| (*min..=*max).contains(&count);
     let current = extract.ttl.as_deref();
-    if TTL_BOUNDARIES.iter().filter(fits).any(|(_, _, seconds)| current == Some(*seconds)) {
+    if TTL_BOUNDARIES.iter().filter(is_in_range).any(|(_, _, seconds)| current == Some(*seconds)) {
         return None;
     }
-    TTL_BOUNDARIES.iter().find(fits).map(|(_, _, seconds)| *seconds)
+    TTL_BOUNDARIES.iter().find(is_in_range).map(|(_, _, seconds)| *seconds)
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {

@@ -115,12 +115,13 @@ impl MetricsClient for MetricsApi {
     fn prepare(&self, namespace: &str) -> bool {
         let now = self.clock.now();
         let mut namespaces = self.namespaces.lock();
-        let is_fresh = |k: &CachedMetrics| {
-            k.response
+        let is_fresh = |entry: &CachedMetrics| {
+            entry
+                .response
                 .as_ref()
                 .is_some_and(|(at, _)| Duration::try_from(now.duration_since(*at)).is_ok_and(|d| d < MAX_AGE))
         };
-        namespaces.retain(|name, k| name == namespace || k.is_fetching || is_fresh(k));
+        namespaces.retain(|name, entry| name == namespace || entry.is_fetching || is_fresh(entry));
         let cached = namespaces.entry(namespace.to_owned()).or_default();
         if is_fresh(cached) {
             return true;
@@ -139,7 +140,7 @@ impl MetricsClient for MetricsApi {
         container: Option<&str>,
     ) -> Result<Vec<Sample>, String> {
         let namespaces = self.namespaces.lock();
-        let response = namespaces.get(namespace).and_then(|k| k.response.as_ref());
+        let response = namespaces.get(namespace).and_then(|entry| entry.response.as_ref());
         let all = response.map_or(Ok([].as_slice()), |(_, pods)| pods.as_deref()).map_err(String::clone)?;
         let mut samples = Vec::new();
         for pod in all.iter().filter(|p| pods.matches(&*p.metadata)) {

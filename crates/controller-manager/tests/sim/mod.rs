@@ -181,7 +181,7 @@ impl Sim {
             let extract = extract_fns.get(resource);
             let item = |tree: Value| {
                 let object = codec::parse_object(tree.to_string().as_bytes()).expect("an object");
-                let extract = extract.map(|make| make(&object));
+                let extract = extract.map(|extract_fn| extract_fn(&object));
                 Item { object, extract }
             };
             let store: Store = self.api.trees(resource).into_iter().map(item).collect();
@@ -196,8 +196,8 @@ impl Sim {
         let (subresource, patch) = if !pod["metadata"]["deletionTimestamp"].is_null() {
             ("", json!({"metadata": {"finalizers": null}}))
         } else if pod["spec"]["nodeName"].is_null() {
-            let terms = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0/values/0";
-            ("", json!({"spec": {"nodeName": pod.pointer(terms).cloned().unwrap_or(json!("n1"))}}))
+            let affinity_pointer = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0/values/0";
+            ("", json!({"spec": {"nodeName": pod.pointer(affinity_pointer).cloned().unwrap_or(json!("n1"))}}))
         } else if pod["status"]["phase"] != "Running" {
             ("status", json!({"status": {"phase": "Running"}}))
         } else if pod["status"]["conditions"].is_null() && pod["spec"]["containers"][0]["image"] != BROKEN_IMAGE {

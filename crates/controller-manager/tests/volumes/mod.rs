@@ -59,8 +59,9 @@ impl Cluster {
     /// Changes an object or its status.
     async fn change<K: k8s_openapi::Resource>(&self, name: &str, subresource: &str, patch: Value) {
         let resource = typed::resource::<K>();
-        let is_global = kybern_api::kinds::find(&resource.group, &resource.plural).is_some_and(|def| !def.namespaced());
-        let namespace = if is_global { "" } else { "default" };
+        let is_cluster_scoped =
+            kybern_api::kinds::find(&resource.group, &resource.plural).is_some_and(|def| !def.namespaced());
+        let namespace = if is_cluster_scoped { "" } else { "default" };
         let path = ObjectPath { resource: &resource, namespace, name, subresource };
         self.writer.patch(path, MERGE_PATCH, &patch).await.expect("a change");
     }
@@ -97,15 +98,15 @@ impl Cluster {
         self.create::<Pod>(json!({"metadata": {"name": name}, "spec": spec})).await;
     }
     async fn wait_until_attached(&self, node: &str) {
-        let attached = |s: &Store| value_at(s, "", node, "/status/volumesAttached/0/name") == VOLUME_IN_STATUS;
-        self.wait_until::<Node>("the node may mount the volume", attached).await;
+        let is_attached = |s: &Store| value_at(s, "", node, "/status/volumesAttached/0/name") == VOLUME_IN_STATUS;
+        self.wait_until::<Node>("the node may mount the volume", is_attached).await;
     }
     async fn wait_for_event(&self, reason: &str, text: &str) {
         let matches = |event: Value| {
             event["reason"] == reason && event["message"].as_str().is_some_and(|message| message.contains(text))
         };
-        let found = |s: &Store| s.iter().any(|item| item.object.tree().is_ok_and(matches));
-        self.wait_until::<Event>(&format!("the event {reason}"), found).await;
+        let has_event = |s: &Store| s.iter().any(|item| item.object.tree().is_ok_and(matches));
+        self.wait_until::<Event>(&format!("the event {reason}"), has_event).await;
     }
 }
 
@@ -140,10 +141,10 @@ async fn the_volume_of_a_removed_plugin_is_attached_by_its_driver() {
     c.start_attacher();
     c.create_disk_with_source("awsElasticBlockStore", json!({"volumeID": "aws://eu-1a/vol-1"})).await;
     c.create_consumer_pod("first", "n1").await;
-    let attached = |s: &Store| {
+    let is_attached = |s: &Store| {
         value_at(s, "", "n1", "/status/volumesAttached/0/name") == "kubernetes.io/csi/ebs.csi.aws.com^vol-1"
     };
-    c.wait_until::<Node>("the node may mount the volume", attached).await;
+    c.wait_until::<Node>("the node may mount the volume", is_attached).await;
     let attachment = c.informer::<VolumeAttachment>().list()[0].object.tree().expect("an object");
     assert_eq!(attachment["spec"]["attacher"], "ebs.csi.aws.com");
 }
@@ -163,8 +164,8 @@ async fn attachments_that_no_pod_needs_are_removed_after_a_restart() {
     let spec = json!({"attacher": DRIVER, "nodeName": "n1", "source": {"persistentVolumeName": "v"}});
     let metadata = json!({"name": attachment_name, "finalizers": [ATTACHER_FINALIZER]});
     c.create_global::<VolumeAttachment>(json!({"metadata": metadata, "spec": spec})).await;
-    let detached = || entries(&log).iter().filter(|entry| **entry == "detach n1").count();
-    c.wait_until::<VolumeAttachment>("it is detached again", |s| detached() == 2 && s.is_empty()).await;
+    let detach_count = || entries(&log).iter().filter(|entry| **entry == "detach n1").count();
+    c.wait_until::<VolumeAttachment>("it is detached again", |s| detach_count() == 2 && s.is_empty()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -218,8 +219,8 @@ async fn external_sidecars_provision_expand_and_delete_volumes() {
         "persistentVolumeReclaimPolicy": "Delete", "csi": {"driver": DRIVER, "volumeHandle": "h"},
         "claimRef": {"kind": "PersistentVolumeClaim", "namespace": "default", "name": "data", "uid": uid}});
     c.create_global::<PersistentVolume>(json!({"metadata": metadata, "spec": spec})).await;
-    let bound = |s: &Store| claim(s, "/status/phase") == "Bound" && claim(s, "/status/capacity/storage") == "1Gi";
-    c.wait_until::<PersistentVolumeClaim>("the claim is bound", bound).await;
+    let is_bound = |s: &Store| claim(s, "/status/phase") == "Bound" && claim(s, "/status/capacity/storage") == "1Gi";
+    c.wait_until::<PersistentVolumeClaim>("the claim is bound", is_bound).await;
 
     // The device grows first. Until the node has grown the file system, the claim keeps its size.
     let size = json!({"resources": {"requests": {"storage": "2Gi"}}});
@@ -229,9 +230,9 @@ async fn external_sidecars_provision_expand_and_delete_volumes() {
     let pending = json!([{"type": "FileSystemResizePending", "status": "True"}]);
     c.change::<PersistentVolumeClaim>("data", "status", json!({"status": {"conditions": pending}})).await;
     c.advance_time(5).await;
-    c.wait_until::<PersistentVolumeClaim>("the claim keeps its size", bound).await;
-    let grown = json!({"conditions": null, "capacity": {"storage": "2Gi"}});
-    c.change::<PersistentVolumeClaim>("data", "status", json!({ "status": grown })).await;
+    c.wait_until::<PersistentVolumeClaim>("the claim keeps its size", is_bound).await;
+    let resized_status = json!({"conditions": null, "capacity": {"storage": "2Gi"}});
+    c.change::<PersistentVolumeClaim>("data", "status", json!({ "status": resized_status })).await;
 
     let claims = typed::resource::<PersistentVolumeClaim>();
     let path = ObjectPath { resource: &claims, namespace: "default", name: "data", subresource: "" };

@@ -483,7 +483,7 @@ mod tests {
 
     #[test]
     fn defaults_must_pass_cel_rules() {
-        let default = |default: Value, rule: Value| {
+        let errors_for = |errors_for: Value, rule: Value| {
             error_messages(&json!({"type": "object", "properties": {"a": {"type": "object", "default": default,
                 "properties": {"b": {"type": "integer", "x-kubernetes-validations": [rule]}}}}}))
         };
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_only_a_combination_declares_is_required_outside_it() {
+    fn field_declared_only_in_a_combination_must_also_be_declared_outside_it() {
         let schema = json!({"type": "object", "properties": {"a": {"type": "object"}},
             "anyOf": [{"properties": {"a": {"properties": {"b": {}}}}}]});
         let expected = "s.properties[a].properties[b]: Required value: because it is defined in \

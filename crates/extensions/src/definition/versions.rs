@@ -162,14 +162,14 @@ fn check_selectable(fields: &Value, version: &Value, path: &Path<'_>, causes: &m
             causes.push(path.required(""));
             continue;
         }
-        let Some(found) = find_by_path(&schema, json_path) else {
+        let Some(field_schema) = find_by_path(&schema, json_path) else {
             causes.push(path.invalid(quoted, "is an invalid path: does not refer to a valid field"));
             continue;
         };
         if json_path.starts_with(".metadata") {
             causes.push(path.invalid(&quoted, "must not point to fields in metadata"));
         }
-        if !matches!(found.ty, Some(Type::String | Type::Boolean | Type::Integer)) {
+        if !matches!(field_schema.ty, Some(Type::String | Type::Boolean | Type::Integer)) {
             let message = "must point to a field of type string, boolean or integer. Enum string fields and strings \
                            with formats are allowed.";
             causes.push(path.invalid(&quoted, message));

@@ -263,8 +263,8 @@ fn check_binding(spec: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
 }
 
 fn check_parameters(reference: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let (name, selector) = (text(reference, "name"), reference.get("selector").is_some_and(Value::is_object));
-    if name.is_empty() != selector {
+    let (name, has_selector) = (text(reference, "name"), reference.get("selector").is_some_and(Value::is_object));
+    if name.is_empty() != has_selector {
         causes.push(path.field("name").required("one of name or selector must be specified"));
     }
     if !matches!(text(reference, "parameterNotFoundAction"), "Allow" | "Deny") {

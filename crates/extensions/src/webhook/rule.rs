@@ -52,12 +52,12 @@ impl Rule {
     /// Returns true if the rule covers a request.
     pub fn matches(&self, request: &MatchAttributes<'_>) -> bool {
         let has = |list: &[String], value: &str| list.iter().any(|item| item == "*" || item == value);
-        let scope = match self.scope.as_str() {
+        let scope_matches = match self.scope.as_str() {
             "Cluster" => !request.def.namespaced(),
             "Namespaced" => request.def.namespaced(),
             _ => true,
         };
-        scope
+        scope_matches
             && (self.names.is_empty() || self.names.iter().any(|name| name == request.name))
             && has(&self.operations, request.operation)
             && has(&self.groups, &request.def.group)

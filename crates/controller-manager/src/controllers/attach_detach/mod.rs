@@ -82,12 +82,12 @@ fn node_state(node: Option<&Item>) -> Option<(bool, bool, &[SmolStr], &[SmolStr]
 
 /// Returns the node of a pod that starts or stops using volumes.
 fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
-    let user = |item: &Option<Item>| {
+    let volume_user = |item: &Option<Item>| {
         let pod = item.as_ref()?;
         let extract = pod.extract::<PodExtract>().filter(|extract| uses_volumes(pod, extract))?;
         Some((extract.node.clone(), pod.object.metadata.uid.clone()))
     };
-    let (old, new) = (user(&delta.old), user(&delta.new));
+    let (old, new) = (volume_user(&delta.old), volume_user(&delta.new));
     if old == new {
         return Vec::new();
     }
@@ -130,8 +130,8 @@ fn keys_for_attachment(delta: &Delta, view: &View) -> Vec<Key> {
 
 /// Returns all nodes if a driver changes whether its volumes must be attached.
 fn keys_for_driver(delta: &Delta, view: &View) -> Vec<Key> {
-    let attaches = |item: &Option<Item>| must_be_attached(item.as_ref()).unwrap_or(true);
-    if attaches(&delta.old) == attaches(&delta.new) {
+    let requires_attach = |item: &Option<Item>| must_be_attached(item.as_ref()).unwrap_or(true);
+    if requires_attach(&delta.old) == requires_attach(&delta.new) {
         return Vec::new();
     }
     view.of::<Node>().iter().map(Key::of).collect()
@@ -148,17 +148,17 @@ fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<P
         needed: needed_volumes(context.view, &key.name)?,
         attachments: Attachment::of_node(context.view, &key.name, extract),
     };
-    let before = histories.get(&key.name);
-    let failures = context.failure.map_or(0, |_| before.failures.saturating_add(1));
-    let mut after = NodeHistory { failures, ..NodeHistory::default() };
+    let old_history = histories.get(&key.name);
+    let failures = context.failure.map_or(0, |_| old_history.failures.saturating_add(1));
+    let mut new_history = NodeHistory { failures, ..NodeHistory::default() };
     let mut plan = Plan::none();
-    let missing = node.report_problems(context, (&before, &mut after), &mut plan);
-    node.detach(context, (&before, &mut after), &mut plan);
+    let missing = node.report_problems(context, (&old_history, &mut new_history), &mut plan);
+    node.detach(context, (&old_history, &mut new_history), &mut plan);
     // An exclusive volume would stay attached to a node that does not exist, while the next pod needs it elsewhere.
     if item.is_some() {
         plan.batch(node.attach(missing, failures)?);
     }
-    histories.set(&key.name, after);
+    histories.set(&key.name, new_history);
     Ok(plan)
 }
 
@@ -178,7 +178,7 @@ impl<'a> NodeVolumes<'a> {
     fn report_problems(
         &self,
         context: &PlanContext<'_>,
-        (before, after): (&NodeHistory, &mut NodeHistory),
+        (old_history, new_history): (&NodeHistory, &mut NodeHistory),
         plan: &mut Plan,
     ) -> Vec<(&SmolStr, &NeededVolume<'a>)> {
         let holders = LazyCell::new(|| problems::holders(context.view, self.name));
@@ -201,23 +201,28 @@ impl<'a> NodeVolumes<'a> {
                 },
             };
             let Some(Problem { id, events }) = problem else { continue };
-            if before.reported.get(name) != Some(&id) {
+            if old_history.reported.get(name) != Some(&id) {
                 events.into_iter().for_each(|event| plan.add_event(event));
             }
-            after.reported.insert(name.clone(), id);
+            new_history.reported.insert(name.clone(), id);
         }
         missing
     }
 
     /// Detaches the volumes that no pod needs, and updates the Node's list of attached volumes.
-    fn detach(&self, context: &PlanContext<'_>, (before, after): (&NodeHistory, &mut NodeHistory), plan: &mut Plan) {
+    fn detach(
+        &self,
+        context: &PlanContext<'_>,
+        (old_history, new_history): (&NodeHistory, &mut NodeHistory),
+        plan: &mut Plan,
+    ) {
         let (mut detached, mut attached) = (Vec::new(), BTreeMap::new());
         for attachment in self.attachments.iter().filter(|attachment| !attachment.is_deleting()) {
             let (name, volume) = (attachment.name(), attachment.unique_name());
             if !self.needed.contains_key(name) {
-                let since = before.unneeded_since.get(name).copied().unwrap_or(context.steady);
+                let since = old_history.unneeded_since.get(name).copied().unwrap_or(context.steady);
                 // Record this even if the volume is detached now, so that a failed write does not restart the timer.
-                after.unneeded_since.insert(name.clone(), since);
+                new_history.unneeded_since.insert(name.clone(), since);
                 match detach::decide(volume.as_deref(), self.extract, since, context.steady) {
                     DetachDecision::Now => {
                         detached.push(&attachment.item.object);
@@ -241,18 +246,18 @@ impl<'a> NodeVolumes<'a> {
 
     /// Updates `status.volumesAttached` before volumes are detached, so that the node no longer mounts them. The write
     /// fails if the Node has changed, because the node may have started to use a volume.
-    fn update_status(&self, attached: &BTreeMap<String, &SmolStr>, detaches: bool, plan: &mut Plan) {
+    fn update_status(&self, attached: &BTreeMap<String, &SmolStr>, is_detaching: bool, plan: &mut Plan) {
         let (Some(item), Some(extract)) = (self.item, self.extract) else {
-            if detaches {
+            if is_detaching {
                 // The cache may not yet contain a node that has just joined.
                 let object = ObjectRef::typed::<Node>("", self.name.clone());
                 plan.require(Precondition::Absent { object, uid: SmolStr::default() });
             }
             return;
         };
-        let before: BTreeSet<&str> = extract.volumes_attached.iter().map(SmolStr::as_str).collect();
-        let is_changed = !before.iter().copied().eq(attached.keys().map(String::as_str));
-        if !is_changed && !detaches {
+        let old_history: BTreeSet<&str> = extract.volumes_attached.iter().map(SmolStr::as_str).collect();
+        let is_changed = !old_history.iter().copied().eq(attached.keys().map(String::as_str));
+        if !is_changed && !is_detaching {
             return;
         }
         let mut status = json!({});
@@ -261,7 +266,7 @@ impl<'a> NodeVolumes<'a> {
             status["volumesAttached"] = if attached.is_empty() { Value::Null } else { list.collect() };
         }
         plan.add_action(patch_status::<Node>(&item.object, status));
-        for (_, name) in attached.iter().filter(|(volume, _)| !before.contains(volume.as_str())) {
+        for (_, name) in attached.iter().filter(|(volume, _)| !old_history.contains(volume.as_str())) {
             let Some(volume) = self.needed.get(*name) else { continue };
             // Kubernetes' message has the trailing space too.
             let message = format!("AttachVolume.Attach succeeded for volume {:?} ", volume.name);
@@ -295,11 +300,11 @@ impl<'a> NodeVolumes<'a> {
                 },
                 status: None,
             };
-            let failed = format!("AttachVolume.Attach failed for volume {:?} : ", volume.name);
+            let failure_prefix = format!("AttachVolume.Attach failed for volume {:?} : ", volume.name);
             let events = volume.pods.first().map(|pod| OutcomeEvents {
                 involved_object: reference::<Pod>(&pod.object),
                 done: ("", String::new()),
-                failed: (FAILED_ATTACH, failed),
+                failed: (FAILED_ATTACH, failure_prefix),
             });
             create(&attachment, events)
         };

@@ -9,7 +9,7 @@ const PLUGIN_PREFIX: &str = "kubernetes.io/csi/";
 const SEPARATOR: char = '^';
 /// Prefix of the names of VolumeAttachments, followed by a SHA-256 sum in hex digits.
 const ATTACHMENT_PREFIX: &str = "csi-";
-const SUM_DIGITS: usize = 64;
+const DIGEST_LENGTH: usize = 64;
 
 impl CsiVolume {
     /// Returns the volume's name in `status.volumesInUse` and `status.volumesAttached` of a Node.
@@ -30,8 +30,10 @@ impl CsiVolume {
 
 /// Returns true for names in the form of [`CsiVolume::attachment_name`].
 pub(super) fn is_attachment_name(name: &str) -> bool {
-    let sum = name.strip_prefix(ATTACHMENT_PREFIX);
-    sum.is_some_and(|sum| sum.len() == SUM_DIGITS && sum.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')))
+    let digest = name.strip_prefix(ATTACHMENT_PREFIX);
+    digest.is_some_and(|digest| {
+        digest.len() == DIGEST_LENGTH && digest.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+    })
 }
 
 #[cfg(test)]

@@ -102,14 +102,14 @@ pub(super) fn replicas_for_pods(
     (tolerance, is_cpu): (Tolerance, bool),
 ) -> Result<MetricResult, String> {
     let groups = PodGroups::group_pods(now, pods, samples, is_cpu);
-    let mut usage = groups.used.clone();
+    let mut usage = groups.usage_by_pod.clone();
     if usage.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".into());
     }
     let (usage_ratio, utilization, average) = target.ratio(&usage)?;
     let result = |size| MetricResult { replicas: size, utilization, average };
-    let count_unready = !groups.unready.is_empty() && usage_ratio > 1.0;
-    if !count_unready && groups.missing.is_empty() {
+    let should_count_unready = !groups.unready.is_empty() && usage_ratio > 1.0;
+    if !should_count_unready && groups.missing.is_empty() {
         let ready = f64::from(i32::try_from(groups.ready).unwrap_or(i32::MAX));
         return Ok(result(if tolerance.is_within(usage_ratio) {
             current
@@ -124,7 +124,7 @@ pub(super) fn replicas_for_pods(
             usage.insert(pod.clone(), assumed_usage);
         }
     }
-    if count_unready {
+    if should_count_unready {
         usage.extend(groups.unready.iter().map(|pod| (pod.clone(), 0)));
     }
     let (adjusted_ratio, ..) = target.ratio(&usage)?;
@@ -136,8 +136,8 @@ pub(super) fn replicas_for_pods(
     }
     let size = to_replicas((adjusted_ratio * f64::from(i32::try_from(usage.len()).unwrap_or(i32::MAX))).ceil());
     // Never scale against the direction of the actual usage.
-    let backwards = (adjusted_ratio < 1.0 && size > current) || (adjusted_ratio > 1.0 && size < current);
-    Ok(result(if backwards { current } else { size }))
+    let is_wrong_direction = (adjusted_ratio < 1.0 && size > current) || (adjusted_ratio > 1.0 && size < current);
+    Ok(result(if is_wrong_direction { current } else { size }))
 }
 
 /// Returns the number of replicas for a metric that is not measured per pod.
@@ -151,7 +151,7 @@ pub(super) fn replicas_for_ratio(current: i32, ready: i32, ratio: f64, tolerance
 
 /// The pods, grouped by the validity of their metrics.
 struct PodGroups {
-    used: PodUsage,
+    usage_by_pod: PodUsage,
     ready: usize,
     unready: Vec<SmolStr>,
     missing: Vec<SmolStr>,
@@ -159,19 +159,19 @@ struct PodGroups {
 
 impl PodGroups {
     fn group_pods(now: Timestamp, pods: &[Pod], samples: &[Sample], is_cpu: bool) -> Self {
-        let mut groups = Self { used: PodUsage::new(), ready: 0, unready: Vec::new(), missing: Vec::new() };
-        groups.used.extend(samples.iter().map(|s| (s.pod.clone(), s.value)));
+        let mut groups = Self { usage_by_pod: PodUsage::new(), ready: 0, unready: Vec::new(), missing: Vec::new() };
+        groups.usage_by_pod.extend(samples.iter().map(|s| (s.pod.clone(), s.value)));
         for pod in pods {
             let name = SmolStr::new(pod.metadata.name.as_deref().unwrap_or_default());
             let phase = Phase::from_pod(pod);
             if pod.metadata.deletion_timestamp.is_some() || phase == Phase::Failed {
-                groups.used.remove(&name);
+                groups.usage_by_pod.remove(&name);
             } else if phase == Phase::Pending {
-                groups.used.remove(&name);
+                groups.usage_by_pod.remove(&name);
                 groups.unready.push(name);
             } else if let Some(sample) = samples.iter().find(|s| s.pod == name) {
                 if is_cpu && is_starting(now, pod, sample) {
-                    groups.used.remove(&name);
+                    groups.usage_by_pod.remove(&name);
                     groups.unready.push(name);
                 } else {
                     groups.ready += 1;

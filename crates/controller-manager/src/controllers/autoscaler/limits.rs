@@ -195,8 +195,8 @@ mod tests {
         let bounds = Bounds { min_replicas: min, max_replicas: max, behavior: behavior.as_ref() };
         let mut history = ScalingHistory::default();
         let mut now = Timestamp::UNIX_EPOCH;
-        for (step, (after, proposed, expected)) in steps.iter().enumerate() {
-            now = now.saturating_add(jiff::SignedDuration::from_secs(*after)).expect("a time");
+        for (step, (elapsed_seconds, proposed, expected)) in steps.iter().enumerate() {
+            now = now.saturating_add(jiff::SignedDuration::from_secs(*elapsed_seconds)).expect("a time");
             history.observe(now, current);
             let view = kybern_reconcile::view::View::new([].into());
             let context = kybern_reconcile::view::PlanContext { view: &view, now, steady: now, failure: None };
@@ -211,12 +211,12 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_scaled_down_to_the_highest_recommendation_of_five_minutes() {
+    fn scale_down_uses_the_highest_recommendation_of_the_last_five_minutes() {
         run(Value::Null, (1, 100), 10, &[(0, 10, 10), (60, 4, 10), (60, 6, 10), (179, 2, 10), (2, 2, 6), (120, 2, 2)]);
     }
 
     #[test]
-    fn a_target_at_most_doubles() {
+    fn replicas_at_most_double_in_one_step() {
         run(Value::Null, (1, 100), 1, &[(0, 50, 4), (15, 50, 8), (15, 20, 16), (15, 20, 32)]);
     }
 

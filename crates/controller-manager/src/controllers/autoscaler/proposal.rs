@@ -73,12 +73,12 @@ pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBu
                     best = Some(Proposal { size, metric: name });
                 }
             }
-            Err(message) => errors.push(message),
+            Err(error) => errors.push(error),
         }
     }
     builder.set_current_metrics(statuses);
-    for MetricError { reason, message, .. } in &errors {
-        builder.add_event(true, reason, message.clone());
+    for MetricError { reason, message: error, .. } in &errors {
+        builder.add_event(true, reason, error.clone());
     }
     let shrinks = best.as_ref().is_none_or(|b| b.size < input.target.scale.replicas);
     if let Some(first) = errors.first().filter(|_| shrinks) {

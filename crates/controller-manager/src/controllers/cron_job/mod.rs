@@ -49,7 +49,7 @@ struct CronJobSync<'a> {
     events: Vec<EventRecord>,
     actions: Vec<Action>,
     /// Scheduled time of the Job that is created now.
-    started: Option<Timestamp>,
+    started_schedule_time: Option<Timestamp>,
     requeue_at: Option<Timestamp>,
 }
 
@@ -64,7 +64,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         status: cron.status.clone().unwrap_or_default(),
         events: Vec::new(),
         actions: Vec::new(),
-        started: None,
+        started_schedule_time: None,
         requeue_at: None,
     };
     sync.sync_jobs();
@@ -199,7 +199,7 @@ impl<'a> CronJobSync<'a> {
             _ => {}
         }
         self.actions.push(create(&self.job(name, times.format_time(due.at)), Some(self.create_events()))?);
-        self.started = Some(due.at);
+        self.started_schedule_time = Some(due.at);
         Ok(())
     }
 
@@ -257,7 +257,7 @@ impl<'a> CronJobSync<'a> {
         let mut plan = Plan::none();
         if !has_failed_before {
             self.actions.drain(..).for_each(|action| plan.add_action(action));
-            self.status.last_schedule_time = self.started.map(Time).or(self.status.last_schedule_time);
+            self.status.last_schedule_time = self.started_schedule_time.map(Time).or(self.status.last_schedule_time);
         }
         let mut updated = self.cron.clone();
         updated.status = Some(self.status);

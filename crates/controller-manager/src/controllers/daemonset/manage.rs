@@ -50,7 +50,7 @@ impl<'a> DaemonSetSync<'a> {
                 creates.push(self.create(&node.node, 0)?);
             }
             let remaining = BURST_REPLICAS.saturating_sub(deletes.len());
-            deletes.extend(changes.delete.iter().take(remaining).map(|m| self.delete(m)));
+            deletes.extend(changes.delete.iter().take(remaining).map(|p| self.delete(p)));
             changes.events.into_iter().for_each(|event| plan.add_event(event));
         }
         plan.batch(deletes);
@@ -63,7 +63,7 @@ impl<'a> DaemonSetSync<'a> {
     /// on the pod that is deleted.
     fn replacement(&self, node: &NodePods<'a>, changes: NodeChanges<'a>) -> Result<Vec<Action>, Error> {
         let mut actions: Vec<Action> = changes.events.into_iter().map(Action::Event).collect();
-        actions.extend(changes.delete.iter().map(|m| self.delete(m)));
+        actions.extend(changes.delete.iter().map(|p| self.delete(p)));
         if changes.create {
             actions.push(self.create(&node.node, changes.failures)?);
         }
@@ -81,13 +81,13 @@ impl<'a> DaemonSetSync<'a> {
             // Delete unscheduled pods whose node no longer exists. The pod garbage collector deletes the pods that were
             // bound to it.
             changes.delete =
-                node.pods.iter().copied().filter(|m| m.extract.node.is_empty() && !m.is_deleting()).collect();
+                node.pods.iter().copied().filter(|p| p.extract.node.is_empty() && !p.is_deleting()).collect();
         } else if node.should_run && node.pods.is_empty() {
             changes.create = true;
         } else if node.should_continue {
             self.plan_running_node(node, &mut changes)?;
         } else {
-            changes.delete = node.pods.iter().copied().filter(|m| !m.is_deleting()).collect();
+            changes.delete = node.pods.iter().copied().filter(|p| !p.is_deleting()).collect();
         }
         Ok(changes)
     }
@@ -95,7 +95,7 @@ impl<'a> DaemonSetSync<'a> {
     /// Plans a node that may keep its pod: deletes terminated and surplus pods.
     fn plan_running_node(&self, node: &NodePods<'a>, changes: &mut NodeChanges<'a>) -> Result<(), Error> {
         let mut running = Vec::new();
-        for daemon_pod in node.pods.iter().filter(|m| !m.is_deleting()) {
+        for daemon_pod in node.pods.iter().filter(|p| !p.is_deleting()) {
             match daemon_pod.extract.phase {
                 Phase::Failed => self.replace_failed(node, daemon_pod, changes)?,
                 Phase::Succeeded => {
@@ -161,8 +161,8 @@ impl<'a> DaemonSetSync<'a> {
     /// that is not available yet. If repeated template changes have left several old pods, an available one is kept, or
     /// else the first in `running`.
     fn surplus_pods(&self, running: &[OwnedPod<'a>]) -> Vec<OwnedPod<'a>> {
-        let (new, mut old): (Vec<OwnedPod<'a>>, Vec<OwnedPod<'a>>) = running.iter().partition(|m| self.is_updated(m));
-        old.sort_by_key(|m| !self.is_available(m));
+        let (new, mut old): (Vec<OwnedPod<'a>>, Vec<OwnedPod<'a>>) = running.iter().partition(|p| self.is_updated(p));
+        old.sort_by_key(|p| !self.is_available(p));
         let mut surplus: Vec<OwnedPod<'a>> = new.iter().skip(1).chain(old.iter().skip(1)).copied().collect();
         if let (Some(new), Some(old)) = (new.first(), old.first())
             && (!old.extract.ready || self.is_available(new))

@@ -84,7 +84,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(Plan::none());
     }
     if selector.is_everything() {
-        return Ok(selecting_all(owner));
+        return Ok(warn_selecting_all(owner));
     }
     let (owned, claims) = claim_objects::<Pod, DaemonSet>(context.view, owner, selector);
     if !claims.is_empty() {
@@ -92,7 +92,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     }
     let set: DaemonSet = decode(item)?;
     let template = set.spec.as_ref().map(|s| s.template.clone()).unwrap_or_default();
-    let subject = RevisionedSet {
+    let revisioned_set = RevisionedSet {
         owner,
         selector,
         annotations: set.metadata.annotations.as_ref(),
@@ -100,7 +100,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         collision_count: set.status.as_ref().and_then(|s| s.collision_count),
         hash_label: HASH_LABEL,
     };
-    let history = match revisions::sync_history::<DaemonSet>(context.view, &subject)? {
+    let history = match revisions::sync_history::<DaemonSet>(context.view, &revisioned_set)? {
         HistoryState::Pending(plan) => return Ok(plan),
         HistoryState::Ready(history) => history,
     };
@@ -115,7 +115,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     DaemonSetSync { context, owner, set: &set, template: &template, pods, node_pods, hash, history: &history }.plan()
 }
 
-fn selecting_all(owner: &Object) -> Plan {
+fn warn_selecting_all(owner: &Object) -> Plan {
     let mut plan = Plan::none();
     plan.add_event(EventRecord {
         involved_object: reference::<DaemonSet>(owner),
@@ -144,10 +144,10 @@ impl<'a> DaemonSetSync<'a> {
         let mut plan = Plan::none();
         plan.add_action(update_status::<DaemonSet>(self.owner, self.set.status.as_ref(), &self.status())?);
         plan.extend(self.dedup_revisions());
-        let managed = self.manage()?;
+        let manage_plan = self.manage()?;
         // Updates depend on the result of manage(), so they follow in a later plan.
-        let is_in_sync = managed.is_empty();
-        plan.extend(managed);
+        let is_in_sync = manage_plan.is_empty();
+        plan.extend(manage_plan);
         if is_in_sync && self.is_rolling() {
             plan.extend(self.rolling_step()?);
         }
@@ -176,7 +176,7 @@ impl<'a> DaemonSetSync<'a> {
     }
     /// Returns the number of nodes that should have a pod.
     fn desired_number_scheduled(&self) -> i32 {
-        crate::owned_pods::count(&self.node_pods, |s| s.should_run)
+        crate::owned_pods::count(&self.node_pods, |node| node.should_run)
     }
     /// Returns the number of nodes that may have two pods during an update. Percentages are rounded up.
     fn max_surge(&self) -> i32 {
@@ -199,8 +199,8 @@ impl<'a> DaemonSetSync<'a> {
         let mut plan = Plan::none();
         for revision in self.history.duplicates() {
             let hash = revision.label(HASH_LABEL);
-            let pods = self.pods.iter().filter(|m| m.label(HASH_LABEL) == hash && !m.is_deleting());
-            plan.batch(pods.map(|m| pod::relabel(m.object, self.hash)).collect());
+            let pods = self.pods.iter().filter(|p| p.label(HASH_LABEL) == hash && !p.is_deleting());
+            plan.batch(pods.map(|p| pod::relabel(p.object, self.hash)).collect());
             plan.add_action(revisions::delete_revision(revision));
         }
         plan
@@ -211,11 +211,11 @@ impl<'a> DaemonSetSync<'a> {
         let mut plan = Plan::none();
         let limit = self.set.spec.as_ref().and_then(|s| s.revision_history_limit).unwrap_or(10);
         let Ok(limit) = usize::try_from(limit) else { return plan };
-        let live: BTreeSet<&str> = self.pods.iter().map(|m| m.label(HASH_LABEL)).collect();
-        let duplicate = |name: &str| self.history.duplicates().any(|d| d.name() == name);
-        let old: Vec<_> = self.history.previous().filter(|r| !duplicate(r.name())).collect();
+        let hashes_in_use: BTreeSet<&str> = self.pods.iter().map(|p| p.label(HASH_LABEL)).collect();
+        let is_duplicate = |name: &str| self.history.duplicates().any(|d| d.name() == name);
+        let old: Vec<_> = self.history.previous().filter(|r| !is_duplicate(r.name())).collect();
         let surplus = old.len().saturating_sub(limit);
-        for revision in old.into_iter().filter(|r| !live.contains(r.label(HASH_LABEL))).take(surplus) {
+        for revision in old.into_iter().filter(|r| !hashes_in_use.contains(r.label(HASH_LABEL))).take(surplus) {
             plan.add_action(revisions::delete_revision(revision));
         }
         plan

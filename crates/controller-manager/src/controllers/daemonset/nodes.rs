@@ -33,15 +33,15 @@ pub(super) fn node_pods<'a>(
     pods: &[OwnedPod<'a>],
 ) -> Result<Vec<NodePods<'a>>, Error> {
     let mut by_node: BTreeMap<SmolStr, Vec<OwnedPod<'a>>> = BTreeMap::new();
-    for daemon_pod in pods.iter().filter(|m| !(m.extract.phase.is_terminal() && m.is_deleting())) {
+    for daemon_pod in pods.iter().filter(|p| !(p.extract.phase.is_terminal() && p.is_deleting())) {
         let node = pod::target_node(daemon_pod)?;
         if !node.is_empty() {
             by_node.entry(node).or_default().push(*daemon_pod);
         }
     }
     for pods in by_node.values_mut() {
-        pods.sort_by_key(|m| {
-            (m.extract.node.is_empty(), m.object.metadata.creation_timestamp, m.object.metadata.name.as_str())
+        pods.sort_by_key(|p| {
+            (p.extract.node.is_empty(), p.object.metadata.creation_timestamp, p.object.metadata.name.as_str())
         });
     }
     let scheduling = pod::SchedulingSpec::from_template(template);

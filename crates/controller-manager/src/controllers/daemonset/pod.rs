@@ -70,10 +70,10 @@ fn add_tolerations(spec: &mut PodSpec) {
             effect: Some(effect.into()),
             ..Toleration::default()
         };
-        let same = |t: &Toleration| {
+        let is_same = |t: &Toleration| {
             t.key == toleration.key && t.operator == toleration.operator && t.effect == toleration.effect
         };
-        match tolerations.iter_mut().find(|t| same(t)) {
+        match tolerations.iter_mut().find(|t| is_same(t)) {
             Some(existing) => *existing = toleration,
             None => tolerations.push(toleration),
         }

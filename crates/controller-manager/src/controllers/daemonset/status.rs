@@ -7,21 +7,25 @@ use k8s_openapi::api::apps::v1::DaemonSetStatus;
 
 impl DaemonSetSync<'_> {
     pub(super) fn status(&self) -> DaemonSetStatus {
-        let first_pod_matches =
-            |s: &NodePods<'_>, test: &dyn Fn(&OwnedPod<'_>) -> bool| s.should_run && s.pods.first().is_some_and(test);
-        let count_nodes = |test: &dyn Fn(&OwnedPod<'_>) -> bool| count(&self.node_pods, |s| first_pod_matches(s, test));
+        let first_pod_matches = |node: &NodePods<'_>, test: &dyn Fn(&OwnedPod<'_>) -> bool| {
+            node.should_run && node.pods.first().is_some_and(test)
+        };
+        let count_nodes =
+            |test: &dyn Fn(&OwnedPod<'_>) -> bool| count(&self.node_pods, |node| first_pod_matches(node, test));
         let desired = self.desired_number_scheduled();
-        let available = count_nodes(&|m| self.is_available(m));
+        let available = count_nodes(&|p| self.is_available(p));
         let old = self.set.status.clone().unwrap_or_default();
         DaemonSetStatus {
             observed_generation: Some(self.owner.metadata.generation),
             desired_number_scheduled: desired,
             current_number_scheduled: count_nodes(&|_| true),
-            number_misscheduled: count(&self.node_pods, |s| s.exists && !s.should_run && !s.pods.is_empty()),
-            number_ready: count_nodes(&|m| m.extract.ready),
+            number_misscheduled: count(&self.node_pods, |node| {
+                node.exists && !node.should_run && !node.pods.is_empty()
+            }),
+            number_ready: count_nodes(&|p| p.extract.ready),
             number_available: nonzero(available),
             number_unavailable: nonzero(desired.saturating_sub(available)),
-            updated_number_scheduled: nonzero(count_nodes(&|m| self.is_updated(m))),
+            updated_number_scheduled: nonzero(count_nodes(&|p| self.is_updated(p))),
             collision_count: old.collision_count,
             conditions: old.conditions,
         }

@@ -20,32 +20,38 @@ impl<'a> DaemonSetSync<'a> {
 
     /// Returns None if the node has more than one new or more than one old pod.
     fn pod_pair<'p>(&self, node: &'p NodePods<'a>) -> Option<PodPair<'p, 'a>> {
-        let active = node.pods.iter().filter(|m| !m.is_deleting());
-        let (new, old): (Vec<_>, Vec<_>) = active.partition(|m| self.is_updated(m));
+        let active = node.pods.iter().filter(|p| !p.is_deleting());
+        let (new, old): (Vec<_>, Vec<_>) = active.partition(|p| self.is_updated(p));
         (new.len() <= 1 && old.len() <= 1).then(|| PodPair { new: new.first().copied(), old: old.first().copied() })
     }
 
     /// Returns the nodes that should have a pod or already have one.
     fn relevant_nodes(&self) -> impl Iterator<Item = &NodePods<'a>> {
-        self.node_pods.iter().filter(|s| s.should_run || !s.pods.is_empty())
+        self.node_pods.iter().filter(|n| n.should_run || !n.pods.is_empty())
     }
 
     /// Deletes old pods as far as `maxUnavailable` allows. manage() creates their replacements.
     fn roll_by_deleting(&self) -> Plan {
-        let (mut unavailable, mut down, mut candidates) = (0_usize, Vec::new(), Vec::new());
+        let (mut unavailable, mut unavailable_old_pods, mut candidates) = (0_usize, Vec::new(), Vec::new());
         for node in self.relevant_nodes() {
             match self.pod_pair(node) {
                 Some(PodPair { new: Some(new), old: None }) if self.is_available(new) => {}
                 Some(PodPair { new: None, old: Some(old) }) if self.is_available(old) => candidates.push(old),
                 // The pod is already unavailable. Replacing it costs nothing, but it counts as unavailable.
-                Some(PodPair { new: None, old: Some(old) }) => down.push(old),
+                Some(PodPair { new: None, old: Some(old) }) => unavailable_old_pods.push(old),
                 _ => unavailable += 1,
             }
         }
         let limit = usize::try_from(self.max_unavailable()).unwrap_or(0);
-        let allowed = limit.saturating_sub(unavailable + down.len());
+        let allowed = limit.saturating_sub(unavailable + unavailable_old_pods.len());
         let mut plan = Plan::none();
-        plan.batch(down.into_iter().chain(candidates.into_iter().take(allowed)).map(|m| self.delete(m)).collect());
+        plan.batch(
+            unavailable_old_pods
+                .into_iter()
+                .chain(candidates.into_iter().take(allowed))
+                .map(|p| self.delete(p))
+                .collect(),
+        );
         plan
     }
 
@@ -60,15 +66,15 @@ impl<'a> DaemonSetSync<'a> {
                 surging += 1;
                 continue;
             };
-            let (new_up, old_up) =
-                (new.is_some_and(|m| self.is_available(m)), old.is_some_and(|m| self.is_available(m)));
-            available += usize::from(new_up || old_up);
+            let (is_new_available, is_old_available) =
+                (new.is_some_and(|p| self.is_available(p)), old.is_some_and(|p| self.is_available(p)));
+            available += usize::from(is_new_available || is_old_available);
             match (new, old) {
                 (_, None) => {}
-                (None, Some(old)) if !node.should_run => obsolete.push((old_up, old)),
-                (None, Some(_)) if old_up => candidates.push(node),
+                (None, Some(old)) if !node.should_run => obsolete.push((is_old_available, old)),
+                (None, Some(_)) if is_old_available => candidates.push(node),
                 (None, Some(_)) => unavailable_nodes.push(node),
-                (Some(_), Some(old)) if !old_up || new_up => delete.push(old),
+                (Some(_), Some(old)) if !is_old_available || is_new_available => delete.push(old),
                 (Some(_), Some(_)) => surging += 1,
             }
         }
@@ -76,12 +82,12 @@ impl<'a> DaemonSetSync<'a> {
         let desired = usize::try_from(self.desired_number_scheduled()).unwrap_or(0);
         let spare = available.saturating_sub(desired);
         let (up, down): (Vec<_>, Vec<_>) = obsolete.into_iter().partition(|(up, _)| *up);
-        delete.extend(down.into_iter().chain(up.into_iter().take(spare)).map(|(_, m)| m));
+        delete.extend(down.into_iter().chain(up.into_iter().take(spare)).map(|(_, p)| p));
         let remaining_surge = usize::try_from(self.max_surge()).unwrap_or(0).saturating_sub(surging);
         let nodes = unavailable_nodes.into_iter().chain(candidates.into_iter().take(remaining_surge));
         let mut plan = Plan::none();
-        plan.batch(nodes.map(|s| self.create(&s.node, 0)).collect::<Result<_, _>>()?);
-        plan.batch(delete.into_iter().map(|m| self.delete(m)).collect());
+        plan.batch(nodes.map(|n| self.create(&n.node, 0)).collect::<Result<_, _>>()?);
+        plan.batch(delete.into_iter().map(|p| self.delete(p)).collect());
         Ok(plan)
     }
 }

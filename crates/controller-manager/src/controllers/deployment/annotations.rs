@@ -47,15 +47,15 @@ pub(super) fn set_new_set_annotations(set: &mut ReplicaSet, deployment: &Deploym
     {
         annotations.insert(key.clone(), value.clone());
     }
-    let before = annotations.get(REVISION).cloned();
-    let current_revision = before.as_ref().and_then(|r| r.parse::<i64>().ok()).unwrap_or(0);
+    let previous_revision = annotations.get(REVISION).cloned();
+    let current_revision = previous_revision.as_ref().and_then(|r| r.parse::<i64>().ok()).unwrap_or(0);
     if current_revision >= revision {
         return;
     }
     annotations.insert(REVISION.into(), revision.to_string());
-    if let Some(before) = before.filter(|b| !b.is_empty()) {
+    if let Some(previous_revision) = previous_revision.filter(|b| !b.is_empty()) {
         let history = annotations.get(REVISION_HISTORY).filter(|h| !h.is_empty());
-        let mut history = history.map_or_else(|| before.clone(), |h| format!("{h},{before}"));
+        let mut history = history.map_or_else(|| previous_revision.clone(), |h| format!("{h},{previous_revision}"));
         while history.len() > HISTORY_LIMIT {
             history = history.split_once(',').map(|(_, rest)| rest.to_owned()).unwrap_or_default();
         }

@@ -11,8 +11,8 @@ impl Rollout<'_> {
     pub(super) fn scale_proportionally(&self) -> Result<Plan, Error> {
         let active: Vec<&DecodedSet<'_>> = self.sets.all().filter(|s| s.replicas() > 0).collect();
         if active.len() <= 1 {
-            let only = active.first().copied().or(self.sets.new.as_ref()).or(self.sets.old.last());
-            return only.map_or(Ok(Plan::none()), |set| self.scale(set, self.desired()));
+            let single_set = active.first().copied().or(self.sets.new.as_ref()).or(self.sets.old.last());
+            return single_set.map_or(Ok(Plan::none()), |set| self.scale(set, self.desired()));
         }
         if self.is_saturated() {
             return self.scale_sets(self.sets.old.iter().filter(|s| s.replicas() > 0).map(|s| (s, 0)));
@@ -36,17 +36,17 @@ impl Rollout<'_> {
     /// Returns the new size of each active ReplicaSet. Each gets its share of the change; the largest one gets the
     /// rounding difference.
     fn proportional_sizes<'s>(&self, mut active: Vec<&'s DecodedSet<'s>>) -> Vec<(&'s DecodedSet<'s>, i32)> {
-        let allowed = if self.desired() > 0 { self.max_replicas() } else { 0 };
-        let change = allowed.saturating_sub(active.iter().map(|s| s.replicas()).fold(0, i32::saturating_add));
+        let allowed_size = if self.desired() > 0 { self.max_replicas() } else { 0 };
+        let change = allowed_size.saturating_sub(active.iter().map(|s| s.replicas()).fold(0, i32::saturating_add));
         // When scaling up, newer ReplicaSets come first; when scaling down, older ones.
-        let created = |s: &DecodedSet<'_>| {
+        let creation_order = |s: &DecodedSet<'_>| {
             if change > 0 {
                 -s.item.object.metadata.creation_timestamp
             } else {
                 s.item.object.metadata.creation_timestamp
             }
         };
-        active.sort_by_key(|s| (Reverse(s.replicas()), created(s)));
+        active.sort_by_key(|s| (Reverse(s.replicas()), creation_order(s)));
         let mut remaining = change;
         let mut sizes: Vec<(&DecodedSet<'_>, i32)> = Vec::with_capacity(active.len());
         for set in active {

@@ -156,13 +156,13 @@ impl Rollout<'_> {
 
     /// Returns true if the rollout has progressed since the last status update.
     fn has_progressed(&self, status: &DeploymentStatus) -> bool {
-        let before = self.deployment.status.clone().unwrap_or_default();
+        let old_status = self.deployment.status.clone().unwrap_or_default();
         let n = |v: Option<i32>| v.unwrap_or(0);
         let old_pods = |s: &DeploymentStatus| n(s.replicas) - n(s.updated_replicas);
-        n(status.updated_replicas) > n(before.updated_replicas)
-            || old_pods(status) < old_pods(&before)
-            || n(status.ready_replicas) > n(before.ready_replicas)
-            || n(status.available_replicas) > n(before.available_replicas)
+        n(status.updated_replicas) > n(old_status.updated_replicas)
+            || old_pods(status) < old_pods(&old_status)
+            || n(status.ready_replicas) > n(old_status.ready_replicas)
+            || n(status.available_replicas) > n(old_status.available_replicas)
     }
 
     /// Returns the time of the progress deadline during a rollout.
@@ -227,8 +227,8 @@ impl Rollout<'_> {
         match conditions.iter_mut().find(|c| c.type_ == new.type_) {
             None => conditions.push(new),
             Some(old) => {
-                let same = old.status == new.status && old.reason == new.reason;
-                if same && new.reason.as_deref() != Some("ReplicaSetUpdated") {
+                let is_unchanged = old.status == new.status && old.reason == new.reason;
+                if is_unchanged && new.reason.as_deref() != Some("ReplicaSetUpdated") {
                     return;
                 }
                 if old.status == new.status {

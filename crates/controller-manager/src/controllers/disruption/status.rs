@@ -68,7 +68,7 @@ pub(super) fn update_status(
     }
     // Events are only recorded when the status changes, so that they are not repeated.
     if let Some(action) = patch_object(budget, &new, "status")? {
-        events.into_iter().for_each(|n| plan.add_event(n));
+        events.into_iter().for_each(|event| plan.add_event(event));
         plan.add_action(action);
     }
     Ok(plan)
@@ -90,10 +90,10 @@ struct PendingDisruptions<'a> {
 
 impl<'a> PendingDisruptions<'a> {
     fn from_budget(context: &PlanContext<'_>, budget: &PodDisruptionBudget, pods: &[&'a Item]) -> Self {
-        let granted = budget.status.as_ref().and_then(|s| s.disrupted_pods.clone()).unwrap_or_default();
+        let disrupted_pods = budget.status.as_ref().and_then(|s| s.disrupted_pods.clone()).unwrap_or_default();
         let mut pending = Self::default();
         for pod in pods.iter().filter(|p| p.object.metadata.deletion_timestamp.is_none()) {
-            let Some(at) = granted.get(pod.object.metadata.name.as_str()) else { continue };
+            let Some(at) = disrupted_pods.get(pod.object.metadata.name.as_str()) else { continue };
             let due = later(at.0, DELETION_TIMEOUT);
             if due <= context.now {
                 pending.overdue.push(pod);

@@ -107,7 +107,7 @@ impl<'a> SliceWriter<'a> {
             existing.endpoints =
                 existing.slice.endpoints.iter().flatten().filter_map(|e| unassigned.remove(&endpoint_key(e))).collect();
         }
-        slices.sort_by_key(|k| (k.slice.endpoints.as_ref() == Some(&k.endpoints), k.endpoints.len()));
+        slices.sort_by_key(|s| (s.slice.endpoints.as_ref() == Some(&s.endpoints), s.endpoints.len()));
         for existing in &mut slices {
             let free_slots = MAX_ENDPOINTS_PER_SLICE.saturating_sub(existing.endpoints.len());
             existing.endpoints.extend(std::iter::from_fn(|| unassigned.pop_first()).take(free_slots).map(|(_, e)| e));
@@ -120,7 +120,7 @@ impl<'a> SliceWriter<'a> {
         for chunk in rest.chunks(MAX_ENDPOINTS_PER_SLICE) {
             plan.add_action(create(&self.slice(group, chunk), None)?);
         }
-        let has_endpoints = !rest.is_empty() || slices.iter().any(|k| !k.endpoints.is_empty());
+        let has_endpoints = !rest.is_empty() || slices.iter().any(|s| !s.endpoints.is_empty());
         for (i, existing) in slices.into_iter().enumerate() {
             // Delete empty slices, but keep one if the group has no endpoints at all.
             let superfluous = existing.endpoints.is_empty() && (has_endpoints || i > 0);

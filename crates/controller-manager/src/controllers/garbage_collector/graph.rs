@@ -62,8 +62,9 @@ pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, na
         .filter(|i| i.object.metadata.uid == owner.uid);
     match found {
         None => {
-            let elsewhere = is_namespaced(kinds, owner) && store.iter().any(|i| i.object.metadata.uid == owner.uid);
-            OwnerState::Absent { object: object_ref, in_other_namespace: elsewhere }
+            let in_other_namespace =
+                is_namespaced(kinds, owner) && store.iter().any(|i| i.object.metadata.uid == owner.uid);
+            OwnerState::Absent { object: object_ref, in_other_namespace }
         }
         Some(item) => {
             if waits_for_dependents(&item.object.metadata) {

@@ -49,11 +49,11 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
             OwnerState::WaitingForDependents => waiting.push(owner),
             OwnerState::Unresolvable => {
                 solid.push(owner);
-                plan.add_event(invalid_namespace(kinds, resource, item, owner));
+                plan.add_event(invalid_namespace_event(kinds, resource, item, owner));
             }
-            OwnerState::Absent { object: object_ref, in_other_namespace: elsewhere } => {
-                if elsewhere {
-                    plan.add_event(invalid_namespace(kinds, resource, item, owner));
+            OwnerState::Absent { object: object_ref, in_other_namespace: in_other_namespace } => {
+                if in_other_namespace {
+                    plan.add_event(invalid_namespace_event(kinds, resource, item, owner));
                 }
                 absent.push((object_ref, owner.uid.clone()));
             }
@@ -94,7 +94,7 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
     plan
 }
 
-fn invalid_namespace(kinds: &ServedKinds, resource: &Resource, item: &Item, owner: &OwnerRef) -> EventRecord {
+fn invalid_namespace_event(kinds: &ServedKinds, resource: &Resource, item: &Item, owner: &OwnerRef) -> EventRecord {
     let metadata = &item.object.metadata;
     let def = kinds.find(resource);
     let text = |s: &SmolStr| (!s.is_empty()).then(|| s.to_string());
@@ -140,10 +140,10 @@ fn process_deletion(view: &View, resource: &Resource, item: &Item) -> Plan {
         plan.batch(dependents.iter().map(|(r, i)| remove_owner(r, i, &metadata.uid)).collect());
         plan.add_action(remove_finalizer(resource, &item.object, ORPHAN_FINALIZER));
     } else if has(FOREGROUND_FINALIZER) {
-        let blocking = |i: &Item| {
+        let blocks_deletion = |i: &Item| {
             i.object.metadata.owner_references.iter().any(|o| o.uid == metadata.uid && o.block_owner_deletion)
         };
-        if !dependents.iter().any(|(_, i)| blocking(i)) {
+        if !dependents.iter().any(|(_, i)| blocks_deletion(i)) {
             plan.add_action(remove_finalizer(resource, &item.object, FOREGROUND_FINALIZER));
         }
     }

@@ -85,10 +85,10 @@ fn keys_for_ingress(delta: &Delta, view: &View) -> Vec<Key> {
         return keys;
     }
     keys.extend(delta.new.as_ref().map(Key::of));
-    let both = || old.iter().chain(&new);
+    let old_and_new = || old.iter().chain(&new);
     let shares_host = |item: &&Item| {
         let is_other = delta.latest().is_some_and(|i| Key::of(i) != Key::of(item));
-        is_other && parsed_ingress(item).is_some_and(|other| both().any(|i| problems::share_host(i, other)))
+        is_other && parsed_ingress(item).is_some_and(|other| old_and_new().any(|i| problems::share_host(i, other)))
     };
     keys.extend(view.of::<Ingress>().iter().filter(shares_host).map(Key::of));
     keys
@@ -143,8 +143,8 @@ fn plan_addresses(view: &View) -> Result<Plan, Error> {
 }
 
 fn status(view: &View, class: &ServedClass) -> IngressStatus {
-    let serves = |item: &&Item| class.is_served_by(&item.object.metadata);
-    let nodes = view.of::<Node>().iter().filter(serves).filter_map(Item::extract::<NodeExtract>);
+    let serves_class = |item: &&Item| class.is_served_by(&item.object.metadata);
+    let nodes = view.of::<Node>().iter().filter(serves_class).filter_map(Item::extract::<NodeExtract>);
     let addresses: BTreeSet<&SmolStr> = nodes.filter(|r| r.ready).flat_map(|r| &r.addresses).collect();
     let entry =
         |ip: &SmolStr| IngressLoadBalancerIngress { ip: Some(ip.to_string()), ..IngressLoadBalancerIngress::default() };

@@ -25,8 +25,11 @@ pub(super) fn find_problems<'a>(
     view: &View,
 ) -> Result<Vec<Problem>, Error> {
     let mut problems: Vec<Problem> = Vec::new();
-    let mut older: Vec<&Ingress> =
-        served_ingresses.filter(|r| compare_age(r, ingress) == Ordering::Less && share_host(r, ingress)).collect();
+    let mut older: Vec<&Ingress> = served_ingresses
+        .filter(|other_ingress| {
+            compare_age(other_ingress, ingress) == Ordering::Less && share_host(other_ingress, ingress)
+        })
+        .collect();
     older.sort_by(|a, b| compare_age(a, b));
     let mut claims = HostOwnership::default();
     for other in older {
@@ -35,7 +38,7 @@ pub(super) fn find_problems<'a>(
     problems.extend(claims.assign(ingress).conflicts.into_iter().map(|message| ("Conflict", message)));
     let (settings, errors) = Settings::read(&ingress.annotations);
     problems.extend(errors.into_iter().map(|message| ("InvalidAnnotation", message)));
-    for path in ingress.rules.iter().flat_map(|r| &r.paths) {
+    for path in ingress.rules.iter().flat_map(|other_ingress| &other_ingress.paths) {
         if let Err(e) = path.expression(settings.rewrite.is_some()) {
             problems.push(("InvalidPath", format!("path {:?}: {e}", path.path)));
         }

@@ -37,7 +37,7 @@ impl<'a> IndexState<'a> {
         let new: Indexes = tracked().filter(|p| p.has_succeeded()).filter_map(|p| p.index(&spec)).collect();
         let succeeded = counted.union(&new);
         let Some(limit) = spec.backoff_limit_per_index() else { return Self { counted, succeeded, ..Self::default() } };
-        let is_final = |p: &&TrackedPod<'_>| {
+        let is_final_failure = |p: &&TrackedPod<'_>| {
             p.has_failed(&spec)
                 && match actions.action(p) {
                     FailureAction::FailIndex => true,
@@ -45,7 +45,7 @@ impl<'a> IndexState<'a> {
                     _ => p.job.index_failures.0 >= limit,
                 }
         };
-        let new: Indexes = tracked().filter(is_final).filter_map(|p| p.index(&spec)).collect();
+        let new: Indexes = tracked().filter(is_final_failure).filter_map(|p| p.index(&spec)).collect();
         let failed = stored(&status.failed_indexes).union(&new);
         let retryable = retryable_pods(spec, pods, &succeeded.union(&failed));
         Self { counted, succeeded, failed: Some(failed), retryable }
@@ -53,14 +53,16 @@ impl<'a> IndexState<'a> {
 
     /// Returns true if the pod must be kept until its index has a new pod.
     pub(super) fn retains_pod(&self, pod: &TrackedPod<'_>, spec: JobSpecView<'_>) -> bool {
-        pod.index(&spec).and_then(|i| self.retryable.get(&i)).is_some_and(|w| w.uid() == pod.uid())
+        pod.index(&spec)
+            .and_then(|i| self.retryable.get(&i))
+            .is_some_and(|retained_pod| retained_pod.uid() == pod.uid())
     }
 
     /// Returns the first `count` indexes that need a pod.
     pub(super) fn pending(&self, spec: JobSpecView<'_>, pods: &[TrackedPod<'_>], count: usize) -> Vec<u32> {
-        let occupies =
+        let occupies_index =
             |p: &&TrackedPod<'_>| p.inner.is_active() || spec.only_replaces_failed() && p.inner.is_terminating();
-        let occupied: Indexes = pods.iter().filter(occupies).filter_map(|p| p.index(&spec)).collect();
+        let occupied: Indexes = pods.iter().filter(occupies_index).filter_map(|p| p.index(&spec)).collect();
         let excluded = self.succeeded.union(&occupied).union(self.failed.as_ref().unwrap_or(&Indexes::default()));
         excluded.first_missing(count, spec.index_count())
     }

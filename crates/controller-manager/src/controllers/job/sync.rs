@@ -107,15 +107,15 @@ impl<'a> JobSync<'a> {
 
     fn suspend_or_resume(&mut self, events: &mut Vec<EventRecord>) {
         let now = whole_seconds(self.now);
-        let (value, text) = if self.spec.is_suspended() {
+        let (value, reason_and_message) = if self.spec.is_suspended() {
             ("True", ("JobSuspended", "Job suspended"))
         } else {
             ("False", ("JobResumed", "Job resumed"))
         };
-        if !outcome::set_condition(&mut self.status, ("Suspended", value), text, now) {
+        if !outcome::set_condition(&mut self.status, ("Suspended", value), reason_and_message, now) {
             return;
         }
-        events.push(self.event(false, if value == "True" { "Suspended" } else { "Resumed" }, text.1));
+        events.push(self.event(false, if value == "True" { "Suspended" } else { "Resumed" }, reason_and_message.1));
         // Time spent suspended does not count towards the deadline.
         self.status.start_time = (value == "False").then_some(Time(now));
     }
@@ -140,15 +140,15 @@ impl<'a> JobSync<'a> {
         events: &mut Vec<EventRecord>,
     ) {
         let now = whole_seconds(self.now);
-        let text = (job_outcome.reason.as_str(), job_outcome.message.as_str());
-        let stored = self.job.status.as_ref().and_then(JobOutcome::from_status).is_some();
-        outcome::set_condition(&mut self.status, (job_outcome.interim_condition(), "True"), text, now);
+        let reason_and_message = (job_outcome.reason.as_str(), job_outcome.message.as_str());
+        let is_outcome_stored = self.job.status.as_ref().and_then(JobOutcome::from_status).is_some();
+        outcome::set_condition(&mut self.status, (job_outcome.interim_condition(), "True"), reason_and_message, now);
         let has_running_pods =
             self.active() > 0 || changes.deleted_count() > 0 || self.pods.iter().any(|p| p.inner.is_terminating());
-        if !stored || has_running_pods || !tracking::is_everything_counted(self) {
+        if !is_outcome_stored || has_running_pods || !tracking::is_everything_counted(self) {
             return;
         }
-        outcome::set_condition(&mut self.status, (job_outcome.terminal_condition(), "True"), text, now);
+        outcome::set_condition(&mut self.status, (job_outcome.terminal_condition(), "True"), reason_and_message, now);
         // Validation requires a start time in finished Jobs, which suspended ones lack.
         self.status.start_time.get_or_insert(Time(now));
         if !job_outcome.is_success {
@@ -157,8 +157,8 @@ impl<'a> JobSync<'a> {
         }
         self.status.completion_time = Some(Time(now));
         if self.spec.completions().is_some_and(|completions| self.status.succeeded.unwrap_or(0) > completions) {
-            let text = "Too many succeeded pods running after completion count reached";
-            events.push(self.event(true, "TooManySucceededPods", text));
+            let reason_and_message = "Too many succeeded pods running after completion count reached";
+            events.push(self.event(true, "TooManySucceededPods", reason_and_message));
         }
         events.push(self.event(false, "Completed", "Job completed"));
     }

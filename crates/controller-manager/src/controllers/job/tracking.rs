@@ -80,11 +80,11 @@ fn count_pods_without_finalizer(status: &mut JobStatus, pods: &[TrackedPod<'_>])
     for (list, counter) in
         [(&mut uncounted.succeeded, &mut status.succeeded), (&mut uncounted.failed, &mut status.failed)]
     {
-        let before = list.as_ref().map_or(0, Vec::len);
+        let count_before = list.as_ref().map_or(0, Vec::len);
         if let Some(list) = list {
             list.retain(|uid| tracked.contains(uid.as_str()));
         }
-        let removed = before - list.as_ref().map_or(0, Vec::len);
+        let removed = count_before - list.as_ref().map_or(0, Vec::len);
         *counter = nonzero(counter.unwrap_or(0).saturating_add(i32::try_from(removed).unwrap_or(i32::MAX)));
     }
 }
@@ -135,7 +135,7 @@ impl NewlyUncounted {
             return;
         }
         // If a Job fails, its running pods have failed too.
-        let job_failed = outcome.is_some_and(|e| !e.is_success);
+        let job_failed = outcome.is_some_and(|o| !o.is_success);
         if (pod.has_failed(&sync.spec) || job_failed) && sync.failure_actions.is_counted(pod) {
             self.failed.push(uid.to_owned());
         }

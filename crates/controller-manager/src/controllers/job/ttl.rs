@@ -50,9 +50,9 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 fn expiry(job: &Job) -> Option<Timestamp> {
     let ttl = job.spec.as_ref()?.ttl_seconds_after_finished?;
     let status = job.status.as_ref().filter(|s| is_finished(s))?;
-    let ended = |c: &&k8s_openapi::api::batch::v1::JobCondition| {
+    let is_terminal = |c: &&k8s_openapi::api::batch::v1::JobCondition| {
         matches!(c.type_.as_str(), "Complete" | "Failed") && c.status == "True"
     };
-    let at = status.conditions.iter().flatten().find(ended)?.last_transition_time.as_ref()?;
+    let at = status.conditions.iter().flatten().find(is_terminal)?.last_transition_time.as_ref()?;
     at.0.checked_add(SignedDuration::from_secs(ttl.into())).ok()
 }

@@ -139,7 +139,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     }
     let config = pools::read_pools(context.view)?;
     let uses_pool = pools::is_pool_service(&config.0, &service);
-    let found = match uses_pool {
+    let result = match uses_pool {
         true => pools::addresses(context.view, item, &config)?,
         false => nodes::addresses(context.view, item, &service, &config.0)?,
     };
@@ -147,7 +147,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         let involved_object = reference::<Service>(&item.object);
         plan.add_event(EventRecord { involved_object, warning, reason: reason.into(), message });
     };
-    let desired = found.unwrap_or_else(|error| {
+    let desired = result.unwrap_or_else(|error| {
         add_event(&mut plan, true, "SyncLoadBalancerFailed", format!("Error syncing load balancer: {error}"));
         Vec::new()
     });

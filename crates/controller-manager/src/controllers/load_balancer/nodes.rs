@@ -28,16 +28,16 @@ pub(super) fn addresses(view: &View, item: &Item, service: &Service, pools: &Poo
     if let Some((port, owner)) = port_owner(view, item, service, pools)? {
         return Ok(Err(format!("port {port} of the nodes belongs to Service {owner}")));
     }
-    let with_endpoints =
+    let endpoint_nodes =
         if has_local_traffic_policy(service) { Some(nodes_with_endpoints(view, &Key::of(item))?) } else { None };
-    let proxies = reserved_ports::conflicting_ingress_classes(view, service);
+    let ingress_classes = reserved_ports::conflicting_ingress_classes(view, service);
     let (mut node_addresses, mut has_proxy_conflict) = (BTreeSet::new(), false);
     for item in view.of::<Node>().iter() {
         let metadata = &item.object.metadata;
-        if with_endpoints.as_ref().is_some_and(|n| !n.contains(metadata.name.as_str())) {
+        if endpoint_nodes.as_ref().is_some_and(|n| !n.contains(metadata.name.as_str())) {
             continue;
         }
-        if proxies.iter().any(|class| class.is_served_by(metadata)) {
+        if ingress_classes.iter().any(|class| class.is_served_by(metadata)) {
             has_proxy_conflict = true;
             continue;
         }
@@ -56,14 +56,14 @@ fn port_owner(view: &View, item: &Item, service: &Service, pools: &Pools) -> Res
         let created = s.metadata.creation_timestamp.as_ref().map(|t| t.0);
         (ingress_addresses(s).is_empty(), created, i.object.metadata.key())
     };
-    let own = rank(item, service);
+    let own_rank = rank(item, service);
     for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
         let other_service: Service = decode(other)?;
-        let shared = service_ports(&other_service).find(|p| service_ports(service).any(|own| own == *p));
-        if let Some((port, protocol)) = shared
+        let shared_port = service_ports(&other_service).find(|p| service_ports(service).any(|own_rank| own_rank == *p));
+        if let Some((port, protocol)) = shared_port
             && is_managed(&other_service)
             && !pools::is_pool_service(pools, &other_service)
-            && rank(other, &other_service) < own
+            && rank(other, &other_service) < own_rank
             && reserved_ports::reserved_port(view, &other_service)?.is_none()
         {
             return Ok(Some((format!("{port}/{protocol}"), other.object.metadata.key())));
@@ -96,9 +96,9 @@ fn nodes_with_endpoints(view: &View, key: &Key) -> Result<BTreeSet<String>, Erro
         slices.filter(|s| s.object.metadata.label("kubernetes.io/service-name") == Some(key.name.as_str()));
     for slice in service_slices {
         let slice: EndpointSlice = decode(slice)?;
-        let ready = |c: Option<bool>| c.unwrap_or(true);
+        let is_ready = |c: Option<bool>| c.unwrap_or(true);
         let endpoints = slice.endpoints.into_iter().flatten();
-        let usable = endpoints.filter(|e| ready(e.conditions.as_ref().and_then(|c| c.ready)));
+        let usable = endpoints.filter(|e| is_ready(e.conditions.as_ref().and_then(|c| c.ready)));
         nodes.extend(usable.filter_map(|e| e.node_name));
     }
     Ok(nodes)

@@ -105,15 +105,15 @@ impl Claimant {
 
     /// Returns the Service that prevents this one from using the address.
     fn conflicting_owner<'a>(&self, others: &'a [Self], address: IpAddr) -> Option<&'a Self> {
-        let has_precedence = |r: &&Self| !(self.assigned.contains(&address) && self.rank < r.rank);
-        let holds_address = |r: &&Self| r.assigned.contains(&address) && !self.can_share(r, address);
+        let has_precedence = |other: &&Self| !(self.assigned.contains(&address) && self.rank < other.rank);
+        let holds_address = |other: &&Self| other.assigned.contains(&address) && !self.can_share(other, address);
         others.iter().filter(has_precedence).find(holds_address)
     }
 }
 
 /// Returns the addresses from pools for a Service: one for each of its IP families, if available.
 pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>)) -> Result<AddressResult, Error> {
-    let own = Claimant::from_item(item)?;
+    let claimant_for_item = Claimant::from_item(item)?;
     let mut others = Vec::new();
     for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
         let claimant = Claimant::from_item(other)?;
@@ -123,49 +123,53 @@ pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>))
     }
     let nodes = view.of::<Node>().iter().filter_map(|i| i.extract::<NodeExtract>());
     let nodes: BTreeSet<IpAddr> = nodes.flat_map(|n| &n.addresses).filter_map(|a| a.parse().ok()).collect();
-    Ok(choose_addresses(&own, &others, &nodes, config))
+    Ok(choose_addresses(&claimant_for_item, &others, &nodes, config))
 }
 
 fn choose_addresses(
-    own: &Claimant,
+    claimant: &Claimant,
     other_services: &[Claimant],
     nodes: &BTreeSet<IpAddr>,
     (pools, problems): &(Pools, Vec<String>),
 ) -> AddressResult {
-    let map = format!("the config map {}/{}", POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1);
-    let mut found = requested_addresses(&own.service)?;
-    for address in &found {
+    let config_map = format!("the config map {}/{}", POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1);
+    let mut addresses = requested_addresses(&claimant.service)?;
+    for address in &addresses {
         if !pools.contains(*address) {
-            return Err(format!("{address} is not in a pool of {map}"));
+            return Err(format!("{address} is not in a pool of {config_map}"));
         }
-        if !has_ip_family(&own.service, *address) {
+        if !has_ip_family(&claimant.service, *address) {
             return Err(format!("{address} does not match the IP families of the Service"));
         }
-        if let Some(holder) = own.conflicting_owner(other_services, *address) {
+        if let Some(holder) = claimant.conflicting_owner(other_services, *address) {
             return Err(format!("{address} belongs to Service {}", holder.key));
         }
     }
-    let name = annotation(&own.service, &POOL_ANNOTATIONS);
+    let name = annotation(&claimant.service, &POOL_ANNOTATIONS);
     let Some(ranges) = pools.ranges(name) else {
-        return Err(format!("there is no pool {} in {map}", name.unwrap_or_default()));
+        return Err(format!("there is no pool {} in {config_map}", name.unwrap_or_default()));
     };
     // While the ConfigMap has errors, Services keep their addresses, because the address may be on an invalid line.
-    let usable = |a: IpAddr| ranges.iter().any(|r| r.contains(a)) || !problems.is_empty();
+    let is_usable = |a: IpAddr| ranges.iter().any(|r| r.contains(a)) || !problems.is_empty();
     let claimed = other_services.iter().flat_map(|r| r.assigned.iter().chain(&r.requested));
     let taken: BTreeSet<IpAddr> = claimed.chain(nodes).copied().collect();
     for is_ipv6 in [false, true] {
-        if found.iter().any(|a| a.is_ipv6() == is_ipv6) {
+        if addresses.iter().any(|a| a.is_ipv6() == is_ipv6) {
             continue;
         }
-        let mut current =
-            own.assigned.iter().copied().filter(|a| a.is_ipv6() == is_ipv6 && has_ip_family(&own.service, *a));
-        let existing = current.find(|a| usable(*a) && own.conflicting_owner(other_services, *a).is_none());
+        let mut current = claimant
+            .assigned
+            .iter()
+            .copied()
+            .filter(|a| a.is_ipv6() == is_ipv6 && has_ip_family(&claimant.service, *a));
+        let existing = current.find(|a| is_usable(*a) && claimant.conflicting_owner(other_services, *a).is_none());
         let candidates = ranges.iter().filter(|r| r.is_ipv6() == is_ipv6).flat_map(AddressRange::addresses);
-        let first_free = || candidates.take_while(|a| has_ip_family(&own.service, *a)).find(|a| !taken.contains(a));
-        found.extend(existing.or_else(first_free));
+        let first_free =
+            || candidates.take_while(|a| has_ip_family(&claimant.service, *a)).find(|a| !taken.contains(a));
+        addresses.extend(existing.or_else(first_free));
     }
-    if found.is_empty() {
-        return Err(format!("no pool of {map} for this Service has a free address"));
+    if addresses.is_empty() {
+        return Err(format!("no pool of {config_map} for this Service has a free address"));
     }
-    Ok(found)
+    Ok(addresses)
 }

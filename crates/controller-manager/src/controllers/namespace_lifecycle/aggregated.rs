@@ -19,8 +19,9 @@ pub(super) fn keys_for_api_service(delta: &Delta, view: &View) -> Vec<Key> {
     if is_unavailable(&delta.old) == is_unavailable(&delta.new) {
         return Vec::new();
     }
-    let deleted = view.of::<Namespace>().iter().filter(|item| item.object.metadata.deletion_timestamp.is_some());
-    deleted.map(Key::of).collect()
+    let terminating_namespaces =
+        view.of::<Namespace>().iter().filter(|item| item.object.metadata.deletion_timestamp.is_some());
+    terminating_namespaces.map(Key::of).collect()
 }
 
 /// Returns the `GROUP/VERSION` that an extension API server serves, and whether the server is available.

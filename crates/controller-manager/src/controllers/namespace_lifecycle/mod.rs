@@ -109,8 +109,8 @@ fn plan(
 fn delete_contents<'a>(view: &View, namespace: &str, resources: impl Iterator<Item = &'a Resource>) -> Plan {
     let mut plan = Plan::none();
     for resource in resources {
-        let alive = |i: &&Item| i.object.metadata.deletion_timestamp.is_none();
-        let items = view.store(&resource.group, &resource.plural).in_namespace(namespace).filter(alive);
+        let is_not_deleting = |i: &&Item| i.object.metadata.deletion_timestamp.is_none();
+        let items = view.store(&resource.group, &resource.plural).in_namespace(namespace).filter(is_not_deleting);
         plan.batch(items.map(|i| delete(resource, &i.object, None)).collect());
     }
     plan

@@ -39,7 +39,7 @@ pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node: &str) -> Resu
         });
     }
     plan.batch(actions);
-    events.into_iter().for_each(|n| plan.add_event(n));
+    events.into_iter().for_each(|event| plan.add_event(event));
     Ok(plan)
 }
 

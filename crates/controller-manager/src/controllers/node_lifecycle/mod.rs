@@ -49,9 +49,9 @@ pub(crate) fn def() -> ControllerDef {
 /// Returns the node itself. If its readiness has changed, also returns all nodes that are not ready, because the change
 /// affects their evictions.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
-    let ready = |i: &Option<Item>| i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|r| r.ready);
+    let is_ready = |i: &Option<Item>| i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|r| r.ready);
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
-    if ready(&delta.old) != ready(&delta.new) {
+    if is_ready(&delta.old) != is_ready(&delta.new) {
         let is_not_ready = |i: &&Item| i.extract::<NodeExtract>().is_some_and(|r| !r.ready);
         keys.extend(view.of::<Node>().iter().filter(is_not_ready).map(Key::of));
     }
@@ -74,11 +74,11 @@ fn keys_for_lease(delta: &Delta, view: &View) -> Vec<Key> {
 /// trigger a plan themselves.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let node = |i: &Item| i.extract::<PodExtract>().map(|r| r.node.clone()).filter(|n| !n.is_empty());
-    let (before, after) = (delta.old.as_ref().and_then(node), delta.new.as_ref().and_then(node));
-    if before == after {
+    let (old_node, new_node) = (delta.old.as_ref().and_then(node), delta.new.as_ref().and_then(node));
+    if old_node == new_node {
         return Vec::new();
     }
-    let Some(name) = after else { return Vec::new() };
+    let Some(name) = new_node else { return Vec::new() };
     let needs_eviction_check = |r: &NodeExtract| !r.ready || r.taints.iter().any(|t| t.effect == "NoExecute");
     let extract = view.get::<Node>("", &name).and_then(Item::extract::<NodeExtract>);
     if extract.is_some_and(needs_eviction_check) { vec![Key::new("", name)] } else { Vec::new() }
@@ -92,13 +92,13 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let node: Node = decode(item)?;
     let mut plan = Plan::none();
 
-    let heartbeat = health::heartbeat_deadline(context, &node);
-    let dead = heartbeat.is_none_or(|due| due <= context.steady);
-    if let Some(due) = heartbeat.filter(|due| *due > context.steady) {
+    let heartbeat_deadline = health::heartbeat_deadline(context, &node);
+    let is_unresponsive = heartbeat_deadline.is_none_or(|due| due <= context.steady);
+    if let Some(due) = heartbeat_deadline.filter(|due| *due > context.steady) {
         plan.requeue_at(due, context.steady);
     }
     let mut updated = node.clone();
-    if dead {
+    if is_unresponsive {
         health::mark_unknown(context, &mut updated);
     }
     plan.add_action(patch_object(&node, &updated, "status")?);

@@ -39,7 +39,7 @@ pub(super) fn update_taints(context: &PlanContext<'_>, updated: &Node, node: &mu
             EvictionTime::Never => {}
         }
     }
-    let before = node.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
+    let current_taints = node.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
     if unschedulable {
         desired.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
@@ -47,7 +47,7 @@ pub(super) fn update_taints(context: &PlanContext<'_>, updated: &Node, node: &mu
         CONDITION_TAINTS.iter().filter(|(c, _)| condition(updated, c).is_some_and(|c| c.status == "True"));
     desired.extend(active_conditions.map(|(_, taint)| (*taint, NO_SCHEDULE)));
 
-    let mut taints: Vec<Taint> = before
+    let mut taints: Vec<Taint> = current_taints
         .into_iter()
         .filter(|t| !is_managed(t) || desired.contains(&(t.key.as_str(), t.effect.as_str())))
         .collect();

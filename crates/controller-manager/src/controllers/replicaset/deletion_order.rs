@@ -35,23 +35,29 @@ pub(super) fn pods_to_delete<'a>(
     related_by_node: &HashMap<&SmolStr, usize>,
     now: Timestamp,
 ) -> Vec<OwnedPod<'a>> {
-    let rank = |m: &OwnedPod<'a>| {
-        let related = related_by_node.get(&m.extract.node).copied().unwrap_or(0);
-        let ready_for = if m.extract.ready { log2_age(now, m.extract.ready_since) } else { 0 };
+    let rank = |pod: &OwnedPod<'a>| {
+        let related = related_by_node.get(&pod.extract.node).copied().unwrap_or(0);
+        let ready_for = if pod.extract.ready { log2_age(now, pod.extract.ready_since) } else { 0 };
         (
-            (!m.extract.node.is_empty(), m.extract.phase, m.extract.ready, m.extract.deletion_cost, Reverse(related)),
-            (ready_for, Reverse(m.extract.restarts), log2_age(now, m.object.metadata.creation_timestamp)),
-            m.object.metadata.uid.as_str(),
+            (
+                !pod.extract.node.is_empty(),
+                pod.extract.phase,
+                pod.extract.ready,
+                pod.extract.deletion_cost,
+                Reverse(related),
+            ),
+            (ready_for, Reverse(pod.extract.restarts), log2_age(now, pod.object.metadata.creation_timestamp)),
+            pod.object.metadata.uid.as_str(),
         )
     };
-    let mut ranked: Vec<_> = pods.iter().map(|m| (rank(m), *m)).collect();
+    let mut ranked: Vec<_> = pods.iter().map(|pod| (rank(pod), *pod)).collect();
     // Only the selected pods need to be sorted.
     if count > 0 && count < ranked.len() {
         ranked.select_nth_unstable_by(count - 1, |a, b| a.0.cmp(&b.0));
         ranked.truncate(count);
     }
     ranked.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-    ranked.into_iter().map(|(_, m)| m).collect()
+    ranked.into_iter().map(|(_, pod)| pod).collect()
 }
 
 /// Returns the binary logarithm of the age in seconds, or -1 if the time is not in the past.

@@ -114,11 +114,11 @@ fn manage_replicas<K: Kind>(
     let desired = set.desired_replicas();
     if active.len() < desired {
         let missing = (desired - active.len()).min(BURST_REPLICAS);
-        let replaced = missing.min(count_early_failures(all));
+        let replacements = missing.min(count_early_failures(all));
         let pod = pod_from_template::<K>(owner, set.spec.template.clone().unwrap_or_default());
         let action = create(&pod, Some(create_events::<K>(owner)))?;
-        plan.batch(vec![action.clone(); missing - replaced]);
-        plan.replace(Spacing::ByKey, vec![vec![action]; replaced]);
+        plan.batch(vec![action.clone(); missing - replacements]);
+        plan.replace(Spacing::ByKey, vec![vec![action]; replacements]);
         return Ok(());
     }
     let surplus = (active.len() - desired).min(BURST_REPLICAS);
@@ -131,7 +131,7 @@ fn manage_replicas<K: Kind>(
             context.now,
         );
         plan.batch(
-            pods_to_delete.iter().map(|m| delete(&resource, m.object, Some(delete_events::<K>(owner)))).collect(),
+            pods_to_delete.iter().map(|p| delete(&resource, p.object, Some(delete_events::<K>(owner)))).collect(),
         );
     }
     Ok(())
@@ -140,17 +140,21 @@ fn manage_replicas<K: Kind>(
 /// Deletes the pods that failed immediately after starting, except for the newest `limit`. The pod garbage collector
 /// would keep thousands of them.
 fn delete_surplus_failures(all: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
-    let mut failed: Vec<_> = all.iter().filter(|m| m.extract.failed_early && !m.is_deleting()).collect();
-    failed.sort_by_key(|m| Reverse((m.object.metadata.creation_timestamp, m.object.metadata.name.clone())));
+    let mut failed: Vec<_> = all.iter().filter(|p| p.extract.failed_early && !p.is_deleting()).collect();
+    failed.sort_by_key(|p| Reverse((p.object.metadata.creation_timestamp, p.object.metadata.name.clone())));
     let resource = typed::resource::<Pod>();
-    failed.into_iter().skip(limit).take(BURST_REPLICAS).map(|m| delete(&resource, m.object, None)).collect()
+    failed.into_iter().skip(limit).take(BURST_REPLICAS).map(|p| delete(&resource, p.object, None)).collect()
 }
 
 /// Returns the number of pods that failed immediately after starting and were created since the last pod that did run.
 fn count_early_failures(all: &[OwnedPod<'_>]) -> usize {
-    let ran = |m: &&OwnedPod<'_>| m.extract.phase != Phase::Pending && !m.extract.failed_early;
-    let last = all.iter().filter(ran).map(|m| m.object.metadata.creation_timestamp).max();
+    let has_run = |p: &&OwnedPod<'_>| p.extract.phase != Phase::Pending && !p.extract.failed_early;
+    let last_run_created = all.iter().filter(has_run).map(|p| p.object.metadata.creation_timestamp).max();
     all.iter()
-        .filter(|m| m.extract.failed_early && last.is_none_or(|last| m.object.metadata.creation_timestamp >= last))
+        .filter(|p| {
+            p.extract.failed_early
+                && last_run_created
+                    .is_none_or(|last_run_created| p.object.metadata.creation_timestamp >= last_run_created)
+        })
         .count()
 }

@@ -23,7 +23,7 @@ pub(super) fn calculate_status<K: Kind>(
     let template = template_selector(set);
     let old = set.status.clone().unwrap_or_default();
     // Only ReplicaSets have this field.
-    let terminating = (K::KIND == ReplicaSet::KIND).then(|| count(all, |m| m.is_terminating()));
+    let terminating = (K::KIND == ReplicaSet::KIND).then(|| count(all, |p| p.is_terminating()));
     // Iterate once, because there may be many pods.
     let (mut labeled, mut ready, mut available) = (0, 0, 0);
     for pod in active {
@@ -48,7 +48,7 @@ pub(super) fn calculate_status<K: Kind>(
 
 fn template_selector(set: &ReplicaSetView) -> Selector {
     let template = set.spec.template.as_ref().and_then(|t| t.metadata.as_ref());
-    let labels = template.and_then(|m| m.labels.as_ref()).map(|l| serde_json::json!(l));
+    let labels = template.and_then(|p| p.labels.as_ref()).map(|l| serde_json::json!(l));
     Selector::from_map(labels.as_ref())
 }
 
@@ -69,9 +69,9 @@ fn replica_failure_conditions(
     reason: Option<&str>,
 ) -> Option<Vec<ReplicaSetCondition>> {
     let mut conditions = old.unwrap_or_default();
-    let before = conditions.iter().position(|c| c.type_ == REPLICA_FAILURE).map(|i| conditions.remove(i));
+    let old_condition = conditions.iter().position(|c| c.type_ == REPLICA_FAILURE).map(|i| conditions.remove(i));
     if let (Some(message), Some(reason)) = (context.failure, reason) {
-        conditions.push(before.unwrap_or_else(|| ReplicaSetCondition {
+        conditions.push(old_condition.unwrap_or_else(|| ReplicaSetCondition {
             type_: REPLICA_FAILURE.into(),
             status: "True".into(),
             reason: Some(reason.into()),

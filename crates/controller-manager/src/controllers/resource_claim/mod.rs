@@ -59,8 +59,8 @@ fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     if delta.new.is_none() || is_done(latest) {
         return extract.resource_claims.iter().map(|claim| Key::new(namespace.clone(), claim.clone())).collect();
     }
-    let before = delta.old.as_ref().and_then(|old| old.extract::<PodExtract>());
-    let is_changed = before.is_none_or(|b| b.node != extract.node || b.resource_claims != extract.resource_claims);
+    let old_extract = delta.old.as_ref().and_then(|old| old.extract::<PodExtract>());
+    let is_changed = old_extract.is_none_or(|b| b.node != extract.node || b.resource_claims != extract.resource_claims);
     if is_changed { vec![pod_key(namespace, name)] } else { Vec::new() }
 }
 
@@ -69,14 +69,14 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(latest) = delta.latest() else { return Vec::new() };
     let metadata = &latest.object.metadata;
     let owner = metadata.controller().filter(|owner| owner.kind == "Pod");
-    let uses = |pod: &&Item| {
+    let uses_claim = |pod: &&Item| {
         pod.extract::<PodExtract>().is_some_and(|extract| extract.resource_claims.contains(&metadata.name))
     };
     let mut keys = vec![Key::of(latest)];
     match owner {
         Some(owner) => keys.push(pod_key(&metadata.namespace, &owner.name)),
         None => {
-            let pods = view.of::<Pod>().in_namespace(&metadata.namespace).filter(uses);
+            let pods = view.of::<Pod>().in_namespace(&metadata.namespace).filter(uses_claim);
             keys.extend(pods.map(|pod| pod_key(&metadata.namespace, &pod.object.metadata.name)));
         }
     }

@@ -25,7 +25,7 @@ const CONSUMERS_MAX: usize = 256;
 
 /// What a pod's `status.resourceClaimStatuses` records for one claim in its spec.
 enum PodClaimStatus<'a> {
-    Nothing,
+    Missing,
     NotNeeded,
     Name(&'a str),
 }
@@ -42,7 +42,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     for claim in pod_claims {
         let Some(template) = &claim.resource_claim_template_name else { continue };
         let is_resolved = match pod_claim_status(&pod, &claim.name) {
-            PodClaimStatus::Nothing => false,
+            PodClaimStatus::Missing => false,
             PodClaimStatus::NotNeeded => true,
             PodClaimStatus::Name(name) => {
                 let found = context.view.get::<ResourceClaim>(&key.namespace, name);
@@ -70,7 +70,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
 fn pod_claim_status<'a>(pod: &'a Pod, claim: &str) -> PodClaimStatus<'a> {
     let statuses = pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
     match statuses.into_iter().find(|status| status.name == claim) {
-        None => PodClaimStatus::Nothing,
+        None => PodClaimStatus::Missing,
         Some(status) => status.resource_claim_name.as_deref().map_or(PodClaimStatus::NotNeeded, PodClaimStatus::Name),
     }
 }
@@ -160,12 +160,12 @@ fn reserve_claims(context: &PlanContext<'_>, item: &Item, pod: &Pod, plan: &mut 
             (None, PodClaimStatus::Name(name)) => name,
             (None, _) => continue,
         };
-        let Some(found) = context.view.get::<ResourceClaim>(&metadata.namespace, name) else { continue };
-        let status = decode::<ResourceClaim>(found)?.status.unwrap_or_default();
+        let Some(claim_item) = context.view.get::<ResourceClaim>(&metadata.namespace, name) else { continue };
+        let status = decode::<ResourceClaim>(claim_item)?.status.unwrap_or_default();
         let mut consumers = status.reserved_for.unwrap_or_default();
         let is_reserved = consumers.iter().any(|consumer| consumer.uid == *metadata.uid);
-        let is_foreign = pod_claim.resource_claim_name.is_none() && !is_owned_by(found, item);
-        let is_deleting = found.object.metadata.deletion_timestamp.is_some();
+        let is_foreign = pod_claim.resource_claim_name.is_none() && !is_owned_by(claim_item, item);
+        let is_deleting = claim_item.object.metadata.deletion_timestamp.is_some();
         if status.allocation.is_none() || is_reserved || is_foreign || is_deleting || consumers.len() >= CONSUMERS_MAX {
             continue;
         }
@@ -175,7 +175,7 @@ fn reserve_claims(context: &PlanContext<'_>, item: &Item, pod: &Pod, plan: &mut 
             name: metadata.name.to_string(),
             uid: metadata.uid.to_string(),
         });
-        plan.add_action(patch_status::<ResourceClaim>(&found.object, json!({ "reservedFor": consumers })));
+        plan.add_action(patch_status::<ResourceClaim>(&claim_item.object, json!({ "reservedFor": consumers })));
     }
     Ok(())
 }

@@ -63,9 +63,10 @@ pub(super) fn new_pod(
     let spec = pod.spec.get_or_insert_default();
     spec.hostname = Some(name.to_string());
     spec.subdomain = set.spec.as_ref().and_then(|s| s.service_name.clone()).filter(|s| !s.is_empty());
-    let claimed: Vec<&str> = claim_template_names(set).collect();
-    let mut volumes: Vec<Volume> = claimed.iter().map(|c| claim_volume(c, &owner.metadata.name, ordinal)).collect();
-    volumes.extend(spec.volumes.take().into_iter().flatten().filter(|v| !claimed.contains(&v.name.as_str())));
+    let claim_templates: Vec<&str> = claim_template_names(set).collect();
+    let mut volumes: Vec<Volume> =
+        claim_templates.iter().map(|c| claim_volume(c, &owner.metadata.name, ordinal)).collect();
+    volumes.extend(spec.volumes.take().into_iter().flatten().filter(|v| !claim_templates.contains(&v.name.as_str())));
     spec.volumes = (!volumes.is_empty()).then_some(volumes);
     pod
 }

@@ -61,8 +61,8 @@ fn pod_watch() -> Watch {
     Watch::mapped::<Pod>(move |delta, view| {
         let mut keys = (claimed.keys)(delta, view);
         let metadata = delta.latest().map(|i| &i.object.metadata);
-        let parsed = metadata.and_then(|h| Some((h, identity::parse_pod_name(&h.name)?.0)));
-        if let Some((metadata, set)) = parsed.filter(|(h, set)| view.get::<StatefulSet>(&h.namespace, set).is_some()) {
+        let parsed = metadata.and_then(|m| Some((m, identity::parse_pod_name(&m.name)?.0)));
+        if let Some((metadata, set)) = parsed.filter(|(m, set)| view.get::<StatefulSet>(&m.namespace, set).is_some()) {
             keys.push(Key::new(metadata.namespace.clone(), set));
         }
         keys
@@ -93,7 +93,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(claims);
     }
     let template = set.spec.as_ref().map(|s| s.template.clone()).unwrap_or_default();
-    let subject = RevisionedSet {
+    let revisioned_set = RevisionedSet {
         owner,
         selector,
         annotations: set.metadata.annotations.as_ref(),
@@ -101,12 +101,12 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         collision_count: set.status.as_ref().and_then(|s| s.collision_count),
         hash_label: "controller.kubernetes.io/hash",
     };
-    let history = match revisions::sync_history::<StatefulSet>(context.view, &subject)? {
+    let history = match revisions::sync_history::<StatefulSet>(context.view, &revisioned_set)? {
         HistoryState::Pending(plan) => return Ok(plan),
         HistoryState::Ready(history) => history,
     };
     let pods = owned.into_iter().filter_map(OwnedPod::from_item);
-    let pods = pods.filter_map(|m| Some((identity::parse_pod_name(&m.object.metadata.name)?.1, m))).collect();
+    let pods = pods.filter_map(|p| Some((identity::parse_pod_name(&p.object.metadata.name)?.1, p))).collect();
     let current = current_revision(&set, &history, &template)?;
     let update = RevisionTemplate { name: history.latest().name().to_owned(), template: template.clone() };
     StatefulSetSync {
@@ -180,7 +180,7 @@ impl<'a> StatefulSetSync<'a> {
     /// Returns the pods in the ordinal range, lowest ordinal first.
     fn pods_in_range(&self) -> impl DoubleEndedIterator<Item = (i64, &OwnedPod<'a>)> {
         let range = self.ordinal_range();
-        self.pods.iter().map(|(o, m)| (*o, m)).filter(move |(o, _)| range.contains(o))
+        self.pods.iter().map(|(o, pod)| (*o, pod)).filter(move |(o, _)| range.contains(o))
     }
     fn min_ready_seconds(&self) -> i32 {
         self.set.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0)
@@ -212,9 +212,10 @@ impl<'a> StatefulSetSync<'a> {
         let mut plan = Plan::none();
         let limit = self.set.spec.as_ref().and_then(|s| s.revision_history_limit).unwrap_or(10);
         let Ok(limit) = usize::try_from(limit) else { return plan };
-        let mut live: BTreeSet<&str> = self.pods.values().map(|m| m.label(identity::REVISION_LABEL)).collect();
-        live.insert(&self.current_revision.name);
-        let unused: Vec<_> = self.history.previous().filter(|r| !live.contains(r.name())).collect();
+        let mut revisions_in_use: BTreeSet<&str> =
+            self.pods.values().map(|pod| pod.label(identity::REVISION_LABEL)).collect();
+        revisions_in_use.insert(&self.current_revision.name);
+        let unused: Vec<_> = self.history.previous().filter(|r| !revisions_in_use.contains(r.name())).collect();
         for revision in unused.iter().take(unused.len().saturating_sub(limit)) {
             plan.add_action(revisions::delete_revision(revision));
         }

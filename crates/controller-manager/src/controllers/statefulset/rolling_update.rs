@@ -15,25 +15,25 @@ impl StatefulSetSync<'_> {
         let (old, budget) = (self.outdated_pods(), self.allowed_disruptions());
         // Unavailable pods do not use up the budget, because a broken template would otherwise block its own
         // replacement.
-        let (down, up): (Vec<_>, Vec<_>) = old.into_iter().partition(|(_, m)| self.is_unavailable(m));
-        let pods_to_delete = down.into_iter().chain(up.into_iter().take(budget));
+        let (unavailable, available): (Vec<_>, Vec<_>) = old.into_iter().partition(|(_, p)| self.is_unavailable(p));
+        let pods_to_delete = unavailable.into_iter().chain(available.into_iter().take(budget));
         plan.batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
         plan
     }
 
     /// Returns the outdated pods at or above the partition, the highest ordinal first.
     fn outdated_pods(&self) -> Vec<(i64, &OwnedPod<'_>)> {
-        let from = self.start_ordinal().saturating_add(self.partition());
+        let first_ordinal = self.start_ordinal().saturating_add(self.partition());
         let is_outdated =
-            |m: &OwnedPod<'_>| m.label(identity::REVISION_LABEL) != self.update_revision.name && !m.is_deleting();
-        self.pods_in_range().rev().filter(|(ordinal, m)| *ordinal >= from && is_outdated(m)).collect()
+            |p: &OwnedPod<'_>| p.label(identity::REVISION_LABEL) != self.update_revision.name && !p.is_deleting();
+        self.pods_in_range().rev().filter(|(ordinal, p)| *ordinal >= first_ordinal && is_outdated(p)).collect()
     }
 
     /// Returns how many more pods may become unavailable.
     fn allowed_disruptions(&self) -> usize {
         let allowed = self.rolling_update().and_then(|r| r.max_unavailable.as_ref());
         let allowed = allowed.map_or(1, |v| scaled_value(v, self.replicas(), Rounding::Down)).max(1);
-        let available = count(self.pods_in_range(), |(_, m)| !self.is_unavailable(m));
+        let available = count(self.pods_in_range(), |(_, p)| !self.is_unavailable(p));
         let unavailable = self.replicas().saturating_sub(available);
         usize::try_from(allowed.saturating_sub(unavailable)).unwrap_or(0)
     }

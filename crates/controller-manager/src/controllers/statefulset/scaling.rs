@@ -47,7 +47,7 @@ impl<'a> StatefulSetSync<'a> {
         }
         plan.extend(self.update_claim_owners());
         // All pods in the range are available, so the first unavailable pod must be a condemned one.
-        let first_unavailable = self.condemned().rev().find(|(_, m)| self.is_unavailable(m)).map(|(o, _)| o);
+        let first_unavailable = self.condemned().rev().find(|(_, p)| self.is_unavailable(p)).map(|(o, _)| o);
         if let Some((ordinal, pod)) = self.condemned().next() {
             let must_wait = self.is_unavailable(pod) && first_unavailable != Some(ordinal);
             if !pod.is_deleting() && !must_wait {
@@ -68,7 +68,7 @@ impl<'a> StatefulSetSync<'a> {
             self.ordinal_range().filter(|o| !self.pods.contains_key(o)).take(MAX_CREATIONS_PER_PLAN).collect();
         plan.extend(self.create_pods(&missing)?);
         plan.extend(self.update_claim_owners());
-        let pods_to_delete = self.condemned().filter(|(_, m)| !m.is_deleting());
+        let pods_to_delete = self.condemned().filter(|(_, p)| !p.is_deleting());
         plan.batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
         plan.extend(self.replace_outdated_pods());
         Ok(plan)
@@ -140,7 +140,7 @@ impl<'a> StatefulSetSync<'a> {
     /// Returns the pods outside the ordinal range, which must be deleted, highest ordinal first.
     fn condemned(&self) -> impl DoubleEndedIterator<Item = (i64, &OwnedPod<'a>)> {
         let range = self.ordinal_range();
-        self.pods.iter().rev().map(|(o, m)| (*o, m)).filter(move |(o, _)| !range.contains(o))
+        self.pods.iter().rev().map(|(o, p)| (*o, p)).filter(move |(o, _)| !range.contains(o))
     }
 
     fn update_claim_owners(&self) -> Plan {

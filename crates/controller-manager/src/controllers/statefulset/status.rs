@@ -8,15 +8,15 @@ impl StatefulSetSync<'_> {
     pub(super) fn status(&self) -> StatefulSetStatus {
         let pods = || self.pods.values();
         let count_at_revision =
-            |name: &str| count(pods(), |m| !m.is_deleting() && m.label(identity::REVISION_LABEL) == name);
-        let available =
-            |m: &OwnedPod<'_>| m.is_running_and_ready() && m.is_available(self.min_ready_seconds(), self.context.now);
+            |name: &str| count(pods(), |p| !p.is_deleting() && p.label(identity::REVISION_LABEL) == name);
+        let is_available =
+            |p: &OwnedPod<'_>| p.is_running_and_ready() && p.is_available(self.min_ready_seconds(), self.context.now);
         let old = self.set.status.clone().unwrap_or_default();
         let mut status = StatefulSetStatus {
             observed_generation: Some(self.owner.metadata.generation),
             replicas: count(pods(), |_| true),
-            ready_replicas: nonzero(count(pods(), |m| m.is_running_and_ready())),
-            available_replicas: Some(count(pods(), |m| available(m))),
+            ready_replicas: nonzero(count(pods(), |p| p.is_running_and_ready())),
+            available_replicas: Some(count(pods(), |p| is_available(p))),
             current_replicas: nonzero(count_at_revision(&self.current_revision.name)),
             updated_replicas: nonzero(count_at_revision(&self.update_revision.name)),
             current_revision: Some(self.current_revision.name.clone()),
@@ -40,8 +40,8 @@ impl StatefulSetSync<'_> {
 
     /// Returns the number of pods with the current revision.
     pub(super) fn current_replicas(&self) -> i64 {
-        let current =
-            |m: &&OwnedPod<'_>| !m.is_deleting() && m.label(identity::REVISION_LABEL) == self.current_revision.name;
-        count(self.pods.values(), current).into()
+        let is_current =
+            |p: &&OwnedPod<'_>| !p.is_deleting() && p.label(identity::REVISION_LABEL) == self.current_revision.name;
+        count(self.pods.values(), is_current).into()
     }
 }

@@ -98,8 +98,10 @@ impl<'a> ClaimSync<'a> {
     fn missing_consumer(&self) -> (&'static str, String) {
         let metadata = &self.item.object.metadata;
         let is_unscheduled_consumer = |pod: &&Item| {
-            let uses = |extract: &PodExtract| extract.node.is_empty() && extract.claims.contains(&metadata.name);
-            pod.extract::<PodExtract>().is_some_and(|extract| uses(extract) && !extract.phase.is_terminal())
+            let is_waiting_consumer =
+                |extract: &PodExtract| extract.node.is_empty() && extract.claims.contains(&metadata.name);
+            pod.extract::<PodExtract>()
+                .is_some_and(|extract| is_waiting_consumer(extract) && !extract.phase.is_terminal())
         };
         let pods = self.view.of::<Pod>().in_namespace(&metadata.namespace).filter(is_unscheduled_consumer);
         let names: Vec<&str> = pods.map(|pod| pod.object.metadata.name.as_str()).collect();
@@ -243,7 +245,7 @@ impl<'a> ClaimSync<'a> {
 
     /// Updates the status of a bound claim from its volume, or marks the claim as lost.
     fn sync_bound(&self) -> Result<Plan, Error> {
-        let lost = |reason: &str, text: &str| {
+        let mark_lost = |reason: &str, text: &str| {
             let mut plan = self.set_phase("Lost")?;
             if !plan.is_empty() {
                 plan.add_event(self.event(true, reason, text));
@@ -251,13 +253,13 @@ impl<'a> ClaimSync<'a> {
             Ok(plan)
         };
         if self.extract.volume.is_empty() {
-            return lost(
+            return mark_lost(
                 "ClaimLost",
                 "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!",
             );
         }
         let Some((volume, extract)) = self.volume() else {
-            return lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
+            return mark_lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
         };
         match &extract.claim {
             None => self.bind(volume, extract),
@@ -265,7 +267,9 @@ impl<'a> ClaimSync<'a> {
             Some((claim, uid)) if *claim == NamespacedName::of(&self.item.object) && uid.is_empty() => {
                 self.bind(volume, extract)
             }
-            Some(_) => lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly"),
+            Some(_) => {
+                mark_lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
+            }
         }
     }
 

@@ -43,9 +43,9 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(claim) = delta.old.as_ref().filter(|_| delta.new.is_none()) else { return Vec::new() };
     let name = &claim.object.metadata.name;
     let pods = view.of::<Pod>().in_namespace(&claim.object.metadata.namespace);
-    let uses =
+    let uses_claim =
         |p: &&Item| has_ephemeral_volumes(p) && p.extract::<PodExtract>().is_some_and(|r| r.claims.contains(name));
-    pods.filter(uses).map(Key::of).collect()
+    pods.filter(uses_claim).map(Key::of).collect()
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
@@ -82,7 +82,7 @@ fn create_claim(
     template: &PersistentVolumeClaimTemplate,
 ) -> Result<Action, Error> {
     let meta = template.metadata.clone().unwrap_or_default();
-    let failed = format!("ephemeral volume {volume}: create PVC {name}: ");
+    let failure_prefix = format!("ephemeral volume {volume}: create PVC {name}: ");
     let metadata = ObjectMeta {
         name: Some(name),
         namespace: Some(pod.metadata.namespace.to_string()),
@@ -93,5 +93,8 @@ fn create_claim(
     };
     let claim = PersistentVolumeClaim { metadata, spec: Some(template.spec.clone()), status: None };
     let involved_object = reference::<Pod>(pod);
-    create(&claim, Some(OutcomeEvents { involved_object, done: ("", String::new()), failed: (FAILED_BINDING, failed) }))
+    create(
+        &claim,
+        Some(OutcomeEvents { involved_object, done: ("", String::new()), failed: (FAILED_BINDING, failure_prefix) }),
+    )
 }

@@ -139,12 +139,12 @@ fn parse_volume(volume: &PersistentVolume) -> VolumeExtract {
         provisioner: annotation(&volume.metadata, PROVISIONED_BY).unwrap_or_default(),
         migrated_to: annotation(&volume.metadata, MIGRATED_TO).unwrap_or_default(),
         csi: csi.map(|csi| CsiVolume { driver: (&csi.driver).into(), handle: (&csi.volume_handle).into() }),
-        is_shared: effective_spec.and_then(|spec| spec.access_modes.as_deref()).is_none_or(allow_several_nodes),
+        is_shared: effective_spec.and_then(|spec| spec.access_modes.as_deref()).is_none_or(allows_several_nodes),
     }
 }
 
 /// Returns true if the access modes allow several nodes. A volume without access modes is left to its driver.
-fn allow_several_nodes(modes: &[String]) -> bool {
+fn allows_several_nodes(modes: &[String]) -> bool {
     modes.is_empty() || modes.iter().any(|mode| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany"))
 }
 

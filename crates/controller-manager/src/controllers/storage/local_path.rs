@@ -80,9 +80,9 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let name = format!("pvc-{}", item.object.metadata.uid);
     let exists = context.view.get::<PersistentVolume>("", &name).is_some();
     // For other kinds of data sources, a populator provides the volume.
-    let is_populated = extract.data_source.as_ref().is_some_and(|source| !is_copy(source));
+    let has_populator = extract.data_source.as_ref().is_some_and(|source| !is_copy(source));
     if exists
-        || is_populated
+        || has_populator
         || item.object.metadata.deletion_timestamp.is_some()
         || class.waits_for_first_consumer && extract.selected_node.is_empty()
     {

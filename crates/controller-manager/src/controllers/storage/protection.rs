@@ -94,12 +94,12 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     // that waits for the claim's deletion, which would deadlock.
     let is_owned_by = |pod: &Item| metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid);
     // Terminated pods count too, because their node may not have unmounted the volume yet.
-    let uses = |pod: &Item| {
-        let user = pod.extract::<PodExtract>().filter(|e| !e.node.is_empty() && e.claims.contains(&key.name));
-        user.is_some_and(|e| !e.is_shut_down || !is_owned_by(pod))
+    let uses_claim = |pod: &Item| {
+        let consumer = pod.extract::<PodExtract>().filter(|e| !e.node.is_empty() && e.claims.contains(&key.name));
+        consumer.is_some_and(|e| !e.is_shut_down || !is_owned_by(pod))
     };
     let pods = context.view.of::<Pod>();
-    if metadata.deletion_timestamp.is_none() || pods.in_namespace(&key.namespace).any(uses) {
+    if metadata.deletion_timestamp.is_none() || pods.in_namespace(&key.namespace).any(uses_claim) {
         return Ok(plan);
     }
     let Some(removal) = remove_finalizer::<PersistentVolumeClaim>(claim, CLAIM_FINALIZER) else { return Ok(plan) };

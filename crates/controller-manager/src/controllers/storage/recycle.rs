@@ -34,7 +34,7 @@ const TIMEOUT_PER_GIB: i64 = 30;
 /// Delay before a failed recycler pod is retried, measured from its creation.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
-const FAILED: &str = "VolumeFailedRecycle";
+const FAILED_RECYCLE: &str = "VolumeFailedRecycle";
 
 /// Returns the name of the volume that a pod recycles.
 pub(super) fn volume_of(pod: &Item) -> Option<&str> {
@@ -58,7 +58,7 @@ pub(super) fn plan(
                 plan.add_action(create(&pod, None)?);
             }
             None if is_new_failure => {
-                mark_failed(context, item, FAILED, "No recycler plugin found for the volume!".into(), plan);
+                mark_failed(context, item, FAILED_RECYCLE, "No recycler plugin found for the volume!".into(), plan);
             }
             None => {}
         }
@@ -87,7 +87,7 @@ pub(super) fn plan(
         }
         Some(Phase::Failed) => {
             if is_new_failure {
-                mark_failed(context, item, FAILED, "Recycle failed: pod failed, see its log".into(), plan);
+                mark_failed(context, item, FAILED_RECYCLE, "Recycle failed: pod failed, see its log".into(), plan);
             }
             let age = context.now.as_second().saturating_sub(pod.object.metadata.creation_timestamp).max(0);
             match RETRY_DELAY.checked_sub(Duration::from_secs(age.unsigned_abs())) {
@@ -106,8 +106,11 @@ fn recycler_pod(volume: &PersistentVolume, size: i64, claim_uid: &str) -> Option
     if nfs.is_none() && host_path.is_none() {
         return None;
     }
-    let nodes = node_affinity.and_then(|affinity| affinity.required);
-    let nodes = NodeAffinity { required_during_scheduling_ignored_during_execution: nodes, ..NodeAffinity::default() };
+    let affinity_for_pod = node_affinity.and_then(|affinity| affinity.required);
+    let affinity_for_pod = NodeAffinity {
+        required_during_scheduling_ignored_during_execution: affinity_for_pod,
+        ..NodeAffinity::default()
+    };
     let mount = VolumeMount { name: "vol".into(), mount_path: "/scrub".into(), ..VolumeMount::default() };
     let container = Container {
         name: "pv-recycler".into(),
@@ -126,7 +129,7 @@ fn recycler_pod(volume: &PersistentVolume, size: i64, claim_uid: &str) -> Option
         },
         spec: Some(PodSpec {
             active_deadline_seconds: Some(MIN_TIMEOUT.max((size >> 30).saturating_mul(TIMEOUT_PER_GIB))),
-            affinity: Some(Affinity { node_affinity: Some(nodes), ..Affinity::default() }),
+            affinity: Some(Affinity { node_affinity: Some(affinity_for_pod), ..Affinity::default() }),
             containers: vec![container],
             restart_policy: Some("Never".into()),
             volumes: Some(vec![Volume { name: "vol".into(), nfs, host_path, ..Volume::default() }]),
