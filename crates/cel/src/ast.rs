@@ -113,7 +113,8 @@ pub(crate) struct OptionalMap {
 pub(crate) struct Comprehension {
     pub kind: ComprehensionKind,
     pub range: Expr,
-    /// The first loop variable: the item or key, or the index or key if there is a second variable.
+    /// The first loop variable. On its own, it is the list item or map key; with a second variable, it is the list
+    /// index or map key.
     pub variable: Arc<str>,
     /// The second loop variable: the list item or map value.
     pub second: Option<Arc<str>>,

@@ -40,11 +40,11 @@ pub(crate) enum Cost {
     Slice,
     Range,
     Flatten,
-    /// `reverse`
+    /// Creates a list of the same length as the first argument.
     Build,
     /// `sort`, `distinct`: compares every pair of items.
     SelfCompare,
-    /// Compares every item of one list with every item of the other. The number is a factor on that cost.
+    /// Compares every item of one list with every item of the other. The cost is multiplied by this factor.
     Sets(f64),
     ContainsIp,
     ContainsCidr,

@@ -141,7 +141,7 @@ impl ObjectType {
         let reserved = || RESERVED.contains(&name).then(|| find(&format!("__{name}__")))?;
         find(name).or_else(reserved).or(self.other_fields.as_ref())
     }
-    /// Returns the index of a field, by which [`Self::field_at`] finds it without a search.
+    /// Returns the index of a field, which lets [`Self::field_at`] find the field without a search.
     pub(crate) fn field_index(&self, name: &str) -> Option<usize> {
         self.fields.binary_search_by(|(field_name, _)| (**field_name).cmp(name)).ok()
     }

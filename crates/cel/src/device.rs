@@ -160,7 +160,7 @@ fn capacity(value: Json<'_>) -> Result<Value<'static>, String> {
     let quantity = match value.get("value") {
         Some(Json::String(text)) => text.parse().map_err(|_| format!("{text:?} is not a quantity"))?,
         Some(Json::Int(int)) => Quantity::from_int(int),
-        _ => return Err("there is no value".into()),
+        _ => return Err("the capacity has no value".into()),
     };
     Ok(Value::Quantity(Arc::new(quantity)))
 }

@@ -17,7 +17,7 @@ pub struct Variable {
     pub name: Arc<str>,
     /// Type and sizes.
     pub decl_type: Arc<DeclType>,
-    /// Evaluation depth of the program that computes the value; 0 if the caller supplies the value.
+    /// Height (maximum evaluation depth) of the program that computes the value; 0 if the caller supplies the value.
     height: u32,
 }
 

@@ -17,7 +17,7 @@ static KEY: DeclType = DeclType { ty: Type::String, max_elements: 0, min_seriali
 /// The position of a value in the schema.
 #[derive(Clone, Copy)]
 enum SchemaPosition<'s> {
-    /// The value was computed.
+    /// The value is computed by the expression, so it has no node in the schema.
     Computed,
     At(&'s DeclType),
     /// The value is below a node that the schema does not describe.
@@ -326,8 +326,8 @@ fn loop_costs(kind: ComprehensionKind, condition: Option<Bounds>, transform_cost
         let condition = condition.unwrap_or(exactly(0));
         exactly(loop_condition_cost) + Bounds { min: 1, max: condition.max.saturating_add(1) }
     };
-    // Without a condition, the step always runs. With a condition, it costs as much as `condition ? step :
-    // accumulator`.
+    // Without a condition, the step always runs. With a condition, it costs as much as
+    // `condition ? step : accumulator`.
     let step = |step_cost: Bounds| match condition {
         Some(condition) => condition + step_cost.union(exactly(1)),
         None => step_cost,

@@ -169,7 +169,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         let position = match &index {
             Value::Int(position) => usize::try_from(*position).ok(),
             Value::Uint(position) => usize::try_from(*position).ok(),
-            #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a whole number from 0")]
+            #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a non-negative integer")]
             Value::Double(position) if position.fract() == 0.0 && *position >= 0.0 => Some(*position as usize),
             _ => return Err(EvalError::NoSuchOverload),
         };
@@ -419,8 +419,8 @@ impl<'a> IterRange<'a> {
             Self::Map(entries) => entries.len(),
         }
     }
-    /// Returns the values of the loop variables: the item or key alone, or with `pairs` the index and item or the key
-    /// and value.
+    /// Returns the values of the loop variables. If `pairs` is true, they are the index and item, or the key and value.
+    /// Otherwise, only the first is used: the item or key.
     fn get(&self, index: usize, pairs: bool) -> Result<(Value<'a>, Value<'a>)> {
         Ok(match self {
             Self::List(list) if pairs => (Value::Int(i64::try_from(index).unwrap_or(i64::MAX)), list.get(index)?),

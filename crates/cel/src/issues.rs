@@ -26,7 +26,7 @@ pub struct CompileError {
 }
 
 impl CompileError {
-    /// Sorts the errors by position.
+    /// Creates the error, with the issues sorted by position.
     pub(crate) fn new(source: &str, mut issues: Vec<Issue>) -> Self {
         issues.sort_by_key(|issue| issue.offset);
         Self { source: source.to_owned(), issues }

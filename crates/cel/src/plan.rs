@@ -185,8 +185,8 @@ fn call(checked: &Checked, id: ExprId, function: &str, target: Option<&Expr>, ar
     fold_constants(overloads, nodes, function, arguments)
 }
 
-/// Plans functions that do not evaluate all of their arguments. Returns the arguments of other functions
-/// unchanged.
+/// Plans a function that does not evaluate all of its arguments. For any other function, returns the arguments
+/// unchanged in `Err`.
 fn plan_special_form(function: &str, mut nodes: Vec<Node>) -> std::result::Result<Node, Vec<Node>> {
     let boxes = |a: Node, b: Node| (Box::new(a), Box::new(b));
     match (function, nodes.len()) {

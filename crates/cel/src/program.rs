@@ -48,7 +48,7 @@ impl Program {
     pub fn compile(source: &str, environment: &Environment) -> std::result::Result<Self, CompileError> {
         let parsed = parse(source, environment.has_bind)?;
         let checked = check(&parsed, environment).map_err(|issues| CompileError::new(source, issues))?;
-        // Variables that other programs compute are evaluated within this one.
+        // A computed variable is evaluated inside this expression, so its height is added.
         let height = parsed.height + environment.height(&checked);
         check_height(height, 0).map_err(|issue| CompileError::new(source, vec![issue]))?;
         let root = plan(&checked, &parsed.root).map_err(|literal| {

@@ -55,7 +55,7 @@ impl Mul for Bounds {
     }
 }
 
-/// The size information about an argument.
+/// The type and size of an argument, for cost estimates.
 pub(crate) struct Argument<'e> {
     pub ty: &'e Type,
     pub size: Option<Bounds>,

@@ -139,7 +139,8 @@ impl fmt::Display for Type {
 #[derive(Debug, Default)]
 pub(crate) struct Bindings {
     bound: HashMap<u32, Type>,
-    /// The variables that the current attempt has bound, with their previous types.
+    /// The variables that the current call of `unify_all` has bound, with their previous types, so that a failure can
+    /// be undone.
     changed: Vec<(u32, Option<Type>)>,
 }
 

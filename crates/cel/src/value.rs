@@ -314,7 +314,7 @@ impl<'a> Value<'a> {
 }
 
 fn compare_double(double: f64, integer: i128) -> Option<Ordering> {
-    // Doubles beyond the range of 64-bit numbers are larger or smaller than all of them.
+    // NaN is unordered. A double outside the range of 64-bit integers is larger or smaller than all of them.
     if double.is_nan() {
         return None;
     }

@@ -77,7 +77,7 @@ impl File {
             media_type: media_type(name),
             etag: etag.unwrap_or(HeaderValue::from_static("")),
             plain: content,
-            // The files are long-lived, and a vector would keep its spare capacity.
+            // The files live until the process exits, so release the vector's spare capacity.
             gzip: gzip.into_boxed_slice().into(),
         }
     }
@@ -130,7 +130,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::io::Read;
 
-    /// Maximum size of everything that the first view needs, as it is transferred.
+    /// Maximum compressed size of all files that the first view needs.
     const MAX_FIRST_PAGE: usize = 150 << 10;
 
     fn text(name: &str) -> &'static str {

@@ -1,5 +1,5 @@
-//! Watches the objects that determine whether objects can be created in a namespace. When they change, controllers
-//! retry rejected requests in that namespace.
+//! Watches the objects that admission depends on, such as quotas and service accounts. When one changes, controllers
+//! retry the rejected requests in its namespace.
 
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, ResourceQuota, ServiceAccount};
 use kybern_client::store::{Delta, Item};
@@ -7,7 +7,7 @@ use kybern_reconcile::def::{Key, Watch};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Returns the watches, whose keys contain the affected namespaces.
+/// Returns the watches. The namespace of each key that they produce is the affected namespace.
 pub(crate) fn watches() -> Vec<Watch> {
     vec![
         Watch::mapped::<ResourceQuota>(|delta, _| key_if_changed(delta, decode_spec)),

@@ -45,10 +45,10 @@ struct Case {
     name: String,
     /// `name`, `namespace/name` or `kind namespace/name`.
     key: String,
-    /// Current time in seconds after 2030-01-01T00:00:00Z. Leases were observed at 0.
+    /// Current time in seconds after 2030-01-01T00:00:00Z. Leases count as last observed at second 0.
     #[serde(default)]
     at: i64,
-    /// Times at which to plan first with the same objects, for controllers that keep state between plans.
+    /// Earlier times at which the plan is run with the same objects, for controllers that keep state between plans.
     #[serde(default)]
     before: Vec<i64>,
     #[serde(default)]

@@ -184,8 +184,8 @@ struct PodSpecView {
 const POD_ANNOTATION_PREFIXES: [&str; 2] = ["batch.kubernetes.io/", "controller.kubernetes.io/"];
 
 impl PodView {
-    /// Reads a stored pod. This runs for every change of every pod, so it parses only the members that the view has,
-    /// and skips containers and managed fields in blocks.
+    /// Reads a stored pod. This runs for every change of every pod, so it parses only the JSON members that the view
+    /// needs, and skips over large ones such as containers and managed fields.
     fn read(object: &Object) -> Option<Self> {
         let mut view = Self::default();
         for member in members(std::str::from_utf8(&object.bytes).ok()?) {
@@ -444,7 +444,7 @@ const OUT_OF_SERVICE_TAINT: &str = "node.kubernetes.io/out-of-service";
 /// Annotation of a node with the time in seconds for which it may cache Secrets and ConfigMaps.
 pub const TTL_ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 
-/// Returns one range for each IP family. The list `podCIDRs` includes the single field `podCIDR`, if it is set.
+/// Returns the pod CIDR of each IP family, from `podCIDRs` or else from `podCIDR`.
 fn pod_cidrs(spec: &NodeSpecView) -> [Option<IpNet>; 2] {
     let all = || spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr).filter_map(|range| range.parse::<IpNet>().ok());
     IpFamily::ALL.map(|family| all().find(|range| IpFamily::of(range.addr()) == family))

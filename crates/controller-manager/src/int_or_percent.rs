@@ -5,9 +5,9 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 /// The rounding of a percentage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rounding {
-    /// Rounds to the next higher number.
+    /// Rounds up.
     Up,
-    /// Rounds to the next lower number.
+    /// Rounds down.
     Down,
 }
 

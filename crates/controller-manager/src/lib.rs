@@ -4,8 +4,10 @@
 //! Every controller is an API client with its own identity and role.
 //!
 //! Entry points: [`run`] (on the leader, until it loses leadership), [`roles`] (the permissions of each controller) and
-//! [`definitions`], all from the same table. Invariants: a plan is a function of the view, the key and the time; a
-//! converged cluster has no writes; nothing is polled.
+//! [`definitions`]. All three use the same table.
+//!
+//! Invariants: a plan is a function of the view, the key and the time; nothing is written while the cluster is
+//! converged; nothing is polled.
 
 mod admission_watches;
 mod controller_refs;
@@ -85,7 +87,8 @@ pub trait CertificateSigner: Send + Sync {
     ) -> Result<String, String> {
         Err("this signer issues no tokens".into())
     }
-    /// Returns the detached signature (JWS) of a text with a bootstrap token. None if signing is not supported.
+    /// Signs `text` with a bootstrap token and returns the detached signature (JWS), or None if signing is not
+    /// supported.
     fn sign_jws(&self, _id: &str, _secret: &str, _text: &str) -> Option<String> {
         None
     }

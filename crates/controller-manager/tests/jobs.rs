@@ -32,7 +32,7 @@ struct Cluster {
     _stop: DropGuard,
 }
 
-/// Controllers that run until they are dropped, which interrupts them at any point.
+/// Running controllers. Dropping this value kills them, wherever they are in their work.
 struct Controllers(tokio::task::JoinHandle<()>);
 impl Drop for Controllers {
     fn drop(&mut self) {
@@ -200,7 +200,7 @@ async fn cron_job_uses_the_controller_clock_and_runs_once_per_scheduled_time() {
     c.wait_until::<CronJob>("the CronJob exists", |s| s.len() == 1).await;
     for hours in 1..=3 {
         c.server.clock.advance(Duration::from_secs(3600));
-        c.patch::<CronJob>("tick", "", json!({"metadata": {"annotations": {"look": hours.to_string()}}})).await;
+        c.patch::<CronJob>("tick", "", json!({"metadata": {"annotations": {"touched": hours.to_string()}}})).await;
         c.wait_until::<Job>("one Job per hour", |s| s.len() == hours).await;
     }
     drop(controllers);

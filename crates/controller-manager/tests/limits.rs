@@ -257,7 +257,7 @@ async fn controllers_slow_down_when_their_writes_are_rejected() {
         let first = c.count_minute().await;
         assert_limits(&first, &format!("{rejected:?}, the first minute"));
         let idle = |name: &&str| rejected == RejectedWrites::All && !first.contains_key(*name);
-        // Controllers without write access only report changes.
+        // Skip controllers that have no write permissions.
         let writers = definitions().into_iter().filter(|def| !def.writes.is_empty()).map(|def| def.name);
         let idle: Vec<&str> = writers.filter(idle).collect();
         assert!(idle.is_empty(), "these controllers attempted no writes: {idle:?}");

@@ -93,7 +93,8 @@ async fn recreated_deployments_never_mix_templates() {
     }
 }
 
-/// Older releases stored zero values that are omitted now. An update then removes them from a template.
+/// Older releases stored zero values in templates, which are now omitted. The next update removes them, and that must
+/// not start a rollout.
 #[tokio::test]
 async fn omitted_zero_values_do_not_count_as_a_new_template() {
     let controllers =

@@ -54,7 +54,7 @@ impl Driver {
         let fault = self.faults.take(method);
         match fault {
             Some(Fault::Hang) => std::future::pending().await,
-            Some(Fault::Fail) => return Err(Status::unavailable("this failure was requested")),
+            Some(Fault::Fail) => return Err(Status::unavailable("injected failure")),
             Some(Fault::Crash | Fault::Late) | None => {}
         }
         let (driver, start) = (self.clone(), Instant::now());

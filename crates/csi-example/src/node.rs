@@ -70,8 +70,8 @@ impl Node for NodeService {
             let target = Path::new(&request.target_path);
             require("target_path", &request.target_path)?;
             mounts::remove(target).map_err(io_error("unmount", target))?;
-            // An inline volume is deleted with its pod. Its `volume_id` is its name in the store; for other volumes, no
-            // volume has that name and this does nothing.
+            // An inline volume is deleted with its pod. It is stored under the name `volume_id`. For any other volume,
+            // nothing is stored under that name, so this is a no-op.
             driver.store.delete_volume(&id_of(&request.volume_id))?;
             Ok(pb::NodeUnpublishVolumeResponse {})
         };

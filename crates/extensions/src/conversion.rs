@@ -53,7 +53,7 @@ impl ConversionWebhook {
     /// in.
     ///
     /// # Errors
-    /// If its version is no longer declared.
+    /// If the object's version is no longer declared.
     pub fn complete(&self, object: &mut Value) -> Result<(), String> {
         let api_version = object["apiVersion"].as_str().unwrap_or_default();
         let Some(version) = self.version(api_version) else {

@@ -56,7 +56,7 @@ fn is_hex(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-/// Returns true if the groups between dashes have these lengths and characters.
+/// Returns true if the dash-separated groups of `text` have these lengths and contain only allowed characters.
 fn has_groups(text: &str, lengths: &[usize], allowed: fn(char) -> bool) -> bool {
     let parts: Vec<&str> = text.split('-').collect();
     parts.iter().map(|part| part.len()).eq(lengths.iter().copied()) && parts.iter().all(|p| p.chars().all(allowed))

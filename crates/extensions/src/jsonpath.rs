@@ -104,7 +104,7 @@ fn unescape(text: &str) -> String {
 }
 
 impl Segment {
-    /// Parses a name after a dot; returns the remaining text.
+    /// Parses the field name after a dot, and returns it with the remaining text.
     fn field(text: &str) -> Option<(Self, &str)> {
         let mut escaped = false;
         let end = text.find(|c| {

@@ -47,7 +47,7 @@ pub fn with_strategy(def: Arc<KindDef>) -> Arc<KindDef> {
 
 const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 
-/// The contents of a CustomResourceDefinition.
+/// A decoded CustomResourceDefinition.
 #[derive(Debug)]
 pub struct CustomKind {
     /// One kind definition for each served version, preferred first. Empty until the definition's names are

@@ -22,7 +22,7 @@ pub struct CustomResource {
     pub(crate) storage_version: Arc<Version>,
     pub(crate) api_version: String,
     pub(crate) kind: String,
-    /// The paths of the replicas, if there is a scale subresource.
+    /// The JSON paths of the replica counts in spec and status, if there is a scale subresource.
     pub(crate) replicas_paths: Vec<String>,
 }
 
@@ -141,7 +141,7 @@ impl Strategy for CustomResource {
     }
 }
 
-/// Returns the paths of a version's replicas.
+/// Returns the JSON paths of the replica counts in a version's scale subresource.
 pub(crate) fn replicas_paths(version: &Value) -> Vec<String> {
     let path = |name: &str| text(version, &format!("subresources.scale.{name}")).to_owned();
     [path("specReplicasPath"), path("statusReplicasPath")].into_iter().filter(|path| !path.is_empty()).collect()

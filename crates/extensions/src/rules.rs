@@ -211,8 +211,8 @@ struct RulesEvaluation<'l> {
 }
 
 impl RulesEvaluation<'_> {
-    /// Evaluates the rules of a node and its descendants. `parent_unchanged` refers to the nearest ancestor that has an
-    /// old value.
+    /// Evaluates the rules of a node and its descendants. `parent_unchanged` is true if the nearest ancestor that has
+    /// an old value is unchanged.
     fn evaluate_tree(
         &mut self,
         rules: &Rules,
@@ -473,7 +473,7 @@ mod tests {
     fn transition_rules_need_an_old_value_and_unchanged_values_only_warn() {
         let rule = json!({"rule": "self.min == oldSelf.min", "message": "immutable"});
         let object = json!({"spec": {"min": 3}});
-        assert_eq!(run(spec(rule.clone()), object.clone(), None).0.len(), 0, "not at creation");
+        assert_eq!(run(spec(rule.clone()), object.clone(), None).0.len(), 0, "transition rules do not run on create");
         assert_eq!(run(spec(rule), object.clone(), Some(json!({"spec": {"min": 1}}))).0.len(), 1);
         let rule = json!({"rule": "self.min < 2"});
         assert_eq!(run(spec(rule), object.clone(), Some(object)), (vec![], 1), "unchanged values only warn");

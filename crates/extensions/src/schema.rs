@@ -205,7 +205,7 @@ impl Schema {
             _ => self.property(name),
         }
     }
-    /// Returns the restrictions.
+    /// Returns the restrictions on the value, if there are any.
     pub fn value_validation(&self) -> Option<&ValueValidation> {
         self.value_validation.as_deref()
     }

@@ -59,8 +59,8 @@ fn long_chains_of_variables_do_not_overflow_the_stack() {
         json!({"variables": (0..length).map(step).collect::<Vec<_>>(), "validations": [{"expression": last}]})
     };
     let (short, long) = on_a_small_stack(move || (evaluate(&chain(50)), evaluate(&chain(20_000))));
-    assert_eq!(short.expect("a verdict").violations, []);
-    assert!(long.expect("a verdict").violations[0].message.contains("expression recursion limit exceeded"));
+    assert_eq!(short.expect("a decision").violations, []);
+    assert!(long.expect("a decision").violations[0].message.contains("expression recursion limit exceeded"));
 }
 
 #[test]

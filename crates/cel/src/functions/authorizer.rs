@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 /// Performs the access checks of policies.
 pub trait Authorizer: Send + Sync {
-    /// Performs an access check. Without a service account it applies to the user of the request.
+    /// Performs an access check for the service account in `attributes`, or for the user of the request if there is
+    /// none.
     fn check(&self, attributes: &AccessAttributes, verb: &str) -> Decision;
 }
 

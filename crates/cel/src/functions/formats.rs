@@ -8,7 +8,7 @@ use crate::value::Value;
 use base64::Engine;
 use kybern_api::meta::names;
 
-/// A named format. `validate` returns the errors of a string, which are empty if it is valid.
+/// A named format. `validate` returns the validation errors of a string, or an empty list if it is valid.
 #[derive(Debug)]
 pub struct Format {
     /// The name by which `format.named` looks the format up.

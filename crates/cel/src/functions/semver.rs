@@ -71,7 +71,7 @@ impl Version {
             return Err("Invalid character(s) found in build meta data".into());
         }
         let prerelease =
-            prerelease.map_or(Ok(Vec::new()), |prerelease| prerelease.split('.').map(identifier).collect())?;
+            prerelease.map_or(Ok(Vec::new()), |prerelease| prerelease.split('.').map(parse_identifier).collect())?;
         Ok(Self { numbers, prerelease })
     }
 }

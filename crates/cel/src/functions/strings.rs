@@ -118,7 +118,7 @@ fn substring<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     }
 }
 
-/// A negative limit means no limit.
+/// Converts a count argument to a limit. A negative count means no limit.
 fn limit(count: i64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }

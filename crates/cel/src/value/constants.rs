@@ -3,8 +3,8 @@
 use super::{List, Text, Value};
 use std::sync::Arc;
 
-/// The constants of a list, sorted for binary search. The lookup has a CEL cost of 0, so its time must barely depend on
-/// the length of the list.
+/// The constants of a list, sorted for binary search. The lookup has a CEL cost of 0, so it must be fast even for a
+/// long list.
 #[derive(Clone)]
 pub(crate) struct Constants {
     texts: Box<[Arc<str>]>,
@@ -31,7 +31,7 @@ impl Scalar {
             Value::Int(int) => Self::Integer(i128::from(*int)),
             Value::Uint(uint) => Self::Integer(i128::from(*uint)),
             Value::Double(double) if double.is_nan() => return None,
-            #[expect(clippy::cast_possible_truncation, reason = "whole and within the range")]
+            #[expect(clippy::cast_possible_truncation, reason = "an integer within the range of i128")]
             Value::Double(double) if double.fract() == 0.0 && double.abs() < 1e30 => Self::Integer(*double as i128),
             Value::Double(double) => Self::Double(double.to_bits()),
             _ => return None,

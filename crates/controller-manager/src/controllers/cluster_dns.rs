@@ -87,7 +87,7 @@ fn service(services: ClusterCidrs) -> Service {
         cluster_ip: addresses.first().cloned(),
         cluster_ips: Some(addresses),
         ip_family_policy: Some("PreferDualStack".into()),
-        // Queries stay on their node.
+        // Each query is answered on the node where it originates.
         internal_traffic_policy: Some("Local".into()),
         ports: Some(PORTS.map(port).into()),
         ..ServiceSpec::default()

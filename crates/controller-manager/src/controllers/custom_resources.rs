@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::sync::Arc;
 
-/// Accepts the names of a definition unless they conflict with others, and establishes the definition.
+/// Returns the controller that accepts the names of a definition unless they conflict with another definition, and then
+/// establishes the definition.
 pub(crate) fn naming_controller() -> ControllerDef {
     ControllerDef {
         name: "crd-naming-controller",
@@ -31,7 +32,8 @@ pub(crate) fn naming_controller() -> ControllerDef {
     }
 }
 
-/// Returns the changed definition and, if it has released names, all definitions of its group with conflicts.
+/// Returns the changed definition. If it has released names, also returns the definitions in its group whose names have
+/// not been accepted.
 fn affected_definitions(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.new.iter().map(Key::of).collect();
     let Some(old) = &delta.old else { return keys };
@@ -106,7 +108,8 @@ fn plan_names(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-/// Deletes the objects of definitions that are being deleted, then removes the finalizer of the definitions.
+/// Returns the controller that deletes the custom objects of a definition that is being deleted, and then removes the
+/// definition's finalizer.
 pub(crate) fn finalizing_controller(kinds: &ServedKinds) -> ControllerDef {
     let mut watches = vec![Watch::primary::<CustomResourceDefinition>()];
     watches.extend(kinds.custom().map(|kind| {
@@ -143,9 +146,9 @@ fn plan_cleanup(context: &PlanContext<'_>, key: &Key, resources: &[Resource]) ->
     }
     let definition: Value = decode(item)?;
     let matches_name = |resource: &&Resource| metadata.name == format!("{}.{}", resource.plural, resource.group);
-    // New kinds reach this controller with a delay. For a kind that it does not watch yet, check on the API server that
-    // no objects are left; if there are some, the plan is retried until the kind is watched. A definition that was
-    // never established has no objects.
+    // This controller starts watching a new kind only after a delay. Until then, check on the API server that no
+    // objects are left; if there are some, the plan is retried until the kind is watched. A definition that was never
+    // established has no objects.
     if let Some(resource) = resources.iter().find(matches_name).cloned().or_else(|| established_resource(&definition)) {
         let objects = context.view.store(&resource.group, &resource.plural);
         let deletions: Vec<Action> = objects

@@ -17,7 +17,7 @@ const DEFAULT_SERVICE_ACCOUNT: &str = "default";
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
 
-/// Recreates deleted system namespaces. A server creates them when it starts.
+/// Returns the controller that recreates deleted system namespaces. They are first created by a server when it starts.
 pub(crate) fn system_namespaces() -> ControllerDef {
     ControllerDef {
         name: "system-namespaces-controller",
@@ -38,7 +38,7 @@ fn plan_system(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-/// Maintains the service account `default` in every namespace.
+/// Returns the controller that maintains the service account `default` in every namespace.
 pub(crate) fn service_accounts() -> ControllerDef {
     ControllerDef {
         name: "service-account-controller",
@@ -66,9 +66,9 @@ fn plan_service_account(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Er
     Ok(plan)
 }
 
-/// Maintains the ConfigMap `kube-root-ca.crt` in every namespace. It contains the server CAs and the CAs of the nodes'
-/// kubelet ports, so that programs such as metrics-server can verify both. `ca_pem` is used until the leader has
-/// published the server CAs.
+/// Returns the controller that maintains the ConfigMap `kube-root-ca.crt` in every namespace. The ConfigMap contains
+/// the server CAs and the CAs of the nodes' kubelet ports, so that programs such as metrics-server can verify both.
+/// `ca_pem` is used until the leader has published the server CAs.
 pub(crate) fn root_ca(ca_pem: String) -> ControllerDef {
     ControllerDef {
         name: "root-ca-cert-publisher",

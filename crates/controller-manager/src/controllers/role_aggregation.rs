@@ -15,7 +15,7 @@ pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "clusterrole-aggregation-controller",
         watches: vec![Watch::mapped::<ClusterRole>(keys_for_role)],
-        // The verb `escalate` is required to write rules that the controller does not have itself.
+        // The verb `escalate` is required to grant permissions that the controller does not have itself.
         writes: vec![Access::to::<ClusterRole>(&["escalate", "get", "list", "patch", "update", "watch"])],
         seeds: Vec::new(),
         workers: 1,

@@ -46,7 +46,7 @@ impl SeededRng {
     }
 }
 
-/// A condition that must be true after every write.
+/// A check that runs after every write.
 pub type Check<'c> = &'c dyn Fn(&MemoryApi);
 
 pub struct Sim {

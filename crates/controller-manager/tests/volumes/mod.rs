@@ -56,7 +56,7 @@ impl Cluster {
         tokio::spawn(attach_volumes(self.writer.clone(), attachments, Arc::clone(&log)));
         log
     }
-    /// Changes an object or its status.
+    /// Patches an object or its status.
     async fn change<K: k8s_openapi::Resource>(&self, name: &str, subresource: &str, patch: Value) {
         let resource = typed::resource::<K>();
         let is_cluster_scoped =

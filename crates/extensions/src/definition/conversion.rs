@@ -11,7 +11,7 @@ pub(super) fn check(definition: &Value, path: &Path<'_>, causes: &mut Vec<Cause>
         return;
     };
     let webhook = conversion.get("webhook").filter(|webhook| !webhook.is_null());
-    // Kubernetes' errors name the fields of the older API version.
+    // Kubernetes' errors use the field names of v1beta1.
     let client_path = path.field("webhookClientConfig");
     let review_versions_path = path.field("conversionReviewVersions");
     match text(conversion, "strategy") {

@@ -19,7 +19,8 @@ use kybern_api::tree::{list, text};
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Annotation with the approval that a definition in a protected group needs.
+/// Annotation that a definition in a protected group (`k8s.io`, `kubernetes.io`) needs, to show that its API was
+/// approved.
 const APPROVAL_ANNOTATION: &str = "api-approved.kubernetes.io";
 
 /// Validates a definition. Errors that the old definition already had are not reported (ratcheting).

@@ -13,7 +13,7 @@ const RULE_COST_LIMIT: u64 = 10_000_000;
 /// Maximum total cost of a schema's rules.
 const SCHEMA_COST_LIMIT: u64 = 100_000_000;
 
-/// Adds up the costs of a schema's rules.
+/// Validates a schema's rules and adds up their costs.
 struct CostEstimate<'c> {
     total: u64,
     /// The cost and field path of the most expensive rules.
@@ -26,7 +26,7 @@ struct CostEstimate<'c> {
 struct ParentContext<'p> {
     /// Maximum number of occurrences of the node, or `None` if it is unbounded.
     max_cardinality: Option<u64>,
-    /// The outermost enclosing list whose items cannot be correlated with their old values.
+    /// The path of the outermost enclosing list whose items cannot be correlated with their old values.
     uncorrelated: Option<&'p Path<'p>>,
 }
 

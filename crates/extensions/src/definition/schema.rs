@@ -52,8 +52,8 @@ const ROOT_FIELDS: [&str; 22] = [
 
 const UNSUPPORTED: [&str; 6] = ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 
-/// Keywords that are forbidden inside `allOf`, `anyOf`, `oneOf` and `not`, each with the value that the error message
-/// requires.
+/// Keywords that are forbidden inside `allOf`, `anyOf`, `oneOf` and `not`, each with the word for its error message
+/// ("must be empty", "must be undefined" or "must be false").
 const FORBIDDEN_IN_COMBINATIONS: [(&str, &str); 13] = [
     ("type", "empty"),
     ("title", "empty"),
@@ -490,7 +490,11 @@ mod tests {
         let expected = "s.properties[a].default.b: Invalid value: 2: failed rule: self < 2";
         assert_eq!(default(json!({"b": 2}), json!({"rule": "self < 2"})), [expected]);
         assert_eq!(default(json!({"b": 1}), json!({"rule": "self < 2"})), Vec::<String>::new());
-        assert_eq!(default(json!({"b": 1}), json!({"rule": "self > oldSelf"})).len(), 1, "no object could be updated");
+        assert_eq!(
+            default(json!({"b": 1}), json!({"rule": "self > oldSelf"})).len(),
+            1,
+            "an unchanged default must pass too"
+        );
     }
 
     #[test]

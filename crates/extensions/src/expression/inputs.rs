@@ -16,11 +16,12 @@ const DOCUMENTS: [&str; 5] = ["object", "oldObject", "request", "params", "names
 /// Indexes of the authorizer's variables.
 const AUTHORIZER_INDEX: usize = DOCUMENTS.len();
 const REQUEST_RESOURCE_INDEX: usize = AUTHORIZER_INDEX + 1;
-/// Index of the policy's first variable. It follows `variables` itself, which has a type but no value.
+/// Index of the policy's first variable. It comes after the entry for `variables` itself, which has a type but no
+/// value.
 const FIRST_POLICY_VARIABLE_INDEX: usize = REQUEST_RESOURCE_INDEX + 2;
 
-/// Returns the environment for expressions about objects of a type. The variable `params` exists only if its type is
-/// given.
+/// Returns the environment for expressions whose `object` and `oldObject` have the type `object`. The variable `params`
+/// exists only if its type is given.
 pub(crate) fn environment(object: &Type, params: Option<&Type>) -> Environment {
     let params_type = params.unwrap_or(&Type::Dyn).clone();
     let types = [object.clone(), object.clone(), types::request(), params_type, types::namespace()];

@@ -18,8 +18,8 @@ use kybern_api::tree::{list, text};
 use kybern_cel::{Environment, Type};
 use serde_json::Value;
 
-/// Maximum cost of all expressions of a policy for one binding and parameter. For a mutating policy, it applies to
-/// each mutation.
+/// Maximum cost of all expressions of a policy for one binding and one parameter object. For a mutating policy, it
+/// applies to each mutation.
 const POLICY_COST_BUDGET: u64 = 10_000_000;
 
 /// The common parts of validating and mutating policies.
@@ -27,7 +27,7 @@ const POLICY_COST_BUDGET: u64 = 10_000_000;
 pub struct Policy {
     /// The policy's name.
     pub name: String,
-    /// The requests that it applies to.
+    /// The requests that the policy applies to.
     pub matches: MatchResources,
     /// True if errors are ignored.
     pub ignores_failure: bool,

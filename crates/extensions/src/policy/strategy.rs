@@ -171,7 +171,7 @@ fn check_mutation(mutation: &Value, compiled: &Mutation, path: &Path<'_>, causes
     }
 }
 
-/// Requires that rules only select operations whose objects can be changed.
+/// Rejects rules that select an operation whose object cannot be mutated, such as DELETE.
 fn check_operations(matches: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let rules = path.field("resourceRules");
     let operations = list(matches, "resourceRules").iter().flat_map(|rule| list(rule, "operations"));

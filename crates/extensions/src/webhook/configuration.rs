@@ -77,7 +77,7 @@ pub struct WebhookSpec {
     pub review_version: Option<&'static str>,
     /// True if failed calls are ignored.
     pub ignores_failure: bool,
-    /// The requests that it applies to.
+    /// The requests that the webhook applies to.
     pub matches: MatchResources,
     /// True if it is called again when the object changes after its first call.
     pub reinvoke_if_needed: bool,

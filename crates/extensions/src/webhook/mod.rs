@@ -13,7 +13,7 @@ pub use matches::MatchResources;
 pub use rule::MatchAttributes;
 pub use strategy::CONFIGURATION_STRATEGIES;
 
-/// The group of the configurations.
+/// The API group of webhook configurations and admission policies.
 pub const GROUP: &str = "admissionregistration.k8s.io";
 /// Kinds of the group that are exempt from webhooks, because a broken webhook could otherwise never be removed.
 pub const EXEMPT_RESOURCES: [&str; 6] = [

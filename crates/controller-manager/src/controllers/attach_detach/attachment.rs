@@ -79,7 +79,7 @@ pub(super) struct Attachment<'a> {
 }
 
 impl<'a> Attachment<'a> {
-    /// Returns the attachments of a node, except those that another client created under a name of its choice.
+    /// Returns the attachments of a node, except those that another client created under a different name.
     pub(super) fn of_node(view: &'a View, name: &str, node: Option<&NodeExtract>) -> Vec<Self> {
         let all = view.of::<VolumeAttachment>().iter().filter_map(|i| Some((i, i.extract::<AttachmentExtract>()?)));
         let on_node = all.filter(|(_, extract)| extract.node == name);

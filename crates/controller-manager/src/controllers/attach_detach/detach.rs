@@ -18,7 +18,8 @@ pub(super) enum DetachDecision {
 }
 
 /// Decides whether to detach a volume that no pod has needed since the monotonic time `since`. Two nodes must never
-/// write to it, so a healthy node has to unmount it first. A node without a Node object may still be running.
+/// write to the volume at the same time, so a healthy node has to unmount it first. If the Node object is missing, the
+/// machine may still be running.
 pub(super) fn decide(
     volume: Option<&str>,
     node: Option<&NodeExtract>,

@@ -128,7 +128,7 @@ fn keys_for_attachment(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns all nodes if a driver changes whether its volumes must be attached.
+/// Returns all nodes if a CSIDriver's `attachRequired` has changed.
 fn keys_for_driver(delta: &Delta, view: &View) -> Vec<Key> {
     let requires_attach = |item: &Option<Item>| must_be_attached(item.as_ref()).unwrap_or(true);
     if requires_attach(&delta.old) == requires_attach(&delta.new) {
@@ -154,7 +154,8 @@ fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<P
     let mut plan = Plan::none();
     let missing = node.report_problems(context, (&old_history, &mut new_history), &mut plan);
     node.detach(context, (&old_history, &mut new_history), &mut plan);
-    // An exclusive volume would stay attached to a node that does not exist, while the next pod needs it elsewhere.
+    // Do not attach to a node that does not exist: an exclusive volume would stay attached to it while the next pod
+    // needs the volume elsewhere.
     if item.is_some() {
         plan.batch(node.attach(missing, failures)?);
     }
@@ -174,7 +175,7 @@ struct NodeVolumes<'a> {
 }
 
 impl<'a> NodeVolumes<'a> {
-    /// Reports once why a needed volume is not attached. Returns the volumes that can be attached now.
+    /// Reports why a needed volume is not attached, once per problem. Returns the volumes that can be attached now.
     fn report_problems(
         &self,
         context: &PlanContext<'_>,

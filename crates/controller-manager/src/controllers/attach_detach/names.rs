@@ -7,7 +7,7 @@ use smol_str::{SmolStr, format_smolstr};
 /// Prefix of the names of CSI volumes in a Node's status, followed by driver and handle.
 const PLUGIN_PREFIX: &str = "kubernetes.io/csi/";
 const SEPARATOR: char = '^';
-/// Prefix of the names of VolumeAttachments, followed by a SHA-256 sum in hex digits.
+/// Prefix of the names of VolumeAttachments, followed by a SHA-256 digest in hexadecimal.
 const ATTACHMENT_PREFIX: &str = "csi-";
 const DIGEST_LENGTH: usize = 64;
 

@@ -52,9 +52,9 @@ pub(super) fn holders<'a>(view: &'a View, node: &str) -> Holders<'a> {
     holders
 }
 
-/// Returns the attachments of the same exclusive volume to other nodes that may mount it. Returns nothing if the node
-/// of `attachment` may already mount it. Such conflicts arise if the outcome of one write was still unknown when the
-/// next write was planned.
+/// Returns the attachments of the same exclusive volume to other nodes that are allowed to mount it. Returns nothing if
+/// the node of `attachment` is already allowed to mount it. Such conflicts arise if the outcome of one write was still
+/// unknown when the next write was planned.
 pub(super) fn conflicting_attachments<'a>(view: &'a View, attachment: &Attachment<'_>) -> Vec<&'a Item> {
     let volume = view.get::<PersistentVolume>("", &attachment.extract.volume).and_then(Item::extract::<VolumeExtract>);
     let Some(csi) = volume.filter(|v| !v.is_shared).and_then(|v| v.csi.as_ref()) else { return Vec::new() };

@@ -10,7 +10,7 @@ use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// For this time after a pod's start, its CPU usage may be caused by the startup.
+/// During this period after a pod starts, its CPU usage may be caused by the startup.
 const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(300);
 /// A pod that became unready within this time after its start counts as never ready.
 const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);

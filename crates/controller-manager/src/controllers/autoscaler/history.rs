@@ -22,7 +22,7 @@ impl ScalingHistory {
     pub(super) fn expect_resize(&mut self, from: i32, to: i32) {
         self.expected = Some((from, to));
     }
-    /// Records the target's current size. A requested change counts as soon as it is observed.
+    /// Records the target's current size. A requested change is added to `changes` once the new size is observed.
     pub(super) fn observe(&mut self, now: Timestamp, replicas: i32) {
         if let Some((from, _)) = self.expected.take_if(|(_, to)| *to == replicas) {
             self.changes.push((now, replicas.saturating_sub(from)));

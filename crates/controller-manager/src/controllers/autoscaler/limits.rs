@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 use std::time::Duration;
 
-/// A target is never scaled below the highest recommendation within this window, in seconds.
+/// Default stabilization window in seconds. A target is not scaled below the highest recommendation within it.
 const DOWNSCALE_STABILIZATION_WINDOW: i32 = 300;
 
 /// The limits in an autoscaler's spec.
@@ -141,7 +141,7 @@ fn limit_with_behavior(
     LimitedReplicas::new(desired, WITHIN_RANGE)
 }
 
-/// Returns the furthest replica count that the scaling policies allow in one direction.
+/// Returns the highest (if `up`) or lowest replica count that the scaling policies allow.
 fn scale_limit(
     now: Timestamp,
     current: i32,
@@ -174,7 +174,7 @@ fn scale_limit(
 
 /// Converts a number to a number of replicas.
 pub(super) fn to_replicas(value: f64) -> i32 {
-    #[expect(clippy::cast_possible_truncation, reason = "clamped to the range before")]
+    #[expect(clippy::cast_possible_truncation, reason = "the value is clamped to the range of i32")]
     let n = value.clamp(0.0, f64::from(i32::MAX)) as i32;
     n
 }

@@ -37,7 +37,7 @@ const SYNC_PERIOD: Duration = Duration::from_secs(15);
 /// Delay before a retry while metrics are being fetched.
 const METRICS_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The state that survives restarts of the controller, which happen when the served custom resources change.
+/// The state that is kept when the controller restarts, which it does whenever the served custom resources change.
 #[derive(Clone)]
 pub(crate) struct Autoscaler {
     metrics: Arc<dyn MetricsClient>,

@@ -251,8 +251,8 @@ impl<'a> CronJobSync<'a> {
         old.into_iter().for_each(|(name, uid)| self.delete_job(&name, uid));
     }
 
-    /// Jobs are changed before the status mentions them. After a failure, the status comes first, so that a Job that
-    /// cannot be created does not prevent the update.
+    /// Builds the plan. Jobs are created and deleted before the status is updated. After a failure, the status is
+    /// updated first, so that a Job that cannot be created does not block the update.
     fn finish(mut self, has_failed_before: bool) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         if !has_failed_before {

@@ -90,8 +90,8 @@ impl Times {
     pub(super) fn next(&self, now: Timestamp) -> Option<Timestamp> {
         let last =
             self.most_recent_time(self.earliest_time, now).ok().flatten().map_or(self.earliest_time, |due| due.at);
-        // The intervals of some schedules vary so much that the estimate finds no missed time. Use the current time
-        // then.
+        // The intervals of some schedules vary so much that the estimate finds no missed time. In that case, start from
+        // the current time.
         self.next_after(last).filter(|next| *next > now).or_else(|| self.next_after(now))
     }
 

@@ -39,7 +39,8 @@ pub(crate) fn def(services: ClusterCidrs, signer: Arc<dyn CertificateSigner>) ->
     }
 }
 
-/// Returns all requests when a new machine may be waiting for the name or an address of this Node.
+/// Returns all requests if the Node was deleted or has released an address, because a new machine may be waiting for
+/// that name or address.
 fn requests_after_node_change(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(old) = &delta.old else { return Vec::new() };
     if delta.new.as_ref().is_some_and(|new| !frees_address(old, new, view)) {

@@ -1,7 +1,7 @@
 //! Certificate signing requests: approval for nodes, signing after the approval, and cleanup.
 //!
-//! `request` parses the requests, and `serving` checks who owns the names in them. `approve`, `sign` and `cleaner` are
-//! the three controllers.
+//! `request` parses the requests, and `serving` checks which node owns the names in them. `approve`, `sign` and
+//! `cleaner` are the three controllers.
 
 mod approve;
 mod cleaner;

@@ -1,4 +1,4 @@
-//! Determines who owns the names and addresses that a node requests for its serving certificate.
+//! Determines whether a node owns the names and addresses that it requests for its serving certificate.
 //!
 //! Pods trust the same CA when they connect to the API server. A node must therefore never get a certificate for a name
 //! or address that pods use to reach another machine.
@@ -22,7 +22,7 @@ pub(super) enum Owner {
     Node,
     /// Possibly another machine. The message explains why.
     Ambiguous(String),
-    /// Not the requesting node, but for example a Service.
+    /// Something other than the requesting node, such as a Service.
     Other,
 }
 
@@ -80,9 +80,9 @@ fn other_nodes<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = (&'a I
     others.filter_map(|other| Some((other, other.extract::<NodeExtract>()?)))
 }
 
-/// Returns true if `node` has sent no heartbeat since the requesting node joined at `joined_at`, so that its address
-/// has passed to the new node. The join time matters: otherwise an older node could wait until `node` restarts and take
-/// its address.
+/// Returns true if `node` has sent no heartbeat since the requesting node joined at `joined_at`, which means that the
+/// requesting node has taken over its address. Without the join time, a node that joined earlier could wait until
+/// `node` restarts and then claim its address.
 fn is_gone_since(node: &Item, joined_at: Option<Timestamp>) -> Result<bool, Error> {
     let conditions = decode::<Node>(node)?.status.and_then(|status| status.conditions).unwrap_or_default();
     let lost = conditions.into_iter().find(|condition| condition.type_ == "Ready" && condition.status == "Unknown");

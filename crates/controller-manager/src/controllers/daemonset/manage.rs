@@ -92,7 +92,7 @@ impl<'a> DaemonSetSync<'a> {
         Ok(changes)
     }
 
-    /// Plans a node that may keep its pod: deletes terminated and surplus pods.
+    /// Plans the changes for a node that may keep its pod: deletes terminated and surplus pods.
     fn plan_running_node(&self, node: &NodePods<'a>, changes: &mut NodeChanges<'a>) -> Result<(), Error> {
         let mut running = Vec::new();
         for daemon_pod in node.pods.iter().filter(|p| !p.is_deleting()) {

@@ -112,7 +112,7 @@ impl Rollout<'_> {
         Ok(plan)
     }
 
-    /// Plans a paused or resized Deployment: keeps the proportions of its ReplicaSets and starts no new rollout.
+    /// Syncs a paused or resized Deployment: keeps the proportions of its ReplicaSets and starts no new rollout.
     fn sync_sizes(&self) -> Result<Plan, Error> {
         let mut plan = self.update_new_set()?;
         if plan.is_empty() {

@@ -1,8 +1,8 @@
 //! Calculates how many pods of each PodDisruptionBudget may be evicted.
 //!
 //! `expected_pods` determines the expected number of pods from their controllers, `status` calculates the status, and
-//! `stale_disruption` removes the conditions of disruptions that did not happen. The eviction subresource decrements
-//! the allowed disruptions, with one conditional write for each eviction.
+//! `stale_disruption` resets the DisruptionTarget condition of pods that were not deleted after all. The eviction
+//! subresource decrements the allowed disruptions, with one conditional write for each eviction.
 
 mod expected_pods;
 mod stale_disruption;

@@ -1,4 +1,4 @@
-//! Removes the condition DisruptionTarget from pods that were not deleted.
+//! Resets the DisruptionTarget condition of pods that were not deleted.
 
 use super::DELETION_TIMEOUT;
 use crate::extracts::PodExtract;

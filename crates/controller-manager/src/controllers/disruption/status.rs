@@ -134,7 +134,7 @@ fn calculate_status(
     }
 }
 
-/// Allows no evictions while the expected number of pods is unknown.
+/// Returns a status that allows no evictions, because the expected number of pods is unknown.
 fn failed_status(context: &PlanContext<'_>, budget: &PodDisruptionBudget, error: &str) -> PodDisruptionBudgetStatus {
     PodDisruptionBudgetStatus {
         disruptions_allowed: Some(0),

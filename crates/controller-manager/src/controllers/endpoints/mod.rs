@@ -73,7 +73,7 @@ pub(crate) fn mirroring() -> ControllerDef {
     }
 }
 
-/// Returns the Services that select or selected a pod, if a published property has changed.
+/// Returns the Services that select or selected a pod, if the change affects the pod's endpoints.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     if let (Some(old), Some(new)) = (&delta.old, &delta.new)
         && has_equal_endpoints(old, new)

@@ -12,7 +12,8 @@ use smol_str::SmolStr;
 
 /// The state of the owner in an owner reference.
 pub(super) enum OwnerState {
-    /// The owner exists, or its kind is unknown. An object whose owner has an unknown kind must not be deleted.
+    /// The owner exists ("solid" in Kubernetes' garbage collector), or its kind is unknown. An object whose owner has
+    /// an unknown kind must not be deleted.
     Solid,
     /// The owner is being deleted in the foreground and waits for this dependent.
     WaitingForDependents,

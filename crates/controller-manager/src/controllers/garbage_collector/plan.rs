@@ -38,7 +38,7 @@ fn find_object<'a>(view: &'a View, key: &Key) -> Option<(Resource, &'a Item)> {
     Some((resource, item))
 }
 
-/// Plans an object that has owners. The object is kept as long as one of them exists.
+/// Returns the plan for an object that has owners. The object is kept as long as one of them exists.
 fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item: &Item) -> Plan {
     let metadata = &item.object.metadata;
     let mut plan = Plan::none();
@@ -70,12 +70,13 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
         plan.add_action(patch(resource, &item.object, json!({"ownerReferences": remaining_owners})));
         return plan;
     }
-    // A dependent with its own blocking dependents is also deleted in the foreground, so that the topmost owner is
-    // deleted last.
+    // If an owner is waiting and this object has dependents too, delete it in the foreground as well, so that the
+    // topmost owner is deleted last.
     let dependents = || graph::dependents(view, &metadata.uid);
     let in_foreground = !waiting.is_empty() && dependents().next().is_some();
     let propagation = if in_foreground { Propagation::Foreground } else { finalizer_policy(metadata) };
-    // A dependent that is waiting too indicates a cycle, in which no object would ever be deleted first.
+    // If one of those dependents is waiting as well, the references may form a cycle, in which every object would wait
+    // forever.
     let has_cycle = in_foreground && dependents().any(|(_, i)| graph::waits_for_dependents(&i.object.metadata));
     if has_cycle && metadata.owner_references.iter().any(|o| o.block_owner_deletion) {
         let unblock = |o: &OwnerRef| OwnerReference { block_owner_deletion: Some(false), ..owner_reference(o) };
@@ -130,7 +131,7 @@ fn finalizer_policy(metadata: &ObjectMeta) -> Propagation {
     }
 }
 
-/// Plans an object that is being deleted, according to its remaining finalizers.
+/// Returns the plan for an object that is being deleted, according to its remaining finalizers.
 fn process_deletion(view: &View, resource: &Resource, item: &Item) -> Plan {
     let metadata = &item.object.metadata;
     let has = |name: &str| metadata.finalizers.iter().any(|f| f == name);

@@ -85,7 +85,7 @@ pub(super) fn set_condition(
     }
 }
 
-/// Determines the outcomes that do not depend on which pods this plan creates or deletes.
+/// Returns the Job's outcome if it is already decided, regardless of which pods this plan creates or deletes.
 pub(super) fn determine_outcome(sync: &JobSync<'_>) -> Option<JobOutcome> {
     JobOutcome::from_status(&sync.status)
         .or_else(|| {
@@ -144,7 +144,7 @@ fn check_success_policy(sync: &JobSync<'_>) -> Option<JobOutcome> {
     Some(JobOutcome::success("SuccessPolicy", format!("Matched rules at index {rule}")))
 }
 
-/// Returns the first rule that the succeeded indexes fulfil.
+/// Returns the position of the first rule that the succeeded indexes satisfy.
 fn matching_rule(policy: &SuccessPolicy, succeeded: &Indexes, completions: u32) -> Option<usize> {
     policy.rules.iter().position(|rule| {
         let required = rule.succeeded_indexes.as_ref().map(|text| Indexes::parse_stored(text, completions));

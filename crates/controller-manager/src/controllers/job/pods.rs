@@ -17,7 +17,7 @@ pub(super) struct TrackedPod<'a> {
 }
 
 impl<'a> TrackedPod<'a> {
-    /// Returns None for a pod whose extract has no Job.
+    /// Returns None if the pod's extract has no Job data.
     pub(super) fn from_item(item: &'a Item) -> Option<Self> {
         let inner = OwnedPod::from_item(item)?;
         Some(Self { inner, job: inner.extract.job.as_deref()?, item })
@@ -45,7 +45,7 @@ impl<'a> TrackedPod<'a> {
     pub(super) fn index(&self, spec: &JobSpecView<'_>) -> Option<u32> {
         self.job.index.filter(|i| *i < spec.index_count())
     }
-    /// Returns true if the pod counts. Pods of an Indexed Job without a valid index do not.
+    /// Returns true if the pod counts towards the Job's status. Pods of an Indexed Job without a valid index do not.
     pub(super) fn is_valid(&self, spec: &JobSpecView<'_>) -> bool {
         !spec.is_indexed() || self.index(spec).is_some()
     }

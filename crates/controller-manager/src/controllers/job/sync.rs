@@ -83,7 +83,7 @@ impl<'a> JobSync<'a> {
         Ok(plan)
     }
 
-    /// Plans an active Job: creates or deletes pods, and determines whether the Job is complete.
+    /// Syncs an active Job: creates or deletes pods, and determines whether the Job is complete.
     fn sync_active_job(
         &mut self,
         job_outcome: &mut Option<JobOutcome>,
@@ -149,7 +149,7 @@ impl<'a> JobSync<'a> {
             return;
         }
         outcome::set_condition(&mut self.status, (job_outcome.terminal_condition(), "True"), reason_and_message, now);
-        // Validation requires a start time in finished Jobs, which suspended ones lack.
+        // Validation requires a finished Job to have a start time, but a suspended Job has none.
         self.status.start_time.get_or_insert(Time(now));
         if !job_outcome.is_success {
             events.push(self.event(true, &job_outcome.reason, &job_outcome.message));

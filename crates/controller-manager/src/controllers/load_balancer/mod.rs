@@ -49,7 +49,7 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the Service itself and all others, which may be waiting for its ports or addresses.
+/// Returns the Service itself and all other load balancers, which may be waiting for its ports or addresses.
 fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
     let is_managed_item = |i: &Item| decode::<Service>(i).is_ok_and(|s| is_managed(&s));
     if ![&delta.old, &delta.new].into_iter().flatten().any(is_managed_item) {

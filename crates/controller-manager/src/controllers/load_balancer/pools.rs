@@ -95,7 +95,7 @@ impl Claimant {
         })
     }
 
-    /// Returns true if both can use the address. The same node then serves both, so neither can have
+    /// Returns true if both Services can share the address. One node then serves both, so neither may have
     /// externalTrafficPolicy Local.
     fn can_share(&self, other: &Self, address: IpAddr) -> bool {
         let ports_differ = || !service_ports(&self.service).any(|own| service_ports(&other.service).any(|p| p == own));

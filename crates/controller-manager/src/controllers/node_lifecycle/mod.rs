@@ -71,7 +71,7 @@ fn keys_for_lease(delta: &Delta, view: &View) -> Vec<Key> {
 }
 
 /// Returns the node of a newly assigned pod if the node is not ready or has NoExecute taints. Later changes of the node
-/// trigger a plan themselves.
+/// are handled by `keys_for_node`.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let node = |i: &Item| i.extract::<PodExtract>().map(|r| r.node.clone()).filter(|n| !n.is_empty());
     let (old_node, new_node) = (delta.old.as_ref().and_then(node), delta.new.as_ref().and_then(node));

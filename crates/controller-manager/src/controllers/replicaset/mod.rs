@@ -25,8 +25,8 @@ use std::sync::Arc;
 
 /// Maximum number of pods that one plan creates or deletes.
 const BURST_REPLICAS: usize = 500;
-/// How many pods that failed immediately after starting are retained. A larger ReplicaSet retains as many as it has
-/// replicas, because [`count_early_failures`] counts them.
+/// Minimum number of pods that are kept after failing immediately on start. A larger ReplicaSet keeps as many as it has
+/// replicas, because [`count_early_failures`] needs to count them.
 const RETAINED_EARLY_FAILURES: usize = 10;
 
 /// The controller of ReplicaSets.

@@ -23,7 +23,7 @@ const NAME_BASE_MAX: usize = 57;
 /// Maximum number of pods that can use a claim at the same time.
 const CONSUMERS_MAX: usize = 256;
 
-/// What a pod's `status.resourceClaimStatuses` records for one claim in its spec.
+/// The entry in a pod's `status.resourceClaimStatuses` for one claim in its spec.
 enum PodClaimStatus<'a> {
     Missing,
     NotNeeded,

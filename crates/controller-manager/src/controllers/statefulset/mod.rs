@@ -55,7 +55,7 @@ pub(crate) fn def() -> ControllerDef {
 }
 
 /// Watches pods. A change enqueues the pod's controller, the StatefulSets that could adopt it, and the StatefulSet that
-/// its name suggests, because a foreign pod with that name blocks the creation of the StatefulSet's pod.
+/// its name suggests, because an unrelated pod with that name blocks the creation of the StatefulSet's pod.
 fn pod_watch() -> Watch {
     let claimed = watch_claimed::<Pod, StatefulSet>();
     Watch::mapped::<Pod>(move |delta, view| {
@@ -121,7 +121,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     .plan()
 }
 
-/// Returns the revision of the pods below the partition, or the current template if that revision is unknown.
+/// Returns the revision of the pods below the partition, or the latest revision if that one is unknown.
 fn current_revision(
     set: &StatefulSet,
     history: &RevisionHistory<'_>,

@@ -31,7 +31,7 @@ impl StatefulSetSync<'_> {
         status
     }
 
-    /// Returns true if all pods have the current template and are ready.
+    /// Returns true if all pods have the latest template and are ready.
     fn is_update_complete(&self, status: &StatefulSetStatus) -> bool {
         let desired = self.replicas();
         let is_desired = |n: Option<i32>| n.unwrap_or(0) == desired;

@@ -143,7 +143,7 @@ fn parse_volume(volume: &PersistentVolume) -> VolumeExtract {
     }
 }
 
-/// Returns true if the access modes allow several nodes. A volume without access modes is left to its driver.
+/// Returns true if the access modes allow several nodes. Without access modes, the decision is left to the driver.
 fn allows_several_nodes(modes: &[String]) -> bool {
     modes.is_empty() || modes.iter().any(|mode| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany"))
 }

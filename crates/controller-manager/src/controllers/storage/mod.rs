@@ -36,7 +36,7 @@ use std::sync::Arc;
 /// The `kind` of keys that refer to a volume instead of a claim.
 const VOLUME_KEY_KIND: &str = "volume";
 
-/// Binds claims to volumes.
+/// Returns the controller that binds claims to volumes.
 pub(crate) fn binder() -> ControllerDef {
     ControllerDef {
         name: "persistent-volume-binder",

@@ -19,7 +19,7 @@ const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
 const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 const CLASS_FINALIZER: &str = "kubernetes.io/vac-protection";
 
-/// Protects claims that pods use.
+/// Returns the controller that protects claims while pods use them.
 pub(crate) fn claim_protection() -> ControllerDef {
     ControllerDef {
         name: "pvc-protection-controller",
@@ -31,7 +31,7 @@ pub(crate) fn claim_protection() -> ControllerDef {
     }
 }
 
-/// Protects bound volumes.
+/// Returns the controller that protects bound volumes.
 pub(crate) fn volume_protection() -> ControllerDef {
     ControllerDef {
         name: "pv-protection-controller",
@@ -43,7 +43,7 @@ pub(crate) fn volume_protection() -> ControllerDef {
     }
 }
 
-/// Protects VolumeAttributesClasses that claims or volumes use.
+/// Returns the controller that protects VolumeAttributesClasses while claims or volumes use them.
 pub(crate) fn attributes_classes() -> ControllerDef {
     ControllerDef {
         name: "volumeattributesclass-protection-controller",
