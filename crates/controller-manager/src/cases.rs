@@ -213,8 +213,8 @@ fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
         merge(object.unwrap_or_else(|| panic!("{}: no {target}", case.name)), patch);
     }
     for omitted in &case.without {
-        let target = objects.iter().position(|o| is_named(o, omitted));
-        objects.remove(target.unwrap_or_else(|| panic!("{}: no {omitted}", case.name)));
+        let index = objects.iter().position(|o| is_named(o, omitted));
+        objects.remove(index.unwrap_or_else(|| panic!("{}: no {omitted}", case.name)));
     }
     objects
 }

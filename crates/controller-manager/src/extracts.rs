@@ -334,7 +334,7 @@ impl PodExtract {
         let is_unschedulable = view.status.conditions.iter().any(|c| c.kind == "PodScheduled" && c.status == "False");
         let job = JobPodExtract::from_object(object, &view.metadata, &view.status);
         let disruption = view.status.conditions.iter().find(|c| c.kind == "DisruptionTarget" && c.status == "True");
-        let disruption = disruption.map(|c| c.last_transition_time.map_or(0, |t| t.as_second()));
+        let disruption_time = disruption.map(|c| c.last_transition_time.map_or(0, |t| t.as_second()));
         let is_shut_down =
             object.metadata.deletion_timestamp.is_some() && view.metadata.deletion_grace_period_seconds == 0;
         let cost =
@@ -365,7 +365,7 @@ impl PodExtract {
                 .collect(),
             claims: volumes.iter().filter_map(|v| v.claim(&object.metadata.name)).collect(),
             job,
-            disruption_time: disruption,
+            disruption_time,
         }
     }
 }

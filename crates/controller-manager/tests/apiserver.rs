@@ -128,11 +128,11 @@ impl Cluster {
         cluster
     }
     async fn create_rbac_object(&self, path: &str, object: &Value) {
-        let resource = path.rsplit('/').next().unwrap_or_default();
-        let path_of_object = kybern_client::transport::Resource::new("rbac.authorization.k8s.io", "v1", resource);
+        let plural = path.rsplit('/').next().unwrap_or_default();
+        let resource = kybern_client::transport::Resource::new("rbac.authorization.k8s.io", "v1", plural);
         let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
-        let path_of_object = ObjectPath { resource: &path_of_object, namespace, name: "", subresource: "" };
-        self.writer.create(path_of_object, object).await.expect("an RBAC object");
+        let object_path = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
+        self.writer.create(object_path, object).await.expect("an RBAC object");
     }
     async fn create<K: k8s_openapi::Resource>(&self, object: Value) {
         self.create_in::<K>("default", object).await;

@@ -57,11 +57,8 @@ impl Faults {
     /// `faults/METHOD.delayed`, so that tests can count them.
     pub async fn delay(&self, method: &str) {
         let (file, delayed_log) = (self.dir.join(method), self.dir.join(format!("{method}.delayed")));
-        let result = File::options()
-            .create(true)
-            .append(true)
-            .open(&delayed_log)
-            .and_then(|mut delayed_log| delayed_log.write_all(b"x\n"));
+        let result =
+            File::options().create(true).append(true).open(&delayed_log).and_then(|mut log| log.write_all(b"x\n"));
         if let Err(error) = result {
             tracing::warn!(file = %delayed_log.display(), %error, "cannot record a delayed call");
         }

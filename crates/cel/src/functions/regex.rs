@@ -152,7 +152,7 @@ fn translate_escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s 
         }
         ('Q', false) => {
             let end = after.find("\\E").unwrap_or(after.len());
-            out.push_str(&regex::translate_escape(&after[..end]));
+            out.push_str(&regex::escape(&after[..end]));
             return after.get(end + 2..).unwrap_or_default();
         }
         ('0'..='7', _) if after.starts_with(|c: char| c.is_digit(8)) || c == '0' => {

@@ -88,7 +88,7 @@ fn format_signed(int: i64, format_digits: fn(u64) -> String) -> String {
 }
 
 fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect_within_limit()
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Inserts a comma after every three digits before the decimal point.
@@ -117,7 +117,7 @@ fn format_scientific(double: f64, precision: usize) -> String {
     let superscript = format!("{exponent:0>2}")
         .chars()
         .filter_map(|c| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(c.to_digit(10)? as usize))
-        .collect_within_limit::<String>();
+        .collect::<String>();
     format!("{digits}×10{sign}{superscript}")
 }
 
@@ -150,7 +150,7 @@ fn collect_within_limit(texts: impl Iterator<Item = Result<String>>) -> Result<V
         length += text.len();
         check_text(length).map(|()| text)
     });
-    counted.collect_within_limit()
+    counted.collect()
 }
 
 fn format_scalar(value: &Value<'_>) -> Result<String> {

@@ -196,7 +196,8 @@ impl Sim {
         let (subresource, patch) = if !pod["metadata"]["deletionTimestamp"].is_null() {
             ("", json!({"metadata": {"finalizers": null}}))
         } else if pod["spec"]["nodeName"].is_null() {
-            let affinity_pointer = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0/values/0";
+            let affinity_pointer = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution\
+                /nodeSelectorTerms/0/matchFields/0/values/0";
             ("", json!({"spec": {"nodeName": pod.pointer(affinity_pointer).cloned().unwrap_or(json!("n1"))}}))
         } else if pod["status"]["phase"] != "Running" {
             ("status", json!({"status": {"phase": "Running"}}))

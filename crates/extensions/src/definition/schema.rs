@@ -483,15 +483,15 @@ mod tests {
 
     #[test]
     fn defaults_must_pass_cel_rules() {
-        let errors_for = |errors_for: Value, rule: Value| {
+        let errors_for = |default: Value, rule: Value| {
             error_messages(&json!({"type": "object", "properties": {"a": {"type": "object", "default": default,
                 "properties": {"b": {"type": "integer", "x-kubernetes-validations": [rule]}}}}}))
         };
         let expected = "s.properties[a].default.b: Invalid value: 2: failed rule: self < 2";
-        assert_eq!(default(json!({"b": 2}), json!({"rule": "self < 2"})), [expected]);
-        assert_eq!(default(json!({"b": 1}), json!({"rule": "self < 2"})), Vec::<String>::new());
+        assert_eq!(errors_for(json!({"b": 2}), json!({"rule": "self < 2"})), [expected]);
+        assert_eq!(errors_for(json!({"b": 1}), json!({"rule": "self < 2"})), Vec::<String>::new());
         assert_eq!(
-            default(json!({"b": 1}), json!({"rule": "self > oldSelf"})).len(),
+            errors_for(json!({"b": 1}), json!({"rule": "self > oldSelf"})).len(),
             1,
             "an unchanged default must pass too"
         );

@@ -256,8 +256,8 @@ impl<'a> NodeVolumes<'a> {
             }
             return;
         };
-        let old_history: BTreeSet<&str> = extract.volumes_attached.iter().map(SmolStr::as_str).collect();
-        let is_changed = !old_history.iter().copied().eq(attached.keys().map(String::as_str));
+        let listed_volumes: BTreeSet<&str> = extract.volumes_attached.iter().map(SmolStr::as_str).collect();
+        let is_changed = !listed_volumes.iter().copied().eq(attached.keys().map(String::as_str));
         if !is_changed && !is_detaching {
             return;
         }
@@ -267,7 +267,7 @@ impl<'a> NodeVolumes<'a> {
             status["volumesAttached"] = if attached.is_empty() { Value::Null } else { list.collect() };
         }
         plan.add_action(patch_status::<Node>(&item.object, status));
-        for (_, name) in attached.iter().filter(|(volume, _)| !old_history.contains(volume.as_str())) {
+        for (_, name) in attached.iter().filter(|(volume, _)| !listed_volumes.contains(volume.as_str())) {
             let Some(volume) = self.needed.get(*name) else { continue };
             // Kubernetes' message has the trailing space too.
             let message = format!("AttachVolume.Attach succeeded for volume {:?} ", volume.name);

@@ -77,8 +77,8 @@ pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBu
         }
     }
     builder.set_current_metrics(statuses);
-    for MetricError { reason, message: error, .. } in &errors {
-        builder.add_event(true, reason, error.clone());
+    for MetricError { reason, message, .. } in &errors {
+        builder.add_event(true, reason, message.clone());
     }
     let shrinks = best.as_ref().is_none_or(|b| b.size < input.target.scale.replicas);
     if let Some(first) = errors.first().filter(|_| shrinks) {

@@ -51,7 +51,7 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
                 solid.push(owner);
                 plan.add_event(invalid_namespace_event(kinds, resource, item, owner));
             }
-            OwnerState::Absent { object: object_ref, in_other_namespace: in_other_namespace } => {
+            OwnerState::Absent { object: object_ref, in_other_namespace } => {
                 if in_other_namespace {
                     plan.add_event(invalid_namespace_event(kinds, resource, item, owner));
                 }

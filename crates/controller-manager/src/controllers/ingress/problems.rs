@@ -26,9 +26,7 @@ pub(super) fn find_problems<'a>(
 ) -> Result<Vec<Problem>, Error> {
     let mut problems: Vec<Problem> = Vec::new();
     let mut older: Vec<&Ingress> = served_ingresses
-        .filter(|other_ingress| {
-            compare_age(other_ingress, ingress) == Ordering::Less && share_host(other_ingress, ingress)
-        })
+        .filter(|other| compare_age(other, ingress) == Ordering::Less && share_host(other, ingress))
         .collect();
     older.sort_by(|a, b| compare_age(a, b));
     let mut claims = HostOwnership::default();
@@ -38,7 +36,7 @@ pub(super) fn find_problems<'a>(
     problems.extend(claims.assign(ingress).conflicts.into_iter().map(|message| ("Conflict", message)));
     let (settings, errors) = Settings::read(&ingress.annotations);
     problems.extend(errors.into_iter().map(|message| ("InvalidAnnotation", message)));
-    for path in ingress.rules.iter().flat_map(|other_ingress| &other_ingress.paths) {
+    for path in ingress.rules.iter().flat_map(|rule| &rule.paths) {
         if let Err(e) = path.expression(settings.rewrite.is_some()) {
             problems.push(("InvalidPath", format!("path {:?}: {e}", path.path)));
         }

@@ -157,8 +157,8 @@ impl<'a> JobSync<'a> {
         }
         self.status.completion_time = Some(Time(now));
         if self.spec.completions().is_some_and(|completions| self.status.succeeded.unwrap_or(0) > completions) {
-            let reason_and_message = "Too many succeeded pods running after completion count reached";
-            events.push(self.event(true, "TooManySucceededPods", reason_and_message));
+            let message = "Too many succeeded pods running after completion count reached";
+            events.push(self.event(true, "TooManySucceededPods", message));
         }
         events.push(self.event(false, "Completed", "Job completed"));
     }

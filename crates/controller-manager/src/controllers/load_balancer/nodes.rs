@@ -59,7 +59,7 @@ fn port_owner(view: &View, item: &Item, service: &Service, pools: &Pools) -> Res
     let own_rank = rank(item, service);
     for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
         let other_service: Service = decode(other)?;
-        let shared_port = service_ports(&other_service).find(|p| service_ports(service).any(|own_rank| own_rank == *p));
+        let shared_port = service_ports(&other_service).find(|p| service_ports(service).any(|port| port == *p));
         if let Some((port, protocol)) = shared_port
             && is_managed(&other_service)
             && !pools::is_pool_service(pools, &other_service)

@@ -113,7 +113,7 @@ impl Claimant {
 
 /// Returns the addresses from pools for a Service: one for each of its IP families, if available.
 pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>)) -> Result<AddressResult, Error> {
-    let claimant_for_item = Claimant::from_item(item)?;
+    let this_claimant = Claimant::from_item(item)?;
     let mut others = Vec::new();
     for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
         let claimant = Claimant::from_item(other)?;
@@ -123,7 +123,7 @@ pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>))
     }
     let nodes = view.of::<Node>().iter().filter_map(|i| i.extract::<NodeExtract>());
     let nodes: BTreeSet<IpAddr> = nodes.flat_map(|n| &n.addresses).filter_map(|a| a.parse().ok()).collect();
-    Ok(choose_addresses(&claimant_for_item, &others, &nodes, config))
+    Ok(choose_addresses(&this_claimant, &others, &nodes, config))
 }
 
 fn choose_addresses(

@@ -152,9 +152,7 @@ fn count_early_failures(all: &[OwnedPod<'_>]) -> usize {
     let last_run_created = all.iter().filter(has_run).map(|p| p.object.metadata.creation_timestamp).max();
     all.iter()
         .filter(|p| {
-            p.extract.failed_early
-                && last_run_created
-                    .is_none_or(|last_run_created| p.object.metadata.creation_timestamp >= last_run_created)
+            p.extract.failed_early && last_run_created.is_none_or(|at| p.object.metadata.creation_timestamp >= at)
         })
         .count()
 }

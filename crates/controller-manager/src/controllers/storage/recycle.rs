@@ -106,11 +106,9 @@ fn recycler_pod(volume: &PersistentVolume, size: i64, claim_uid: &str) -> Option
     if nfs.is_none() && host_path.is_none() {
         return None;
     }
-    let affinity_for_pod = node_affinity.and_then(|affinity| affinity.required);
-    let affinity_for_pod = NodeAffinity {
-        required_during_scheduling_ignored_during_execution: affinity_for_pod,
-        ..NodeAffinity::default()
-    };
+    let required_nodes = node_affinity.and_then(|affinity| affinity.required);
+    let node_affinity =
+        NodeAffinity { required_during_scheduling_ignored_during_execution: required_nodes, ..NodeAffinity::default() };
     let mount = VolumeMount { name: "vol".into(), mount_path: "/scrub".into(), ..VolumeMount::default() };
     let container = Container {
         name: "pv-recycler".into(),
@@ -129,7 +127,7 @@ fn recycler_pod(volume: &PersistentVolume, size: i64, claim_uid: &str) -> Option
         },
         spec: Some(PodSpec {
             active_deadline_seconds: Some(MIN_TIMEOUT.max((size >> 30).saturating_mul(TIMEOUT_PER_GIB))),
-            affinity: Some(Affinity { node_affinity: Some(affinity_for_pod), ..Affinity::default() }),
+            affinity: Some(Affinity { node_affinity: Some(node_affinity), ..Affinity::default() }),
             containers: vec![container],
             restart_policy: Some("Never".into()),
             volumes: Some(vec![Volume { name: "vol".into(), nfs, host_path, ..Volume::default() }]),
