@@ -110,15 +110,15 @@ impl Agent {
         let rewriter = Rewriter::bind(&registries).await?;
         let registries =
             registries.with_servers(mirror.as_ref().map(PeerMirror::endpoint), rewriter.as_ref().map(Rewriter::url));
-        let started = async {
+        let startup = async {
             tokio::try_join!(
                 self.load_or_request_credential(&cancel),
                 ContainerEngine::start(&self.config, &registries)
             )
         };
         // The certificate request may have to wait for an administrator's approval.
-        let Some(started) = cancel.run_until_cancelled(started).await else { return Ok(()) };
-        let (credential, engine) = started?;
+        let Some(startup) = cancel.run_until_cancelled(startup).await else { return Ok(()) };
+        let (credential, engine) = startup?;
         let version = engine.runtime().version().await?;
         let features = self.runtime_features(&version, &components::runtime_status(&*engine.runtime()).await?);
         let node_tls = self.new_node_tls(Some(&credential))?;

@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_checks_have_the_same_result() {
+    fn concurrent_writability_checks_all_succeed() {
         let mount = tempfile::tempdir().unwrap();
         std::thread::scope(|scope| {
             for _ in 0..4 {
@@ -472,13 +472,13 @@ mod tests {
             std::fs::create_dir(mount.path().join(controller)).unwrap();
             std::fs::write(mount.path().join(controller).join("cgroup.procs"), "").unwrap();
         }
-        let groups = Cgroups::with_mount(mount.path(), "/kybern/n1");
-        let pod = groups.pod_cgroup(QosClass::Burstable, "u1");
+        let cgroups = Cgroups::with_mount(mount.path(), "/kybern/n1");
+        let pod = cgroups.pod_cgroup(QosClass::Burstable, "u1");
         assert_eq!(pod, "/kybern/n1/kubepods/burstable/podu1");
-        assert!(groups.has_hugetlb());
+        assert!(cgroups.has_hugetlb());
         let huge = [("2MB".to_owned(), 4 << 20), ("1GB".to_owned(), 0)].into();
         let limits = Limits { shares: Some(512), quota: Some(50_000), memory: Some(1 << 20), huge_pages: huge };
-        groups.ensure(&pod, &limits).unwrap();
+        cgroups.ensure(&pod, &limits).unwrap();
         let read = |p: &str| std::fs::read_to_string(mount.path().join(p)).unwrap();
         assert_eq!(read("cpu/kybern/n1/kubepods/burstable/podu1/cpu.cfs_quota_us"), "50000");
         assert_eq!(read("memory/kybern/n1/kubepods/burstable/podu1/memory.limit_in_bytes"), "1048576");
@@ -486,60 +486,60 @@ mod tests {
         assert_eq!(read("hugetlb/kybern/n1/kubepods/burstable/podu1/hugetlb.1GB.limit_in_bytes"), "0");
         assert!(!mount.path().join("pids/kybern").exists(), "no limit, no directory");
         std::fs::write(mount.path().join("memory").join(&pod[1..]).join("memory.usage_in_bytes"), "4096\n").unwrap();
-        assert_eq!((groups.memory_limit(&pod), groups.memory_usage(&pod)), (Some(1 << 20), Some(4096)));
-        assert_eq!(groups.limits(&pod).quota, Some(50_000));
+        assert_eq!((cgroups.memory_limit(&pod), cgroups.memory_usage(&pod)), (Some(1 << 20), Some(4096)));
+        assert_eq!(cgroups.limits(&pod).quota, Some(50_000));
         std::fs::write(mount.path().join("cpu").join(&pod[1..]).join("cpu.cfs_quota_us"), "-1\n").unwrap();
-        assert_eq!(groups.limits(&pod).quota, None);
+        assert_eq!(cgroups.limits(&pod).quota, None);
         // In a real hierarchy the files disappear with the directory. Here they must be removed first.
         for c in ["cpu", "hugetlb", "memory"] {
             for f in std::fs::read_dir(mount.path().join(c).join(&pod[1..])).unwrap() {
                 std::fs::remove_file(f.unwrap().path()).unwrap();
             }
         }
-        groups.remove_all().unwrap();
+        cgroups.remove_all().unwrap();
         assert!(!mount.path().join("cpu/kybern").exists() && mount.path().join("cpu").exists());
     }
 
     #[test]
-    fn version_2_limits_huge_pages_if_it_has_the_controller() {
+    fn cgroup_v2_limits_huge_pages_if_hugetlb_is_available() {
         let mount = tempfile::tempdir().unwrap();
         let control = mount.path().join("cgroup.controllers");
         std::fs::write(&control, "cpu memory pids\n").unwrap();
         assert!(!Cgroups::with_mount(mount.path(), "x").has_hugetlb());
         std::fs::write(&control, "cpu memory hugetlb pids\n").unwrap();
-        let groups = Cgroups::with_mount(mount.path(), "x");
-        assert!(groups.has_hugetlb());
+        let cgroups = Cgroups::with_mount(mount.path(), "x");
+        assert!(cgroups.has_hugetlb());
         let huge = [("2MB".to_owned(), 4 << 20)].into();
-        groups.ensure("/x/p", &Limits { huge_pages: huge, ..Limits::default() }).unwrap();
+        cgroups.ensure("/x/p", &Limits { huge_pages: huge, ..Limits::default() }).unwrap();
         assert_eq!(std::fs::read_to_string(mount.path().join("x/p/hugetlb.2MB.max")).unwrap(), "4194304");
     }
 
     #[test]
     fn systemd_cgroups_are_slices() {
         let mount = tempfile::tempdir().unwrap();
-        let groups = Cgroups::with_mount(mount.path(), "/kybern/node-1").with_driver(CgroupDriver::Systemd);
+        let cgroups = Cgroups::with_mount(mount.path(), "/kybern/node-1").with_driver(CgroupDriver::Systemd);
         let node = "/kybern.slice/kybern-node_1.slice/kybern-node_1-kubepods.slice";
         let class = format!("{node}/kybern-node_1-kubepods-besteffort.slice");
-        assert_eq!(groups.qos_cgroup(QosClass::BestEffort), class);
+        assert_eq!(cgroups.qos_cgroup(QosClass::BestEffort), class);
         assert_eq!(
-            groups.pod_cgroup(QosClass::BestEffort, "1a-2b"),
+            cgroups.pod_cgroup(QosClass::BestEffort, "1a-2b"),
             format!("{class}/kybern-node_1-kubepods-besteffort-pod1a_2b.slice")
         );
-        assert_eq!(groups.pod_cgroup(QosClass::Guaranteed, "u"), format!("{node}/kybern-node_1-kubepods-podu.slice"));
+        assert_eq!(cgroups.pod_cgroup(QosClass::Guaranteed, "u"), format!("{node}/kybern-node_1-kubepods-podu.slice"));
     }
 
     #[test]
-    fn a_kernel_without_memory_limits_is_an_error() {
+    fn memory_limit_without_a_memory_controller_is_an_error() {
         let (v1, v2) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::fs::create_dir(v1.path().join("cpu")).unwrap();
         std::fs::write(v1.path().join("cpu/cgroup.procs"), "").unwrap();
         std::fs::write(v2.path().join("cgroup.controllers"), "cpu pids\n").unwrap();
         for mount in [&v1, &v2] {
-            let groups = Cgroups::with_mount(mount.path(), "x");
-            assert!(!groups.can_limit_memory());
-            let error = groups.ensure("/x/p", &Limits { memory: Some(1), ..Limits::default() }).unwrap_err();
+            let cgroups = Cgroups::with_mount(mount.path(), "x");
+            assert!(!cgroups.can_limit_memory());
+            let error = cgroups.ensure("/x/p", &Limits { memory: Some(1), ..Limits::default() }).unwrap_err();
             assert!(error.to_string().contains("cgroup_memory=1 cgroup_enable=memory"), "{error}");
-            groups.ensure("/x/p", &Limits::default()).unwrap();
+            cgroups.ensure("/x/p", &Limits::default()).unwrap();
         }
         let none = tempfile::tempdir().unwrap();
         assert!(Cgroups::with_mount(none.path(), "x").can_limit_memory(), "without cgroups nothing is limited");
@@ -549,13 +549,13 @@ mod tests {
     fn supported_limits_are_read_from_a_cgroups_files() {
         let mount = tempfile::tempdir().unwrap();
         std::fs::write(mount.path().join("cgroup.controllers"), "memory\n").unwrap();
-        let groups = Cgroups::with_mount(mount.path(), "x");
-        groups.ensure("/x/p", &Limits::default()).unwrap();
-        assert_eq!(groups.memory_control("/x/p"), MemoryControl::default());
+        let cgroups = Cgroups::with_mount(mount.path(), "x");
+        cgroups.ensure("/x/p", &Limits::default()).unwrap();
+        assert_eq!(cgroups.memory_control("/x/p"), MemoryControl::default());
         for file in ["memory.oom.group", "memory.swap.max"] {
             std::fs::write(mount.path().join("x/p").join(file), "").unwrap();
         }
-        assert_eq!(groups.memory_control("/x/p"), MemoryControl { oom_group: true, swap: SwapControl::Separate });
+        assert_eq!(cgroups.memory_control("/x/p"), MemoryControl { oom_group: true, swap: SwapControl::Separate });
     }
 
     #[test]
@@ -564,10 +564,10 @@ mod tests {
         std::fs::create_dir(mount.path().join("cpu,cpuacct")).unwrap();
         std::fs::write(mount.path().join("cpu,cpuacct/cgroup.procs"), "").unwrap();
         std::os::unix::fs::symlink("cpu,cpuacct", mount.path().join("cpu")).unwrap();
-        let groups = Cgroups::with_mount(mount.path(), "x");
-        groups.ensure("/x/p", &Limits { shares: Some(2), ..Limits::default() }).unwrap();
+        let cgroups = Cgroups::with_mount(mount.path(), "x");
+        cgroups.ensure("/x/p", &Limits { shares: Some(2), ..Limits::default() }).unwrap();
         assert!(mount.path().join("cpu,cpuacct/x/p/cpu.shares").exists());
-        assert_eq!(groups.hierarchies.len(), 1);
-        assert!(!groups.has_hugetlb());
+        assert_eq!(cgroups.hierarchies.len(), 1);
+        assert!(!cgroups.has_hugetlb());
     }
 }

@@ -219,8 +219,8 @@ mod tests {
     fn a_pod_is_restored_with_its_references() {
         let dir = tempfile::tempdir().unwrap();
         let store = CheckpointStore::new(&dir.path().join("offline"));
-        let (running, view) = pod(|_| {});
-        store.save(&running, &view, &[secret()], BTreeMap::new()).unwrap();
+        let (running, typed_pod) = pod(|_| {});
+        store.save(&running, &typed_pod, &[secret()], BTreeMap::new()).unwrap();
         let file = dir.path().join("offline/u1.json");
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         std::fs::write(dir.path().join("offline/u2.json"), "{").unwrap();
@@ -248,10 +248,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = CheckpointStore::new(dir.path());
         let checkpoint = |change: &dyn Fn(&mut Value), volumes: BTreeMap<String, PersistentVolume>| {
-            let (ok, view) = pod(|_| {});
-            store.save(&ok, &view, &[], BTreeMap::new()).unwrap();
-            let (object, view) = pod(change);
-            store.save(&object, &view, &[], volumes).unwrap();
+            let (eligible, typed_pod) = pod(|_| {});
+            store.save(&eligible, &typed_pod, &[], BTreeMap::new()).unwrap();
+            let (object, typed_pod) = pod(change);
+            store.save(&object, &typed_pod, &[], volumes).unwrap();
             dir.path().join("u1.json").exists()
         };
         let claim = |p: &mut Value| {
@@ -280,12 +280,12 @@ mod tests {
     fn unchanged_pods_are_not_written_again() {
         let dir = tempfile::tempdir().unwrap();
         let store = CheckpointStore::new(dir.path());
-        let (running, view) = pod(|_| {});
-        store.save(&running, &view, &[], BTreeMap::new()).unwrap();
+        let (running, typed_pod) = pod(|_| {});
+        store.save(&running, &typed_pod, &[], BTreeMap::new()).unwrap();
         std::fs::remove_file(dir.path().join("u1.json")).unwrap();
-        store.save(&running, &view, &[], BTreeMap::new()).unwrap();
+        store.save(&running, &typed_pod, &[], BTreeMap::new()).unwrap();
         assert!(!dir.path().join("u1.json").exists());
-        store.save(&running, &view, &[secret()], BTreeMap::new()).unwrap();
+        store.save(&running, &typed_pod, &[secret()], BTreeMap::new()).unwrap();
         assert!(dir.path().join("u1.json").exists());
     }
 }

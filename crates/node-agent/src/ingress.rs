@@ -109,14 +109,14 @@ impl IngressRunner {
     /// Requests a token, and retries until it succeeds. The service account does not exist while Ingress is disabled in
     /// the cluster.
     async fn request_token_with_retry(&self) -> Token {
-        let mut wait = TOKEN_BACKOFF.0;
+        let mut backoff = TOKEN_BACKOFF.0;
         loop {
             match self.request_token().await {
                 Ok(token) => return token,
                 Err(e) => tracing::debug!(error = %e, "cannot get a token for the Ingress proxy"),
             }
-            tokio::time::sleep(wait).await;
-            wait = (wait * 2).min(TOKEN_BACKOFF.1);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(TOKEN_BACKOFF.1);
         }
     }
 

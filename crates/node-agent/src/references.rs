@@ -89,14 +89,14 @@ impl ReferenceManager {
     pub fn register_pod(&self, pod: &Pod, notify: &Arc<Notify>) -> Vec<Arc<Informer>> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
-        let follow = |(resource, name)| self.watch((resource, namespace.clone(), name), &uid, notify);
-        let informers: Vec<Arc<Informer>> = referenced_names(pod).into_iter().map(follow).collect();
+        let watch_object = |(resource, name)| self.watch((resource, namespace.clone(), name), &uid, notify);
+        let informers: Vec<Arc<Informer>> = referenced_names(pod).into_iter().map(watch_object).collect();
         if self.is_restored(pod) { Vec::new() } else { informers }
     }
 
     /// Ends the watches that only this pod used, and removes its checkpoint.
     pub fn unregister_pod(&self, uid: &str) {
-        if let Some(Err(e)) = self.checkpoints.as_ref().map(|o| o.remove(uid)) {
+        if let Some(Err(e)) = self.checkpoints.as_ref().map(|store| store.remove(uid)) {
             tracing::warn!(uid, error = %e, "cannot remove an ended pod's checkpoint; it may restart while offline");
         }
         self.volumes.lock().retain(|(pod, _), _| pod != uid);
@@ -155,7 +155,9 @@ impl ReferenceManager {
     /// When the checkpoint cannot be written.
     pub fn save_checkpoint(&self, object: &Object, pod: &Pod) -> Result<()> {
         let uid = object.metadata.uid.as_str();
-        let Some(checkpoints) = self.checkpoints.as_ref().filter(|o| !o.is_restored(uid)) else { return Ok(()) };
+        let Some(checkpoints) = self.checkpoints.as_ref().filter(|store| !store.is_restored(uid)) else {
+            return Ok(());
+        };
         let find = |(resource, name): (&'static str, String)| -> Option<ReferencedObject> {
             Some((resource, self.object(resource, &object.metadata.namespace, &name)?))
         };
@@ -175,7 +177,7 @@ impl ReferenceManager {
             self.transport.get(&Resource::new("", "v1", resource), namespace, name).await
         };
         let object = get("persistentvolumeclaims", namespace, name).await?;
-        let owner = object.metadata.controller().map(|o| o.uid.as_str());
+        let owner = object.metadata.controller().map(|store| store.uid.as_str());
         if claim.made_for_pod && owner != pod.metadata.uid.as_deref() {
             let pod = pod.metadata.name.as_deref().unwrap_or_default();
             let message =
@@ -206,7 +208,7 @@ impl ObjectLookup for ReferenceManager {
         if let Some(cached) = self.volumes.lock().get(&key) {
             return Ok(cached.clone());
         }
-        if let Some(restored) = self.checkpoints.as_ref().and_then(|o| o.bound_volume(&key.0, &key.1)) {
+        if let Some(restored) = self.checkpoints.as_ref().and_then(|store| store.bound_volume(&key.0, &key.1)) {
             return Ok(restored);
         }
         let volume = self.fetch_bound_volume(pod, claim).await?;
@@ -221,7 +223,7 @@ impl ObjectLookup for ReferenceManager {
     }
     fn is_restored(&self, pod: &Pod) -> bool {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        self.checkpoints.as_ref().is_some_and(|o| o.is_restored(uid))
+        self.checkpoints.as_ref().is_some_and(|store| store.is_restored(uid))
     }
     fn config_map(&self, namespace: &str, name: &str) -> Option<ConfigMap> {
         self.get("configmaps", namespace, name)

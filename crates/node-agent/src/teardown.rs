@@ -54,7 +54,7 @@ fn runtime_processes(paths: &Paths) -> Vec<i32> {
         let program = arguments.next().unwrap_or_default();
         let is_containerd =
             String::from_utf8_lossy(program).rsplit('/').next().is_some_and(|p| p.starts_with("containerd"));
-        is_containerd && arguments.any(|a| node_paths.iter().any(|m| a == m.as_os_str().as_encoded_bytes()))
+        is_containerd && arguments.any(|a| node_paths.iter().any(|path| a == path.as_os_str().as_encoded_bytes()))
     };
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|e| e.file_name().to_str()?.parse().ok()).filter(belongs_to_node).collect()

@@ -21,9 +21,9 @@ use std::time::Duration;
 use support::{BUSYBOX, busybox_archive, import_busybox, on_a_node};
 use tokio_util::sync::CancellationToken;
 
-/// Returns event receivers that forward container events to `changes` and ignore image events.
-fn runtime_events(changes: tokio::sync::mpsc::Sender<ContainerEvent>) -> RuntimeEvents {
-    RuntimeEvents { container_events: changes, images_changed: Arc::default() }
+/// Returns event receivers that forward container events to `event_sender` and ignore image events.
+fn runtime_events(event_sender: tokio::sync::mpsc::Sender<ContainerEvent>) -> RuntimeEvents {
+    RuntimeEvents { container_events: event_sender, images_changed: Arc::default() }
 }
 
 fn sandbox_config(cgroup_parent: &str, logs: &std::path::Path) -> pb::PodSandboxConfig {
@@ -102,20 +102,20 @@ fn containers_survive_containerd_and_the_agent() {
         check_handlers(&cri, &container).await;
 
         // After a crash, the supervisor restarts containerd, and the container keeps running.
-        let (changes, mut changed) = tokio::sync::mpsc::channel(16);
+        let (event_sender, mut event_receiver) = tokio::sync::mpsc::channel(16);
         let cancel = CancellationToken::new();
         let supervisor = tokio::spawn({
             let cancel = cancel.clone();
             async move {
-                containerd.supervise(runtime_events(changes), cancel).await;
+                containerd.supervise(runtime_events(event_sender), cancel).await;
                 containerd
             }
         });
-        assert_eq!(changed.recv().await.expect("subscribed").id, "");
+        assert_eq!(event_receiver.recv().await.expect("subscribed").id, "");
         let pid: i32 = std::fs::read_to_string(paths.containerd_pid()).expect("pid").parse().expect("number");
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL).expect("kill");
         let restart_event =
-            tokio::time::timeout(Duration::from_secs(60), changed.recv()).await.expect("restarted in time");
+            tokio::time::timeout(Duration::from_secs(60), event_receiver.recv()).await.expect("restarted in time");
         assert_eq!(restart_event.expect("event").id, "");
         let status = cri.container_status(&container).await.expect("status");
         assert_eq!(status.state(), pb::ContainerState::ContainerRunning);
@@ -130,19 +130,21 @@ fn containers_survive_containerd_and_the_agent() {
         assert_eq!(status.state(), pb::ContainerState::ContainerRunning);
 
         // An event reports the container's exit.
-        let (changes, mut changed) = tokio::sync::mpsc::channel(16);
+        let (event_sender, mut event_receiver) = tokio::sync::mpsc::channel(16);
         let cancel = CancellationToken::new();
         let second_supervisor = tokio::spawn({
             let cancel = cancel.clone();
             async move {
-                adopted.supervise(runtime_events(changes), cancel).await;
+                adopted.supervise(runtime_events(event_sender), cancel).await;
                 adopted
             }
         });
-        assert_eq!(changed.recv().await.expect("subscribed").id, "");
+        assert_eq!(event_receiver.recv().await.expect("subscribed").id, "");
         cri.stop_container(&container, Duration::ZERO).await.expect("stop");
-        let event =
-            tokio::time::timeout(Duration::from_secs(10), changed.recv()).await.expect("in time").expect("event");
+        let event = tokio::time::timeout(Duration::from_secs(10), event_receiver.recv())
+            .await
+            .expect("in time")
+            .expect("event");
         assert_eq!(event.id, container);
         cancel.cancel();
         second_supervisor.await.expect("supervisor").stop().await;
@@ -156,15 +158,15 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
         let mut containerd = Containerd::start(&paths, &Registries::default()).await.expect("containerd");
         let cri = containerd.cri();
         let content = ContentStore::new(containerd.channel());
-        let (changes, mut changed) = tokio::sync::mpsc::channel(4);
-        let (receivers, cancel) = (runtime_events(changes), CancellationToken::new());
+        let (event_sender, mut event_receiver) = tokio::sync::mpsc::channel(4);
+        let (receivers, cancel) = (runtime_events(event_sender), CancellationToken::new());
         let (images, stop) = (receivers.images_changed.clone(), cancel.clone());
         let channel = containerd.channel();
         let supervisor = tokio::spawn(async move {
             containerd.supervise(receivers, stop).await;
             containerd
         });
-        changed.recv().await.expect("subscribed");
+        event_receiver.recv().await.expect("subscribed");
         let path = paths.data_dir().join("busybox.tar");
         std::fs::write(&path, busybox_archive(BUSYBOX)).expect("archive");
         // containerd does not confirm the subscription until the first event, so earlier events may be missed.
@@ -211,18 +213,18 @@ fn archives_in_a_directory_are_imported() {
         std::fs::create_dir_all(&dir).expect("directory");
         std::fs::write(dir.join("bad.tar"), "no archive").expect("file");
         std::fs::write(dir.join("first.tar"), busybox_archive("test.local/first:1")).expect("file");
-        let (changes, mut changed) = tokio::sync::mpsc::channel(4);
-        let directory = |changes| ArchiveDirectory {
+        let (event_sender, mut event_receiver) = tokio::sync::mpsc::channel(4);
+        let directory = |event_sender| ArchiveDirectory {
             dir: dir.clone(),
             record_file: paths.imported_images(),
             importer: Importer::new(containerd.channel()),
             runtime: cri.clone(),
-            container_events: changes,
+            container_events: event_sender,
         };
         let cancel = CancellationToken::new();
-        let task = tokio::spawn(directory(changes.clone()).run(cancel.clone()));
+        let task = tokio::spawn(directory(event_sender.clone()).run(cancel.clone()));
         let mut wait_for_import = async || {
-            let event = tokio::time::timeout(Duration::from_secs(30), changed.recv()).await.expect("in time");
+            let event = tokio::time::timeout(Duration::from_secs(30), event_receiver.recv()).await.expect("in time");
             assert_eq!(event.expect("event").id, "");
         };
         wait_for_import().await;
@@ -240,7 +242,7 @@ fn archives_in_a_directory_are_imported() {
         // A restarted agent only reads new archives, but imports a removed image again.
         cri.remove_image("test.local/second:1").await.expect("remove");
         let cancel = CancellationToken::new();
-        let task = tokio::spawn(directory(changes).run(cancel.clone()));
+        let task = tokio::spawn(directory(event_sender).run(cancel.clone()));
         wait_for_import().await;
         assert!(cri.image("test.local/second:1").await.expect("image").is_some());
         assert!(!paths.data_dir().join("images.scratch").exists(), "the temporary files are removed");

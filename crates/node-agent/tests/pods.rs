@@ -59,10 +59,10 @@ async fn start_node(paths: &Paths, cgroup: &str, api: FakeApi) -> TestNode {
     let mut containerd = Containerd::start(paths, &Registries::default()).await.expect("containerd");
     containerd.ensure_pause_image().await.expect("pause image");
     import_busybox(&containerd, paths.data_dir()).await;
-    let (changes, changed) = mpsc::channel(64);
-    let mut node = run_node(paths, cgroup, api, Arc::new(containerd.cri()), RuntimeFeatures::default(), changed);
+    let (event_sender, event_receiver) = mpsc::channel(64);
+    let mut node = run_node(paths, cgroup, api, Arc::new(containerd.cri()), RuntimeFeatures::default(), event_receiver);
     let (receivers, cancel) =
-        (RuntimeEvents { container_events: changes, images_changed: Arc::default() }, node.cancel.clone());
+        (RuntimeEvents { container_events: event_sender, images_changed: Arc::default() }, node.cancel.clone());
     node.tasks.push(tokio::spawn(async move { containerd.supervise(receivers, cancel).await }));
     node
 }
@@ -74,7 +74,7 @@ fn run_node(
     api: FakeApi,
     runtime: Arc<dyn Runtime>,
     runtime_features: RuntimeFeatures,
-    changed: mpsc::Receiver<ContainerEvent>,
+    event_receiver: mpsc::Receiver<ContainerEvent>,
 ) -> TestNode {
     let cancel = CancellationToken::new();
     let transport: Arc<dyn Transport> = Arc::new(api);
@@ -128,7 +128,8 @@ fn run_node(
         notifiers: Default::default(),
         config,
     };
-    let pods = tokio::spawn(PodWorkers::new(Arc::new(context)).run(static_pods, changed, commands, cancel.clone()));
+    let pods =
+        tokio::spawn(PodWorkers::new(Arc::new(context)).run(static_pods, event_receiver, commands, cancel.clone()));
     TestNode { runtime, pods: pod_informer, paths: paths.clone(), cancel, tasks: vec![pods], commands: command_sender }
 }
 
@@ -385,7 +386,7 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
             format!("trap 'echo {name} >> /log/ends; exit 0' TERM; while true; do /bin/busybox sleep 0.1; done")
         };
         let log = json!({ "volumeMounts": [{ "name": "log", "mountPath": "/log" }] });
-        let side = json!({ "restartPolicy": "Always", "volumeMounts": log["volumeMounts"],
+        let sidecar = json!({ "restartPolicy": "Always", "volumeMounts": log["volumeMounts"],
             "startupProbe": { "exec": { "command": ["/bin/busybox", "true"] }, "periodSeconds": 1 } });
         let ends = paths.data_dir().join("ends");
         let main = json!({ "volumeMounts": log["volumeMounts"], "resources": { "requests": { "cpu": "100m" } } });
@@ -394,7 +395,7 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
             json!({
                 "terminationGracePeriodSeconds": 20,
                 "volumes": [{ "name": "log", "hostPath": { "path": ends, "type": "DirectoryOrCreate" } }],
-                "initContainers": [container("first", &script("first"), side.clone()), container("second", &script("second"), side)],
+                "initContainers": [container("first", &script("first"), sidecar.clone()), container("second", &script("second"), sidecar)],
                 "containers": [container("main", &script("main"), main)],
             }),
         );
@@ -501,13 +502,13 @@ fn probes_hooks_and_security_contexts_work() {
 }
 
 #[test]
-fn image_volumes_and_stop_signals_are_left_to_the_runtime() {
+fn image_volumes_and_stop_signals_are_passed_to_the_runtime() {
     on_a_node("fake", |paths, cgroup| async move {
         let (api, fake) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
         fake.state.lock().registry.insert("test.local/data:1".into());
         let runtime_features = RuntimeFeatures { image_volumes: true, ..RuntimeFeatures::default() };
-        let (_changes, changed) = mpsc::channel(1);
-        let node = run_node(&paths, &cgroup, api.clone(), fake.clone(), runtime_features, changed);
+        let (_event_sender, event_receiver) = mpsc::channel(1);
+        let node = run_node(&paths, &cgroup, api.clone(), fake.clone(), runtime_features, event_receiver);
         let spec_with_image = |image: Value| {
             let mount = json!([{ "name": "data", "mountPath": "/data", "subPath": "models" }]);
             let c = container(
@@ -553,8 +554,8 @@ fn pod_can_have_its_own_user_namespace() {
         let features = cri::RuntimeHandlerFeatures { user_namespaces: true, ..Default::default() };
         let runtime_features =
             RuntimeFeatures { handlers: [(String::new(), features)].into(), ..RuntimeFeatures::default() };
-        let (_changes, changed) = mpsc::channel(1);
-        let node = run_node(&paths, &cgroup, api.clone(), fake.clone(), runtime_features, changed);
+        let (_event_sender, event_receiver) = mpsc::channel(1);
+        let node = run_node(&paths, &cgroup, api.clone(), fake.clone(), runtime_features, event_receiver);
         let spec = json!({ "hostUsers": false, "containers": [container("main", LOOP_SCRIPT, json!({}))] });
         api.put("pods", pod("p", spec));
         api.wait_until("pods", "default", "p", is_ready).await;
@@ -574,8 +575,8 @@ fn pod_can_have_its_own_user_namespace() {
 fn conditions_set_by_others_are_kept() {
     on_a_node("gates", |paths, cgroup| async move {
         let (api, fake) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
-        let (_changes, changed) = mpsc::channel(1);
-        let node = run_node(&paths, &cgroup, api.clone(), fake, RuntimeFeatures::default(), changed);
+        let (_event_sender, event_receiver) = mpsc::channel(1);
+        let node = run_node(&paths, &cgroup, api.clone(), fake, RuntimeFeatures::default(), event_receiver);
         // The condition is set after the agent has read the pod and before its first report.
         api.before_next_patch(|pod| {
             pod["status"]["conditions"] = json!([{ "type": "example.com/gate", "status": "True" }])

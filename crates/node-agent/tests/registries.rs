@@ -102,8 +102,9 @@ impl FakeRegistry {
             std::future::pending::<()>().await;
         }
         let path = request.uri().path().to_owned();
-        let login = request.headers().get(header::AUTHORIZATION).and_then(|v| v.to_str().ok()).unwrap_or_default();
-        let login = login.to_owned();
+        let authorization =
+            request.headers().get(header::AUTHORIZATION).and_then(|v| v.to_str().ok()).unwrap_or_default();
+        let authorization = authorization.to_owned();
         if path == "/token" {
             let form = request.into_body().collect().await.expect("body").to_bytes();
             let is_valid = String::from_utf8_lossy(&form).contains("password=secret&");
@@ -117,7 +118,7 @@ impl FakeRegistry {
             let realm = format!("https://127.0.0.1:{}/token", self.port);
             ("Bearer ticket".to_owned(), format!("Bearer realm=\"{realm}\",service=\"test\""))
         };
-        if login != expected {
+        if authorization != expected {
             let mut unauthorized = reply(401, "");
             unauthorized.headers_mut().insert(header::WWW_AUTHENTICATE, challenge.parse().expect("a header"));
             return Ok(unauthorized);
@@ -205,9 +206,9 @@ fn a_stalled_pull_fails_until_the_registry_recovers() {
                     _ = after_real_time(Duration::from_secs(60)) => panic!("{image}: attempt {attempt} hangs"),
                 };
                 tokio::time::resume();
-                let failed = pulled.expect_err("the pull has stalled");
+                let error = pulled.expect_err("the pull has stalled");
                 let reason = "the registry has sent no data for 10 minutes";
-                assert_eq!(failed.to_string(), format!("failed to pull image {image:?}: {reason}"));
+                assert_eq!(error.to_string(), format!("failed to pull image {image:?}: {reason}"));
             }
             fault.store(false, Ordering::SeqCst);
             pull(image).await.expect("pull");

@@ -266,10 +266,10 @@ impl Agent {
             features: components.features.clone(),
             warning: node.warning(),
         };
-        let (registered, uid) = watch::channel(None);
+        let (uid_sender, uid) = watch::channel(None);
         let leases = (node.writer.clone(), self.config.name.clone(), self.clock.clone());
-        tasks.spawn("node-status", (status, leases, registered), |(status, leases, registered), cancel| {
-            register_and_report(status, leases, registered, cancel)
+        tasks.spawn("node-status", (status, leases, uid_sender), |(status, leases, uid_sender), cancel| {
+            register_and_report(status, leases, uid_sender, cancel)
         });
         let nodes = node.informers.all(&Resource::new("", "v1", "nodes"));
         let events = EventRecorder::start(node.writer.clone(), &self.config.name, self.clock.clone(), self.ids.clone());
@@ -340,9 +340,9 @@ impl Agent {
             tasks.spawn_once("peer-mirror", mirror.run(peers, tasks.cancel.clone()));
         }
         if let Some(importer) = engine.importer() {
-            let (dir, record) = (self.config.image_archive_dir.clone(), self.config.paths().imported_images());
-            let (runtime, changes) = (components.runtime.clone(), runtime_events.container_events.clone());
-            let images = ArchiveDirectory { dir, record_file: record, importer, runtime, container_events: changes };
+            let (dir, record_file) = (self.config.image_archive_dir.clone(), self.config.paths().imported_images());
+            let (runtime, container_events) = (components.runtime.clone(), runtime_events.container_events.clone());
+            let images = ArchiveDirectory { dir, record_file, importer, runtime, container_events };
             tasks.spawn("image-archives", images, ArchiveDirectory::run);
         }
     }
@@ -419,11 +419,11 @@ pub(super) async fn runtime_status(runtime: &dyn Runtime) -> Result<StatusRespon
 async fn register_and_report(
     status: NodeStatusUpdater,
     (writer, name, clock): (Writer, String, Arc<dyn Clock>),
-    registered: watch::Sender<Option<String>>,
+    uid_sender: watch::Sender<Option<String>>,
     cancel: CancellationToken,
 ) {
     let Some(uid) = cancel.run_until_cancelled(status.register()).await else { return };
-    registered.send_replace(Some(uid.clone()));
+    uid_sender.send_replace(Some(uid.clone()));
     tokio::join!(status.run(cancel.clone()), lease::run(writer, name, uid, clock, cancel));
 }
 

@@ -98,7 +98,7 @@ impl ApiConnection {
     /// When the bearer token cannot be sent in a header.
     pub fn new(config: ApiConnectionConfig) -> Result<Self, Status> {
         let bearer = config.bearer_token.as_deref().map(bearer_header).transpose()?;
-        let shared = ConnectionState {
+        let state = ConnectionState {
             connect: config.connect,
             authorization: ArcSwapOption::from_pointee(bearer),
             servers: KnownServers::load(config.known_servers_file, config.servers),
@@ -107,7 +107,7 @@ impl ApiConnection {
             reconnect: Notify::new(),
             unreachable: watch::Sender::default(),
         };
-        Ok(Self { state: Arc::new(shared), fail_fast: false })
+        Ok(Self { state: Arc::new(state), fail_fast: false })
     }
     /// Returns a handle to the same connection whose writes fail immediately while no server is connected.
     #[must_use]

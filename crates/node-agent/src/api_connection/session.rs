@@ -25,26 +25,26 @@ impl ApiConnection {
 
 impl ConnectionState {
     async fn run_sessions(&self) {
-        let (mut attempt, mut failed, mut pause) = (0, 0, BACKOFF.0);
+        let (mut attempt, mut failures, mut backoff) = (0, 0, BACKOFF.0);
         loop {
             if let Some(address) = self.servers.for_attempt(attempt)
                 && let Some(channel) = (self.connect)(&address)
             {
                 match self.run_session(channel, &address).await {
                     // The session had been established, so the next server is tried immediately.
-                    Ok(()) => (failed, pause) = (0, BACKOFF.0),
+                    Ok(()) => (failures, backoff) = (0, BACKOFF.0),
                     Err(status) => {
                         tracing::debug!(address, %status, "cannot connect to the server");
-                        failed += 1;
+                        failures += 1;
                     }
                 }
             } else {
-                failed += 1;
+                failures += 1;
             }
             attempt += 1;
-            if failed >= self.servers.count() {
-                tokio::time::sleep(pause).await;
-                (failed, pause) = (0, (pause * 2).min(BACKOFF.1));
+            if failures >= self.servers.count() {
+                tokio::time::sleep(backoff).await;
+                (failures, backoff) = (0, (backoff * 2).min(BACKOFF.1));
             }
         }
     }

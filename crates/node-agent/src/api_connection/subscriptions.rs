@@ -44,13 +44,13 @@ impl SubscriptionTable {
 
 /// Removes the subscription when the watch is dropped.
 struct SubscriptionGuard {
-    all: Subscriptions,
+    table: Subscriptions,
     id: u32,
 }
 
 impl Drop for SubscriptionGuard {
     fn drop(&mut self) {
-        let mut state = self.all.0.lock();
+        let mut state = self.table.0.lock();
         if state.subscriptions.remove(&self.id).is_some() {
             state.send_request(feed_request::Request::Unsubscribe(self.id));
         }
@@ -60,15 +60,15 @@ impl Drop for SubscriptionGuard {
 impl Subscriptions {
     /// Opens a watch. It continues across servers until it fails or is dropped.
     pub(super) fn subscribe(&self, mut subscribe: Subscribe) -> BoxStream<'static, Result<WatchEvent, Status>> {
-        let (out, events) = mpsc::unbounded_channel();
+        let (sender, events) = mpsc::unbounded_channel();
         let guard = {
             let mut state = self.0.lock();
             state.next_id += 1;
             subscribe.id = state.next_id;
             state.send_request(feed_request::Request::Subscribe(subscribe.clone()));
             let (id, synced) = (subscribe.id, subscribe.resource_version > 0);
-            state.subscriptions.insert(id, Subscription { subscribe, synced, events: out });
-            SubscriptionGuard { all: self.clone(), id }
+            state.subscriptions.insert(id, Subscription { subscribe, synced, events: sender });
+            SubscriptionGuard { table: self.clone(), id }
         };
         futures::stream::unfold((events, guard), |(mut events, guard)| async move {
             events.recv().await.map(|event| (event, (events, guard)))

@@ -36,20 +36,23 @@ impl Node for FakeServer {
         &self,
         request: Request<Streaming<FeedRequest>>,
     ) -> Result<Response<Self::FeedStream>, tonic::Status> {
-        let (out, events) = tokio::sync::mpsc::channel(8);
+        let (sender, events) = tokio::sync::mpsc::channel(8);
         let (mut requests, subscriptions, name) = (request.into_inner(), self.subscriptions.clone(), self.name);
         tokio::spawn(async move {
             while let Ok(Some(r)) = requests.message().await {
                 let Some(feed_request::Request::Subscribe(s)) = r.request else { continue };
                 subscriptions.lock().push(format!("{}@{}", s.resource, s.resource_version));
                 if s.resource == "expired" {
-                    out.send(Ok(FeedEvent { id: s.id, r#type: Type::Reset.into(), ..FeedEvent::default() })).await.ok();
+                    sender
+                        .send(Ok(FeedEvent { id: s.id, r#type: Type::Reset.into(), ..FeedEvent::default() }))
+                        .await
+                        .ok();
                     continue;
                 }
                 let revision = s.resource_version + 1;
                 let object = format!(r#"{{"metadata":{{"name":"{name}","resourceVersion":"{revision}"}}}}"#);
                 let event = FeedEvent { id: s.id, r#type: Type::Modified.into(), revision, object: object.into() };
-                out.send(Ok(event)).await.ok();
+                sender.send(Ok(event)).await.ok();
             }
         });
         Ok(Response::new(ReceiverStream::new(events).boxed()))
@@ -104,12 +107,12 @@ impl Drop for Process {
 /// Serves on a free loopback port until the process is dropped.
 async fn serve(server: FakeServer) -> (String, Process) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("runtime");
-    let (bound, address) = tokio::sync::oneshot::channel();
+    let (address_sender, address) = tokio::sync::oneshot::channel();
     runtime.spawn(async move {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
-        bound.send(listener.local_addr().expect("address").to_string()).expect("send");
-        let serving = tonic::transport::Server::builder().add_service(NodeServer::new(server));
-        serving.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("serve");
+        address_sender.send(listener.local_addr().expect("address").to_string()).expect("send");
+        let router = tonic::transport::Server::builder().add_service(NodeServer::new(server));
+        router.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("serve");
     });
     (address.await.expect("bound"), Process(Some(runtime)))
 }
@@ -131,8 +134,11 @@ fn start_connection(
         bearer_token: bearer.map(str::to_owned),
     };
     let connection = ApiConnection::new(config).expect("connection");
-    let running = connection.clone();
-    (connection, AbortOnDropHandle::new(tokio::spawn(async move { running.run(CancellationToken::new()).await })))
+    let task_connection = connection.clone();
+    (
+        connection,
+        AbortOnDropHandle::new(tokio::spawn(async move { task_connection.run(CancellationToken::new()).await })),
+    )
 }
 
 async fn next(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> (String, u64) {
@@ -163,7 +169,7 @@ async fn a_watch_continues_on_the_next_server() {
 }
 
 #[tokio::test]
-async fn a_server_without_a_quorum_is_replaced_by_the_next() {
+async fn connection_fails_over_when_the_server_has_no_quorum() {
     let dir = tempfile::tempdir().expect("dir");
     let peers = Arc::default();
     let ((first, _one), (second, _two)) = (serve(fake("one", &peers)).await, serve(fake("two", &peers)).await);
@@ -244,17 +250,17 @@ async fn calls_send_the_token_and_return_the_status() {
 
 #[test]
 fn a_removed_server_is_no_longer_unreachable() {
-    let (dir, kept, removed) = (tempfile::tempdir().unwrap(), "192.0.2.1:6443", "192.0.2.2:6443");
+    let (dir, remaining, removed) = (tempfile::tempdir().unwrap(), "192.0.2.1:6443", "192.0.2.2:6443");
     let config = ApiConnectionConfig {
-        servers: vec![kept.into(), removed.into()],
+        servers: vec![remaining.into(), removed.into()],
         known_servers_file: dir.path().join("servers"),
         connect: Arc::new(|_: &str| None),
         bearer_token: None,
     };
     let api = ApiConnection::new(config).unwrap();
-    api.set_reachable(kept, false);
+    api.set_reachable(remaining, false);
     api.set_reachable(removed, false);
-    api.state.servers.update(vec![kept.into()]);
+    api.state.servers.update(vec![remaining.into()]);
     api.forget_removed_servers();
     api.set_reachable(removed, false);
     assert_eq!(*api.state.unreachable.borrow(), BTreeSet::from([IpAddr::from([192, 0, 2, 1])]));

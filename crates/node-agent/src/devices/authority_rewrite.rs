@@ -40,9 +40,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Waits for as long as another kubelet on this machine listens on the socket. Taking it over would cut off that
 /// kubelet's plugins and monitoring agents.
 pub(super) async fn wait_until_free(socket: &Path) {
-    let mut is_reported = false;
+    let mut is_logged = false;
     while is_in_use(socket).await {
-        if !std::mem::replace(&mut is_reported, true) {
+        if !std::mem::replace(&mut is_logged, true) {
             tracing::error!(
                 socket = %socket.display(),
                 "another kubelet runs on this machine; stop it, or set --kubelet-root-dir to another directory"
@@ -284,7 +284,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn invalid_headers_stay_as_they_are() {
+    fn malformed_headers_are_left_unchanged() {
         for headers in [&[0x41][..], &[0x41, 9, 1], &[0x41, 0x7f, 0xff, 0xff, 0xff, 0xff], &[0xff]] {
             for flags in [0, PADDED, PRIORITY] {
                 let mut changed = frame(HEADERS, flags, headers);

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plugins_response_becomes_part_of_the_container() {
+    fn allocate_responses_are_merged_into_the_container_config() {
         let paths = Paths::new(Path::new("/d"), Path::new("/s")).with_kubelet_dir(Path::new("/d/k"));
         let response = |value: &str| device_plugin::ContainerAllocateResponse {
             envs: [("A".to_owned(), value.to_owned())].into(),

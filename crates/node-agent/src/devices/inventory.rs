@@ -259,77 +259,77 @@ mod tests {
 
     #[test]
     fn devices_on_the_chosen_numa_nodes_are_preferred() {
-        let mut all = inventory();
-        assert_eq!(all.counts()[GPU], (6, 5));
-        let choose = |all: &DeviceInventory, count, nodes: Option<&[u32]>, preferred: &[&str]| {
+        let mut inventory = inventory();
+        assert_eq!(inventory.counts()[GPU], (6, 5));
+        let choose = |inventory: &DeviceInventory, count, nodes: Option<&[u32]>, preferred: &[&str]| {
             let preferred: Vec<String> = preferred.iter().map(|id| (*id).to_owned()).collect();
-            all.choose("p", GPU, count, nodes.map(mask)).map(|choice| choice.select(&preferred))
+            inventory.choose("p", GPU, count, nodes.map(mask)).map(|choice| choice.select(&preferred))
         };
-        assert_eq!(choose(&all, 2, None, &[]), Ok(ids(&["a0", "b0"])));
-        assert_eq!(choose(&all, 2, None, &["d1", "f0", "e"]), Ok(ids(&["d1", "e"])));
-        assert_eq!(choose(&all, 1, Some(&[1]), &["d1", "a0"]), Ok(ids(&["d1"])));
-        assert_eq!(choose(&all, 3, Some(&[1]), &["b0"]), Ok(ids(&["b0", "c1", "d1"])));
-        assert_eq!(choose(&all, 5, Some(&[1]), &[]), Ok(ids(&["a0", "b0", "c1", "d1", "e"])));
-        allocate(&mut all, "other", "x", false, &["a0", "c1"]);
+        assert_eq!(choose(&inventory, 2, None, &[]), Ok(ids(&["a0", "b0"])));
+        assert_eq!(choose(&inventory, 2, None, &["d1", "f0", "e"]), Ok(ids(&["d1", "e"])));
+        assert_eq!(choose(&inventory, 1, Some(&[1]), &["d1", "a0"]), Ok(ids(&["d1"])));
+        assert_eq!(choose(&inventory, 3, Some(&[1]), &["b0"]), Ok(ids(&["b0", "c1", "d1"])));
+        assert_eq!(choose(&inventory, 5, Some(&[1]), &[]), Ok(ids(&["a0", "b0", "c1", "d1", "e"])));
+        allocate(&mut inventory, "other", "x", false, &["a0", "c1"]);
         let too_few = "requested number of devices unavailable for example.com/gpu. Requested: 4, Available: 3";
-        assert_eq!(choose(&all, 4, None, &[]), Err(too_few.into()));
-        assert_eq!((all.in_use(GPU), all.is_managed("other.com/x")), (2, false));
+        assert_eq!(choose(&inventory, 4, None, &[]), Err(too_few.into()));
+        assert_eq!((inventory.in_use(GPU), inventory.is_managed("other.com/x")), (2, false));
     }
 
     #[test]
     fn containers_reuse_the_devices_of_init_containers() {
-        let mut all = inventory();
-        allocate(&mut all, "p", "init", true, &["d1", "e"]);
-        allocate(&mut all, "p", "sidecar", false, &["e"]);
-        let choice = all.choose("p", GPU, 2, None).unwrap();
+        let mut inventory = inventory();
+        allocate(&mut inventory, "p", "init", true, &["d1", "e"]);
+        allocate(&mut inventory, "p", "sidecar", false, &["e"]);
+        let choice = inventory.choose("p", GPU, 2, None).unwrap();
         assert_eq!((&choice.fixed, choice.missing), (&ids(&["d1"]), 1));
         assert_eq!(choice.select(&[]), ids(&["a0", "d1"]));
-        assert_eq!(all.choose("q", GPU, 3, None).unwrap().select(&[]), ids(&["a0", "b0", "c1"]));
+        assert_eq!(inventory.choose("q", GPU, 3, None).unwrap().select(&[]), ids(&["a0", "b0", "c1"]));
     }
 
     #[test]
     fn only_healthy_devices_are_allocated() {
-        let mut all = inventory();
-        assert_eq!(all.check_health(GPU, &ids(&["a0"])), Ok(()));
+        let mut inventory = inventory();
+        assert_eq!(inventory.check_health(GPU, &ids(&["a0"])), Ok(()));
         let message = "previously allocated devices are no longer healthy; cannot allocate unhealthy devices";
-        assert_eq!(all.check_health(GPU, &ids(&["f0"])), Err(format!("{message} {GPU}")));
-        assert_eq!(all.check_health("x/y", &ids(&[])), Err("cannot allocate unregistered device x/y".into()));
-        all.resources.insert(GPU.into(), BTreeMap::new());
+        assert_eq!(inventory.check_health(GPU, &ids(&["f0"])), Err(format!("{message} {GPU}")));
+        assert_eq!(inventory.check_health("x/y", &ids(&[])), Err("cannot allocate unregistered device x/y".into()));
+        inventory.resources.insert(GPU.into(), BTreeMap::new());
         let message = "no healthy devices present; cannot allocate unhealthy devices";
-        assert_eq!(all.choose("p", GPU, 1, None), Err(format!("{message} {GPU}")));
+        assert_eq!(inventory.choose("p", GPU, 1, None), Err(format!("{message} {GPU}")));
     }
 
     #[test]
     fn the_health_of_devices_is_shown_for_each_container() {
-        let mut all = inventory();
-        allocate(&mut all, "p", "c", false, &["a0", "f0", "gone"]);
+        let mut inventory = inventory();
+        allocate(&mut inventory, "p", "c", false, &["a0", "f0", "gone"]);
         let summary = |status: &[ResourceStatus]| {
             let devices = status.iter().flat_map(|s| s.resources.iter().flatten());
             devices.map(|d| format!("{} {}", d.resource_id, d.health.as_deref().unwrap())).collect::<Vec<_>>()
         };
-        let current = all.statuses("p", "c", &[]);
+        let current = inventory.statuses("p", "c", &[]);
         assert_eq!(summary(&current), ["a0 Healthy", "f0 Unhealthy", "gone Unknown"]);
-        assert!(current[0].name == GPU && all.statuses("p", "other", &[]).is_empty());
-        all.resources.insert(GPU.into(), BTreeMap::new());
-        assert_eq!(all.statuses("p", "c", &current), current, "the plugin has not registered again");
-        assert_eq!(summary(&all.statuses("p", "c", &[])), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
-        all.resources.clear();
-        assert_eq!(summary(&all.statuses("p", "c", &current)), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
+        assert!(current[0].name == GPU && inventory.statuses("p", "other", &[]).is_empty());
+        inventory.resources.insert(GPU.into(), BTreeMap::new());
+        assert_eq!(inventory.statuses("p", "c", &current), current, "the plugin has not registered again");
+        assert_eq!(summary(&inventory.statuses("p", "c", &[])), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
+        inventory.resources.clear();
+        assert_eq!(summary(&inventory.statuses("p", "c", &current)), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
     }
 
     #[test]
     fn hints_are_given_for_devices_with_numa_nodes() {
         let machine = machine(2, 1, 1, 1);
-        let mut all = inventory();
-        let nodes = |all: &DeviceInventory, count| {
-            let hints = all.hints(&machine, "p", GPU, count)?;
+        let mut inventory = inventory();
+        let nodes = |inventory: &DeviceInventory, count| {
+            let hints = inventory.hints(&machine, "p", GPU, count)?;
             Some(hints.into_iter().filter(|h| h.preferred).filter_map(|h| h.nodes).collect::<Vec<_>>())
         };
-        assert_eq!(nodes(&all, 2), Some(vec![mask(&[0]), mask(&[1])]));
-        assert_eq!(nodes(&all, 3), Some(vec![]), "node 0 has three devices, but one is broken");
-        allocate(&mut all, "other", "x", false, &["a0"]);
-        assert_eq!(nodes(&all, 2), Some(vec![mask(&[1])]));
-        all.resources.insert(GPU.into(), [("g".to_owned(), Device::default())].into());
-        assert_eq!(nodes(&all, 1), None);
+        assert_eq!(nodes(&inventory, 2), Some(vec![mask(&[0]), mask(&[1])]));
+        assert_eq!(nodes(&inventory, 3), Some(vec![]), "node 0 has three devices, but one is broken");
+        allocate(&mut inventory, "other", "x", false, &["a0"]);
+        assert_eq!(nodes(&inventory, 2), Some(vec![mask(&[1])]));
+        inventory.resources.insert(GPU.into(), [("g".to_owned(), Device::default())].into());
+        assert_eq!(nodes(&inventory, 1), None);
     }
 }

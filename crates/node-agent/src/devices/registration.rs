@@ -19,8 +19,8 @@ const SOCKET: &str = "kubelet.sock";
 impl DeviceManager {
     /// Accepts the registration of plugins until cancelled.
     pub async fn run(self: Arc<Self>, cancel: CancellationToken) {
-        let both = async { tokio::join!(self.clone().accept_registrations(), self.remove_absent_resources()) };
-        cancel.run_until_cancelled(both).await;
+        let tasks = async { tokio::join!(self.clone().accept_registrations(), self.remove_absent_resources()) };
+        cancel.run_until_cancelled(tasks).await;
     }
 
     /// Serves the registration socket. Sockets left by an earlier run are removed first, which makes plugins register

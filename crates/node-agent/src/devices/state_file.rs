@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_is_replaced_as_a_whole() {
+    fn save_replaces_the_state_and_a_damaged_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("sub/state.json");
         let file = StateFile::new(&path);

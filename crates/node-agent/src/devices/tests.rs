@@ -232,7 +232,7 @@ async fn containers_keep_their_devices_when_the_agent_restarts() {
 
 /// This happens, for example, when someone tries Kybern on a node of another cluster.
 #[tokio::test]
-async fn the_sockets_of_another_kubelet_stay_while_it_runs() {
+async fn sockets_of_another_kubelet_are_kept_while_it_runs() {
     let dir = tempfile::tempdir().unwrap();
     let sockets = dir.path().join("k/device-plugins");
     std::fs::create_dir_all(&sockets).unwrap();
@@ -266,8 +266,8 @@ async fn a_slow_allocation_only_delays_its_own_pod() {
         let container = json!({"name": "c", "resources": {"limits": {GPU: "1"}}});
         serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": {"containers": [container]}})).unwrap()
     };
-    let (first, waiting) = (pod("first"), managers.clone());
-    let waiting = tokio::spawn(async move { waiting.allocate(&first).await });
+    let (first, slow_allocation) = (pod("first"), managers.clone());
+    let slow_allocation = tokio::spawn(async move { slow_allocation.allocate(&first).await });
     while plugin.calls.lock().is_empty() {
         tokio::task::yield_now().await;
     }
@@ -275,13 +275,13 @@ async fn a_slow_allocation_only_delays_its_own_pod() {
     assert_eq!(*plugin.calls.lock(), ["allocate slow", "allocate fast"]);
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(3600)).await;
-    assert!(!waiting.is_finished());
+    assert!(!slow_allocation.is_finished());
     plugin.resets.add_permits(1);
-    waiting.await.unwrap().unwrap();
+    slow_allocation.await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn pods_are_notified_when_their_devices_break() {
+async fn pods_are_notified_when_their_devices_become_unhealthy() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = TestNode::start(&dir);
     let plugin = node.start_plugin(&["a", "b"]).await;
@@ -359,7 +359,7 @@ async fn invalid_registrations_are_rejected() {
 }
 
 #[tokio::test]
-async fn requests_may_have_the_path_of_the_socket_as_their_authority() {
+async fn socket_path_is_accepted_as_the_request_authority() {
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::start(&dir);
     node.wait_until_ready().await;

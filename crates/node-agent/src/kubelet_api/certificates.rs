@@ -151,7 +151,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_node_without_all_its_addresses_is_not_ready_for_a_certificate() {
+    fn has_names_requires_every_name_among_the_node_addresses() {
         let node = |addresses: &[&str]| {
             let addresses: Vec<_> = addresses.iter().map(|a| json!({ "type": "InternalIP", "address": a })).collect();
             let tree = json!({ "metadata": { "name": "n1" }, "status": { "addresses": addresses } });

@@ -165,25 +165,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn idle_connections_are_closed_in_order() {
         let limit = ConnectionLimit::new(4);
-        let mut all = Vec::new();
+        let mut connections = Vec::new();
         for code in [StatusCode::OK, StatusCode::OK, StatusCode::UNAUTHORIZED, StatusCode::UNAUTHORIZED] {
-            all.push(limit.admit().await);
+            connections.push(limit.admit().await);
             tokio::time::advance(Duration::from_secs(1)).await;
-            drop(respond(&all[all.len() - 1], code));
+            drop(respond(&connections[connections.len() - 1], code));
         }
-        let sending = respond(&all[0], StatusCode::OK);
-        let (mut closed, mut used) = (Vec::new(), Vec::new());
+        let active_response = respond(&connections[0], StatusCode::OK);
+        let (mut closed, mut busy) = (Vec::new(), Vec::new());
         for _ in 0..3 {
             let new = limit.admit().await;
-            used.push((respond(&new, StatusCode::OK), new));
-            let is_new = |i: &usize| all[*i].close.is_cancelled() && !closed.contains(i);
-            let next: Vec<usize> = (0..all.len()).filter(is_new).collect();
+            busy.push((respond(&new, StatusCode::OK), new));
+            let is_new = |i: &usize| connections[*i].close.is_cancelled() && !closed.contains(i);
+            let next: Vec<usize> = (0..connections.len()).filter(is_new).collect();
             closed.extend(next);
         }
         assert_eq!(closed, [2, 3, 1], "unauthenticated clients first, and never a connection with an active request");
         assert!(tokio::time::timeout(Duration::from_secs(60), limit.admit()).await.is_err());
-        drop(sending);
+        drop(active_response);
         limit.admit().await;
-        assert!(all[0].close.is_cancelled());
+        assert!(connections[0].close.is_cancelled());
     }
 }

@@ -81,8 +81,9 @@ impl RequestHandler {
                 }
             }
         }
-        let all = subresources.join(" ");
-        let text = format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{all}])\n");
+        let subresource_list = subresources.join(" ");
+        let text =
+            format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{subresource_list}])\n");
         Some(text_reply(StatusCode::FORBIDDEN, text))
     }
 }

@@ -88,7 +88,7 @@ struct Fixture {
     /// A certificate of `admin` that was revoked.
     revoked: IssuedCertificate,
     api: Arc<ReviewApi>,
-    _serving: AbortOnDropHandle<()>,
+    _server_task: AbortOnDropHandle<()>,
     _dir: tempfile::TempDir,
 }
 
@@ -112,13 +112,13 @@ impl Fixture {
         let access = AccessChecker::new("n1", api.clone(), Arc::new(RevokedCertificate(fingerprint)), clock);
         let access = access.expect("access");
         access.set_client_ca(&keys.client_ca.certificate_pem()).expect("a CA");
-        let serving = keys.serving_certificate("n1", &[], "cluster.local", now()).expect("a certificate");
-        let tls = tls_acceptor(Identity::new(&serving).expect("an identity")).expect("TLS");
+        let server_task = keys.serving_certificate("n1", &[], "cluster.local", now()).expect("a certificate");
+        let tls = tls_acceptor(Identity::new(&server_task).expect("an identity")).expect("TLS");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let address = listener.local_addr().expect("address");
         let handler = Arc::new(RequestHandler { access, services: services(log).0 });
-        let serving = AbortOnDropHandle::new(tokio::spawn(accept(handler, listener, tls)));
-        Self { address, keys, revoked, api, _serving: serving, _dir: dir }
+        let server_task = AbortOnDropHandle::new(tokio::spawn(accept(handler, listener, tls)));
+        Self { address, keys, revoked, api, _server_task: server_task, _dir: dir }
     }
 
     async fn connect(&self, certificate: Option<&IssuedCertificate>) -> TlsStream<TcpStream> {

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_directory_of_another_kubelet_stays() {
+    fn the_directory_of_another_kubelet_is_not_removed() {
         let (dir, paths) = node();
         let kubelet = paths.kubelet_dir();
         std::fs::create_dir(kubelet).unwrap();

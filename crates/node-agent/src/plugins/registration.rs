@@ -71,8 +71,9 @@ impl Registrar {
             handler.deregister(&plugin);
             return Ok(());
         };
-        let late = |_| Error::Pod(format!("the registration took longer than {} s", HANDLER_TIMEOUT.as_secs()));
-        if let Err(e) = result.map_err(late).flatten() {
+        let timeout_error =
+            |_| Error::Pod(format!("the registration took longer than {} s", HANDLER_TIMEOUT.as_secs()));
+        if let Err(e) = result.map_err(timeout_error).flatten() {
             handler.deregister(&plugin);
             notify(&mut client, &format!("RegisterPlugin error -- plugin registration failed with err: {e}")).await?;
             return Err(e);

@@ -106,10 +106,10 @@ async fn plugins_are_registered_until_their_socket_is_removed() {
     let mut first = None;
     let mut node = Fixture::start(|paths| first = Some(start_plugin(paths, "a.sock", "CSIPlugin", "a")));
     let mut first = first.unwrap();
-    let registered = |name: &str, node: &Fixture| {
+    let register_call = |name: &str, node: &Fixture| {
         format!("register {name} {}/k/plugins/{name}.sock 1.0.0", node.dir.path().display())
     };
-    assert_eq!(node.next_call().await, registered("a", &node));
+    assert_eq!(node.next_call().await, register_call("a", &node));
     assert!(first.results.recv().await.unwrap().plugin_registered);
     assert!(
         matches!(node.commands.recv().await, Some(Command::RetryRemovals)),
@@ -117,7 +117,7 @@ async fn plugins_are_registered_until_their_socket_is_removed() {
     );
 
     let mut second = start_plugin(&node.paths, "b.sock", "CSIPlugin", "b");
-    assert_eq!(node.next_call().await, registered("b", &node));
+    assert_eq!(node.next_call().await, register_call("b", &node));
     assert!(second.results.recv().await.unwrap().plugin_registered);
     std::fs::remove_file(&second.socket).unwrap();
     assert_eq!(node.next_call().await, "deregister b");
@@ -127,7 +127,7 @@ async fn plugins_are_registered_until_their_socket_is_removed() {
     std::fs::remove_file(&first.socket).unwrap();
     let _successor = start_plugin(&node.paths, "a.sock", "CSIPlugin", "a");
     assert_eq!(node.next_call().await, "deregister a");
-    assert_eq!(node.next_call().await, registered("a", &node));
+    assert_eq!(node.next_call().await, register_call("a", &node));
 }
 
 #[tokio::test]
@@ -179,7 +179,7 @@ async fn a_plugin_that_hangs_does_not_affect_others() {
         std::fs::write(paths.plugin_registry().join("file"), "").unwrap();
     });
     let _hidden = start_plugin(&node.paths, ".h.sock", "CSIPlugin", "hidden");
-    let _silent = UnixListener::bind(node.paths.plugin_registry().join("silent.sock")).unwrap();
+    let _unresponsive = UnixListener::bind(node.paths.plugin_registry().join("silent.sock")).unwrap();
     let mut plugin = start_plugin(&node.paths, "z.sock", "CSIPlugin", "z");
     assert!(plugin.results.recv().await.unwrap().plugin_registered);
     assert!(node.next_call().await.starts_with("register z "));

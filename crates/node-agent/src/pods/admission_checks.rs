@@ -213,12 +213,12 @@ mod tests {
     #[test]
     fn missing_features_are_rejected_with_the_kubelets_reasons() {
         let sysctl = |name: &str| json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
-        let with = |mut a: serde_json::Value, b: serde_json::Value| {
+        let merge = |mut a: serde_json::Value, b: serde_json::Value| {
             a.as_object_mut().unwrap().extend(b.as_object().unwrap().clone());
             a
         };
-        let host_net = with(sysctl("net.ipv4.tcp_syncookies"), json!({"hostNetwork": true}));
-        let host_ipc = with(sysctl("kernel.shm_rmid_forced"), json!({"hostIPC": true}));
+        let host_net = merge(sysctl("net.ipv4.tcp_syncookies"), json!({"hostNetwork": true}));
+        let host_ipc = merge(sysctl("kernel.shm_rmid_forced"), json!({"hostIPC": true}));
         let apparmor = json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}});
         let cases = [
             (json!({}), "", ""),
@@ -245,7 +245,7 @@ mod tests {
         ];
         let features = RuntimeFeatures { unsafe_sysctls: vec!["kernel.msg*".into()], ..RuntimeFeatures::default() };
         for (spec, reason, message) in cases {
-            let spec = with(spec, json!({"containers": []}));
+            let spec = merge(spec, json!({"containers": []}));
             let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
             let termination = feature_rejection(&pod, &features).unwrap_or_default();
             assert_eq!((termination.reason.as_str(), termination.message.as_str()), (reason, message), "{pod:?}");

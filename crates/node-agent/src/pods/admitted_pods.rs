@@ -144,7 +144,7 @@ impl AdmittedPods {
 
 /// Returns the sum of these pods' requests for a resource.
 pub fn sum_requests<'a>(pods: impl IntoIterator<Item = &'a PodRequests>, resource: &str) -> i64 {
-    pods.into_iter().map(|d| d.request(resource)).fold(0, i64::saturating_add)
+    pods.into_iter().map(|pod| pod.request(resource)).fold(0, i64::saturating_add)
 }
 
 /// Returns the resources that are insufficient for a pod, in the order in which they are reported. Extended resources
@@ -246,15 +246,16 @@ mod tests {
         let mut admitted = AdmittedPods::default();
         admitted.insert("a", requesting(json!({"cpu": "1"})));
         admitted.insert("b", requesting(json!({"cpu": "2"})));
-        let other_cpu =
-            |admitted: &AdmittedPods, except: &str| sum_requests(admitted.others(except).map(|(_, d)| d), "cpu");
+        let other_cpu = |admitted: &AdmittedPods, except: &str| {
+            sum_requests(admitted.others(except).map(|(_, requests)| requests), "cpu")
+        };
         assert_eq!((other_cpu(&admitted, "c"), other_cpu(&admitted, "a")), (3000, 2000));
         admitted.remove("b");
         assert_eq!((other_cpu(&admitted, "a"), admitted.contains("b")), (0, false));
     }
 
     #[test]
-    fn a_preempted_pod_has_no_requests_but_stays_known() {
+    fn a_preempted_pod_has_no_requests_but_is_still_tracked() {
         let mut admitted = AdmittedPods::default();
         admitted.insert("a", requesting(json!({"cpu": "1"})));
         admitted.mark_preempted("a");

@@ -84,12 +84,13 @@ impl PodWorker {
         self.context.cgroups.ensure(&cgroup, &Limits { quota, memory, ..desired })
     }
 
-    /// Applies the allocated limits to the pod's cgroup after the container `changed` was resized. Other containers may
+    /// Applies the allocated limits to the pod's cgroup after the container `resized_container` was resized. Other containers may
     /// still have CPU limits above the pod's new limit. Cgroup v1 rejects that, so the pod's limit is only fully
     /// lowered once the last of them has been resized.
-    pub(super) fn apply_pod_limits(&self, pod: &Pod, changed: &str) -> Result<()> {
+    pub(super) fn apply_pod_limits(&self, pod: &Pod, resized_container: &str) -> Result<()> {
         let (cgroup, mut limits) = self.pod_limits(pod);
-        let others = self.resources.applied.iter().filter(|(name, _)| *name != changed && self.is_running(name));
+        let others =
+            self.resources.applied.iter().filter(|(name, _)| *name != resized_container && self.is_running(name));
         let container_quotas = others.filter_map(|(_, applied)| {
             let limit = applied.limits.as_ref()?.get("cpu")?.0.parse::<Quantity>().ok()?;
             Some(cgroup::cpu_quota(limit.milli()))

@@ -56,8 +56,8 @@ pub(super) fn conditions(
         set_restarting(&mut out, phase, ctx);
     }
     if ctx.termination.is_some_and(|e| e.disruption) {
-        let reason = ctx.termination.map(|e| e.message.clone()).unwrap_or_default();
-        set_if_true(&mut out, "DisruptionTarget", Some(("TerminationByKubelet", reason)), ctx);
+        let message = ctx.termination.map(|e| e.message.clone()).unwrap_or_default();
+        set_if_true(&mut out, "DisruptionTarget", Some(("TerminationByKubelet", message)), ctx);
     }
     let pending = ctx.pending_resize.map(|p| (p.reason.as_str(), p.message.clone()));
     set_if_true(&mut out, "PodResizePending", pending, ctx);

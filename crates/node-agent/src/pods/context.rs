@@ -210,12 +210,12 @@ impl PodContext {
         let mut preempted: Vec<String> = Vec::new();
         if !is_running {
             let others: Vec<OtherPod<'_>> =
-                admitted.others(uid).chain(untracked.iter().map(|(uid, d)| (uid.as_str(), d))).collect();
+                admitted.others(uid).chain(untracked.iter().map(|(uid, r)| (uid.as_str(), r))).collect();
             let victims =
                 requests.rank.critical.then(|| preempt::pods_to_preempt(&requests, &others, &allocatable)).flatten();
             preempted.extend(victims.unwrap_or_default().into_iter().map(str::to_owned));
-            let remains = |(uid, _): &&OtherPod<'_>| !preempted.iter().any(|g| g == uid);
-            let others: Vec<&PodRequests> = others.iter().filter(remains).map(|(_, d)| *d).collect();
+            let remains = |(uid, _): &&OtherPod<'_>| !preempted.iter().any(|victim| victim == uid);
+            let others: Vec<&PodRequests> = others.iter().filter(remains).map(|(_, r)| *r).collect();
             let target = AdmissionNode {
                 name: &self.config.name,
                 node: node.as_ref(),
@@ -226,7 +226,7 @@ impl PodContext {
                 return Err(rejection);
             }
         }
-        preempted.iter().for_each(|g| admitted.mark_preempted(g));
+        preempted.iter().for_each(|victim| admitted.mark_preempted(victim));
         admitted.insert(uid, requests);
         Ok(preempted)
     }
@@ -250,7 +250,7 @@ impl PodContext {
     pub(super) fn available_resources(&self, admitted: &AdmittedPods, uid: &str) -> AvailableResources {
         let untracked = self.previously_admitted(admitted, uid);
         let others: Vec<&PodRequests> =
-            admitted.others(uid).map(|(_, d)| d).chain(untracked.iter().map(|(_, d)| d)).collect();
+            admitted.others(uid).map(|(_, r)| r).chain(untracked.iter().map(|(_, r)| r)).collect();
         let taken = |resource: &str| admitted_pods::sum_requests(others.iter().copied(), resource);
         let allocatable = (self.allocatable.cpu_milli, self.allocatable.memory);
         let requested = (taken("cpu"), taken("memory"));

@@ -19,12 +19,12 @@ pub struct PodDnsConfig {
     pub omitted: Vec<String>,
 }
 
-/// Returns a pod's DNS configuration. `node` is the text of the node's resolv.conf.
-pub fn pod_dns_config(config: &Config, pod: &Pod, spec: &PodSpec, node: &str) -> PodDnsConfig {
+/// Returns a pod's DNS configuration. `node_resolv_conf` is the text of the node's resolv.conf.
+pub fn pod_dns_config(config: &Config, pod: &Pod, spec: &PodSpec, node_resolv_conf: &str) -> PodDnsConfig {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut out = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
         "None" => pb::DnsConfig::default(),
-        "ClusterFirst" if host_network(pod) => parse_resolv_conf(node),
+        "ClusterFirst" if host_network(pod) => parse_resolv_conf(node_resolv_conf),
         "ClusterFirst" | "ClusterFirstWithHostNet" => {
             let domain = &config.cluster_domain;
             pb::DnsConfig {
@@ -33,7 +33,7 @@ pub fn pod_dns_config(config: &Config, pod: &Pod, spec: &PodSpec, node: &str) ->
                 options: vec!["ndots:5".into()],
             }
         }
-        _ => parse_resolv_conf(node),
+        _ => parse_resolv_conf(node_resolv_conf),
     };
     if let Some(overrides) = spec.dns_config.clone() {
         append_unique(&mut out.servers, overrides.nameservers.unwrap_or_default());

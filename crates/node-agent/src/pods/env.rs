@@ -126,9 +126,9 @@ impl EnvSources<'_> {
         }
         if let Some(r) = &source.resource_field_ref {
             let spec = self.pod.spec.as_ref();
-            let named = r.container_name.as_deref().filter(|n| !n.is_empty());
-            let other = named.and_then(|n| super::spec::find(spec?, n));
-            let target = other.as_ref().map_or(container, |(c, _)| c);
+            let container_name = r.container_name.as_deref().filter(|n| !n.is_empty());
+            let named_container = container_name.and_then(|n| super::spec::find(spec?, n));
+            let target = named_container.as_ref().map_or(container, |(c, _)| c);
             return fields::resource_value(target, self.context, r).map(Some);
         }
         if let Some(r) = &source.file_key_ref {
@@ -158,13 +158,13 @@ impl EnvSources<'_> {
 /// Returns the Service variables, such as `NAME_SERVICE_HOST`. The only Service included from another namespace is
 /// `default/kubernetes`.
 fn service_variables(sources: &EnvSources<'_>) -> Vec<(String, String)> {
-    let links = sources.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
+    let enable_service_links = sources.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
     let mut vars = Vec::new();
     for service in sources.services {
         let name = service.metadata.name.as_deref().unwrap_or_default();
         let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
         let is_api = namespace == "default" && name == "kubernetes";
-        if is_api || (links && namespace == sources.namespace()) {
+        if is_api || (enable_service_links && namespace == sources.namespace()) {
             add_service_variables(service, name, &mut vars);
         }
     }

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limits_of_sidecars_count() {
+    fn sidecar_limits_count_towards_the_pod_limit() {
         let limited = |limit: &str| json!({"limits": {EPHEMERAL_STORAGE: limit}});
         let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": {
             "initContainers": [{"name": "s", "restartPolicy": "Always", "resources": limited("800")}],

@@ -47,7 +47,7 @@ impl PodWorker {
         let message =
             format!("back-off {seconds}s restarting failed container={name} pod={pod_name}_{namespace}({uid})");
         let waiting = WaitingReason { reason: "CrashLoopBackOff".into(), message };
-        if self.waiting_containers.get(name).is_none_or(|h| h.outcome != waiting) {
+        if self.waiting_containers.get(name).is_none_or(|existing| existing.outcome != waiting) {
             let event = format!("Back-off restarting failed container {name} in pod {pod_name}_{namespace}({uid})");
             self.context.events.warn(&self.container_object(pod, name), "BackOff", event);
         }

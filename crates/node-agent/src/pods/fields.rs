@@ -115,10 +115,10 @@ mod tests {
         }))
         .unwrap();
         let context = FieldContext { pod_ips: vec!["1.2.3.4".into()], ..Default::default() };
-        let f = |path: &str| field_value(&pod, &context, path).unwrap();
-        assert_eq!(f("metadata.labels"), "a=\"1\"\nb=\"2\"");
+        let field = |path: &str| field_value(&pod, &context, path).unwrap();
+        assert_eq!(field("metadata.labels"), "a=\"1\"\nb=\"2\"");
         assert_eq!(
-            (f("metadata.labels['b']"), f("status.podIP"), f("spec.nodeName")),
+            (field("metadata.labels['b']"), field("status.podIP"), field("spec.nodeName")),
             ("2".into(), "1.2.3.4".into(), "n".into())
         );
         assert!(field_value(&pod, &context, "spec.containers").is_err());
@@ -131,14 +131,14 @@ mod tests {
         }))
         .unwrap();
         let context = FieldContext { cpu_milli: 2000, memory: 1 << 30, ..Default::default() };
-        let r = |resource: &str, divisor: &str| {
+        let value = |resource: &str, divisor: &str| {
             let s = serde_json::from_value(json!({"resource": resource, "divisor": divisor})).unwrap();
             resource_of(&c, &context, &s)
         };
-        assert_eq!(r("limits.cpu", "0"), "2");
-        assert_eq!(r("limits.cpu", "1m"), "1500");
-        assert_eq!(r("limits.memory", "1Mi"), "100");
-        assert_eq!(r("requests.memory", "1"), (100 << 20).to_string());
+        assert_eq!(value("limits.cpu", "0"), "2");
+        assert_eq!(value("limits.cpu", "1m"), "1500");
+        assert_eq!(value("limits.memory", "1Mi"), "100");
+        assert_eq!(value("requests.memory", "1"), (100 << 20).to_string());
     }
 
     fn resource_of(c: &Container, context: &FieldContext, s: &ResourceFieldSelector) -> String {

@@ -104,7 +104,7 @@ async fn send_request(url: &ProbeUrl, action: &HTTPGetAction) -> Result<HttpOutc
         return send_over(tcp, request, url).await;
     }
     let name = ServerName::try_from(url.host.clone()).map_err(|e| e.to_string())?;
-    let tls = TlsConnector::from(ANY_CERTIFICATE.clone()).connect(name, tcp).await.map_err(|e| e.to_string())?;
+    let tls = TlsConnector::from(INSECURE_TLS_CONFIG.clone()).connect(name, tcp).await.map_err(|e| e.to_string())?;
     send_over(tls, request, url).await
 }
 
@@ -148,7 +148,7 @@ fn resolve_location(location: &str, from: &ProbeUrl) -> Option<ProbeUrl> {
 }
 
 /// Probes only check that the server responds; they do not verify its identity.
-static ANY_CERTIFICATE: LazyLock<Arc<rustls::ClientConfig>> = LazyLock::new(|| insecure_tls_config(&[]));
+static INSECURE_TLS_CONFIG: LazyLock<Arc<rustls::ClientConfig>> = LazyLock::new(|| insecure_tls_config(&[]));
 
 #[cfg(test)]
 mod tests {

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sandboxs_network_namespace_is_found_with_and_without_a_process() {
+    fn netns_path_is_found_with_and_without_a_sandbox_process() {
         let namespaces = |all| json!({"runtimeSpec": {"linux": {"namespaces": all}}});
         let mut containerd = namespaces(json!([{"type": "network", "path": "/run/netns/a"}]));
         containerd["pid"] = 7.into();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_previous_instance_is_the_last_state_of_the_status() {
+    async fn previous_selects_the_container_in_last_state() {
         let fake = Arc::new(FakeRuntime::default());
         let mut ids = Vec::new();
         let labels = [(POD_NAMESPACE, "ns"), (POD_NAME, "p"), (POD_UID, "u"), (CONTAINER_NAME, "c")];

@@ -141,7 +141,7 @@ impl PodWorkers {
     pub async fn run(
         mut self,
         mut manifests: watch::Receiver<Vec<Object>>,
-        mut changes: mpsc::Receiver<ContainerEvent>,
+        mut container_events: mpsc::Receiver<ContainerEvent>,
         mut commands: mpsc::Receiver<Command>,
         cancel: CancellationToken,
     ) {
@@ -181,7 +181,7 @@ impl PodWorkers {
                     None => break,
                 },
                 Some(command) = commands.recv() => self.handle_command(command),
-                Some(change) = changes.recv() => self.notify_worker(&change.id),
+                Some(event) = container_events.recv() => self.notify_worker(&event.id),
                 Some(ended) = self.workers.join_next_with_id() => self.handle_worker_end(ended),
                 Ok(()) = network.changed() => self.notify_worker(""),
                 _ = relist.tick() => self.relist_with_metrics().await,
@@ -192,7 +192,7 @@ impl PodWorkers {
 
     /// Starts the pods that have checkpoints, without the API.
     fn restore_pods(&mut self) {
-        let pods = self.context.checkpoints.as_ref().map(|o| o.restore()).unwrap_or_default();
+        let pods = self.context.checkpoints.as_ref().map(|store| store.restore()).unwrap_or_default();
         tracing::info!(pods = pods.len(), "cannot reach any server; starting pods from their checkpoints");
         for pod in pods {
             self.update_pod(pod, false);
@@ -201,7 +201,8 @@ impl PodWorkers {
 
     /// Once the API is reachable, terminates the restored pods that no longer exist in it.
     fn reconcile_restored_pods(&self, pods: &Informer) {
-        let restored_uids = self.context.checkpoints.as_ref().map(|o| o.take_restored()).unwrap_or_default();
+        let restored_uids =
+            self.context.checkpoints.as_ref().map(|checkpoints| checkpoints.take_restored()).unwrap_or_default();
         let store = pods.store();
         let exists = |uid: &String| store.iter().any(|i| i.object.metadata.uid == *uid);
         for handle in restored_uids.iter().filter_map(|uid| Some((uid, self.handles.get(uid)?))) {
@@ -453,7 +454,7 @@ async fn notify_when_ended(runtime: Arc<dyn Runtime>, id: String, notify: Arc<No
             _ => {
                 is_sandbox = true;
                 let response = runtime.sandbox_status(&id, false).await;
-                response.is_ok_and(|a| a.status.is_some_and(|s| s.state() == pb::PodSandboxState::SandboxReady))
+                response.is_ok_and(|r| r.status.is_some_and(|s| s.state() == pb::PodSandboxState::SandboxReady))
             }
         };
         if !running {

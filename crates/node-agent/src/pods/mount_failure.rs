@@ -21,12 +21,12 @@ impl MountFailure {
     /// Returns the failure to report after an attempt that failed at `now`, or None if it is too early. Attempts are
     /// more frequent than events, so that a pod starts soon after its volumes become available.
     pub(super) fn next(last: Option<&Self>, message: &str, now: Timestamp) -> Option<Self> {
-        let wait = match last.filter(|l| l.message == message) {
+        let interval = match last.filter(|l| l.message == message) {
             Some(last) if now < last.next_report => return None,
             Some(last) => (last.interval * 2).min(MAX_INTERVAL),
             None => MIN_INTERVAL,
         };
-        Some(Self { message: message.to_owned(), next_report: now + wait, interval: wait })
+        Some(Self { message: message.to_owned(), next_report: now + interval, interval })
     }
 }
 

@@ -33,7 +33,7 @@ enum SandboxResource {
 
 /// A resource that had no sandbox at the last check.
 #[derive(Debug, Clone, Copy)]
-struct Suspect {
+struct LeakCandidate {
     first_seen: Instant,
     /// The time of the first check at which all sandbox creations that could own the resource had ended.
     unused_since: Option<Instant>,
@@ -42,7 +42,7 @@ struct Suspect {
 /// Finds and removes stale resources.
 #[derive(Debug, Default)]
 pub(super) struct NetworkCleanup {
-    suspects: BTreeMap<SandboxResource, Suspect>,
+    candidates: BTreeMap<SandboxResource, LeakCandidate>,
     /// The network namespaces by sandbox ID. None for host-network sandboxes.
     namespaces: HashMap<String, Option<OsString>>,
 }
@@ -67,7 +67,7 @@ impl NetworkCleanup {
             // The addresses can still be cleaned up.
             Err(e) => tracing::warn!(error = %e, "cannot get the network namespaces of the sandboxes"),
         }
-        let stale = self.update_suspects(unowned, oldest_creation);
+        let stale = self.update_candidates(unowned, oldest_creation);
         if stale.is_empty() {
             return Ok(());
         }
@@ -107,26 +107,30 @@ impl NetworkCleanup {
     }
 
     /// Records the resources that have no sandbox, and returns those that are stale.
-    fn update_suspects(
+    fn update_candidates(
         &mut self,
         unowned: BTreeSet<SandboxResource>,
         oldest_creation: Option<Instant>,
     ) -> Vec<SandboxResource> {
-        let (now, previous) = (Instant::now(), std::mem::take(&mut self.suspects));
+        let (now, previous) = (Instant::now(), std::mem::take(&mut self.candidates));
         let check = |resource: SandboxResource| {
-            let suspect = match previous.get(&resource) {
+            let candidate = match previous.get(&resource) {
                 // A creation that started after the resource was first seen cannot own it.
                 Some(s) if oldest_creation.is_none_or(|started| started > s.first_seen) => {
-                    Suspect { unused_since: s.unused_since.or(Some(now)), ..*s }
+                    LeakCandidate { unused_since: s.unused_since.or(Some(now)), ..*s }
                 }
-                Some(s) => Suspect { unused_since: None, ..*s },
-                None => Suspect { first_seen: now, unused_since: None },
+                Some(s) => LeakCandidate { unused_since: None, ..*s },
+                None => LeakCandidate { first_seen: now, unused_since: None },
             };
-            (resource, suspect)
+            (resource, candidate)
         };
-        self.suspects = unowned.into_iter().map(check).collect();
-        let is_stale = |suspect: &Suspect| suspect.unused_since.is_some_and(|since| now - since >= MIN_AGE);
-        self.suspects.iter().filter(|(_, suspect)| is_stale(suspect)).map(|(resource, _)| resource.clone()).collect()
+        self.candidates = unowned.into_iter().map(check).collect();
+        let is_stale = |candidate: &LeakCandidate| candidate.unused_since.is_some_and(|since| now - since >= MIN_AGE);
+        self.candidates
+            .iter()
+            .filter(|(_, candidate)| is_stale(candidate))
+            .map(|(resource, _)| resource.clone())
+            .collect()
     }
 }
 
@@ -138,8 +142,10 @@ fn find_unowned_addresses(paths: &Paths, sandboxes: &BTreeSet<&str>) -> Result<B
         allocations => allocations.map_err(Error::file("list", &addresses))?,
     };
     let is_owned = |owner: &str| owner.split('\n').next().is_some_and(|id| sandboxes.contains(id));
-    let unowned = allocations.into_values().filter(|h| h.pod != ipam::NODE_PSEUDO_POD && !is_owned(&h.owner));
-    Ok(unowned.map(|h| SandboxResource::Address(h.owner)).collect())
+    let unowned = allocations
+        .into_values()
+        .filter(|allocation| allocation.pod != ipam::NODE_PSEUDO_POD && !is_owned(&allocation.owner));
+    Ok(unowned.map(|allocation| SandboxResource::Address(allocation.owner)).collect())
 }
 
 /// Returns the name of a sandbox's network namespace. None for a host-network sandbox.
@@ -237,7 +243,10 @@ mod tests {
         /// Returns the owners of the addresses and the names of the namespaces.
         fn remaining(&self) -> (Vec<String>, Vec<String>) {
             let allocations = ipam::allocations(&ipam::store_dir(&self.paths.pod_addresses())).unwrap();
-            let owners = allocations.into_values().map(|h| h.owner.trim_end_matches("\neth0").to_owned()).collect();
+            let owners = allocations
+                .into_values()
+                .map(|allocation| allocation.owner.trim_end_matches("\neth0").to_owned())
+                .collect();
             let entries = std::fs::read_dir(self.paths.sandbox_netns_dir()).unwrap().flatten();
             let names: BTreeSet<String> = entries.map(|e| e.file_name().into_string().unwrap()).collect();
             (owners, names.into_iter().collect())

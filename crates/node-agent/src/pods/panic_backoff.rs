@@ -33,15 +33,15 @@ impl PanicBackoff {
         if self.started_at.elapsed() > MAX_BACKOFF {
             self.backoff = MIN_BACKOFF;
         }
-        let pause = self.backoff;
+        let delay = self.backoff;
         self.count += 1;
-        self.backoff = (pause * 2).min(MAX_BACKOFF);
-        self.started_at = Instant::now() + pause;
+        self.backoff = (delay * 2).min(MAX_BACKOFF);
+        self.started_at = Instant::now() + delay;
         if let Ok(panic) = error.try_into_panic() {
             record("pods", &*panic);
         }
         let panics = self.count;
-        tracing::error!(%pod, panics, ?pause, "the task of a pod panicked; restarting it after a pause");
-        pause
+        tracing::error!(%pod, panics, ?delay, "the task of a pod panicked; restarting it after a pause");
+        delay
     }
 }

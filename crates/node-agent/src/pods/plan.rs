@@ -119,7 +119,7 @@ pub struct PodActions {
 
 impl PodActions {
     fn schedule_requeue(&mut self, at: Timestamp) {
-        self.requeue_at = Some(self.requeue_at.map_or(at, |w| w.min(at)));
+        self.requeue_at = Some(self.requeue_at.map_or(at, |current| current.min(at)));
     }
 }
 
@@ -166,8 +166,8 @@ pub fn compute_pod_actions(input: &PlanInput<'_>) -> PodActions {
         return plan_termination(input, spec);
     }
     let mut out = PodActions::default();
-    let ready = input.observed.sandbox.as_ref().filter(|s| s.ready);
-    match (ready, &input.observed.sandbox) {
+    let ready_sandbox = input.observed.sandbox.as_ref().filter(|s| s.ready);
+    match (ready_sandbox, &input.observed.sandbox) {
         (Some(_), _) if restart_all::plan_restart_all(input, spec, &mut out) => {}
         (Some(sandbox), _) => {
             plan_containers(input, spec, &sandbox.id, &mut out);

@@ -14,12 +14,12 @@ pub fn pods_to_preempt<'a>(
     others: &[OtherPod<'a>],
     allocatable: &ResourceList,
 ) -> Option<Vec<&'a str>> {
-    let other_requests: Vec<&PodRequests> = others.iter().map(|(_, d)| *d).collect();
+    let other_requests: Vec<&PodRequests> = others.iter().map(|(_, r)| *r).collect();
     let missing: MissingResources = admitted_pods::insufficient_resources(pod, &other_requests, allocatable)
-        .map(|l| (l.resource, l.requested.saturating_add(l.used).saturating_sub(l.capacity)))
+        .map(|s| (s.resource, s.requested.saturating_add(s.used).saturating_sub(s.capacity)))
         .collect();
     let candidates = |qos: QosClass| -> Vec<OtherPod<'a>> {
-        others.iter().filter(|(_, d)| d.rank.qos == qos && is_preemptible(pod.rank, d.rank)).copied().collect()
+        others.iter().filter(|(_, r)| r.rank.qos == qos && is_preemptible(pod.rank, r.rank)).copied().collect()
     };
     let (best_effort, burstable, guaranteed) =
         (candidates(QosClass::BestEffort), candidates(QosClass::Burstable), candidates(QosClass::Guaranteed));
@@ -53,7 +53,7 @@ fn is_preemptible(preemptor: PreemptionRank, pod: PreemptionRank) -> bool {
 
 fn subtract_requests(missing: &MissingResources, pods: &[OtherPod<'_>]) -> MissingResources {
     let remaining = |(resource, amount): &(String, i64)| {
-        let freed = admitted_pods::sum_requests(pods.iter().map(|(_, d)| *d), resource);
+        let freed = admitted_pods::sum_requests(pods.iter().map(|(_, r)| *r), resource);
         (resource.clone(), amount.saturating_sub(freed))
     };
     missing.iter().map(remaining).filter(|(_, amount)| *amount > 0).collect()
@@ -63,7 +63,7 @@ fn subtract_requests(missing: &MissingResources, pods: &[OtherPod<'_>]) -> Missi
 fn select_by_distance<'a>(mut pods: Vec<OtherPod<'a>>, mut missing: MissingResources) -> Option<Vec<OtherPod<'a>>> {
     let mut selected = Vec::new();
     while !missing.is_empty() {
-        let key = |(_, d): &OtherPod<'_>| (distance(&missing, d), d.request("memory"), d.request("cpu"));
+        let key = |(_, r): &OtherPod<'_>| (distance(&missing, r), r.request("memory"), r.request("cpu"));
         let best = (0..pods.len()).min_by(|a, b| {
             let ((x, xm, xc), (y, ym, yc)) = (key(&pods[*a]), key(&pods[*b]));
             x.total_cmp(&y).then(xm.cmp(&ym)).then(xc.cmp(&yc))
@@ -102,14 +102,14 @@ mod tests {
     const CRITICAL: i32 = 2_000_000_000;
 
     fn victims(cpu: &str, priority: i32, others: &[(&str, PodRequests)]) -> Option<Vec<String>> {
-        let others: Vec<OtherPod<'_>> = others.iter().map(|(uid, d)| (*uid, d)).collect();
+        let others: Vec<OtherPod<'_>> = others.iter().map(|(uid, r)| (*uid, r)).collect();
         let node = [("cpu", 4000), (admitted_pods::PODS, 10)].map(|(k, v)| (k.to_owned(), v)).into();
         let found = pods_to_preempt(&requests(cpu, "Burstable", priority), &others, &node)?;
         Some(found.into_iter().map(str::to_owned).collect())
     }
 
     #[test]
-    fn few_pods_of_the_lowest_class_are_preempted() {
+    fn preemption_prefers_few_pods_and_low_qos_classes() {
         let others = [
             ("small", requests("500m", "Burstable", 0)),
             ("large", requests("1500m", "Burstable", 0)),

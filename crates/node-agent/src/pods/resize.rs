@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_is_stored() {
+    fn the_state_is_saved_and_loaded() {
         let dir = tempfile::tempdir().unwrap();
         let state = applied_state("1");
         state.save(&dir.path().join("pod")).unwrap();

@@ -64,16 +64,16 @@ pub fn qos_class(pod: &Pod) -> QosClass {
     // Pod-level resources take precedence over those of the containers.
     let pod_level = pod.spec.as_ref().and_then(|s| s.resources.clone());
     let pod_level = pod_level.map(|resources| Container { resources: Some(resources), ..Container::default() });
-    let considered: Vec<&Container> =
+    let containers_to_check: Vec<&Container> =
         pod_level.as_ref().map_or_else(|| containers(pod).collect(), |pod_level| vec![pod_level]);
     let nonzero = |q: Option<Quantity>| q.is_some_and(|q| !q.is_zero());
     let has_resources =
         |c: &Container| ["cpu", "memory"].iter().any(|r| nonzero(request(c, r)) || nonzero(limit(c, r)));
     let is_guaranteed =
         |c: &Container| ["cpu", "memory"].iter().all(|r| nonzero(limit(c, r)) && request(c, r) == limit(c, r));
-    if !considered.iter().copied().any(has_resources) {
+    if !containers_to_check.iter().copied().any(has_resources) {
         QosClass::BestEffort
-    } else if considered.iter().copied().all(is_guaranteed) {
+    } else if containers_to_check.iter().copied().all(is_guaranteed) {
         QosClass::Guaranteed
     } else {
         QosClass::Burstable
@@ -132,10 +132,9 @@ pub struct NodeResources<'a> {
 
 /// Returns a container's resources in CRI's format. A container without a CPU or memory limit inherits the pod-level
 /// limit.
-pub fn linux_resources(pod: &Pod, container: &Container, machine: NodeResources<'_>) -> pb::LinuxContainerResources {
+pub fn linux_resources(pod: &Pod, container: &Container, node: NodeResources<'_>) -> pb::LinuxContainerResources {
     let limit_of = |name: &str| limit(container, name).or_else(|| pod_level_limit(pod, name));
-    let huge_pages =
-        huge_page_limits(machine.huge_page_sizes, |name| request(container, name).map_or(0, Quantity::value));
+    let huge_pages = huge_page_limits(node.huge_page_sizes, |name| request(container, name).map_or(0, Quantity::value));
     let huge_pages = huge_pages
         .into_iter()
         .map(|(page_size, limit)| pb::HugepageLimit { page_size, limit: u64::try_from(limit).unwrap_or(0) });
@@ -144,17 +143,17 @@ pub fn linux_resources(pod: &Pod, container: &Container, machine: NodeResources<
     let memory = limit_of("memory").map_or(0, Quantity::value);
     // Pods get no swap. Cgroup v1 limits swap together with memory, so there only containers with a memory limit can be
     // restricted.
-    let no_swap = machine.memory_control.swap == SwapControl::Separate;
-    let files = [("memory.oom.group", "1", machine.memory_control.oom_group), ("memory.swap.max", "0", no_swap)];
+    let has_swap_limit = node.memory_control.swap == SwapControl::Separate;
+    let files = [("memory.oom.group", "1", node.memory_control.oom_group), ("memory.swap.max", "0", has_swap_limit)];
     let supported = files.into_iter().filter(|(_, _, is_supported)| *is_supported);
     pb::LinuxContainerResources {
         cpu_shares: cgroup::cpu_shares(requested),
         cpu_period: if quota.is_some() { cgroup::CPU_PERIOD } else { 0 },
         cpu_quota: quota.unwrap_or(0),
         memory_limit_in_bytes: memory,
-        memory_swap_limit_in_bytes: if machine.memory_control.swap == SwapControl::WithMemory { memory } else { 0 },
+        memory_swap_limit_in_bytes: if node.memory_control.swap == SwapControl::WithMemory { memory } else { 0 },
         unified: supported.map(|(file, value, _)| (file.to_owned(), value.to_owned())).collect(),
-        oom_score_adj: oom_score_adj(container, qos_class(pod), machine.memory),
+        oom_score_adj: oom_score_adj(container, qos_class(pod), node.memory),
         hugepage_limits: huge_pages.collect(),
         ..Default::default()
     }
@@ -208,9 +207,9 @@ mod tests {
             let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
             pod_requests(&pod).0
         };
-        let c = |name: &str, cpu: &str, more: serde_json::Value| {
+        let c = |name: &str, cpu: &str, extra_fields: serde_json::Value| {
             let mut c = json!({"name": name, "resources": {"requests": {"cpu": cpu}}});
-            c.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            c.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
             c
         };
         let (plain, sidecar) = (json!({}), json!({"restartPolicy": "Always"}));
@@ -227,10 +226,9 @@ mod tests {
         let both = pod(json!([{"name": "a", "resources": two}, {"name": "b", "resources": two}, {"name": "c"}]));
         let sizes = [2 << 20, 1 << 30];
         assert_eq!(pod_limits(&both, &sizes).huge_pages, [("2MB".to_owned(), 8 << 20), ("1GB".to_owned(), 0)].into());
-        let machine =
-            NodeResources { memory: 1 << 30, huge_page_sizes: &sizes, memory_control: MemoryControl::default() };
+        let node = NodeResources { memory: 1 << 30, huge_page_sizes: &sizes, memory_control: MemoryControl::default() };
         let limits = |c: usize| {
-            let resources = linux_resources(&both, &both.spec.as_ref().unwrap().containers[c], machine);
+            let resources = linux_resources(&both, &both.spec.as_ref().unwrap().containers[c], node);
             resources.hugepage_limits.into_iter().map(|l| (l.page_size, l.limit)).collect::<Vec<_>>()
         };
         assert_eq!(limits(0), [("1GB".to_owned(), 0), ("2MB".to_owned(), 4 << 20)]);
@@ -241,8 +239,8 @@ mod tests {
     fn containers_have_oom_groups_and_no_swap() {
         let pod = pod(json!([{"name": "a", "resources": {"limits": {"memory": "1Mi"}}}, {"name": "b"}]));
         let settings = |c: usize, control: MemoryControl| {
-            let machine = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: control };
-            let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[c], machine);
+            let node = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: control };
+            let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[c], node);
             let unified: BTreeMap<String, String> = resources.unified.into_iter().collect();
             (
                 resources.memory_swap_limit_in_bytes,
@@ -267,9 +265,9 @@ mod tests {
         });
         let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
         assert_eq!(qos_class(&pod), QosClass::Guaranteed);
-        let machine = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: MemoryControl::default() };
+        let node = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: MemoryControl::default() };
         let limits = |c: usize| {
-            let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[c], machine);
+            let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[c], node);
             (resources.cpu_quota, resources.memory_limit_in_bytes)
         };
         assert_eq!([limits(0), limits(1)], [(100_000, 2 << 20), (50_000, 1 << 20)]);

@@ -170,9 +170,9 @@ mod tests {
         let pod: Pod =
             serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [], "restartPolicy": "Never"}}))
                 .unwrap();
-        let container = |more: serde_json::Value| -> Container {
+        let container = |extra_fields: serde_json::Value| -> Container {
             let mut c = json!({"name": "c"});
-            c.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            c.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
             serde_json::from_value(c).unwrap()
         };
         let with_rule = container(

@@ -81,7 +81,8 @@ pub(super) async fn start_container(
 ) -> Result<bool> {
     let now = worker.context.clock.now();
     if worker.waiting_containers.get(name).is_some_and(|waiting| {
-        waiting.retry_at.is_some_and(|u| now < u) && !IMMEDIATE_RETRY_REASONS.contains(&waiting.outcome.reason.as_str())
+        waiting.retry_at.is_some_and(|retry_at| now < retry_at)
+            && !IMMEDIATE_RETRY_REASONS.contains(&waiting.outcome.reason.as_str())
     }) {
         return Ok(false);
     }
@@ -287,7 +288,7 @@ impl ContainerStart<'_> {
         let name = &self.container.name;
         let log_dir = context.paths.pod_logs(namespace, pod_name, uid).join(name);
         std::fs::create_dir_all(&log_dir).map_err(Error::file("create", &log_dir))?;
-        let attempts = self.observed.containers.iter().filter(|k| k.name == *name).map(|k| k.attempt);
+        let attempts = self.observed.containers.iter().filter(|c| c.name == *name).map(|c| c.attempt);
         log_rotation::remove_old_logs(&log_dir, attempts.chain([self.attempt.saturating_sub(1)]).min().unwrap_or(0));
         Ok(())
     }
@@ -410,11 +411,11 @@ fn keyring(worker: &PodWorker, pod: &Pod) -> Keyring {
 fn pulled_message(image: &str, pulled: Option<PulledImage>) -> String {
     match pulled {
         None => format!("Container image {image:?} already present on machine and can be accessed by the pod"),
-        Some(PulledImage { took, size }) => {
-            let ms = took.as_millis();
-            let took = if ms < 1000 { format!("{ms}ms") } else { format!("{}.{:03}s", ms / 1000, ms % 1000) };
+        Some(PulledImage { took: duration, size }) => {
+            let ms = duration.as_millis();
+            let duration = if ms < 1000 { format!("{ms}ms") } else { format!("{}.{:03}s", ms / 1000, ms % 1000) };
             format!(
-                "Successfully pulled image {image:?} in {took} ({took} including waiting). Image size: {size} bytes."
+                "Successfully pulled image {image:?} in {duration} ({duration} including waiting). Image size: {size} bytes."
             )
         }
     }

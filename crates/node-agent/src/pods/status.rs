@@ -144,8 +144,8 @@ pub fn pod_status(ctx: &StatusContext<'_>) -> PodStatus {
         pod_ip: ips.first().cloned(),
         pod_ips: if ips.is_empty() { None } else { Some(ips.into_iter().map(|ip| PodIP { ip }).collect()) },
         start_time: old.start_time.clone().or(Some(to_time(ctx.now))),
-        reason: ctx.termination.map(|e| e.reason.clone()).or(old.reason.clone()),
-        message: ctx.termination.map(|e| e.message.clone()).or(old.message.clone()),
+        reason: ctx.termination.map(|t| t.reason.clone()).or(old.reason.clone()),
+        message: ctx.termination.map(|t| t.message.clone()).or(old.message.clone()),
         observed_generation: ctx.pod.metadata.generation,
         phase: Some(phase),
         ..old
@@ -185,7 +185,7 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
             _ => return "Pending".into(),
         }
     }
-    let terminal = ctx.finished && ctx.pod.metadata.deletion_timestamp.is_some();
+    let is_deleted_and_finished = ctx.finished && ctx.pod.metadata.deletion_timestamp.is_some();
     let mut ended = Vec::new();
     for c in &spec.containers {
         match latest(c) {
@@ -194,7 +194,7 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
                 ended.push((c, UNKNOWN_EXIT_CODE))
             }
             Some(l) if l.state != RuntimeState::Created => {}
-            _ if terminal => ended.push((c, UNKNOWN_EXIT_CODE)),
+            _ if is_deleted_and_finished => ended.push((c, UNKNOWN_EXIT_CODE)),
             _ => {
                 return if ended.is_empty() && !any_started(ctx, spec) {
                     "Pending".into()
@@ -210,7 +210,9 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
         .flatten()
         .any(|c| is_sidecar(c) && latest(c).is_some_and(|l| l.state == RuntimeState::Running));
     let all_ended = ended.len() == spec.containers.len() && !has_running_sidecar;
-    if !all_ended || (!terminal && ended.iter().any(|(c, code)| will_restart(c, ContainerType::Main, *code))) {
+    if !all_ended
+        || (!is_deleted_and_finished && ended.iter().any(|(c, code)| will_restart(c, ContainerType::Main, *code)))
+    {
         return "Running".into();
     }
     if ended.iter().all(|(_, code)| *code == 0) { "Succeeded".into() } else { "Failed".into() }
@@ -347,7 +349,7 @@ fn container_status(
         container_id: Some(ctx.container_id(latest)),
         restart_count: restart_count(latest.attempt),
         state: Some(state),
-        last_state: Some(last.or_else(|| old_status.and_then(|k| k.last_state.clone())).unwrap_or_default()),
+        last_state: Some(last.or_else(|| old_status.and_then(|old| old.last_state.clone())).unwrap_or_default()),
         ready,
         started: (role != ContainerType::Ephemeral).then_some(started),
         volume_mounts: mount_statuses(c, &latest.recursive_read_only),
@@ -420,14 +422,14 @@ fn missing_container_status(
 ) -> ContainerStatus {
     // The status that was reported last may be older than the removal.
     let removed = ctx.flags.removed.get(&c.name).map(|removed| restart_count(removed.attempt));
-    let removed = removed.filter(|count| old_status.is_none_or(|k| k.restart_count <= *count));
-    let reported_end = old_status.filter(|k| k.state.as_ref().is_some_and(|s| s.terminated.is_some()));
-    if let Some(k) = reported_end
+    let removed = removed.filter(|count| old_status.is_none_or(|old| old.restart_count <= *count));
+    let reported_end = old_status.filter(|old| old.state.as_ref().is_some_and(|s| s.terminated.is_some()));
+    if let Some(old) = reported_end
         && (ctx.finished || removed.is_none() && matches!(role, ContainerType::Init | ContainerType::Sidecar))
     {
-        return k.clone();
+        return old.clone();
     }
-    let last_state = removed.map(|_| restarted_state()).or_else(|| old_status.and_then(|k| k.last_state.clone()));
+    let last_state = removed.map(|_| restarted_state()).or_else(|| old_status.and_then(|old| old.last_state.clone()));
     ContainerStatus {
         name: c.name.clone(),
         image: c.image.clone().unwrap_or_default(),

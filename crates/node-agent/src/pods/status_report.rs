@@ -56,7 +56,8 @@ impl PodWorker {
             return status::rejected_status(pod, rejection, now);
         }
         let flags = self.flags.lock().clone();
-        let waiting = self.waiting_containers.iter().map(|(n, h)| (n.clone(), h.reported.clone())).collect();
+        let waiting =
+            self.waiting_containers.iter().map(|(n, container)| (n.clone(), container.reported.clone())).collect();
         let mut status = status::pod_status(&StatusContext {
             pod,
             observed,

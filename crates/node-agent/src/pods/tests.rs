@@ -72,7 +72,7 @@ fn start_node_with(controllers: &[&str]) -> TestNode {
         Informer::start(transport.clone(), resource, Selection::default(), None, cancel.clone())
     };
     let (commands, command_receiver) = mpsc::channel(4);
-    let (container_events, changes) = mpsc::channel(4);
+    let (container_events, container_event_receiver) = mpsc::channel(4);
     let manifests = watch::Sender::new(Vec::new());
     let pods = Resource::new("", "v1", "pods");
     let records = Arc::new(PullRecords::new(&config.paths().pull_records(), VerificationPolicy::default()));
@@ -116,7 +116,7 @@ fn start_node_with(controllers: &[&str]) -> TestNode {
     });
     tokio::spawn(PodWorkers::new(context.clone()).run(
         manifests.subscribe(),
-        changes,
+        container_event_receiver,
         command_receiver,
         cancel.clone(),
     ));
@@ -388,7 +388,7 @@ async fn the_network_of_a_lost_sandbox_is_removed_while_the_agent_runs() {
 
 /// The termination is slow because of a long preStop hook.
 #[tokio::test(start_paused = true)]
-async fn the_node_shortens_the_termination_of_a_deleted_pod() {
+async fn eviction_shortens_the_grace_period_of_a_deleted_pod() {
     let (node, mut test_pod) = (start_node(), pod());
     test_pod["metadata"]["finalizers"] = json!(["example.com/hold"]);
     test_pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 600}}});

@@ -320,7 +320,7 @@ impl PodWorker {
 
     fn sleep_until(&self, wake_at: Option<Timestamp>) -> impl Future<Output = ()> + use<> {
         let remaining =
-            wake_at.map(|w| Duration::try_from(w.duration_since(self.context.clock.now())).unwrap_or_default());
+            wake_at.map(|at| Duration::try_from(at.duration_since(self.context.clock.now())).unwrap_or_default());
         async move {
             match remaining {
                 Some(remaining) => tokio::time::sleep(remaining).await,
@@ -425,7 +425,7 @@ impl PodWorker {
         if actions.finished {
             return self.sync_terminated_pod(pod, vanished).await.map(Some);
         }
-        let retries = self.waiting_containers.values().filter_map(|h| h.retry_at);
+        let retries = self.waiting_containers.values().filter_map(|waiting| waiting.retry_at);
         let wake_at = retries.chain(actions.requeue_at).chain(self.refresh_at).chain(self.deadline(pod)).min();
         Ok(Some(SyncResult::Wait(wake_at)))
     }
@@ -505,9 +505,12 @@ impl PodWorker {
         self.stop_grace_periods.retain(|id, _| running.contains(id));
         for c in observed.containers.iter_mut().filter(|c| c.state == RuntimeState::Exited) {
             // The message is read only once, because the file is removed with the pod.
-            let cached = self.last_observed.containers.iter().find(|k| k.id == c.id && k.state == RuntimeState::Exited);
-            c.message = cached
-                .map_or_else(|| termination_message::termination_message(&self.context, pod, c), |k| k.message.clone());
+            let cached =
+                self.last_observed.containers.iter().find(|last| last.id == c.id && last.state == RuntimeState::Exited);
+            c.message = cached.map_or_else(
+                || termination_message::termination_message(&self.context, pod, c),
+                |last| last.message.clone(),
+            );
         }
         for c in observed.running() {
             if !self.tasks.contains_key(&c.id) {

@@ -86,9 +86,9 @@ impl StaticCpuPolicy {
                 ))
             });
         }
-        let is_near = |cpu: &u32| nodes.is_none_or(|n| machine.cpus.get(cpu).is_some_and(|p| n.contains(p.node)));
-        let near: CpuSet = free.iter().filter(is_near).collect();
-        let chosen = choose_cpus(machine, &near, count.min(near.len())).unwrap_or_default();
+        let is_local = |cpu: &u32| nodes.is_none_or(|n| machine.cpus.get(cpu).is_some_and(|p| n.contains(p.node)));
+        let local: CpuSet = free.iter().filter(is_local).collect();
+        let chosen = choose_cpus(machine, &local, count.min(local.len())).unwrap_or_default();
         let rest = choose_cpus(machine, &free.difference(&chosen), count - chosen.len()).unwrap_or_default();
         Ok(chosen.union(&rest))
     }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn exclusive_cpus_leave_the_shared_pool() {
+    fn exclusive_cpus_are_excluded_from_the_shared_pool() {
         // Two sockets with four cores each. CPUs 0 and 8 are threads of a core.
         let machine = machine(2, 1, 4, 2);
         let taken = assignments(&[("a", false, "1,9"), ("b", false, "2")]);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn cpus_are_allocated_near_the_chosen_nodes() {
+    fn cpus_are_allocated_on_the_chosen_numa_nodes_first() {
         let machine = machine(2, 1, 4, 2);
         let node = |id: u32| Some([id].into_iter().collect::<NodeMask>());
         let taken = assignments(&[("a", false, "4-7"), ("b", true, "1,9"), ("b", false, "9")]);

@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn lists_use_the_kernels_format() {
-        for (text, cpus, written) in [
+        for (text, cpus, formatted) in [
             ("", vec![], ""),
             ("0-3,8\n", vec![0, 1, 2, 3, 8], "0-3,8"),
             ("2,0,1", vec![0, 1, 2], "0-2"),
@@ -114,7 +114,7 @@ mod tests {
             ("1,3", vec![1, 3], "1,3"),
         ] {
             let set: CpuSet = text.parse().unwrap();
-            assert_eq!((set.iter().collect::<Vec<_>>(), set.to_string().as_str()), (cpus, written));
+            assert_eq!((set.iter().collect::<Vec<_>>(), set.to_string().as_str()), (cpus, formatted));
         }
         for invalid in ["a", "3-1", "1-", "-1", "0-4000000000"] {
             let error = invalid.parse::<CpuSet>().unwrap_err();

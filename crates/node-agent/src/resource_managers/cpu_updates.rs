@@ -18,9 +18,9 @@ impl ResourceManagers {
         // The cpuset that was last applied to each container, by container ID.
         let mut applied = HashMap::new();
         while self.policies.cpu.is_some() && !cancel.is_cancelled() {
-            let updated = self.update_containers(&*runtime, &mut applied).await;
-            let pause = async {
-                match updated {
+            let result = self.update_containers(&*runtime, &mut applied).await;
+            let next_update = async {
+                match result {
                     Ok(()) => self.shared_cpus_changed.notified().await,
                     Err(error) => {
                         tracing::debug!(%error, "cannot change the CPUs of a container; retrying");
@@ -28,7 +28,7 @@ impl ResourceManagers {
                     }
                 }
             };
-            cancel.run_until_cancelled(pause).await;
+            cancel.run_until_cancelled(next_update).await;
         }
     }
 
@@ -71,7 +71,7 @@ mod tests {
     use crate::runtime::fake::FakeRuntime;
 
     #[tokio::test]
-    async fn running_containers_leave_exclusive_cpus() {
+    async fn running_containers_are_moved_off_exclusive_cpus() {
         let (dir, fake) = (tempfile::tempdir().unwrap(), FakeRuntime::default());
         let labels = [(POD_UID, "old"), (CONTAINER_NAME, "c")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         let config = pb::ContainerConfig { labels: labels.into(), ..Default::default() };

@@ -159,10 +159,10 @@ impl PodMemory {
 }
 
 fn memory_of_pod(containers: &[Assignment]) -> BTreeMap<(NodeMask, String), PodMemory> {
-    let mut all: BTreeMap<(NodeMask, String), PodMemory> = BTreeMap::new();
+    let mut by_group: BTreeMap<(NodeMask, String), PodMemory> = BTreeMap::new();
     for container in containers {
         for block in &container.memory {
-            let memory = all.entry((block.mask(), block.resource.clone())).or_default();
+            let memory = by_group.entry((block.mask(), block.resource.clone())).or_default();
             let total = memory.running.saturating_add(block.size);
             memory.peak = memory.peak.max(total);
             if !container.is_init {
@@ -170,7 +170,7 @@ fn memory_of_pod(containers: &[Assignment]) -> BTreeMap<(NodeMask, String), PodM
             }
         }
     }
-    all
+    by_group
 }
 
 #[cfg(test)]
@@ -184,40 +184,42 @@ mod tests {
         [("memory".to_owned(), size)].into()
     }
     /// Returns the nodes from which a new container gets its memory, and adds the container to the pod.
-    fn allocate(all: &mut Assignments, uid: &str, size: u64, is_init: bool, nodes: Option<&[u32]>) -> Vec<u32> {
+    fn allocate(assignments: &mut Assignments, uid: &str, size: u64, is_init: bool, nodes: Option<&[u32]>) -> Vec<u32> {
         let policy = StaticMemoryPolicy { reserved: [(0, request(GIB))].into() };
         let nodes = nodes.map(|nodes| nodes.iter().copied().collect());
         // Two nodes with 8 GiB each, of which one GiB is reserved.
-        let Ok(memory) = policy.allocate(&machine(2, 1, 1, 1), all, uid, &request(size), nodes) else { return vec![] };
+        let Ok(memory) = policy.allocate(&machine(2, 1, 1, 1), assignments, uid, &request(size), nodes) else {
+            return vec![];
+        };
         let nodes = memory[0].nodes.clone();
-        all.0.entry(uid.into()).or_default().push(Assignment { is_init, memory, ..Assignment::default() });
+        assignments.0.entry(uid.into()).or_default().push(Assignment { is_init, memory, ..Assignment::default() });
         nodes
     }
 
     #[test]
     fn memory_comes_from_as_few_nodes_as_possible() {
-        let mut all = Assignments::default();
-        assert_eq!(allocate(&mut all, "a", 4 * GIB, false, None), [0]);
-        assert_eq!(allocate(&mut all, "b", 4 * GIB, false, None), [1], "node 0 has 3 GiB left");
-        assert_eq!(allocate(&mut all, "c", 4 * GIB, false, Some(&[0])), [] as [u32; 0]);
-        assert_eq!(allocate(&mut all, "c", 4 * GIB, false, None), [1]);
+        let mut assignments = Assignments::default();
+        assert_eq!(allocate(&mut assignments, "a", 4 * GIB, false, None), [0]);
+        assert_eq!(allocate(&mut assignments, "b", 4 * GIB, false, None), [1], "node 0 has 3 GiB left");
+        assert_eq!(allocate(&mut assignments, "c", 4 * GIB, false, Some(&[0])), [] as [u32; 0]);
+        assert_eq!(allocate(&mut assignments, "c", 4 * GIB, false, None), [1]);
         assert_eq!(
-            allocate(&mut all, "d", 9 * GIB, false, None),
+            allocate(&mut assignments, "d", 9 * GIB, false, None),
             [] as [u32; 0],
             "both nodes have single-node allocations"
         );
-        all.0.clear();
-        assert_eq!(allocate(&mut all, "d", 9 * GIB, false, None), [0, 1]);
-        assert_eq!(allocate(&mut all, "e", GIB, false, None), [0, 1], "both nodes serve a group");
-        assert_eq!(allocate(&mut all, "f", 6 * GIB, false, None), [] as [u32; 0], "5 GiB are left");
+        assignments.0.clear();
+        assert_eq!(allocate(&mut assignments, "d", 9 * GIB, false, None), [0, 1]);
+        assert_eq!(allocate(&mut assignments, "e", GIB, false, None), [0, 1], "both nodes serve a group");
+        assert_eq!(allocate(&mut assignments, "f", 6 * GIB, false, None), [] as [u32; 0], "5 GiB are left");
     }
 
     #[test]
     fn containers_reuse_the_memory_of_init_containers() {
-        let mut all = Assignments::default();
-        assert_eq!(allocate(&mut all, "a", 7 * GIB, true, None), [0]);
-        assert_eq!(allocate(&mut all, "a", 5 * GIB, false, Some(&[0])), [0]);
-        assert_eq!(allocate(&mut all, "a", 2 * GIB, false, Some(&[0])), [0]);
-        assert_eq!(allocate(&mut all, "a", GIB, false, Some(&[0])), [] as [u32; 0]);
+        let mut assignments = Assignments::default();
+        assert_eq!(allocate(&mut assignments, "a", 7 * GIB, true, None), [0]);
+        assert_eq!(allocate(&mut assignments, "a", 5 * GIB, false, Some(&[0])), [0]);
+        assert_eq!(allocate(&mut assignments, "a", 2 * GIB, false, Some(&[0])), [0]);
+        assert_eq!(allocate(&mut assignments, "a", GIB, false, Some(&[0])), [] as [u32; 0]);
     }
 }

@@ -195,8 +195,8 @@ impl ResourceManagers {
         let is_aligned = self.policies.settings.topology != TopologyPolicy::None;
         // The lock may be held during a call for a device plugin's preferred allocation. Pods without aligned resources
         // skip it, so that such a call does not delay them.
-        let is_affected = is_aligned && requests.iter().any(|request| self.can_align(request));
-        let _alignment = if is_affected { Some(self.alignment.lock().await) } else { None };
+        let needs_lock = is_aligned && requests.iter().any(|request| self.can_align(request));
+        let _alignment = if needs_lock { Some(self.alignment.lock().await) } else { None };
         // After a restart, the agent admits a pod again unless its status shows that it has started. Skip alignment in
         // that case, because the hints would count the pod's own resources as taken.
         let pod_nodes = match is_aligned && self.policies.settings.align_pods {
@@ -278,21 +278,22 @@ impl ResourceManagers {
             return Ok(());
         }
         {
-            let mut all = self.assignments.lock();
-            if all.of_container(uid, &request.name).is_some() {
+            let mut assignments = self.assignments.lock();
+            if assignments.of_container(uid, &request.name).is_some() {
                 return Ok(());
             }
             let machine = &self.policies.machine;
-            let cpus = cpu.map(|policy| policy.allocate(machine, &all, uid, request.cpus, nodes)).transpose()?;
+            let cpus =
+                cpu.map(|policy| policy.allocate(machine, &assignments, uid, request.cpus, nodes)).transpose()?;
             let memory =
-                memory.map(|policy| policy.allocate(machine, &all, uid, &request.memory, nodes)).transpose()?;
+                memory.map(|policy| policy.allocate(machine, &assignments, uid, &request.memory, nodes)).transpose()?;
             let assignment = Assignment {
                 container: request.name.clone(),
                 is_init: request.is_init,
                 cpus: cpus.unwrap_or_default(),
                 memory: memory.unwrap_or_default(),
             };
-            all.0.entry(uid.to_owned()).or_default().push(assignment);
+            assignments.0.entry(uid.to_owned()).or_default().push(assignment);
         }
         self.save();
         Ok(())

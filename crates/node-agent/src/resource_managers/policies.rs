@@ -33,8 +33,8 @@ impl ResourcePolicies {
     /// # Errors
     /// When the settings do not fit the machine's topology or the node's reservations.
     pub fn new(settings: ResourceManagerSettings, machine: Machine, reservation: NodeReservation) -> Result<Self> {
-        let uses_nodes = settings.static_memory || settings.topology != TopologyPolicy::None;
-        if uses_nodes && machine.nodes.len() > settings.nodes_max {
+        let uses_numa = settings.static_memory || settings.topology != TopologyPolicy::None;
+        if uses_numa && machine.nodes.len() > settings.nodes_max {
             let limit = settings.nodes_max;
             return Err(Error::Pod(format!("unsupported on machines with more than {limit} NUMA Nodes")));
         }

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 /// The number of NUMA nodes that the topology manager supports by default. The number of their combinations doubles
 /// with each node.
-const NODES_DEFAULT: usize = 8;
+const DEFAULT_MAX_NUMA_NODES: usize = 8;
 /// The largest allowed value of `max-allowable-numa-nodes`.
-const NODES_MAX: usize = 16;
+const NUMA_NODES_LIMIT: usize = 16;
 
 /// The unparsed command-line flags of the managers.
 #[derive(Debug, Clone, Default)]
@@ -69,7 +69,7 @@ impl Default for ResourceManagerSettings {
             topology: TopologyPolicy::None,
             align_pods: false,
             prefer_closest: false,
-            nodes_max: NODES_DEFAULT,
+            nodes_max: DEFAULT_MAX_NUMA_NODES,
         }
     }
 }
@@ -124,8 +124,11 @@ impl ResourceManagerSettings {
         match name {
             "prefer-closest-numa-nodes" => self.prefer_closest = parse_bool(FLAG, name, value)?,
             "max-allowable-numa-nodes" => {
-                let count = value.parse().ok().filter(|count| (NODES_DEFAULT..=NODES_MAX).contains(count));
-                let invalid = || format!("--{FLAG} {name}={value}: must be between {NODES_DEFAULT} and {NODES_MAX}");
+                let count =
+                    value.parse().ok().filter(|count| (DEFAULT_MAX_NUMA_NODES..=NUMA_NODES_LIMIT).contains(count));
+                let invalid = || {
+                    format!("--{FLAG} {name}={value}: must be between {DEFAULT_MAX_NUMA_NODES} and {NUMA_NODES_LIMIT}")
+                };
                 self.nodes_max = count.ok_or_else(invalid)?;
             }
             _ => return Err(format!("--{FLAG} {name}: must be {OPTIONS}")),

@@ -25,7 +25,7 @@ pub(super) fn pod(uid: &str, cpu: &str) -> Pod {
 }
 
 /// Returns the CPUs, the NUMA nodes and the quota with which a pod's container is created.
-async fn prepared(managers: &ResourceManagers, pod: &Pod) -> (String, String, i64) {
+async fn container_settings(managers: &ResourceManagers, pod: &Pod) -> (String, String, i64) {
     let container = &pod.spec.as_ref().unwrap().containers[0];
     let resources = pb::LinuxContainerResources { cpu_quota: 5, ..Default::default() };
     let linux = pb::LinuxContainerConfig { resources: Some(resources), ..Default::default() };
@@ -46,8 +46,8 @@ async fn exclusive_cpus_and_memory_survive_an_agent_restart() {
     let (exclusive, shared) = (pod("a", "2"), pod("b", "500m"));
     first.allocate(&exclusive).await.unwrap();
     first.allocate(&shared).await.unwrap();
-    assert_eq!(prepared(&first, &exclusive).await, settings("2-3", "0", 0));
-    assert_eq!(prepared(&first, &shared).await, settings("0-1", "0", 5));
+    assert_eq!(container_settings(&first, &exclusive).await, settings("2-3", "0", 0));
+    assert_eq!(container_settings(&first, &shared).await, settings("0-1", "0", 5));
     assert!(first.has_exclusive_cpus("a") && !first.has_exclusive_cpus("b"));
     let rejection = first.allocate(&pod("c", "2")).await.unwrap_err();
     let cause = "not enough cpus available to satisfy request: requested=2, available=1";
@@ -56,9 +56,9 @@ async fn exclusive_cpus_and_memory_survive_an_agent_restart() {
 
     let next = managers(dir.path(), TopologyPolicy::None);
     assert_eq!(next.pods(), ["a".to_owned(), "b".to_owned()].into());
-    assert_eq!(prepared(&next, &exclusive).await, settings("2-3", "0", 0));
+    assert_eq!(container_settings(&next, &exclusive).await, settings("2-3", "0", 0));
     next.release_all("a").await.unwrap();
-    assert_eq!(prepared(&next, &shared).await, settings("0-3", "0", 5));
+    assert_eq!(container_settings(&next, &shared).await, settings("0-3", "0", 5));
 }
 
 #[tokio::test]
@@ -67,7 +67,7 @@ async fn resources_come_from_the_same_numa_node() {
     let managers = managers(dir.path(), TopologyPolicy::SingleNumaNode);
     let aligned = pod("a", "2");
     managers.allocate(&aligned).await.unwrap();
-    assert_eq!(prepared(&managers, &aligned).await, settings("2-3", "1", 0));
+    assert_eq!(container_settings(&managers, &aligned).await, settings("2-3", "1", 0));
     managers.release("a");
     let rejection = managers.allocate(&pod("b", "3")).await.unwrap_err();
     let expected = ("TopologyAffinityError", "Resources cannot be allocated with Topology locality");
@@ -79,9 +79,9 @@ async fn resources_come_from_the_same_numa_node() {
 async fn pods_without_aligned_resources_do_not_wait_for_device_plugins() {
     let dir = tempfile::tempdir().unwrap();
     let managers = managers(dir.path(), TopologyPolicy::SingleNumaNode);
-    let _hanging = managers.alignment.lock().await;
-    let containers = json!({"metadata": {"uid": "a"}, "spec": {"containers": [{"name": "c"}]}});
-    let best_effort = serde_json::from_value(containers).unwrap();
+    let _held_by_another_pod = managers.alignment.lock().await;
+    let pod_json = json!({"metadata": {"uid": "a"}, "spec": {"containers": [{"name": "c"}]}});
+    let best_effort = serde_json::from_value(pod_json).unwrap();
     managers.allocate(&best_effort).now_or_never().expect("the pod does not wait").unwrap();
 }
 
@@ -93,7 +93,7 @@ async fn a_pod_keeps_its_aligned_resources_when_it_is_admitted_again() {
         let mut managers = managers(dir.path(), TopologyPolicy::SingleNumaNode);
         managers.policies.settings.align_pods = align_pods;
         managers.allocate(&aligned).await.unwrap();
-        assert_eq!(prepared(&managers, &aligned).await, settings("2-3", "1", 0));
+        assert_eq!(container_settings(&managers, &aligned).await, settings("2-3", "1", 0));
     }
 }
 
@@ -106,6 +106,6 @@ async fn container_uses_shared_cpus_if_a_stored_cpu_is_offline_or_reserved() {
         first.assignments.lock().0.get_mut("a").unwrap()[0].cpus = cpus.parse().unwrap();
         first.save();
         let next = managers(dir.path(), TopologyPolicy::None);
-        assert_eq!(prepared(&next, &exclusive).await, settings("0-3", "0", 5));
+        assert_eq!(container_settings(&next, &exclusive).await, settings("0-3", "0", 5));
     }
 }

@@ -60,8 +60,8 @@ pub struct Containerd {
 impl Drop for Containerd {
     /// Stops a containerd that was started but never used, for example because the servers rejected the node.
     fn drop(&mut self) {
-        let started = self.child.as_ref().filter(|_| !self.is_in_use).and_then(Child::id);
-        if let Some(pid) = started.and_then(|pid| i32::try_from(pid).ok()) {
+        let child_pid = self.child.as_ref().filter(|_| !self.is_in_use).and_then(Child::id);
+        if let Some(pid) = child_pid.and_then(|pid| i32::try_from(pid).ok()) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
             let _ = std::fs::remove_file(self.paths.containerd_pid());
         }
@@ -137,7 +137,7 @@ impl Containerd {
     /// of all containers.
     pub async fn supervise(&mut self, receivers: RuntimeEvents, cancel: CancellationToken) {
         self.is_in_use = true;
-        let mut pause = Duration::from_millis(100);
+        let mut backoff = Duration::from_millis(100);
         loop {
             let start = tokio::time::Instant::now();
             tokio::select! {
@@ -145,13 +145,13 @@ impl Containerd {
                 () = self.forward_events(&receivers) => {}
             }
             if start.elapsed() > START_TIMEOUT {
-                pause = Duration::from_millis(100);
+                backoff = Duration::from_millis(100);
             }
             tokio::select! {
                 () = cancel.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(backoff) => {}
             }
-            pause = (pause * 2).min(START_TIMEOUT);
+            backoff = (backoff * 2).min(START_TIMEOUT);
             if let Err(e) = self.restart().await {
                 tracing::error!(error = %e, "cannot restart containerd");
             }
@@ -188,8 +188,8 @@ impl Containerd {
         while let Some(event) = subscription.next().await {
             match event {
                 RuntimeEvent::Images => receivers.images_changed.notify_one(),
-                RuntimeEvent::Container(change) => {
-                    if receivers.container_events.send(change).await.is_err() {
+                RuntimeEvent::Container(container_event) => {
+                    if receivers.container_events.send(container_event).await.is_err() {
                         return;
                     }
                 }
@@ -217,13 +217,13 @@ impl Containerd {
         // In append mode, writing continues at the start of the file after it is truncated.
         let log = OpenOptions::new().create(true).append(true).open(&log_path);
         let log = log.and_then(|log| log.set_len(0).map(|()| log)).map_err(Error::file("create", &log_path))?;
-        let errors = log.try_clone().map_err(Error::file("open", &log_path))?;
+        let stderr = log.try_clone().map_err(Error::file("open", &log_path))?;
         let child = Command::new(&self.program)
             .arg("--config")
             .arg(self.paths.containerd_config())
             .stdin(Stdio::null())
             .stdout(log)
-            .stderr(errors)
+            .stderr(stderr)
             .process_group(0)
             .spawn()
             .map_err(Error::file("start", &self.program))?;
@@ -247,7 +247,7 @@ impl Containerd {
     /// notification when it is ready.
     async fn wait_until_ready(&mut self) -> Result<()> {
         let deadline = tokio::time::Instant::now() + START_TIMEOUT;
-        let mut pause = Duration::from_millis(5);
+        let mut delay = Duration::from_millis(5);
         loop {
             let mut client = VersionClient::new(self.channel());
             if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(5), client.version(())).await
@@ -262,8 +262,8 @@ impl Containerd {
             if dead || tokio::time::Instant::now() > deadline {
                 return Err(Error::RuntimeStart(last_line(&self.paths.containerd_log())));
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(Duration::from_millis(200));
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(Duration::from_millis(200));
         }
     }
 }

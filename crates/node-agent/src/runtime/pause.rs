@@ -92,8 +92,8 @@ mod tests {
         let elf = build_elf("x86_64");
         assert_eq!(&elf[..4], b"\x7fELF");
         let action = BASE_ADDRESS + HEADERS_LEN + CODE_X86_64.len() as u64;
-        let in_code = u32::from_le_bytes([CODE_X86_64[11], CODE_X86_64[12], CODE_X86_64[13], CODE_X86_64[14]]);
-        assert_eq!(u64::from(in_code), action, "the code points at its sigaction");
+        let address_in_code = u32::from_le_bytes([CODE_X86_64[11], CODE_X86_64[12], CODE_X86_64[13], CODE_X86_64[14]]);
+        assert_eq!(u64::from(address_in_code), action, "the code points at its sigaction");
         let mov_pause = 25;
         assert_eq!(CODE_X86_64[mov_pause], 0xb8);
         let after_jump = CODE_X86_64.len() as i64;
@@ -105,9 +105,9 @@ mod tests {
         let elf = build_elf("aarch64");
         assert_eq!(elf[18..20], [183, 0], "the header's architecture");
         let immediate = |word: u32| u64::from(word >> 5 & 0xffff);
-        let in_code = immediate(CODE_AARCH64[3]) << 16 | immediate(CODE_AARCH64[2]);
+        let address_in_code = immediate(CODE_AARCH64[3]) << 16 | immediate(CODE_AARCH64[2]);
         let action = BASE_ADDRESS + HEADERS_LEN + 4 * CODE_AARCH64.len() as u64;
-        assert_eq!(in_code, action, "the code points at its sigaction");
+        assert_eq!(address_in_code, action, "the code points at its sigaction");
         assert_eq!(elf[(action - BASE_ADDRESS) as usize..], ACTION.map(u64::to_le_bytes).concat());
         // The distance in words is a signed 26-bit number.
         let jump = (CODE_AARCH64[13] << 6).cast_signed() >> 6;

@@ -10,26 +10,26 @@ const DATA: u32 = 0;
 /// Sends a blob if the node has all of it.
 pub(super) async fn send_blob(services: &StreamServices, blob: Blob, pending: PendingChannel) {
     let Blob { digest, offset } = blob;
-    let missing = || Status::new(Reason::NotFound, format!("the node has no content {digest}"));
-    let Some(content) = &services.content_store else { return pending.reject(&missing()) };
+    let not_found = || Status::new(Reason::NotFound, format!("the node has no content {digest}"));
+    let Some(content) = &services.content_store else { return pending.reject(&not_found()) };
     let length = match content.size(&digest).await {
         Ok(Some(length)) => length,
-        Ok(None) => return pending.reject(&missing()),
+        Ok(None) => return pending.reject(&not_found()),
         Err(e) => return pending.reject(&Status::internal(e.to_string())),
     };
     if offset > length {
         return pending.reject(&Status::bad_request(format!("{digest} ends before {offset}")));
     }
-    let mut parts = match content.read(&digest, offset).await {
-        Ok(parts) => parts,
+    let mut chunks = match content.read(&digest, offset).await {
+        Ok(chunks) => chunks,
         Err(e) => return pending.reject(&Status::internal(e.to_string())),
     };
     let channel = pending.accept_with(Opened { code: 200, length, ..Opened::default() });
     loop {
-        match parts.message().await {
+        match chunks.message().await {
             // If the server is lost, the transfer just ends.
-            Ok(Some(part)) => {
-                if channel.sender.send(DATA, part.data).await.is_err() {
+            Ok(Some(chunk)) => {
+                if channel.sender.send(DATA, chunk.data).await.is_err() {
                     return;
                 }
             }

@@ -99,25 +99,27 @@ pub(super) async fn relay_session(url: Result<String, Status>, options: StreamOp
 
 /// Upgrades a connection to the runtime's streaming server and opens the streams.
 async fn connect(url: &str, options: StreamOptions) -> Result<Session, Status> {
-    let failed = |e: &dyn std::fmt::Display| Status::internal(format!("the runtime's streaming server: {e}"));
-    let uri: Uri = url.parse().map_err(|e| failed(&e))?;
-    let authority = uri.authority().ok_or_else(|| failed(&"no address"))?.to_string();
+    let to_status = |e: &dyn std::fmt::Display| Status::internal(format!("the runtime's streaming server: {e}"));
+    let uri: Uri = url.parse().map_err(|e| to_status(&e))?;
+    let authority = uri.authority().ok_or_else(|| to_status(&"no address"))?.to_string();
     let exchange = async {
-        let tcp = TcpStream::connect(&authority).await.map_err(|e| failed(&e))?;
+        let tcp = TcpStream::connect(&authority).await.map_err(|e| to_status(&e))?;
         tcp.set_nodelay(true).ok();
         let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.map_err(|e| failed(&e))?;
+            hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.map_err(|e| to_status(&e))?;
         // The task ends when the connection is upgraded or fails. The session continues on the upgraded connection.
         tokio::spawn(connection.with_upgrades());
         let path = uri.path_and_query().map_or("/", |p| p.as_str());
-        let mut request = Request::post(path).body(Empty::<Bytes>::new()).map_err(|e| failed(&e))?;
+        let mut request = Request::post(path).body(Empty::<Bytes>::new()).map_err(|e| to_status(&e))?;
         *request.headers_mut() = spdy_request(REMOTE_COMMAND_V4);
-        let host = authority.parse().map_err(|e| failed(&e))?;
+        let host = authority.parse().map_err(|e| to_status(&e))?;
         request.headers_mut().insert(header::HOST, host);
-        let response = sender.send_request(request).await.map_err(|e| failed(&e))?;
-        check_spdy_response(response.status(), response.headers(), REMOTE_COMMAND_V4).map_err(|e| failed(&e))?;
-        let io = hyper::upgrade::on(response).await.map_err(|e| failed(&e))?;
-        Session::open(TokioIo::new(io), Framing::Spdy, options).await.map_err(|e| failed(&e))
+        let response = sender.send_request(request).await.map_err(|e| to_status(&e))?;
+        check_spdy_response(response.status(), response.headers(), REMOTE_COMMAND_V4).map_err(|e| to_status(&e))?;
+        let io = hyper::upgrade::on(response).await.map_err(|e| to_status(&e))?;
+        Session::open(TokioIo::new(io), Framing::Spdy, options).await.map_err(|e| to_status(&e))
     };
-    tokio::time::timeout(CONNECT_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(failed(&"the connection timed out")))
+    tokio::time::timeout(CONNECT_TIMEOUT, exchange)
+        .await
+        .unwrap_or_else(|_| Err(to_status(&"the connection timed out")))
 }

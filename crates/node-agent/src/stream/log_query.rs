@@ -102,15 +102,15 @@ fn parse_number(key: &str, value: &str, min: i64, max: i64) -> Result<i64, Statu
 impl LogOptions {
     /// Returns the arguments of journalctl for these units.
     fn arguments(&self, units: &[&str]) -> Vec<String> {
-        let mut all = ["--utc", "--no-pager", "--output=short-precise"].map(str::to_owned).to_vec();
+        let mut args = ["--utc", "--no-pager", "--output=short-precise"].map(str::to_owned).to_vec();
         let time = |time: Timestamp| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
-        all.extend(self.since.map(|since| format!("--since={}", time(since))));
-        all.extend(self.until.map(|until| format!("--until={}", time(until))));
-        all.extend(self.boot.map(|boot| format!("--boot={boot}")));
-        all.extend(self.tail_lines.map(|lines| format!("--lines={lines}")));
-        all.extend(self.pattern.as_ref().map(|pattern| format!("--grep={pattern}")));
-        all.extend(units.iter().map(|unit| format!("--unit={unit}")));
-        all
+        args.extend(self.since.map(|since| format!("--since={}", time(since))));
+        args.extend(self.until.map(|until| format!("--until={}", time(until))));
+        args.extend(self.boot.map(|boot| format!("--boot={boot}")));
+        args.extend(self.tail_lines.map(|lines| format!("--lines={lines}")));
+        args.extend(self.pattern.as_ref().map(|pattern| format!("--grep={pattern}")));
+        args.extend(units.iter().map(|unit| format!("--unit={unit}")));
+        args
     }
 }
 

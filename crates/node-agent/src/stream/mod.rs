@@ -114,18 +114,18 @@ impl ReverseStreams {
     }
     /// Keeps the stream to a server open.
     async fn run_stream(&self, address: &str, api: &ApiConnection) {
-        let mut pause = BACKOFF.0;
+        let mut backoff = BACKOFF.0;
         loop {
             if let Some(channel) = (self.connect)(address) {
                 match run_reverse_stream(channel, &self.node, &self.services, || api.set_reachable(address, true)).await
                 {
-                    Ok(()) => pause = BACKOFF.0,
+                    Ok(()) => backoff = BACKOFF.0,
                     Err(status) => tracing::debug!(address, %status, "cannot open the reverse stream"),
                 }
                 api.set_reachable(address, false);
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(BACKOFF.1);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF.1);
         }
     }
 }
@@ -179,7 +179,7 @@ async fn handle_host_request(services: &StreamServices, request: &Http) -> Resul
 /// Serves the supported HTTP paths of the kubelet, and Kybern's own.
 async fn serve_http(services: &StreamServices, request: &Http, pending: PendingChannel) {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
-    let (kind, body) = match path {
+    let (content_type, body) = match path {
         "/healthz" => ("text/plain", Bytes::from_static(b"ok")),
         "/metrics" => match services.ingress_metrics.text() {
             Ok(ingress) => {
@@ -216,7 +216,7 @@ async fn serve_http(services: &StreamServices, request: &Http, pending: PendingC
         },
         _ => return pending.reject(&Status::new(Reason::NotFound, format!("the node does not serve {path}"))),
     };
-    let channel = pending.accept(200, kind);
+    let channel = pending.accept(200, content_type);
     // If the server is lost, there is nothing more to do.
     if channel.sender.send(0, body).await.is_ok() {
         channel.sender.close("");

@@ -116,8 +116,8 @@ async fn send_service_logs(
 /// Returns the relative redirect target for a directory: its name with a trailing slash, followed by the request's
 /// query. None if the request already had the slash.
 fn redirect_location(base: &str, query: &str) -> Option<String> {
-    let mark = if query.is_empty() { "" } else { "?" };
-    (!base.is_empty()).then(|| format!("{base}{mark}{query}"))
+    let separator = if query.is_empty() { "" } else { "?" };
+    (!base.is_empty()).then(|| format!("{base}{separator}{query}"))
 }
 
 /// Returns the prefix for a page's relative links, which resolve against the last slash of the page's URL. If the URL
@@ -173,7 +173,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn only_logs_are_served() {
+    fn only_files_inside_the_log_directory_are_served() {
         let dir = tempfile::tempdir().unwrap();
         let (root, outside) = (dir.path().join("log"), dir.path().join("secret"));
         std::fs::create_dir_all(root.join("pods")).unwrap();

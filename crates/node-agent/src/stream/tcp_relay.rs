@@ -19,7 +19,7 @@ const DATA: u32 = 0;
 
 /// Connects to a port on the loopback address of the pod's network namespace.
 pub(super) async fn forward(services: &StreamServices, forward: PortForward, pending: PendingChannel) {
-    let connected = async {
+    let connection = async {
         let port = parse_port(forward.port)?;
         let sandbox = services.containers.sandbox(&forward.namespace, &forward.pod, &forward.uid).await?;
         let netns = services.containers.sandbox_netns(&sandbox).await?;
@@ -28,20 +28,20 @@ pub(super) async fn forward(services: &StreamServices, forward: PortForward, pen
         tcp.and_then(TcpStream::from_std)
             .map_err(|e| Status::internal(format!("cannot connect to port {port} of the pod: {e}")))
     };
-    serve(connected.await, pending).await;
+    serve(connection.await, pending).await;
 }
 
 /// Connects from the node's network namespace.
 pub(super) async fn dial(dial: Dial, pending: PendingChannel) {
-    let connected = async {
+    let connection = async {
         let ip: IpAddr = dial.ip.parse().map_err(|_| Status::bad_request(format!("invalid IP address {}", dial.ip)))?;
         let address = SocketAddr::new(ip, parse_port(dial.port)?);
-        let connecting = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-        connecting
+        let result = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+        result
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
             .map_err(|e| Status::internal(format!("cannot connect to {address}: {e}")))
     };
-    serve(connected.await, pending).await;
+    serve(connection.await, pending).await;
 }
 
 fn parse_port(port: u32) -> Result<u16, Status> {
@@ -59,8 +59,8 @@ fn connect_loopback(port: u16) -> io::Result<std::net::TcpStream> {
     Ok(stream)
 }
 
-async fn serve(connected: Result<TcpStream, Status>, pending: PendingChannel) {
-    match connected {
+async fn serve(connection: Result<TcpStream, Status>, pending: PendingChannel) {
+    match connection {
         Ok(tcp) => relay(tcp, pending.accept(200, "")).await,
         Err(status) => pending.reject(&status),
     }

@@ -110,11 +110,11 @@ fn channel_pair() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>
 }
 
 async fn read_until(channel: &mut Channel, stream: u32, until: &str) {
-    let mut all = Vec::new();
-    while !all.ends_with(until.as_bytes()) {
-        let data = channel.receiver.recv().await.expect("recv").unwrap_or_else(|| panic!("ended after {all:?}"));
+    let mut received = Vec::new();
+    while !received.ends_with(until.as_bytes()) {
+        let data = channel.receiver.recv().await.expect("recv").unwrap_or_else(|| panic!("ended after {received:?}"));
         if data.stream == stream {
-            all.extend_from_slice(&data.bytes);
+            received.extend_from_slice(&data.bytes);
         }
     }
 }
@@ -257,9 +257,9 @@ async fn a_port_is_reached_inside_the_pods_namespace() {
     let port = u32::from(listener.local_addr().expect("address").port());
     tokio::spawn(async move {
         let (mut tcp, _) = listener.accept().await.expect("accept");
-        let mut all = String::new();
-        tcp.read_to_string(&mut all).await.expect("read");
-        tcp.write_all(format!("got {all}").as_bytes()).await.expect("write");
+        let mut received = String::new();
+        tcp.read_to_string(&mut received).await.expect("read");
+        tcp.write_all(format!("got {received}").as_bytes()).await.expect("write");
     });
     let (services, _) = services(PathBuf::new());
     let (mut channel, pending, _responses) = channel_pair();
@@ -300,15 +300,15 @@ async fn the_machines_logs_are_served_and_directories_redirected() {
         let (mut channel, pending, mut responses) = channel_pair();
         let sending = system_logs::send_log(&root, path, query, pending);
         let reading = async {
-            let mut all = Vec::new();
+            let mut received = Vec::new();
             while let Some(data) = channel.receiver.recv().await.expect("recv") {
-                all.extend_from_slice(&data.bytes);
+                received.extend_from_slice(&data.bytes);
             }
-            String::from_utf8(all).expect("text")
+            String::from_utf8(received).expect("text")
         };
         let ((), text) = tokio::join!(sending, reading);
         assert!(text.contains(content), "{path}: {text}");
-        let frame = responses.recv().await.and_then(|a| a.frame);
+        let frame = responses.recv().await.and_then(|r| r.frame);
         let Some(from_node::Frame::Opened(opened)) = frame else { panic!("{path}: {frame:?}") };
         assert_eq!((opened.code, opened.location.as_deref()), (200, location), "{path}");
     }

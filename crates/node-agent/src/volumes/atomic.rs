@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn updates_replace_everything_at_once() {
+    fn updates_replace_all_files_atomically() {
         let dir = tempfile::tempdir().unwrap();
         let at = |s| Timestamp::from_second(s).unwrap();
         let read = |n: &str| std::fs::read_to_string(dir.path().join(n)).ok();

@@ -191,7 +191,7 @@ mod tests {
 
     /// After an upgrade of the agent, the volumes of running pods are exposed, and their server may be unreachable.
     #[tokio::test]
-    async fn a_remote_volume_has_at_most_one_thread() {
+    async fn exposing_a_remote_volume_uses_at_most_one_thread() {
         let dir = tempfile::tempdir().unwrap();
         let [volume, path] = ["volume", "place"].map(|name| dir.path().join(name));
         std::fs::create_dir(&volume).unwrap();

@@ -72,8 +72,8 @@ fn resolve(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSource,
 
 /// Returns the directory of a provisioned volume. None if the name would escape the storage directory.
 fn volume_dir(paths: &Paths, name: &str) -> Option<PathBuf> {
-    let plain = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
-    plain.then(|| paths.storage().join(name))
+    let is_plain_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
+    is_plain_name.then(|| paths.storage().join(name))
 }
 
 /// Removes the volumes whose removal is requested, and updates the Node's annotations, until the Node informer ends.

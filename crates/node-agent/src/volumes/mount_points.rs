@@ -27,9 +27,9 @@ pub(super) fn create(pod: &Pod, name: &str, dir: &Path) -> Result<()> {
 fn paths_below(mounts: &[VolumeMount], name: &str) -> Vec<PathBuf> {
     let paths: Vec<PathBuf> = mounts.iter().map(|m| normalize(&m.mount_path)).collect();
     let volume_paths = mounts.iter().zip(&paths).filter(|(m, _)| m.name == name).map(|(_, path)| path);
-    let below =
+    let nested =
         volume_paths.flat_map(|volume_paths| paths.iter().filter_map(move |path| path.strip_prefix(volume_paths).ok()));
-    below.filter(|path| !path.as_os_str().is_empty()).map(Path::to_owned).collect()
+    nested.filter(|path| !path.as_os_str().is_empty()).map(Path::to_owned).collect()
 }
 
 /// Returns a path in a container, relative to the root, without `.` and `..`.

@@ -90,8 +90,8 @@ fn belongs_to_group(dir: &Path, group: u32) -> bool {
 
 /// Returns true if a pod of the node uses the volume.
 fn is_used(volume: &Path, pods: &Path) -> bool {
-    let below = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
-    let links = below(pods.to_path_buf()).flat_map(|pod| below(pod.join("volumes")));
+    let list_dir = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
+    let links = list_dir(pods.to_path_buf()).flat_map(|pod| list_dir(pod.join("volumes")));
     links.filter_map(|link| std::fs::read_link(link).ok()).any(|target| target == volume)
 }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_change_is_repeated() {
+    fn an_interrupted_group_change_is_repeated() {
         let (dir, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
         std::fs::write(dir.path().join("file"), "").unwrap();
         stop.cancel();

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_stay_inside() {
+    fn paths_that_escape_the_volume_are_rejected() {
         for bad in ["", "/etc/passwd", "../x", "a/../b", "..data", "./..data", "."] {
             assert!(clean_relative_path(bad).is_err(), "{bad}");
         }

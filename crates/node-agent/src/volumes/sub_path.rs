@@ -58,10 +58,10 @@ pub(super) fn create_dir(volume: &Path, sub: &Path) -> Result<()> {
 /// # Errors
 /// When something is still mounted.
 pub fn remove_binds(root: &Path) -> Result<()> {
-    let below = |dir: &Path| read_dir(dir).into_iter().flatten().flatten().map(|e| e.path()).collect::<Vec<_>>();
-    for volume in below(root) {
-        for container in below(&volume) {
-            for mount_point in below(&container) {
+    let list_dir = |dir: &Path| read_dir(dir).into_iter().flatten().flatten().map(|e| e.path()).collect::<Vec<_>>();
+    for volume in list_dir(root) {
+        for container in list_dir(&volume) {
+            for mount_point in list_dir(&container) {
                 unbind(&mount_point).map_err(Error::file("remove", &mount_point))?;
             }
             remove_dir(&container).map_err(Error::file("remove", &container))?;

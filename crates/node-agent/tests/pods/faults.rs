@@ -12,12 +12,12 @@ fn fake_node(paths: &Paths, cgroup: &str, api: &FakeApi) -> (TestNode, Arc<FakeR
 
 fn restart_fake_node(paths: &Paths, cgroup: &str, api: &FakeApi, fake: &Arc<FakeRuntime>) -> TestNode {
     // The runtime sends no events, so the agent relies on its own checks.
-    let (changes, changed) = mpsc::channel(1);
-    let mut node = run_node(paths, cgroup, api.clone(), fake.clone(), RuntimeFeatures::default(), changed);
+    let (event_sender, event_receiver) = mpsc::channel(1);
+    let mut node = run_node(paths, cgroup, api.clone(), fake.clone(), RuntimeFeatures::default(), event_receiver);
     let cancel = node.cancel.clone();
     node.tasks.push(tokio::spawn(async move {
         cancel.cancelled().await;
-        drop(changes);
+        drop(event_sender);
     }));
     node
 }
@@ -107,7 +107,7 @@ fn a_pod_is_deleted_even_if_its_sandbox_and_logs_remain() {
 }
 
 #[test]
-fn unsupported_pods_wait_or_are_rejected_as_by_the_kubelet() {
+fn unsupported_pods_stay_pending_or_are_rejected() {
     on_a_node("refused", |paths, cgroup| async move {
         let api = FakeApi::new();
         let (node, fake) = fake_node(&paths, &cgroup, &api);

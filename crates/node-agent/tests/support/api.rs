@@ -225,8 +225,8 @@ impl Transport for FakeApi {
                     object = FakeApi::get(self, plural, &target.namespace, &target.name).unwrap_or_default();
                 }
                 let patch: Value = serde_json::from_slice(&patch).expect("JSON");
-                let based_on = &patch["metadata"]["resourceVersion"];
-                if !based_on.is_null() && *based_on != object["metadata"]["resourceVersion"] {
+                let expected_version = &patch["metadata"]["resourceVersion"];
+                if !expected_version.is_null() && *expected_version != object["metadata"]["resourceVersion"] {
                     return Err(Status::conflict("", plural, &target.name, "the object has been modified"));
                 }
                 merge(&mut object, &patch);

@@ -206,14 +206,14 @@ mod tests {
         assert_eq!(message, "ResourceClaim ns/p-b was not created for pod ns/p (pod is not owner)");
         let message = drivers(false, json!({"uid": "c"}), json!({})).unwrap_err();
         assert_eq!(message, "pod p (u) is not allowed to use ResourceClaim p-b (c)");
-        let user = json!([{"resource": "pods", "name": "p", "uid": "u"}]);
-        let message = drivers(false, json!({}), json!({"reservedFor": user})).unwrap_err();
+        let consumers = json!([{"resource": "pods", "name": "p", "uid": "u"}]);
+        let message = drivers(false, json!({}), json!({"reservedFor": consumers})).unwrap_err();
         assert_eq!(message, "ResourceClaim p-b: not allocated");
         let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
         let owner = json!({"ownerReferences": [owner]});
         let result = |driver: &str| json!({"request": "r", "driver": driver, "pool": "n", "device": "d"});
         let allocation = json!({"devices": {"results": [result("x"), result("y"), result("x")]}});
-        let found = drivers(true, owner, json!({"reservedFor": user, "allocation": allocation}));
+        let found = drivers(true, owner, json!({"reservedFor": consumers, "allocation": allocation}));
         assert_eq!(found, Ok(["x".to_owned(), "y".to_owned()].into()));
     }
 
@@ -223,9 +223,9 @@ mod tests {
             {"containerName": "d", "resourceName": "example.com/gpu", "requestName": "container-1-request-0"}]});
         let pod = pod(json!({"resourceClaimStatuses": [{"name": "b", "resourceClaimName": "p-b"}],
             "extendedResourceClaimStatus": extended}));
-        let claim = |name: &str, user: &str, devices: Vec<PreparedDevice>| ClaimState {
+        let claim = |name: &str, pod_uid: &str, devices: Vec<PreparedDevice>| ClaimState {
             name: name.into(),
-            pods: [user.to_owned()].into(),
+            pods: [pod_uid.to_owned()].into(),
             drivers: [("x".to_owned(), devices)].into(),
             ..ClaimState::default()
         };

@@ -201,9 +201,9 @@ impl ClaimManager {
     pub fn cdi_devices(&self, pod: &Pod, container: &Container) -> Result<Vec<String>> {
         let claims = self.claims.lock();
         let used_claims = container_claims(&claims, pod, container);
-        let named = container.resources.iter().flat_map(|r| r.claims.iter().flatten());
+        let references = container.resources.iter().flat_map(|r| r.claims.iter().flatten());
         let pod_claims = claims::pod_claims(pod).map_err(Error::Pod)?;
-        for claim in named.filter(|named| pod_claims.iter().any(|claim| claim.pod_name == named.name)) {
+        for claim in references.filter(|references| pod_claims.iter().any(|claim| claim.pod_name == references.name)) {
             if !used_claims.iter().any(|used_claim| used_claim.pod_name == claim.name) {
                 return Err(Error::Pod(format!("unable to get claim info for ResourceClaim {}", claim.name)));
             }
@@ -254,8 +254,8 @@ fn check_results<T>(method: &str, requests: &[pb::Claim], results: Results<T>) -
         let Some(claim) = requests.iter().find(|claim| claim.uid == uid) else {
             return Err(Error::Pod(format!("{method} returned result for unknown claim UID {uid}")));
         };
-        let failed = |reason| Error::Pod(format!("{method} failed for ResourceClaim {}: {reason}", claim.name));
-        handled.push((uid, result.map_err(failed)?));
+        let to_error = |reason| Error::Pod(format!("{method} failed for ResourceClaim {}: {reason}", claim.name));
+        handled.push((uid, result.map_err(to_error)?));
     }
     match requests.len() - handled.len() {
         0 => Ok(handled),

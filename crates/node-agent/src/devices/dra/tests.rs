@@ -176,15 +176,16 @@ impl TestNode {
 }
 
 fn test_api() -> (Arc<TestApi>, mpsc::UnboundedReceiver<String>) {
-    let (removals, removed) = mpsc::unbounded_channel();
-    (Arc::new(TestApi { objects: MemoryApi::default(), removals }), removed)
+    let (removals, receiver) = mpsc::unbounded_channel();
+    (Arc::new(TestApi { objects: MemoryApi::default(), removals }), receiver)
 }
 
 /// Creates a claim with a device of the driver for the pods `p` and `q`.
 async fn create_claim(api: &Arc<TestApi>, name: &str) {
-    let user = |name: &str| json!({"resource": "pods", "name": name, "uid": name});
+    let consumer = |name: &str| json!({"resource": "pods", "name": name, "uid": name});
     let result = json!({"request": "r", "driver": DRIVER, "pool": "n1", "device": "d"});
-    let status = json!({"reservedFor": [user("p"), user("q")], "allocation": {"devices": {"results": [result]}}});
+    let status =
+        json!({"reservedFor": [consumer("p"), consumer("q")], "allocation": {"devices": {"results": [result]}}});
     let claim: Value = json!({"metadata": {"name": name}, "spec": {}, "status": status});
     let resource = typed::resource::<ResourceClaim>();
     let path = ObjectPath { resource: &resource, namespace: "ns", name: "", subresource: "" };
@@ -203,7 +204,7 @@ fn cdi_devices(manager: &ClaimManager, pod: &Pod) -> Vec<String> {
 
 #[tokio::test]
 async fn shared_claims_are_released_after_their_last_pod() {
-    let (dir, (api, _removed)) = (tempfile::tempdir().unwrap(), test_api());
+    let (dir, (api, _removals)) = (tempfile::tempdir().unwrap(), test_api());
     create_claim(&api, "shared").await;
     let mut node = TestNode::start(dir.path(), &api);
     let (p, q) = (pod("p", "shared"), pod("q", "shared"));
@@ -233,7 +234,7 @@ async fn shared_claims_are_released_after_their_last_pod() {
 
 #[tokio::test]
 async fn a_claim_is_prepared_again_after_it_could_not_be_released() {
-    let (dir, (api, _removed)) = (tempfile::tempdir().unwrap(), test_api());
+    let (dir, (api, _removals)) = (tempfile::tempdir().unwrap(), test_api());
     create_claim(&api, "shared").await;
     let node = TestNode::start(dir.path(), &api);
     let driver = start_driver(dir.path());
@@ -248,8 +249,8 @@ async fn a_claim_is_prepared_again_after_it_could_not_be_released() {
 }
 
 #[tokio::test]
-async fn a_failed_claim_is_released_as_well() {
-    let (dir, (api, _removed)) = (tempfile::tempdir().unwrap(), test_api());
+async fn a_claim_that_failed_to_prepare_is_still_unprepared() {
+    let (dir, (api, _removals)) = (tempfile::tempdir().unwrap(), test_api());
     create_claim(&api, "broken").await;
     let node = TestNode::start(dir.path(), &api);
     let driver = start_driver(dir.path());
@@ -263,8 +264,8 @@ async fn a_failed_claim_is_released_as_well() {
 }
 
 #[tokio::test]
-async fn pods_are_notified_when_their_claimed_devices_break() {
-    let (dir, (api, mut removed)) = (tempfile::tempdir().unwrap(), test_api());
+async fn pods_are_notified_when_device_health_changes() {
+    let (dir, (api, mut removals)) = (tempfile::tempdir().unwrap(), test_api());
     create_claim(&api, "shared").await;
     let mut node = TestNode::start(dir.path(), &api);
     let driver = start_driver(dir.path());
@@ -289,5 +290,5 @@ async fn pods_are_notified_when_their_claimed_devices_break() {
         node.next_synced_pod().await;
     }
     tokio::time::pause();
-    assert_eq!(removed.recv().await.unwrap(), format!("spec.nodeName=n1,spec.driver={DRIVER}"));
+    assert_eq!(removals.recv().await.unwrap(), format!("spec.nodeName=n1,spec.driver={DRIVER}"));
 }

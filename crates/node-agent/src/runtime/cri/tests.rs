@@ -34,11 +34,11 @@ async fn cgroup_driver_is_read_from_the_runtime() {
 async fn calls_without_a_response_time_out() {
     let (channel, _dir) = serve(|_| StubResponse::Silence);
     let runtime = CriClient::new(channel);
-    let created = runtime.run_sandbox(pb::PodSandboxConfig::default(), "").await.unwrap_err();
-    let started = runtime.start_container("c").await.unwrap_err();
-    assert!(created.is_unavailable() && started.is_unavailable());
-    assert_eq!(created.to_string(), "RunPodSandbox did not respond within 240 s");
-    assert_eq!(started.to_string(), "StartContainer did not respond within 120 s");
+    let sandbox_error = runtime.run_sandbox(pb::PodSandboxConfig::default(), "").await.unwrap_err();
+    let start_error = runtime.start_container("c").await.unwrap_err();
+    assert!(sandbox_error.is_unavailable() && start_error.is_unavailable());
+    assert_eq!(sandbox_error.to_string(), "RunPodSandbox did not respond within 240 s");
+    assert_eq!(start_error.to_string(), "StartContainer did not respond within 120 s");
 }
 
 /// Nodes that share a machine have longer directory paths than a kubelet.

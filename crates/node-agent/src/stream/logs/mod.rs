@@ -49,15 +49,15 @@ struct Log {
 }
 
 async fn open_log(services: &StreamServices, logs: &Logs) -> Result<(Log, LogWriter), Status> {
-    let unreadable =
+    let read_error =
         |e: std::io::Error| Status::internal(format!("cannot read the log of container \"{}\": {e}", logs.container));
     let found = find_container(services, logs).await?;
     let since = since_time(services, logs)?;
     let follow = logs.follow && !logs.previous && found.running;
-    let watch = if follow { Some(LogWatch::new(&found.log_path).map_err(unreadable)?) } else { None };
-    let mut file = LogFile::open(&found.log_path).await.map_err(unreadable)?;
+    let watch = if follow { Some(LogWatch::new(&found.log_path).map_err(read_error)?) } else { None };
+    let mut file = LogFile::open(&found.log_path).await.map_err(read_error)?;
     if let Some(lines) = logs.tail_lines {
-        file.seek_to_tail(u64::try_from(lines).unwrap_or(0)).await.map_err(unreadable)?;
+        file.seek_to_tail(u64::try_from(lines).unwrap_or(0)).await.map_err(read_error)?;
     }
     let limit = logs.limit_bytes.and_then(|l| u64::try_from(l).ok());
     Ok((Log { container: found.id, file, watch }, LogWriter::new(since, logs.timestamps, &logs.stream, limit)))
@@ -93,11 +93,11 @@ async fn send_log(
 ) -> Result<(), SendError> {
     loop {
         while let Some(line) = log.file.next_line().await? {
-            let more = writer.write_line(line);
+            let is_below_limit = writer.write_line(line);
             if writer.is_full() {
                 sender.send(0, writer.take()).await?;
             }
-            if !more {
+            if !is_below_limit {
                 break;
             }
         }

@@ -104,7 +104,8 @@ impl CsiVolumes {
         let desired = volume.spec.unwrap_or_default().capacity;
         let sizes = self.sizes(request, &claim).filter(|_| resize_state(&claim) != INFEASIBLE);
         let (Some(bytes), Some((local, reported))) = (storage_bytes(desired.as_ref()), sizes) else { return Ok(None) };
-        let Some(capacity) = desired.and_then(|mut w| w.remove("storage")).filter(|_| local.min(reported) < bytes)
+        let Some(capacity) =
+            desired.and_then(|mut resources| resources.remove("storage")).filter(|_| local.min(reported) < bytes)
         else {
             return Ok(None);
         };

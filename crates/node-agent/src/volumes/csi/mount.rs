@@ -161,10 +161,10 @@ impl CsiVolumes {
 
     /// Finds the driver, waits until the volume is attached, and reads what the driver needs.
     async fn prepare(&self, request: &VolumeRequest) -> StepResult<MountContext> {
-        let publish_failed = |e: Error| request.failed(Step::Publish, &e);
-        let driver = self.driver(&request.id.driver).map_err(publish_failed)?;
-        let spec = self.driver_spec(&driver.name).await.map_err(publish_failed)?;
-        request.check_lifecycle_mode(spec.as_ref()).map_err(publish_failed)?;
+        let publish_error = |e: Error| request.failed(Step::Publish, &e);
+        let driver = self.driver(&request.id.driver).map_err(publish_error)?;
+        let spec = self.driver_spec(&driver.name).await.map_err(publish_error)?;
+        request.check_lifecycle_mode(spec.as_ref()).map_err(publish_error)?;
         let spec = spec.unwrap_or_default();
         let (attachment, publish_context) = if request.is_ephemeral() || spec.attach_required == Some(false) {
             (String::new(), HashMap::new())
@@ -177,7 +177,7 @@ impl CsiVolumes {
             attachment,
             publish_context,
             stage_secrets: stage_secrets.map_err(|e| request.failed(Step::Stage, &e)),
-            parameters: self.publish_parameters(request, &spec).await.map_err(publish_failed)?,
+            parameters: self.publish_parameters(request, &spec).await.map_err(publish_error)?,
             expansion: expansion.map_err(|e| request.failed(Step::Expand, &e))?,
             driver,
             spec,
@@ -269,14 +269,14 @@ impl CsiVolumes {
             .driver
             .stage(stage_request)
             .await
-            .inspect_err(|e| self.note_failed_call(request, e))
+            .inspect_err(|e| self.record_failed_call(request, e))
             .map_err(stage_error)?;
         self.set_staging(&request.id, Staging::Done);
         Ok(())
     }
 
     /// Records whether the driver may still mount the volume even though the call failed.
-    fn note_failed_call(&self, request: &VolumeRequest, error: &Error) {
+    fn record_failed_call(&self, request: &VolumeRequest, error: &Error) {
         self.change_mount(request, |mount| mount.may_mount_late |= is_uncertain(error));
     }
 
@@ -303,7 +303,7 @@ impl CsiVolumes {
         };
         self.change_mount(request, |mount| mount.is_published = true);
         if let Err(error) = driver.publish(publish_request).await {
-            self.note_failed_call(request, &error);
+            self.record_failed_call(request, &error);
             // The driver may have lost its staging state, so stage again on the next attempt. Staging is idempotent.
             self.set_staging(&request.id, Staging::Unknown);
             return Err(error);

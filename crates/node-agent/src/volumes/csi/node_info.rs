@@ -277,13 +277,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn drivers_appear_in_the_api_and_disappear() {
+    async fn drivers_are_added_to_and_removed_from_the_csi_node() {
         let api = MemoryApi::default();
         let transport: Arc<dyn Transport> = Arc::new(api.clone());
         let writer = Writer::new(transport.clone(), "test", 0);
         let nodes = Resource::new("", "v1", "nodes");
-        let at = ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" };
-        writer.create(at, &json!({ "metadata": { "name": "n1" } })).await.unwrap();
+        let path = ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" };
+        writer.create(path, &json!({ "metadata": { "name": "n1" } })).await.unwrap();
         let uid = api.tree(&nodes, "", "n1").unwrap()["metadata"]["uid"].clone();
         let informer = Informer::start(transport, nodes.clone(), Selection::default(), None, CancellationToken::new());
         informer.wait_for_sync().await;

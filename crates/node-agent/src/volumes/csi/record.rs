@@ -242,8 +242,8 @@ impl RecordStore {
     /// Returns all records. Damaged ones are skipped.
     pub(super) fn load(&self) -> Vec<VolumeRecord> {
         let files = std::fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|e| e.path());
-        let complete = files.filter(|f| f.extension().is_some_and(|e| e == "json"));
-        let records = complete.filter_map(|file| {
+        let json_files = files.filter(|f| f.extension().is_some_and(|e| e == "json"));
+        let records = json_files.filter_map(|file| {
             let text = std::fs::read(&file).map_err(|e| e.to_string());
             if text.as_deref().is_ok_and(private_file::is_lost) {
                 // The contents were lost in a power failure, so nothing is mounted.
@@ -368,16 +368,16 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn names_and_paths_are_the_kubelets() {
-        let (files, device) = (record(false), record(true));
-        assert_eq!(files.id.unique_name(), "kubernetes.io/csi/d.example.com^h/1");
+    fn names_and_paths_match_the_kubelet() {
+        let (filesystem, device) = (record(false), record(true));
+        assert_eq!(filesystem.id.unique_name(), "kubernetes.io/csi/d.example.com^h/1");
         let hash = sha256_hex(&["h/1d.example.comn1"]);
-        assert_eq!(files.id.attachment_name("n1"), format!("csi-{hash}"));
+        assert_eq!(filesystem.id.attachment_name("n1"), format!("csi-{hash}"));
         let csi = "/var/lib/kubelet/plugins/kubernetes.io/csi";
         let staging = format!("{csi}/d.example.com/{}/globalmount", sha256_hex(&["h/1"]));
-        assert_eq!(files.staging_path(), Path::new(&staging));
+        assert_eq!(filesystem.staging_path(), Path::new(&staging));
         let target = "/var/lib/kubelet/pods/u1/volumes/kubernetes.io~csi/pvc-1/mount";
-        assert_eq!(files.target_path("u1"), Path::new(target));
+        assert_eq!(filesystem.target_path("u1"), Path::new(target));
         assert_eq!(device.staging_path(), Path::new(&format!("{csi}/volumeDevices/staging/pvc-1")));
         assert_eq!(device.target_path("u1"), Path::new(&format!("{csi}/volumeDevices/publish/pvc-1/u1")));
     }
@@ -443,7 +443,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn records_survive_and_damaged_ones_are_skipped() {
+    fn records_are_saved_and_damaged_ones_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
         let store = RecordStore::new(&Paths::new(dir.path(), dir.path()));
         assert!(store.load().is_empty());

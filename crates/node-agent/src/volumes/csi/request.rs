@@ -332,17 +332,17 @@ mod tests {
 
     #[test]
     fn drivers_declare_their_lifecycle_modes() {
-        let only = |modes: &[&str]| CSIDriverSpec {
+        let with_modes = |modes: &[&str]| CSIDriverSpec {
             volume_lifecycle_modes: Some(modes.iter().map(|&m| m.to_owned()).collect()),
             ..CSIDriverSpec::default()
         };
         let mut request = request(&[], "");
         assert!(request.check_lifecycle_mode(None).is_ok());
-        assert!(request.check_lifecycle_mode(Some(&only(&[]))).is_ok());
-        assert!(request.check_lifecycle_mode(Some(&only(&["Ephemeral"]))).is_err());
+        assert!(request.check_lifecycle_mode(Some(&with_modes(&[]))).is_ok());
+        assert!(request.check_lifecycle_mode(Some(&with_modes(&["Ephemeral"]))).is_err());
         request.claim = None;
-        assert!(request.check_lifecycle_mode(Some(&only(&["Persistent", "Ephemeral"]))).is_ok());
-        let error = request.check_lifecycle_mode(Some(&only(&["Persistent"]))).unwrap_err().to_string();
+        assert!(request.check_lifecycle_mode(Some(&with_modes(&["Persistent", "Ephemeral"]))).is_ok());
+        let error = request.check_lifecycle_mode(Some(&with_modes(&["Persistent"]))).unwrap_err().to_string();
         assert!(error.ends_with("not supported by driver d.example.com (only supports [\"Persistent\"])"), "{error}");
         assert!(request.check_lifecycle_mode(None).unwrap_err().to_string().ends_with("(no CSIDriver object)"));
     }

@@ -218,8 +218,8 @@ impl TestNode {
 
     /// Waits until the Node object satisfies a condition.
     async fn wait_for_node(&self, condition: impl Fn(&Value) -> bool) {
-        let fits = |item: &kybern_client::store::Item| condition(&item.object.tree().unwrap());
-        let reached = self.nodes.wait_until(|nodes| nodes.iter().any(fits));
+        let satisfies = |item: &kybern_client::store::Item| condition(&item.object.tree().unwrap());
+        let reached = self.nodes.wait_until(|nodes| nodes.iter().any(satisfies));
         tokio::time::timeout(Duration::from_secs(30), reached).await.unwrap();
     }
 
@@ -517,7 +517,7 @@ async fn file_systems_grow_with_their_volumes() {
 }
 
 #[tokio::test]
-async fn volumes_that_cannot_grow_are_mounted_nevertheless() {
+async fn a_volume_that_cannot_be_expanded_is_still_mounted() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "2Gi").await;
