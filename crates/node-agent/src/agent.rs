@@ -189,7 +189,7 @@ impl Agent {
         CsiVolumes::new(&self.config.name, self.config.paths(), writer, self.clock.clone(), cancel.clone())
     }
 
-    /// Returns the check of the node's network connectivity.
+    /// Returns the network check, which tests the node's connectivity.
     fn net_check(&self, api: &ApiConnection) -> Arc<NetCheck> {
         NetCheck::new(NetCheckConfig {
             node: self.config.name.clone(),

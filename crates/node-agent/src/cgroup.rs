@@ -1,5 +1,5 @@
-//! The node's cgroup tree: `ROOT/kubepods[/burstable|/besteffort]/podUID`, on version 1 (also the hybrid layout) and
-//! version 2. The runtime manages the containers' cgroups below a pod's. Where systemd manages cgroups, the tree
+//! The node's cgroup tree, `ROOT/kubepods[/burstable|/besteffort]/podUID`, on cgroup v1 (including the hybrid layout)
+//! and v2. The runtime manages the container cgroups below each pod's cgroup. If systemd manages cgroups, the tree
 //! consists of slices: `kybern.slice/kybern-n1.slice/kybern-n1-kubepods.slice`.
 
 use crate::error::{Error, Result};
@@ -236,7 +236,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Returns cgroups that never change the machine.
+    /// Clears the hierarchies, so that tests never touch the machine's cgroups.
     #[cfg(test)]
     pub(crate) fn without_hierarchies(mut self) -> Self {
         self.hierarchies.clear();

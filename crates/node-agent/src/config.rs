@@ -44,7 +44,7 @@ pub struct Config {
     pub node_ip: IpAddr,
     /// The node's IPv6 address in a dual-stack cluster.
     pub node_ip6: Option<Ipv6Addr>,
-    /// The path of the node's pods below each cgroup controller, for example `/kybern/n1`.
+    /// The parent cgroup of the node's pods in every hierarchy, for example `/kybern/n1`.
     pub cgroup_root: String,
     /// The socket of an external container runtime. None starts the agent's own containerd.
     pub runtime_endpoint: Option<PathBuf>,
@@ -211,8 +211,8 @@ impl Paths {
     pub fn pod_resources_socket(&self) -> PathBuf {
         self.kubelet_dir.join("pod-resources/kubelet.sock")
     }
-    /// The directory in which the kubelet keeps a pod's volumes. CSI volumes are mounted there, and the other volumes
-    /// are made visible there.
+    /// The directory in which the kubelet would keep a pod's volumes. CSI volumes are mounted there, and the other
+    /// volumes are exposed there too.
     pub fn kubelet_volumes(&self, uid: &str) -> PathBuf {
         self.kubelet_dir.join("pods").join(uid).join("volumes")
     }

@@ -130,7 +130,7 @@ impl Error {
     }
     /// Wraps an error from a plugin. The text matches Kubernetes' gRPC clients, so that users can search for it.
     pub(crate) fn plugin(status: &tonic::Status) -> Self {
-        // A status that has a source was created by the client. The last source has the cause.
+        // A status that has a source was created by the client. The innermost source is the cause.
         let mut source = std::error::Error::source(status);
         let mut cause = None;
         while let Some(inner) = source {

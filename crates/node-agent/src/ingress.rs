@@ -1,8 +1,8 @@
 //! The node's Ingress proxy and its service account.
 //!
 //! The proxy does not use the node's identity. It reads Ingresses as the service account `kube-system/ingress`, with
-//! tokens that the node requests and that are bound to the node. TLS certificates are in Secrets that the node itself
-//! may read.
+//! tokens that the node requests and that are bound to the node. Only the Secrets with TLS certificates are read with
+//! the node's identity.
 
 use crate::api_connection::{ApiConnection, ApiConnectionConfig, tls_connect};
 use crate::error::{Error, Result};
@@ -85,7 +85,7 @@ impl IngressRunner {
         self.informers.all(&Resource::new("", "v1", "nodes"))
     }
 
-    /// Opens an API connection with the service account's first token. Waits while this node is labelled not to serve
+    /// Opens an API connection with the service account's first token. Waits for as long as the node's label disables
     /// Ingress.
     async fn connect_as_proxy(&self) -> Result<(ApiConnection, Token)> {
         let node_key = NamespacedName::new("", self.node.as_str());

@@ -1,4 +1,4 @@
-//! Reads the mount table, and unmounts the mounts below directories.
+//! Reads the mount table, and unmounts everything below given directories.
 
 use crate::error::{Error, Result};
 use nix::errno::Errno;

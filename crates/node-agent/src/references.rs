@@ -177,7 +177,7 @@ impl ReferenceManager {
             self.transport.get(&Resource::new("", "v1", resource), namespace, name).await
         };
         let object = get("persistentvolumeclaims", namespace, name).await?;
-        let owner = object.metadata.controller().map(|store| store.uid.as_str());
+        let owner = object.metadata.controller().map(|owner| owner.uid.as_str());
         if claim.made_for_pod && owner != pod.metadata.uid.as_deref() {
             let pod = pod.metadata.name.as_deref().unwrap_or_default();
             let message =

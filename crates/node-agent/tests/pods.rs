@@ -563,7 +563,7 @@ fn pod_can_have_its_own_user_namespace() {
         let context = config.linux.and_then(|linux| linux.security_context).expect("a security context");
         let userns = context.namespace_options.and_then(|options| options.userns_options).expect("a user namespace");
         assert!(userns.uids[0].host_id >= 65_536 && userns.uids[0].container_id == 0);
-        // Otherwise, files would belong to nobody in the container.
+        // Without these mappings, the files would belong to the user `nobody` in the container.
         assert!(!config.mounts.is_empty() && config.mounts.iter().all(|mount| mount.uid_mappings == userns.uids));
         api.delete_pod("default", "p", 0);
         api.wait_until("pods", "default", "p", Value::is_null).await;

@@ -52,7 +52,7 @@ const EVENT_QUEUE_SIZE: usize = 256;
 /// The capacity of the queue of commands to pods.
 const COMMAND_QUEUE_SIZE: usize = 16;
 
-/// How long a running runtime may take to load its containers.
+/// How long to wait for the runtime to load its containers after it has started.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between requests for the runtime's status.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
@@ -75,7 +75,7 @@ struct NodeState {
 }
 
 impl NodeState {
-    /// Returns the problem that keeps the node from running some pods, if there is one.
+    /// Returns a warning if a problem with the machine keeps the node from running some pods.
     fn warning(&self) -> Option<&'static str> {
         (!self.cgroups.can_limit_memory()).then_some(cgroup::NO_MEMORY_CONTROLLER)
     }
@@ -91,7 +91,7 @@ struct ManagerChannels {
     shutting_down: watch::Receiver<bool>,
 }
 
-/// The node's object in the API.
+/// Handles for this node's Node object in the API.
 struct NodeObject {
     /// The node's uid, once it is known.
     uid: watch::Receiver<Option<String>>,
@@ -243,7 +243,7 @@ impl Agent {
         channels
     }
 
-    /// Registers the node and keeps its status up to date. Returns its object.
+    /// Registers the node and keeps its status up to date. Returns the handles for its Node object.
     fn publish_node(
         &self,
         components: &Components,
@@ -276,7 +276,7 @@ impl Agent {
         NodeObject { uid, nodes, events }
     }
 
-    /// Removes the volumes that the node's object lists for removal, and records the events of the node.
+    /// Watches the Node object to remove the local volumes that it lists for removal, and to record node events.
     fn watch_node(&self, node: &NodeState, object: &NodeObject, tasks: &AgentTasks) {
         let (nodes, name) = (&object.nodes, self.config.name.clone());
         let state = (nodes.clone(), node.writer.clone(), self.config.paths(), name.clone());
@@ -325,7 +325,7 @@ impl Agent {
         tasks.spawn("ingress", runner, IngressRunner::run);
     }
 
-    /// Serves image content to and from other nodes, and imports the archives of the image directory.
+    /// Shares image content with other nodes, and imports the archives in the image directory.
     fn serve_images(
         &self,
         engine: &ContainerEngine,

@@ -22,7 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The kernel's directory with the machine's CPUs and memory.
+/// The sysfs directory that describes the machine's CPUs and memory.
 const SYSTEM_DIR: &str = "/sys/devices/system";
 
 impl Agent {

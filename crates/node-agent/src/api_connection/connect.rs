@@ -8,7 +8,7 @@ use tonic::transport::{Channel, Endpoint};
 /// Creates a lazily connected channel to `host:port`. Returns None for a malformed address.
 pub type ConnectFn = Arc<dyn Fn(&str) -> Option<Channel> + Send + Sync>;
 
-/// The time limit for TCP and TLS.
+/// The time limit for the TCP and TLS handshakes.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(3);
 /// The HTTP/2 keep-alive interval and timeout. A server that disappears without closing the connection is detected
 /// after about twice this time.

@@ -7,7 +7,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-/// The time limit for a server to start the feed.
+/// The time limit for a server to start the feed, the stream that carries all of the node's watches.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial and maximum delay after all servers have failed.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));

@@ -1,4 +1,4 @@
-//! The watches on the feed and their revisions.
+//! Tracks the watches that share the feed from the server, and the revision from which each one resumes.
 
 use futures::StreamExt;
 use futures::stream::BoxStream;

@@ -179,7 +179,10 @@ async fn connection_fails_over_when_the_server_has_no_quorum() {
     let status = connection.call("PUT", "/cut-off", "", Bytes::new()).await.expect_err("no quorum");
     assert_eq!(status.reason, Reason::ServerTimeout);
     assert_eq!(next(&mut watch).await, ("two".into(), 43));
-    assert_eq!(connection.call("PUT", "/cut-off", "", Bytes::new()).await.expect("an answer"), "two PUT /cut-off none");
+    assert_eq!(
+        connection.call("PUT", "/cut-off", "", Bytes::new()).await.expect("a response"),
+        "two PUT /cut-off none"
+    );
 }
 
 /// A renewed certificate is presented on a new connection.
@@ -195,7 +198,7 @@ async fn watches_and_calls_continue_on_a_new_connection() {
     connection.reconnect();
     assert_eq!(next(&mut watch).await, ("one".into(), 43));
     assert_eq!(*server.subscriptions.lock(), ["pods@41", "pods@42"]);
-    connection.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("an answer");
+    connection.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("a response");
 }
 
 #[tokio::test]
@@ -220,7 +223,7 @@ async fn fail_fast_write_fails_immediately_without_a_server() {
 
     let (address, _process) = serve(fake("one", &Arc::default())).await;
     let (connected, _running) = start_connection(vec![address], &dir, None);
-    connected.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("an answer");
+    connected.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("a response");
     write(&connected).await.expect("written");
 }
 
@@ -242,7 +245,7 @@ async fn calls_send_the_token_and_return_the_status() {
     let dir = tempfile::tempdir().expect("dir");
     let (address, _task) = serve(fake("one", &Arc::default())).await;
     let (connection, _running) = start_connection(vec!["127.0.0.1:1".into(), address], &dir, Some("abc.def"));
-    let body = connection.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("answer");
+    let body = connection.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("a response");
     assert_eq!(body, "one GET /api/v1/nodes Bearer abc.def");
     let status = connection.call("GET", "/denied", "", Bytes::new()).await.expect_err("denied");
     assert_eq!((status.reason, status.code), (Reason::Forbidden, 403));

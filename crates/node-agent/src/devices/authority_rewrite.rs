@@ -167,7 +167,7 @@ impl AuthorityRewriter {
         }
     }
 
-    /// Returns the number of bytes that the next frame needs before the server may read it.
+    /// Returns how many more bytes of the next frame must be buffered before it is passed to the server.
     fn missing_bytes(&self) -> usize {
         let payload = if self.is_headers_frame() { self.payload_length() } else { 0 };
         FRAME_HEADER_LENGTH + payload - self.frame.len()

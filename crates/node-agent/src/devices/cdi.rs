@@ -1,5 +1,6 @@
-//! The Container Device Interface for runtimes that do not support it, such as Debian 12's containerd: finds devices in
-//! the specifications that drivers write, and applies them to containers as far as CRI can express them.
+//! Emulates the Container Device Interface (CDI) for runtimes that lack it, such as Debian 12's containerd. Looks up
+//! devices in the specifications that drivers write, and applies their edits to containers as far as CRI can express
+//! them.
 
 use super::edits::{ContainerEdits, DeviceFile, MountEdit};
 use crate::error::{Error, Result};
@@ -17,7 +18,7 @@ struct Spec {
     /// `vendor.com/class`.
     kind: String,
     devices: Vec<SpecDevice>,
-    /// Applied once if any of the devices is used.
+    /// Edits that are applied once if a container uses any of the devices.
     container_edits: SpecEdits,
 }
 

@@ -47,7 +47,7 @@ pub struct DeviceInventory {
     pub allocations: BTreeMap<String, Vec<DeviceAllocation>>,
 }
 
-/// The choice of devices for a container.
+/// A partial choice of devices for a container, which is completed with the plugin's preference.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeviceChoice {
     /// The devices that the container gets regardless of the plugin's preference.
@@ -180,8 +180,8 @@ impl DeviceInventory {
         Ok(())
     }
 
-    /// Returns the health of a container's devices by resource. If a plugin has not registered again since the start of
-    /// the agent, its devices keep the `reported` health.
+    /// Returns the health of a container's devices by resource. If a plugin has not registered again since the agent
+    /// started, its devices keep their health from `reported`, the container's current status.
     pub fn statuses(&self, uid: &str, container: &str, reported: &[ResourceStatus]) -> Vec<ResourceStatus> {
         let status = |allocation: &DeviceAllocation| {
             let name = &allocation.resource;

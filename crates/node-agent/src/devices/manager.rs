@@ -23,7 +23,7 @@ use tokio::sync::watch;
 const API_VERSION: &str = "v1beta1";
 /// The value of a device's `health` field when it is healthy.
 const HEALTHY: &str = "Healthy";
-/// The maximum number of devices per plugin. More would not fit into the agent's messages.
+/// The maximum number of devices per plugin. A longer list would not fit into the agent's gRPC messages.
 const DEVICES_MAX: usize = 65_536;
 
 /// The stored part of the state.

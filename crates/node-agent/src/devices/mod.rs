@@ -3,7 +3,7 @@
 //!
 //! [`manager::DeviceManager`] allocates the devices of plugins to containers when a pod is admitted.
 //! [`dra::ClaimManager`] prepares the devices that the scheduler has allocated to claims. Both save their state, so
-//! that a restart of the agent changes nothing.
+//! that allocations survive a restart of the agent.
 
 mod authority_rewrite;
 pub mod cdi;

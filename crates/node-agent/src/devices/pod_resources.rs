@@ -53,8 +53,8 @@ impl PodResourcesServer {
     }
 }
 
-/// The `v1alpha1` API, which some monitoring agents still use. It only has `List`, whose `v1` response merely adds
-/// fields.
+/// The `v1alpha1` API, which some monitoring agents still use. Its only method, `List`, is forwarded to `v1`, whose
+/// response is a superset of the old one.
 #[derive(Clone)]
 struct V1Alpha1Service(PodResourcesListerServer<PodResourcesServer>);
 
@@ -155,7 +155,7 @@ impl UsedResources {
             return None;
         }
         pod.metadata.uid = static_uid.or(pod.metadata.uid);
-        // Init containers only have their resources until the next container starts.
+        // Init containers are left out, because they hold their resources only until the next container starts.
         let containers = spec::declared(pod.spec.as_ref()?).filter(|(_, role)| *role != ContainerType::Init);
         let containers = containers.map(|(container, _)| self.for_container(&pod, container)).collect();
         let (name, namespace) = (pod.metadata.name.clone(), pod.metadata.namespace.clone());

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// A file that is replaced as a whole. Without a path, nothing is stored.
+/// A file that is replaced atomically. The default instance has no path and stores nothing.
 #[derive(Debug, Default)]
 pub struct StateFile {
     path: Option<PathBuf>,

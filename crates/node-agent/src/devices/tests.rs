@@ -46,9 +46,9 @@ struct FakePlugin {
     devices: watch::Receiver<Vec<pb::Device>>,
     /// Ends the `ListAndWatch` stream when notified.
     interrupted: Arc<Notify>,
-    /// The calls with their devices.
+    /// The received calls, each with its device IDs.
     calls: Arc<Mutex<Vec<String>>>,
-    /// `Allocate` waits for a permit from this semaphore if it includes the device `slow`.
+    /// Simulates a slow device reset: `Allocate` waits for a permit if the request includes the device `slow`.
     resets: Arc<Semaphore>,
 }
 
@@ -266,8 +266,8 @@ async fn a_slow_allocation_only_delays_its_own_pod() {
         let container = json!({"name": "c", "resources": {"limits": {GPU: "1"}}});
         serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": {"containers": [container]}})).unwrap()
     };
-    let (first, slow_allocation) = (pod("first"), managers.clone());
-    let slow_allocation = tokio::spawn(async move { slow_allocation.allocate(&first).await });
+    let (first, task_managers) = (pod("first"), managers.clone());
+    let slow_allocation = tokio::spawn(async move { task_managers.allocate(&first).await });
     while plugin.calls.lock().is_empty() {
         tokio::task::yield_now().await;
     }

@@ -25,8 +25,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
 
-/// An API server that answers reviews: `admin` may do everything, `prometheus` may read metrics. The token of a user is
-/// the user's name.
+/// A fake API server for reviews: `admin` may do everything, and `prometheus` may read metrics. A user's token is the
+/// user's name.
 #[derive(Default)]
 struct ReviewApi {
     /// The resource name of each review that was created.
@@ -65,7 +65,7 @@ impl Transport for ReviewApi {
     }
 }
 
-/// The list of revoked certificates, with one entry.
+/// A lister whose revocation list contains only the certificate with this fingerprint.
 struct RevokedCertificate(String);
 
 impl Lister for RevokedCertificate {
@@ -112,8 +112,8 @@ impl Fixture {
         let access = AccessChecker::new("n1", api.clone(), Arc::new(RevokedCertificate(fingerprint)), clock);
         let access = access.expect("access");
         access.set_client_ca(&keys.client_ca.certificate_pem()).expect("a CA");
-        let server_task = keys.serving_certificate("n1", &[], "cluster.local", now()).expect("a certificate");
-        let tls = tls_acceptor(Identity::new(&server_task).expect("an identity")).expect("TLS");
+        let serving_certificate = keys.serving_certificate("n1", &[], "cluster.local", now()).expect("a certificate");
+        let tls = tls_acceptor(Identity::new(&serving_certificate).expect("an identity")).expect("TLS");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let address = listener.local_addr().expect("address");
         let handler = Arc::new(RequestHandler { access, services: services(log).0 });
@@ -189,7 +189,7 @@ async fn the_results_of_reviews_are_cached() {
     assert_eq!(*fixture.api.reviews.lock(), ["tokenreviews", "subjectaccessreviews"]);
 }
 
-/// The idle connections would otherwise stay for a minute and a half.
+/// If idle connections were not closed for new clients, they would stay open for 90 seconds.
 #[tokio::test]
 async fn idle_connections_do_not_block_new_clients() {
     let fixture = Fixture::start().await;
@@ -198,5 +198,5 @@ async fn idle_connections_do_not_block_new_clients() {
         idle.push(fixture.connect(None).await);
     }
     let response = tokio::time::timeout(Duration::from_secs(30), fixture.send("GET /healthz", None, "admin")).await;
-    assert!(response.expect("an answer").starts_with("HTTP/1.1 200 "));
+    assert!(response.expect("a response").starts_with("HTTP/1.1 200 "));
 }

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 const SUBDIRECTORIES: [&str; 5] = ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
 /// The file that marks a directory as created by Kybern.
 const MARKER_FILE: &str = ".kybern";
-/// The same mode as the kubelet uses. It shields the files in volumes, which may be world-readable.
+/// The same mode as the kubelet uses. It keeps other users away from the files in volumes, which may be world-readable.
 const MODE: u32 = 0o750;
 
 /// Creates the kubelet's directory on a shared mount. CSI drivers mount volumes inside their own containers, and only a

@@ -46,12 +46,12 @@ impl RuntimeFeatures {
         let mut parts =
             version.trim_start_matches('v').split(['.', '-', '~', '+']).map_while(|p| p.parse::<u32>().ok());
         let version = (parts.next().unwrap_or(0), parts.next().unwrap_or(0));
-        let (image_volumes, cdi) = match name {
+        let (image_volumes_since, cdi_since) = match name {
             "containerd" => ((2, 1), (1, 7)),
             "cri-o" => ((1, 33), (1, 23)),
             _ => return self,
         };
-        Self { image_volumes: version >= image_volumes, cdi: version >= cdi, ..self }
+        Self { image_volumes: version >= image_volumes_since, cdi: version >= cdi_since, ..self }
     }
 }
 

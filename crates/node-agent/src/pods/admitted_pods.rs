@@ -132,7 +132,7 @@ impl AdmittedPods {
     pub fn is_preempted(&self, uid: &str) -> bool {
         self.preempted.contains(uid)
     }
-    /// Returns true if the pod is known.
+    /// Returns true if the pod is admitted, or is preempted and still terminating.
     pub fn contains(&self, uid: &str) -> bool {
         self.requests.contains_key(uid) || self.preempted.contains(uid)
     }

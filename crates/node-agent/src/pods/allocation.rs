@@ -76,7 +76,7 @@ impl PodWorker {
     pub(super) fn raise_pod_limits(&self, pod: &Pod) -> Result<()> {
         let (cgroup, desired) = self.pod_limits(pod);
         let current = self.context.cgroups.limits(&cgroup);
-        let larger = |current: Option<i64>, desired: Option<i64>| current.map(|p| desired.map_or(p, |w| w.max(p)));
+        let larger = |current: Option<i64>, desired: Option<i64>| current.map(|c| desired.map_or(c, |d| d.max(c)));
         let (quota, memory) = (larger(current.quota, desired.quota), larger(current.memory, desired.memory));
         if (quota, memory) == (current.quota, current.memory) {
             return Ok(());
@@ -84,7 +84,7 @@ impl PodWorker {
         self.context.cgroups.ensure(&cgroup, &Limits { quota, memory, ..desired })
     }
 
-    /// Applies the allocated limits to the pod's cgroup after the container `resized_container` was resized. Other containers may
+    /// Applies the allocated limits to the pod's cgroup after `resized_container` was resized. Other containers may
     /// still have CPU limits above the pod's new limit. Cgroup v1 rejects that, so the pod's limit is only fully
     /// lowered once the last of them has been resized.
     pub(super) fn apply_pod_limits(&self, pod: &Pod, resized_container: &str) -> Result<()> {

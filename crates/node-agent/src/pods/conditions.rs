@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodSpec, PodStat
 /// The status of a condition: true, or false with a reason and a message.
 type ConditionResult = Result<(), (&'static str, String)>;
 
-/// Returns the pod's conditions. Conditions set by others are kept.
+/// Returns the pod's conditions. Conditions set by other components are kept.
 pub(super) fn conditions(
     ctx: &StatusContext<'_>,
     old: &PodStatus,

@@ -49,7 +49,7 @@ fn labels(pod: &Pod) -> HashMap<String, String> {
     labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into()
 }
 
-/// Returns the configuration of a pod's sandbox, and the messages about omitted DNS settings.
+/// Returns the configuration of a pod's sandbox, and warnings about DNS settings that were omitted.
 ///
 /// # Errors
 /// When the pod's host name is too long.
@@ -179,7 +179,7 @@ pub struct ContainerParams<'a> {
     pub container: &'a Container,
     /// The restart count.
     pub attempt: u32,
-    /// The backoff step.
+    /// The step of the crash loop backoff that the container has reached.
     pub backoff_step: u32,
     /// The paths of the node's files.
     pub paths: &'a Paths,
@@ -212,7 +212,7 @@ impl SubPath {
     /// Bind-mounts the subpath at its mount point. Blocks if the volume's file server does not respond.
     ///
     /// # Errors
-    /// When the path leads out of the volume.
+    /// When the path escapes the volume.
     pub fn bind(&self) -> Result<()> {
         sub_path::bind(&self.volume, &self.path, &self.mount_point)
     }

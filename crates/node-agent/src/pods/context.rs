@@ -116,7 +116,7 @@ pub struct PodContext {
 /// before that.
 #[derive(Debug, Default)]
 pub struct SandboxCreations {
-    /// The start time of each creation. An entry is alive until its creation ends.
+    /// The start time of each creation. An entry can be upgraded only until its creation ends.
     starts: Mutex<Vec<Weak<Instant>>>,
 }
 
@@ -181,7 +181,7 @@ impl PodContext {
         let measured = self.allocatable.resource_list(self.config.max_pods);
         from_node.chain(measured).chain(self.resources.devices.allocatable()).collect()
     }
-    /// Returns the pods that were admitted before the agent restarted, and that it has not processed since.
+    /// Returns the pods that were admitted before the agent restarted and are not in `admitted` yet.
     fn previously_admitted(&self, admitted: &AdmittedPods, except: &str) -> Vec<(String, PodRequests)> {
         let is_untracked = |i: &&Item| i.object.metadata.uid != except && !admitted.contains(&i.object.metadata.uid);
         let store = self.node_pods.store();

@@ -16,7 +16,7 @@ pub struct DiskUsage {
     pub containers: BTreeMap<String, i64>,
     /// The size of each emptyDir volume on disk.
     pub volumes: BTreeMap<String, i64>,
-    /// Other files that containers can write: the pod's hosts file, and termination messages.
+    /// The size of the other files that containers can write: the pod's hosts file and termination messages.
     pub files: i64,
 }
 

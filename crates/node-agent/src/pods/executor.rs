@@ -34,7 +34,7 @@ impl PodWorker {
                 && !plan.removed.is_empty()
                 && self.flags.lock().failed_removals.contains_key(id)
             {
-                // In a restart of all containers, none may start until all have been removed.
+                // When all containers are restarted together, none may start until all have been removed.
                 return Ok(true);
             }
         }
@@ -100,7 +100,7 @@ impl PodWorker {
         false
     }
 
-    /// Records a failed removal. It does not hold up the pod.
+    /// Records a failed removal so that it is retried later. It does not block the pod's other actions.
     fn record_removal_failure(&self, id: &str, result: Result<()>) -> Result<()> {
         match result {
             Err(e) if !e.is_unavailable() => {

@@ -16,7 +16,7 @@ pub struct FieldContext {
     pub host_ips: Vec<String>,
     /// The CPU limit in millicores for containers that have none: the pod-level limit, or the node's allocatable CPU.
     pub cpu_milli: i64,
-    /// The same for memory, in bytes.
+    /// The memory limit in bytes for containers that have none: the pod-level limit, or the node's allocatable memory.
     pub memory: i64,
 }
 

@@ -89,7 +89,7 @@ pub async fn exec(
     Err(HandlerError::Failed(String::from_utf8_lossy(&output).chars().take(MAX_OUTPUT).collect()))
 }
 
-/// The request and response of `grpc.health.v1.Health/Check`.
+/// The request of `grpc.health.v1.Health/Check`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct HealthCheckRequest {
     #[prost(string, tag = "1")]

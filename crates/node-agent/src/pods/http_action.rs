@@ -33,7 +33,7 @@ impl fmt::Display for ProbeUrl {
     }
 }
 
-/// What a response means for the probe.
+/// The outcome of one HTTP request.
 #[derive(Debug, PartialEq, Eq)]
 enum HttpOutcome {
     Success,
@@ -181,7 +181,7 @@ mod tests {
         }
     }
 
-    /// Starts a server that answers each connection with the next response, and returns the requests.
+    /// Starts a server that replies to each connection with the next response. Its task returns the received requests.
     async fn server(responses: Vec<&'static str>) -> (u16, tokio::task::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

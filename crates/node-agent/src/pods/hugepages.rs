@@ -55,7 +55,7 @@ pub fn container_requests(c: &Container) -> BTreeMap<i64, i64> {
     requests.filter_map(|(name, q)| Some((page_size(name)?, bytes(&q.0)?))).collect()
 }
 
-/// Returns the mount option with the page size of a volume on huge pages. None for other media.
+/// Returns the `pagesize` mount option for an emptyDir volume backed by huge pages. None for other media.
 ///
 /// # Errors
 /// When the page size is ambiguous, or no container requests such pages.

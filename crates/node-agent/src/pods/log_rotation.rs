@@ -99,8 +99,8 @@ fn rotated_logs(log: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Removes a container's logs of the attempts before `first`, with their rotated files. Errors are only logged,
-/// because they must not prevent the container's start.
+/// Removes a container's logs, including rotated files, for all attempts before `first`. Errors are only logged,
+/// because they must not prevent the container from starting.
 pub(super) fn remove_old_logs(dir: &Path, first: u32) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();

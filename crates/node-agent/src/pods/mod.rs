@@ -93,8 +93,8 @@ struct PodWorkerHandle {
 }
 
 impl PodWorkerHandle {
-    /// Returns true if the pod exists and is not being deleted. If its worker has already finished, the pod has
-    /// reappeared.
+    /// Returns true if the pod exists and is not being deleted. If this is true after the worker has finished, the pod
+    /// has reappeared.
     fn is_desired(&self) -> bool {
         self.pod.borrow().as_ref().is_some_and(|pod| pod.metadata.deletion_timestamp.is_none())
     }

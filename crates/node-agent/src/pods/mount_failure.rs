@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 
 /// The interval between the first two events. It doubles each time.
 const MIN_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
-/// The longest interval. After a pod's first 25 events, the recorder only allows it one event per such interval, so
+/// The longest interval. After a pod's first 25 events, the recorder allows it only one event in this interval, so
 /// backing off this far leaves room for the events about the pod's start.
 const MAX_INTERVAL: SignedDuration = SignedDuration::from_secs(300);
 

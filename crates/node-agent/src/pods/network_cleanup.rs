@@ -1,4 +1,5 @@
-//! Removes network resources leaked by lost sandboxes: IP addresses with their links, and network namespaces.
+//! Removes the network resources that lost sandboxes have leaked: IP addresses with their network interfaces, and
+//! network namespaces.
 //!
 //! The runtime normally removes them along with the sandbox. They leak if the runtime was killed while creating the
 //! sandbox, if the CNI plugin failed, or if the plugin outlived the runtime. This can happen at any time, so every
@@ -25,7 +26,8 @@ const MIN_AGE: Duration = Duration::from_secs(10);
 /// A resource that belongs to a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum SandboxResource {
-    /// An address and its link, identified by the owner that the CNI plugin recorded. Empty if it recorded none.
+    /// An IP address and its network interface, identified by the owner that the CNI plugin recorded. The owner is
+    /// empty if it recorded none.
     Address(String),
     /// A network namespace, by its name in the runtime's directory.
     Namespace(OsString),

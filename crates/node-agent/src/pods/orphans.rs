@@ -62,7 +62,8 @@ impl OrphanCleanup {
         self.remove(context, self.pending());
     }
 
-    /// Returns the pods whose removal has not succeeded yet. Only a cgroup may be left of such a pod.
+    /// Returns the UIDs of the pods whose removal has not succeeded yet. A cgroup may be all that is left of such a
+    /// pod.
     pub(super) fn pending(&self) -> Vec<String> {
         self.removals.lock().keys().cloned().collect()
     }
@@ -140,7 +141,7 @@ mod tests {
         assert_eq!(is_first(&orphans), None, "the next attempt is not due");
         assert_eq!(orphans.pending(), ["u"]);
         orphans.make_due();
-        assert_eq!(is_first(&orphans), Some(false), "a driver has registered");
+        assert_eq!(is_first(&orphans), Some(false), "the retry is due, for example after a driver registered");
         orphans.cancel_removal("u").await;
         assert!(orphans.pending().is_empty());
         assert_eq!(is_first(&orphans), Some(true));

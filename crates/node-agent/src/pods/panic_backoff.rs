@@ -41,7 +41,7 @@ impl PanicBackoff {
             record("pods", &*panic);
         }
         let panics = self.count;
-        tracing::error!(%pod, panics, ?delay, "the task of a pod panicked; restarting it after a pause");
+        tracing::error!(%pod, panics, ?delay, "a pod's task panicked; restarting it after a delay");
         delay
     }
 }

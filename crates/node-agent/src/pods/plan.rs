@@ -28,15 +28,15 @@ const BACKOFF_RESET_AFTER: SignedDuration = SignedDuration::from_secs(600);
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct ContainerFlags {
-    /// The startup probe has passed (if any), and postStart has finished.
+    /// The containers whose startup probe (if any) has passed, and whose postStart hook has finished.
     pub started: BTreeSet<String>,
-    /// The readiness probe passes (if any).
+    /// The containers whose readiness probe (if any) passes.
     pub ready: BTreeSet<String>,
-    /// The container must be stopped because its liveness probe, startup probe or postStart hook failed.
+    /// The containers that must be stopped because their liveness probe, startup probe or postStart hook failed.
     pub unhealthy: BTreeMap<String, Unhealthy>,
-    /// The container is being stopped.
+    /// The containers that are being stopped.
     pub stopping: BTreeSet<String>,
-    /// The postStart hook is running. The containers after this one wait for it.
+    /// The containers whose postStart hook is running. Later containers of the pod wait for it.
     pub post_start_running: BTreeSet<String>,
     /// Sandboxes and exited containers that the runtime could not remove, with the time of the next attempt. The pod
     /// does not wait for them.
@@ -51,7 +51,7 @@ pub struct ContainerFlags {
 pub struct Unhealthy {
     /// The message for the event.
     pub message: String,
-    /// The probe's grace period in seconds. None means the pod's.
+    /// The probe's grace period in seconds. None means the pod's grace period.
     #[serde(default)]
     pub grace: Option<i64>,
 }
@@ -84,7 +84,7 @@ pub enum Action {
         grace: i64,
         /// The message for the event.
         message: String,
-        /// The runtime IDs of the containers that must exit first, for as long as the grace period allows.
+        /// The runtime IDs of the containers that must exit first. The wait for them ends with the grace period.
         after: Vec<String>,
     },
     /// Apply the allocated resources to a running container.
@@ -393,8 +393,8 @@ fn is_backing_off(input: &PlanInput<'_>, instance: &ObservedContainer, step: u32
     input.now < due
 }
 
-/// Returns the next restart count, based on the runtime's containers or, if these are lost, on the reported status. The
-/// status may be older than a container that was removed.
+/// Returns the next restart count, based on the runtime's containers or, if these are lost, on the reported status. A
+/// container that was removed for a restart of all containers may be newer than that status, so it counts too.
 fn next_attempt(input: &PlanInput<'_>, name: &str) -> u32 {
     if let Some(latest) = input.observed.latest(name) {
         return latest.attempt + 1;
@@ -408,7 +408,7 @@ fn next_attempt(input: &PlanInput<'_>, name: &str) -> u32 {
     reported.map_or(0, |s| u32::try_from(next_restart_count(s)).unwrap_or(0)).max(removed)
 }
 
-/// Returns the restart count after the reported one. If there was no instance yet, the reported count applies.
+/// Returns the restart count of a container's next instance: the reported count, plus one if it has had an instance.
 pub(super) fn next_restart_count(reported: &ContainerStatus) -> i32 {
     let had_instance = reported.container_id.as_deref().is_some_and(|id| !id.is_empty());
     reported.restart_count.saturating_add(i32::from(had_instance))

@@ -7,8 +7,8 @@ use crate::cgroup::QosClass;
 /// The UID and requests of another pod on the node.
 pub type OtherPod<'a> = (&'a str, &'a PodRequests);
 
-/// Returns the pods to preempt so that this one fits. None if that is impossible. As few pods of the higher QoS
-/// classes as possible are chosen.
+/// Returns the pods to preempt so that `pod` fits. None if that is impossible. Preempts as few pods of the higher QoS
+/// classes as possible.
 pub fn pods_to_preempt<'a>(
     pod: &PodRequests,
     others: &[OtherPod<'a>],

@@ -48,7 +48,7 @@ pub struct PendingResize {
 pub struct AvailableResources {
     /// The node's allocatable CPU in millicores and memory in bytes.
     pub allocatable: (i64, i64),
-    /// The requests of the node's other pods.
+    /// The CPU and memory requests of the node's other pods, in the same units.
     pub requested: (i64, i64),
     /// The static resource manager policy that prevents resizing Guaranteed pods, if any.
     pub static_policy: Option<&'static str>,
@@ -75,7 +75,7 @@ impl PodResourceState {
     }
 }
 
-/// Returns a container's resources. Missing ones are the same as empty ones.
+/// Returns a container's resources, or empty ones if it has none.
 fn container_resources(c: &Container) -> ResourceRequirements {
     c.resources.clone().unwrap_or_default()
 }
@@ -211,7 +211,7 @@ pub fn is_in_progress(state: &PodResourceState, is_running: impl Fn(&str) -> boo
     })
 }
 
-/// Returns the total requests or limits of a pod. None if there are none.
+/// Returns a pod's total `requests` or `limits`, as selected by `list`. None if there are none.
 pub fn total(pod: &Pod, list: &str) -> Option<BTreeMap<String, ApiQuantity>> {
     let spec = serde_json::to_value(&pod.spec).unwrap_or_default();
     let amounts = quota::pod::pod_resources(&spec, list).into_iter().filter(|(_, amount)| !amount.is_zero());

@@ -159,7 +159,8 @@ pub fn linux_resources(pod: &Pod, container: &Container, node: NodeResources<'_>
     }
 }
 
-/// Burstable containers get a lower score the more of the node's memory they request.
+/// Returns a container's `oom_score_adj`. The more of the node's memory a burstable container requests, the lower its
+/// score.
 fn oom_score_adj(container: &Container, qos: QosClass, capacity: i64) -> i64 {
     match qos {
         QosClass::Guaranteed => OOM_GUARANTEED,

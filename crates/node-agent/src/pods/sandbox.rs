@@ -90,7 +90,8 @@ async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<
     Ok(true)
 }
 
-/// Sets up the volumes while the sandbox is being created. Creating a container repeats this and reports errors.
+/// Sets up the volumes while the sandbox is being created, to save time. Errors are ignored here, because the setup
+/// runs again before each container is created.
 async fn set_up_volumes_early(worker: &PodWorker, pod: &Pod) {
     let context = &worker.context;
     wait_for_sync(worker.references.unsynced.clone()).await;

@@ -84,7 +84,7 @@ pub fn target_container<'a>(spec: &'a PodSpec, ephemeral: &str) -> Option<&'a st
     found.target_container_name.as_deref().filter(|n| !n.is_empty())
 }
 
-/// Converts the fields that both kinds of containers have.
+/// Converts an ephemeral container to a regular one, copying the fields that both types have.
 fn to_container(e: &EphemeralContainer) -> Container {
     let e = e.clone();
     Container {

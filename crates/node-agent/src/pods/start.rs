@@ -65,7 +65,7 @@ pub(super) async fn set_up_volumes(
     if std::fs::read_to_string(&hosts).ok().as_deref() != Some(text.as_str()) {
         std::fs::write(&hosts, text).map_err(Error::file("write", &hosts))?;
     }
-    // A failed resize or mirror update may require an earlier retry.
+    // Keep an earlier refresh time, which a failed resize or mirror pod update may have set.
     worker.refresh_at = worker.refresh_at.into_iter().chain(mounted.refresh_at).min();
     Ok(mounted)
 }

@@ -1,5 +1,5 @@
-//! Static pods, read from manifests in a directory on the node. They run without the API, where each is only
-//! represented by a mirror pod.
+//! Static pods, read from manifests in a directory on the node. They run without the API server, which only has a
+//! mirror pod for each of them.
 
 use super::spec::CONFIG_MIRROR;
 use crate::error::{Error, Result};
@@ -97,7 +97,7 @@ impl StaticPodSource {
 
 /// Parses a manifest as a pod of this node. It is validated like a pod that is sent to the API.
 fn parse_manifest(text: &[u8], path: &Path, node: &str, now: jiff::Timestamp) -> std::result::Result<Object, String> {
-    let def = kybern_api::kinds::find("", "pods").ok_or("there are no pods")?;
+    let def = kybern_api::kinds::find("", "pods").ok_or("the Pod kind is not defined")?;
     let served = def.served.first().ok_or("pods are not served")?;
     let kind = if path.extension().is_some_and(|e| e == "json") { BodyType::Json } else { BodyType::Yaml };
     let decoded = codec::decode_body(kind, text, def, served, FieldValidation::Strict).map_err(|s| s.message)?;
@@ -181,7 +181,7 @@ pub fn mirrored_uid(pod: &Object) -> Option<String> {
         #[serde(default)]
         annotations: std::collections::BTreeMap<String, String>,
     }
-    // Few pods are mirrors, so the others are not parsed.
+    // Few pods are mirror pods, so search for the annotation before parsing.
     if !pod.bytes.windows(CONFIG_MIRROR.len()).any(|w| w == CONFIG_MIRROR.as_bytes()) {
         return None;
     }

@@ -31,7 +31,7 @@ pub struct Termination {
     pub reason: String,
     /// `status.message`.
     pub message: String,
-    /// The grace period in seconds. None means the pod's.
+    /// The grace period in seconds. None means the pod's grace period.
     #[serde(default)]
     pub grace: Option<i64>,
     /// True for a disruption by the node, which the pod's controller should not count as a failure.
@@ -402,8 +402,8 @@ fn container_states(
     }
 }
 
-/// Returns the waiting state of a container. Without a specific reason, it depends on whether the pod has init
-/// containers.
+/// Returns the waiting state of a container. If no specific reason is recorded, the reason is `PodInitializing` in a
+/// pod with init containers, and `ContainerCreating` otherwise.
 fn default_waiting_state(ctx: &StatusContext<'_>, c: &core::Container, role: ContainerType) -> ContainerState {
     let has_init = ctx.pod.spec.as_ref().is_some_and(|s| s.init_containers.as_ref().is_some_and(|i| !i.is_empty()));
     match ctx.waiting.get(&c.name).filter(|w| !w.reason.is_empty()) {
@@ -420,7 +420,7 @@ fn missing_container_status(
     c: &core::Container,
     role: ContainerType,
 ) -> ContainerStatus {
-    // The status that was reported last may be older than the removal.
+    // The last reported status may predate the container's removal.
     let removed = ctx.flags.removed.get(&c.name).map(|removed| restart_count(removed.attempt));
     let removed = removed.filter(|count| old_status.is_none_or(|old| old.restart_count <= *count));
     let reported_end = old_status.filter(|old| old.state.as_ref().is_some_and(|s| s.terminated.is_some()));

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 const DELETION_WAIT: Duration = Duration::from_secs(1);
 
 impl PodWorker {
-    /// Reports the pod's status, unless the pod no longer exists in the API.
+    /// Reports the pod's status, unless the pod no longer exists in the API (`vanished`).
     pub(super) async fn report_status(
         &mut self,
         pod: &Pod,
@@ -116,8 +116,8 @@ impl PodWorker {
         Ok(())
     }
 
-    /// Keeps the mirror pod of a static pod up to date. The pod does not depend on it, so errors are only retried
-    /// later.
+    /// Keeps the mirror pod of a static pod up to date. The static pod does not depend on it, so a failed write only
+    /// schedules a retry.
     async fn sync_mirror_pod(&mut self, status: Value) -> Result<()> {
         let Some(node_uid) = self.context.node_uid.borrow().clone() else { return Ok(()) };
         let mirror = self.context.mirror_pods.lock().get(&self.involved_object.uid).cloned();

@@ -51,7 +51,7 @@ pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &Obser
         let reason = match catch_panic("container stop", stop.run()).await {
             Some(Ok(())) => return notify.notify_one(),
             Some(Err(e)) => e.to_string(),
-            None => "a panic".to_owned(),
+            None => "the task panicked".to_owned(),
         };
         tracing::warn!(container = id, reason, "cannot stop a container");
         tokio::time::sleep(RETRY_DELAY).await;

@@ -429,7 +429,7 @@ async fn a_restart_rule_restarts_all_containers_in_their_sandbox() {
     assert_eq!(node.count_calls("RunPodSandbox"), 1);
 }
 
-/// Returns the containers of a pod with this CPU limit.
+/// Returns a `containers` list with one container that has this CPU limit and resize policy.
 fn limited_containers(cpu: &str, resize_policy: &str) -> Value {
     let policy = json!([{"resourceName": "cpu", "restartPolicy": resize_policy}]);
     json!([{"name": "c", "image": IMAGE, "resizePolicy": policy, "resources": {"limits": {"cpu": cpu}}}])

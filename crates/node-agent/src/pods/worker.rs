@@ -95,7 +95,7 @@ pub(super) struct PodWorker {
     startup: Startup,
 }
 
-/// The obstacles to an in-place resize.
+/// The reasons why an in-place resize has not completed.
 #[derive(Default)]
 pub(super) struct ResizeState {
     /// The reason why the resources in the spec are not allocated.
@@ -167,7 +167,8 @@ impl PodWorker {
         }
     }
 
-    /// Syncs the pod, and measures how long that takes.
+    /// Syncs the pod, and measures how long that takes. `vanished` is true if the pod no longer exists in the API or,
+    /// for a static pod, in the manifests.
     async fn sync_object(&mut self, object: &Object, vanished: bool) -> Result<SyncResult> {
         let start_time = Instant::now();
         let pod = self.decode(object, vanished)?;

@@ -75,7 +75,8 @@ impl WorkerState {
         }
     }
 
-    /// Returns true if the node can still stop the pod. A deleted pod then reports the node's reason.
+    /// Returns true if the node can still stop the pod. That includes a deleted pod, whose status then shows the node's
+    /// reason.
     pub(super) fn can_be_stopped(&self) -> bool {
         matches!(self, Self::Admitting | Self::Running | Self::Terminating { cause: TerminationCause::Deleted })
     }

@@ -35,7 +35,7 @@ impl CpuSet {
     pub fn union(&self, other: &Self) -> Self {
         Self(self.0.union(&other.0).copied().collect())
     }
-    /// Returns the CPUs that the other set does not have.
+    /// Returns the CPUs that are in this set but not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         Self(self.0.difference(&other.0).copied().collect())

@@ -5,8 +5,8 @@ use super::topology::TopologyPolicy;
 use kybern_api::meta::quantity::Quantity;
 use std::collections::BTreeMap;
 
-/// The number of NUMA nodes that the topology manager supports by default. The number of their combinations doubles
-/// with each node.
+/// The maximum number of NUMA nodes that the topology manager supports by default. The number of combinations to check
+/// doubles with each node.
 const DEFAULT_MAX_NUMA_NODES: usize = 8;
 /// The largest allowed value of `max-allowable-numa-nodes`.
 const NUMA_NODES_LIMIT: usize = 16;

@@ -282,7 +282,11 @@ mod tests {
         assert_eq!(free.hints(&machine, 3), hints(&[&[0, 1]]));
         assert_eq!(free.hints(&machine, 5), IMPOSSIBLE);
         let spread = units(&[first, second], &[]).hints(&machine, 2);
-        assert_eq!(spread, [TopologyHint { nodes: Some(mask(&[0, 1])), preferred: false }], "one node would suffice");
+        assert_eq!(
+            spread,
+            [TopologyHint { nodes: Some(mask(&[0, 1])), preferred: false }],
+            "an idle node would suffice"
+        );
         assert_eq!(units(&[first, second], &[second]).hints(&machine, 2), hints(&[&[1], &[0, 1]]));
         // Devices without a NUMA node do not restrict the choice.
         assert_eq!(units(&[first], &[NodeMask::default()]).hints(&machine, 1), hints(&[&[0], &[0, 1]]));

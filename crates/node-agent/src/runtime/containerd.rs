@@ -1,4 +1,4 @@
-//! The agent's own containerd, which it configures, starts, restarts and adopts.
+//! The agent's own containerd. The agent configures, starts and restarts it, or adopts one that is already running.
 //!
 //! Containers survive the death of containerd and of the agent: each sandbox has its own shim process, and the next
 //! containerd with the same state directory finds them.
@@ -111,7 +111,7 @@ impl Containerd {
         private_file::replace(&path, text).map_err(Error::file("write", &path))
     }
 
-    /// Returns a channel that survives restarts.
+    /// Returns a gRPC channel that reconnects after containerd restarts.
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }

@@ -1,4 +1,4 @@
-//! The container engine of a node.
+//! Starts or connects to the node's container runtime.
 
 use super::Runtime;
 use super::containerd::{Containerd, RuntimeEvents};

@@ -1,4 +1,4 @@
-//! containerd's own event stream, since Debian's containerd 1.6 has no CRI container events.
+//! Subscribes to containerd's native event stream, because Debian's containerd 1.6 has no CRI container events.
 
 use crate::error::{Error, Result};
 use kybern_wire::containerd::events::TaskExit;

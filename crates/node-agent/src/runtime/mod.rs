@@ -14,13 +14,13 @@ use crate::error::Result;
 use kybern_wire::cri as pb;
 use std::time::Duration;
 
-/// The label of sandboxes and containers with the pod's name.
+/// The sandbox and container label that holds the pod's name.
 pub const POD_NAME: &str = "io.kubernetes.pod.name";
-/// The label of sandboxes and containers with the pod's namespace.
+/// The sandbox and container label that holds the pod's namespace.
 pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
-/// The label of sandboxes and containers with the pod's UID. It identifies their pod, even after an agent restart.
+/// The sandbox and container label that holds the pod's UID. It identifies their pod, even after an agent restart.
 pub const POD_UID: &str = "io.kubernetes.pod.uid";
-/// The label of containers with the container's name in the pod spec.
+/// The container label that holds the container's name in the pod spec.
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 
 /// The interface to a container runtime. It uses the message types of CRI v1.

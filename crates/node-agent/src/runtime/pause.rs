@@ -20,7 +20,7 @@ const CODE_X86_64: [u8; 34] = [
     0xbf, 17, 0, 0, 0,                 // mov edi, 17 (SIGCHLD)
     0xbe, 0x9a, 0x00, 0x40, 0x00,      // mov esi, BASE + HEADERS + 34: the action below
     0x31, 0xd2,                        // xor edx, edx
-    0x41, 0xba, 8, 0, 0, 0,            // mov r10d, 8: bytes of a signal set
+    0x41, 0xba, 8, 0, 0, 0,            // mov r10d, 8: size of a signal set
     0x0f, 0x05,                        // syscall
     0xb8, 34, 0, 0, 0,                 // mov eax, 34 (pause)
     0x0f, 0x05,                        // syscall
@@ -33,7 +33,7 @@ const CODE_AARCH64: [u32; 14] = [
     0xd280_0220,                       // mov x0, 17 (SIGCHLD)
     0xd280_1601, 0xf2a0_0801,          // mov x1, BASE + HEADERS + 56: the action below
     0xd280_0002,                       // mov x2, 0
-    0xd280_0103,                       // mov x3, 8: bytes of a signal set
+    0xd280_0103,                       // mov x3, 8: size of a signal set
     0xd400_0001,                       // svc 0
     0xd280_0928,                       // mov x8, 73 (ppoll)
     0xd280_0000, 0xd280_0001,          // mov x0, 0; mov x1, 0

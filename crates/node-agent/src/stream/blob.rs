@@ -18,7 +18,7 @@ pub(super) async fn send_blob(services: &StreamServices, blob: Blob, pending: Pe
         Err(e) => return pending.reject(&Status::internal(e.to_string())),
     };
     if offset > length {
-        return pending.reject(&Status::bad_request(format!("{digest} ends before {offset}")));
+        return pending.reject(&Status::bad_request(format!("the offset {offset} is beyond the end of {digest}")));
     }
     let mut chunks = match content.read(&digest, offset).await {
         Ok(chunks) => chunks,

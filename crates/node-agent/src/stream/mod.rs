@@ -1,4 +1,5 @@
-//! The reverse streams, one to every server, and the services that servers use through them.
+//! The reverse streams and the services behind them. The node opens a stream to every server, over which the server
+//! sends its requests for logs, exec, port-forward and metrics.
 
 mod blob;
 mod command;
@@ -54,7 +55,7 @@ pub struct ReverseStreams {
 }
 
 /// The path for requests about the `kybern` binary on this host, such as upgrades. Only servers can send them, because
-/// paths from users and from the kubelet's port always begin with a slash.
+/// paths from users and from the kubelet API always begin with a slash, and this one does not.
 pub const HOST_PATH: &str = "host";
 
 /// Handles the servers' requests about the `kybern` binary on this host, such as upgrades.
@@ -79,7 +80,7 @@ pub struct StreamServices {
     pub stats: Arc<StatsProvider>,
     /// The node's CSI volumes, for their usage.
     pub volumes: Arc<CsiVolumes>,
-    /// The content of images. None if it is not shared.
+    /// The image content store. None if this node does not share images.
     pub content_store: Option<ContentStore>,
     /// Checks the pod network's connectivity.
     pub net_check: Arc<NetCheck>,
@@ -172,7 +173,8 @@ impl StreamServices {
 
 async fn handle_host_request(services: &StreamServices, request: &Http) -> Result<Bytes, Status> {
     let host = services.host.as_ref();
-    let host = host.ok_or_else(|| Status::new(Reason::NotFound, "this node does not replace its program"))?;
+    let host =
+        host.ok_or_else(|| Status::new(Reason::NotFound, "this node does not support replacing its kybern binary"))?;
     host.handle(request.body.clone()).await
 }
 

@@ -182,7 +182,7 @@ async fn missing_container_is_rejected_with_a_status() {
     let (mut channel, pending, mut responses) = channel_pair();
     let target = What::Logs(pb::Logs { pod: "p".into(), container: "x".into(), ..pb::Logs::default() });
     services.serve(Some(target), pending).await;
-    let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("must be refused") };
+    let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
     let status = Status::from_json(500, text.as_bytes()).expect("a status");
     assert_eq!((status.code, status.message.as_str()), (400, "container x is not in pod p"));
     assert!(responses.try_recv().is_err(), "never opened");
@@ -197,7 +197,7 @@ async fn attach_fails_if_the_container_exits_immediately() {
     let task = tokio::spawn(async move { services.serve(Some(target), pending).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     container.running.store(false, std::sync::atomic::Ordering::SeqCst);
-    let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("must be refused") };
+    let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
     assert!(text.contains("container not found"), "{text}");
     assert!(responses.try_recv().is_err(), "never opened");
     task.await.expect("task");
@@ -276,7 +276,7 @@ async fn dial_to_a_closed_port_is_rejected_with_the_address() {
     let (services, _) = services(PathBuf::new());
     let (mut channel, pending, _responses) = channel_pair();
     services.serve(Some(What::Dial(pb::Dial { ip: "127.0.0.1".into(), port: 1 })), pending).await;
-    let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("must be refused") };
+    let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
     assert!(text.contains("127.0.0.1:1"), "{text}");
 }
 

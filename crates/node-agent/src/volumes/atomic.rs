@@ -28,7 +28,7 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) 
     std::fs::create_dir(&target).map_err(Error::file("create", &target))?;
     let result = write_files(&target, payload, group).and_then(|()| replace_data_link(dir, &version));
     if let Err(e) = result {
-        // Every attempt has its own directory. Incomplete ones would fill the disk or the memory.
+        // Remove the incomplete directory. Each attempt creates a new one, so they would fill the disk or memory.
         let _ = std::fs::remove_dir_all(&target);
         return Err(e);
     }

@@ -17,7 +17,7 @@ pub(crate) struct VolumeContext<'a> {
     pub(crate) tokens: &'a TokenManager,
     pub(crate) csi: &'a PodCsi,
     pub(crate) now: Timestamp,
-    /// The earliest time at which content expires (tokens).
+    /// The earliest time at which a volume must be refreshed, for example because a token expires.
     pub(crate) refresh_at: Option<Timestamp>,
 }
 

@@ -191,7 +191,7 @@ impl CsiVolumes {
         self.volumes.lock().get(id).map(|volume| volume.lock.clone())
     }
 
-    /// Reports the attachable volumes that are or may be mounted.
+    /// Reports the attachable volumes that are or may be mounted as in use in the Node's status.
     fn report_in_use(&self) {
         let volumes = self.volumes.lock();
         let in_use: BTreeSet<String> =

@@ -193,7 +193,7 @@ mod tests {
     #[tokio::test]
     async fn exposing_a_remote_volume_uses_at_most_one_thread() {
         let dir = tempfile::tempdir().unwrap();
-        let [volume, path] = ["volume", "place"].map(|name| dir.path().join(name));
+        let [volume, path] = ["volume", "mount-point"].map(|name| dir.path().join(name));
         std::fs::create_dir(&volume).unwrap();
         let expose = || KubeletMountPoint { path: path.clone(), is_remote: true }.expose(&volume);
         PENDING_REMOTE.lock().insert(path.clone());

@@ -27,8 +27,7 @@ pub(super) fn create(pod: &Pod, name: &str, dir: &Path) -> Result<()> {
 fn paths_below(mounts: &[VolumeMount], name: &str) -> Vec<PathBuf> {
     let paths: Vec<PathBuf> = mounts.iter().map(|m| normalize(&m.mount_path)).collect();
     let volume_paths = mounts.iter().zip(&paths).filter(|(m, _)| m.name == name).map(|(_, path)| path);
-    let nested =
-        volume_paths.flat_map(|volume_paths| paths.iter().filter_map(move |path| path.strip_prefix(volume_paths).ok()));
+    let nested = volume_paths.flat_map(|base| paths.iter().filter_map(move |path| path.strip_prefix(base).ok()));
     nested.filter(|path| !path.as_os_str().is_empty()).map(Path::to_owned).collect()
 }
 

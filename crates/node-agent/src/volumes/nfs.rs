@@ -116,7 +116,7 @@ mod tests {
         NfsMount::from_source(&volume, options.iter().map(|o| (*o).to_owned()).collect())
     }
 
-    /// Creates a fake `mount` that records its arguments, one per line, and then runs `end`.
+    /// Creates a fake `mount` that records its arguments, one per line, and then runs the shell command `end`.
     fn fake_mount(dir: &Path, end: &str) -> String {
         let program = dir.join("mount");
         let script = format!("#!/bin/sh\nprintf '%s\\n' \"$@\" > {}/args\n{end}\n", dir.display());

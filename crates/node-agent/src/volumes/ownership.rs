@@ -12,8 +12,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use tokio_util::sync::CancellationToken;
 
-/// The permissions that the group needs for files and directories. With the setgid bit, new files belong to the
-/// group, too.
+/// The permissions that the group needs for files and directories. The setgid bit on directories makes new files belong
+/// to the group too.
 const FILE_MODE: u32 = 0o660;
 const DIRECTORY_MODE: u32 = 0o2770;
 

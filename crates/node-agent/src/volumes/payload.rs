@@ -31,7 +31,7 @@ pub const DEFAULT_MODE: i32 = 0o644;
 /// Selects files from an object's data: all of it, or the listed items.
 ///
 /// # Errors
-/// When the key of an item is missing and not optional, or its path leads out of the volume.
+/// When the key of an item is missing and not optional, or its path escapes the volume.
 pub fn project_keys(
     data: BTreeMap<String, Vec<u8>>,
     items: Option<&[KeyToPath]>,

@@ -24,7 +24,7 @@ pub fn bind(volume: &Path, sub: &str, mount_point: &Path) -> Result<()> {
         e => Error::file("open", &volume.join(sub))(e.into()),
     };
     let path = Path::new(sub);
-    if path.is_absolute() || path.components().any(|fd| fd == Component::ParentDir) {
+    if path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err(Error::Pod(format!("subPath {sub:?} must be relative and without \"..\"")));
     }
     let fd = open_beneath(volume, path).map_err(open_error)?;
@@ -154,14 +154,14 @@ mod tests {
     #[test]
     fn a_sub_path_is_mounted_and_links_cannot_escape() {
         let dir = tempfile::tempdir().unwrap();
-        let (volume, root) = (dir.path().join("v"), dir.path().join("places"));
+        let (volume, root) = (dir.path().join("v"), dir.path().join("sub-paths"));
         let mount_point = root.join("v/main/0");
         std::fs::create_dir_all(volume.join("..data")).unwrap();
         std::fs::set_permissions(&volume, std::fs::Permissions::from_mode(0o777)).unwrap();
         std::fs::write(volume.join("..data/key"), "value").unwrap();
         symlink("..data/key", volume.join("key")).unwrap();
         symlink("/etc", volume.join("out")).unwrap();
-        symlink("../places", volume.join("up")).unwrap();
+        symlink("../sub-paths", volume.join("up")).unwrap();
         for bad in ["out", "out/x", "../v", "/etc", "up", "up/x"] {
             assert!(bind(&volume, bad, &mount_point).is_err(), "{bad}");
         }

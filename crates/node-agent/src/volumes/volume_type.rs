@@ -29,12 +29,13 @@ pub(super) trait VolumeType: Sync {
         false
     }
 
-    /// Sets up a pod's volume, and returns its path on the node. None if it has another type.
+    /// Sets up a pod's volume, and returns its path on the node. None if the volume is not of this type.
     async fn set_up(&self, _context: &mut VolumeContext<'_>, _target: &PodVolume<'_>) -> Result<Option<PathBuf>> {
         Ok(None)
     }
 
-    /// Sets up the PersistentVolume of a pod's volume, and returns its path on the node. None if it has another type.
+    /// Sets up the PersistentVolume of a pod's volume, and returns its path on the node. None if the PersistentVolume
+    /// is not of this type.
     async fn set_up_persistent(
         &self,
         _context: &mut VolumeContext<'_>,

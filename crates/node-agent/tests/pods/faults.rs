@@ -48,7 +48,7 @@ fn a_panic_in_a_pods_task_does_not_affect_others() {
         let (node, fake) = fake_node(&paths, &cgroup, &api);
         fake.state.lock().panicking.insert("RunPodSandbox", 1);
         api.put("pods", simple_pod("first"));
-        wait_until("the first pod is tried", || !fake.state.lock().calls.is_empty()).await;
+        wait_until("the first pod's sandbox is requested", || !fake.state.lock().calls.is_empty()).await;
         api.put("pods", simple_pod("second"));
         for name in ["second", "first"] {
             api.wait_until("pods", "default", name, is_ready).await;
@@ -174,7 +174,7 @@ fn a_failed_pull_stays_in_the_status_during_retries() {
             json!({ "initContainers": [missing], "containers": [container("main", LOOP_SCRIPT, json!({}))] });
         api.put("pods", pod("init", with_init));
         let pulls = || fake.state.lock().calls.iter().filter(|c| c.starts_with("PullImage")).count();
-        wait_until("both pods try twice", || pulls() >= 4).await;
+        wait_until("each pod has attempted two pulls", || pulls() >= 4).await;
         for (name, list, default) in
             [("p", "containerStatuses", "ContainerCreating"), ("init", "initContainerStatuses", "PodInitializing")]
         {
@@ -217,7 +217,7 @@ fn containers_survive_an_unavailable_runtime() {
             api.wait_until("pods", "default", name, Value::is_null).await;
         }
 
-        // The same with a restarted agent.
+        // Repeat the outage with a restarted agent.
         node.stop().await;
         fake.state.lock().is_unavailable = true;
         let node = restart_fake_node(&paths, &cgroup, &api, &fake);

@@ -103,7 +103,7 @@ impl FakeApi {
                 return object;
             }
             if tokio::time::timeout_at(deadline, changes.changed()).await.is_err() {
-                panic!("{plural} {name} does not fulfil the condition: {}", object["status"]);
+                panic!("{plural} {name} did not meet the condition in time: {}", object["status"]);
             }
         }
     }

@@ -232,7 +232,7 @@ impl DriverWatch {
         }
     }
 
-    /// Watches the health of the driver's devices. Returns if the driver does not implement the health service.
+    /// Watches the health of the driver's devices. Stops if the driver does not implement the health service.
     async fn monitor_health(self) {
         let mut backoff = MIN_BACKOFF;
         loop {

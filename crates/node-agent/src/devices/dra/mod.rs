@@ -203,7 +203,7 @@ impl ClaimManager {
         let used_claims = container_claims(&claims, pod, container);
         let references = container.resources.iter().flat_map(|r| r.claims.iter().flatten());
         let pod_claims = claims::pod_claims(pod).map_err(Error::Pod)?;
-        for claim in references.filter(|references| pod_claims.iter().any(|claim| claim.pod_name == references.name)) {
+        for claim in references.filter(|r| pod_claims.iter().any(|claim| claim.pod_name == r.name)) {
             if !used_claims.iter().any(|used_claim| used_claim.pod_name == claim.name) {
                 return Err(Error::Pod(format!("unable to get claim info for ResourceClaim {}", claim.name)));
             }

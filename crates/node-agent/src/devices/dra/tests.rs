@@ -64,7 +64,7 @@ impl Transport for TestApi {
 /// A driver with one device.
 #[derive(Clone)]
 struct FakeDriver {
-    /// The calls with the names of their claims.
+    /// The received calls, each with the names of its claims.
     calls: Arc<Mutex<Vec<String>>>,
     health: watch::Receiver<HealthStatus>,
 }
@@ -180,7 +180,7 @@ fn test_api() -> (Arc<TestApi>, mpsc::UnboundedReceiver<String>) {
     (Arc::new(TestApi { objects: MemoryApi::default(), removals }), receiver)
 }
 
-/// Creates a claim with a device of the driver for the pods `p` and `q`.
+/// Creates a claim that has one of the driver's devices allocated and is reserved for the pods `p` and `q`.
 async fn create_claim(api: &Arc<TestApi>, name: &str) {
     let consumer = |name: &str| json!({"resource": "pods", "name": name, "uid": name});
     let result = json!({"request": "r", "driver": DRIVER, "pool": "n1", "device": "d"});

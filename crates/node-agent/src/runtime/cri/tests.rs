@@ -11,7 +11,7 @@ fn a_grace_period_is_rounded_up() {
     assert_eq!(whole_seconds(Duration::MAX), i64::MAX);
 }
 
-/// Runtimes without this call create cgroups themselves.
+/// A runtime that does not implement `RuntimeConfig` uses cgroupfs.
 #[tokio::test]
 async fn cgroup_driver_is_read_from_the_runtime() {
     for (reported, driver) in [

@@ -40,7 +40,7 @@ pub(super) struct Expansion {
     /// The new capacity.
     capacity: Quantity,
     bytes: i64,
-    /// True if another node has reported the new capacity.
+    /// True if another node has already reported the new capacity.
     is_reported: bool,
     secrets: HashMap<String, String>,
 }
@@ -89,8 +89,8 @@ impl CsiVolumes {
         Some((local, reported))
     }
 
-    /// Returns the expansion that a volume needs. None if its file system has the size of the volume, is read-only, or
-    /// cannot grow.
+    /// Returns the expansion that a volume needs. None if its file system already has the volume's size, is read-only,
+    /// or cannot grow.
     pub(super) async fn pending_expansion(
         &self,
         request: &VolumeRequest,

@@ -229,7 +229,8 @@ impl CsiVolumes {
                 return Ok(());
             }
             if volume.mounts.values().any(PodMount::is_ready) {
-                let message = "the volume was detached while other pods of this node used it; they have to end first";
+                let message =
+                    "the volume was detached while other pods on this node were using it; they have to end first";
                 return Err(Error::Pod(message.into()));
             }
             volume.record.clone()

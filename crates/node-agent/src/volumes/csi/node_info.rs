@@ -24,7 +24,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum delay between retries.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// A driver's description of the node.
+/// The information that a driver reports about the node: its node ID, volume limit and topology.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct DriverInfo {
     entry: CSINodeDriver,
@@ -32,7 +32,7 @@ pub(super) struct DriverInfo {
 }
 
 impl DriverInfo {
-    /// Creates the description from the driver's `NodeGetInfo` response.
+    /// Converts the driver's `NodeGetInfo` response.
     ///
     /// # Errors
     /// When the driver has no ID for the node.
@@ -238,7 +238,7 @@ fn merge(
     (retained, drivers)
 }
 
-/// Returns true if the API accepts the change of an entry.
+/// Returns true if the API allows updating the entry, so that it need not be removed first.
 fn can_update_in_place(old: &CSINodeDriver, new: &CSINodeDriver) -> bool {
     old.node_id == new.node_id && old.topology_keys == new.topology_keys
 }

@@ -327,7 +327,7 @@ pub fn unmount_recorded(paths: &Paths) -> Result<()> {
     let mount_points: Vec<PathBuf> = mount_points.map(|path| paths.on_machine(&path)).collect();
     unmount_below(&mount_points.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
     for record in &records {
-        // A directory in which a driver has left files stays.
+        // Errors are ignored: a directory in which a driver has left files is kept.
         record.pods.keys().for_each(|pod| record.remove_target(paths, pod).unwrap_or_default());
         record.remove_staging(paths).unwrap_or_default();
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// The pod that uses volumes.
+/// A pod that uses CSI volumes, with the handles to notify it and record its events.
 #[derive(Debug, Clone)]
 pub struct VolumeUser {
     /// Notified when an attempt to mount a volume has succeeded or failed.
@@ -43,7 +43,7 @@ pub(super) struct PodMount {
     pub(super) cancel: CancellationToken,
     /// The pod. None if it has not requested the volume since the agent started.
     pub(super) user: Option<VolumeUser>,
-    /// The volume's name in the pod, and its claim.
+    /// The volume's name in the pod. `claim` is the name of its PersistentVolumeClaim, if any.
     pub(super) pod_volume: String,
     pub(super) claim: Option<String>,
     /// When to publish the volume again to update its content. None if the driver does not require that.
@@ -148,8 +148,8 @@ impl VolumeState {
             let status = if is_ready { MountStatus::Ready } else { MountStatus::Idle };
             let mut mount = PodMount::new(status, true);
             mount.may_mount_late = !pod_record.ready;
-            // The record has neither the time of the last call nor whether the driver requires republishing, so check
-            // now.
+            // The record stores neither the time of the last call nor whether the driver requires republishing, so make
+            // the republish check due immediately.
             mount.republish_at = is_ready.then_some(Timestamp::UNIX_EPOCH);
             (pod.clone(), mount)
         };
@@ -163,7 +163,7 @@ impl VolumeState {
         self.mounts.entry(uid.to_owned()).or_insert_with(|| PodMount::new(MountStatus::Idle, true)).cancel.cancel();
     }
 
-    /// Checks that a pod may use the volume at the same time as the others.
+    /// Checks that a pod may use the volume alongside the pods that already use it.
     pub(super) fn check_use(&self, request: &VolumeRequest) -> Result<()> {
         if self.record.block != request.block {
             return Err(Error::Pod("the volume is in use with another volumeMode".into()));

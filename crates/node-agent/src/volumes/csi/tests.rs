@@ -400,7 +400,7 @@ async fn a_shutdown_waits_until_volumes_are_unmounted() {
     node.assert_nothing_left();
 }
 
-/// Otherwise the pod would get the empty staging directory instead of the volume.
+/// If it were not staged again, the pod would get the empty staging directory instead of the volume.
 #[tokio::test]
 async fn a_volume_is_staged_again_after_it_could_not_be_unstaged() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;

@@ -25,7 +25,8 @@ impl CsiVolumes {
     pub async fn unmount_pod(self: &Arc<Self>, uid: &str) -> Result<()> {
         let volumes = self.cancel_mounts(uid);
         if !volumes.is_empty() {
-            // Subpath mounts keep the file systems in use, so the latest data would not be flushed before the detach.
+            // Remove the subpath mounts first. They keep the file systems in use, so the latest data would not be
+            // flushed before the detach.
             sub_path::remove_binds(&self.paths.sub_paths(uid))?;
         }
         let results = join_all(volumes.iter().map(|id| self.unmount(id, uid))).await;

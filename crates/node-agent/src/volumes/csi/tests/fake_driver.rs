@@ -69,7 +69,7 @@ impl FakeDriver {
         let mut state = self.state.subscribe();
         let reached = state.wait_for(|state| state.calls.len() >= count);
         let is_reached = tokio::time::timeout(Duration::from_secs(30), reached).await.is_ok();
-        assert!(is_reached, "only these calls: {:?}", self.state.borrow().calls);
+        assert!(is_reached, "timed out; calls so far: {:?}", self.state.borrow().calls);
         self.state.borrow().calls.clone()
     }
 
