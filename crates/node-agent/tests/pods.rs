@@ -395,7 +395,10 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
             json!({
                 "terminationGracePeriodSeconds": 20,
                 "volumes": [{ "name": "log", "hostPath": { "path": ends, "type": "DirectoryOrCreate" } }],
-                "initContainers": [container("first", &script("first"), sidecar.clone()), container("second", &script("second"), sidecar)],
+                "initContainers": [
+                    container("first", &script("first"), sidecar.clone()),
+                    container("second", &script("second"), sidecar),
+                ],
                 "containers": [container("main", &script("main"), main)],
             }),
         );

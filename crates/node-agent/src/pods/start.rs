@@ -411,11 +411,11 @@ fn keyring(worker: &PodWorker, pod: &Pod) -> Keyring {
 fn pulled_message(image: &str, pulled: Option<PulledImage>) -> String {
     match pulled {
         None => format!("Container image {image:?} already present on machine and can be accessed by the pod"),
-        Some(PulledImage { took: duration, size }) => {
-            let ms = duration.as_millis();
-            let duration = if ms < 1000 { format!("{ms}ms") } else { format!("{}.{:03}s", ms / 1000, ms % 1000) };
+        Some(PulledImage { took, size }) => {
+            let ms = took.as_millis();
+            let time = if ms < 1000 { format!("{ms}ms") } else { format!("{}.{:03}s", ms / 1000, ms % 1000) };
             format!(
-                "Successfully pulled image {image:?} in {duration} ({duration} including waiting). Image size: {size} bytes."
+                "Successfully pulled image {image:?} in {time} ({time} including waiting). Image size: {size} bytes."
             )
         }
     }

@@ -224,7 +224,9 @@ mod tests {
         };
         let reported = nodes.wait_until(|nodes| nodes.iter().any(all_are_done));
         tokio::select! {
-            () = reclaim_volumes(nodes.clone(), writer, paths.clone(), "n1".into()) => panic!("reclaim_volumes must not return"),
+            () = reclaim_volumes(nodes.clone(), writer, paths.clone(), "n1".into()) => {
+                panic!("reclaim_volumes must not return");
+            }
             reported = tokio::time::timeout(Duration::from_secs(30), reported) => reported.unwrap(),
         }
         assert_eq!(api.writes(), 2, "the Node was created and changed once");
