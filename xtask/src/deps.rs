@@ -83,7 +83,7 @@ pub fn check() -> Result<()> {
         .filter_map(|p| Some((short_name(p["name"].as_str()?)?, p)))
         .flat_map(|(name, p)| {
             dependencies(p)
-                .filter(|(to, dev)| !allowed(&table, name, to, *dev))
+                .filter(|(to, dev)| !is_allowed(&table, name, to, *dev))
                 .map(move |(to, _)| format!("{name} -> {to}"))
                 .collect::<Vec<_>>()
         })
@@ -94,7 +94,7 @@ pub fn check() -> Result<()> {
     Ok(())
 }
 
-fn allowed(table: &BTreeMap<&str, &[&str]>, from: &str, to: &str, dev: bool) -> bool {
+fn is_allowed(table: &BTreeMap<&str, &[&str]>, from: &str, to: &str, dev: bool) -> bool {
     table.get(from).is_some_and(|t| t.contains(&to)) || (dev && DEV_DEPENDENCIES.contains(&to))
 }
 
@@ -122,10 +122,10 @@ mod tests {
     #[test]
     fn only_listed_edges_are_allowed() {
         let table: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
-        assert!(allowed(&table, "apiserver", "raftstore", false));
-        assert!(!allowed(&table, "scheduler", "raftstore", false));
-        assert!(!allowed(&table, "api", "client", false));
-        assert!(allowed(&table, "scheduler", "testkit", true));
-        assert!(!allowed(&table, "scheduler", "testkit", false));
+        assert!(is_allowed(&table, "apiserver", "raftstore", false));
+        assert!(!is_allowed(&table, "scheduler", "raftstore", false));
+        assert!(!is_allowed(&table, "api", "client", false));
+        assert!(is_allowed(&table, "scheduler", "testkit", true));
+        assert!(!is_allowed(&table, "scheduler", "testkit", false));
     }
 }

@@ -58,15 +58,15 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the anchors of a page's headings, as GitHub generates them.
 fn anchors(text: &str) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
+    let mut anchors = BTreeSet::new();
     for heading in prose(text).filter(|line| line.starts_with('#')) {
         let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         let anchor: String = title.chars().filter(|c| c.is_alphanumeric() || ['-', '_'].contains(c)).collect();
         let numbered = (1..).map(|n| format!("{anchor}-{n}"));
-        let unique = std::iter::once(anchor.clone()).chain(numbered).find(|a| !found.contains(a));
-        found.extend(unique);
+        let unique = std::iter::once(anchor.clone()).chain(numbered).find(|a| !anchors.contains(a));
+        anchors.extend(unique);
     }
-    found
+    anchors
 }
 
 /// Returns each link's target with the text that follows the link, up to the next one.
@@ -76,7 +76,7 @@ fn links(line: &str) -> impl Iterator<Item = (&str, &str)> {
 
 fn check_links(page: &str, text: &str, problems: &mut Vec<String>) {
     let directory = Path::new(page).parent().unwrap_or(Path::new(""));
-    for (target, after) in prose(text).flat_map(links).filter(|(target, _)| !target.contains("://")) {
+    for (target, following_text) in prose(text).flat_map(links).filter(|(target, _)| !target.contains("://")) {
         let (path, anchor) = target.split_once('#').unwrap_or((target, ""));
         let file = if path.is_empty() { Path::new(page).to_owned() } else { directory.join(path) };
         if !file.exists() {
@@ -88,7 +88,8 @@ fn check_links(page: &str, text: &str, problems: &mut Vec<String>) {
             problems.push(format!("{page}: {target}: there is no such heading"));
         }
         // Code spans after a link and a colon name items that must occur in the linked file.
-        let items = after.strip_prefix(": `").map(|items| items.split(['|', ';', '.']).next().unwrap_or_default());
+        let items =
+            following_text.strip_prefix(": `").map(|items| items.split(['|', ';', '.']).next().unwrap_or_default());
         for item in items.into_iter().flat_map(|items| items.split("`, `")) {
             let item = item.trim().trim_end_matches('`');
             if !content.contains(item) {

@@ -64,15 +64,15 @@ fn reachable(definitions: &Map<String, Value>) -> BTreeSet<String> {
     seen
 }
 
-fn collect_refs(schema: &Value, found: &mut Vec<String>) {
+fn collect_refs(schema: &Value, references: &mut Vec<String>) {
     match schema {
         Value::Object(map) => {
             if let Some(Value::String(target)) = map.get("$ref") {
-                found.push(target.trim_start_matches("#/definitions/").to_owned());
+                references.push(target.trim_start_matches("#/definitions/").to_owned());
             }
-            map.values().for_each(|v| collect_refs(v, found));
+            map.values().for_each(|v| collect_refs(v, references));
         }
-        Value::Array(items) => items.iter().for_each(|v| collect_refs(v, found)),
+        Value::Array(items) => items.iter().for_each(|v| collect_refs(v, references)),
         _ => {}
     }
 }

@@ -65,8 +65,8 @@ impl KubeconfigPaths {
 
     /// Returns the existing files. If there are none, returns the first path for the error message.
     fn existing_paths(&self) -> Vec<&Path> {
-        let found: Vec<&Path> = self.0.iter().map(PathBuf::as_path).filter(|path| path.exists()).collect();
-        if found.is_empty() { self.0.iter().take(1).map(PathBuf::as_path).collect() } else { found }
+        let existing: Vec<&Path> = self.0.iter().map(PathBuf::as_path).filter(|path| path.exists()).collect();
+        if existing.is_empty() { self.0.iter().take(1).map(PathBuf::as_path).collect() } else { existing }
     }
 }
 
@@ -242,19 +242,19 @@ mod tests {
         let second = read_ca_and_client_certificate(&path);
         assert!(second.0 == first.0 && second.1 != first.1);
         assert_eq!(Kubeconfig::load(&path).unwrap().clusters[0].entry.cluster.server, "https://10.0.0.1:6443");
-        let announced = keys.announce("a", at(2 * YEAR)).unwrap();
-        assert!(renew(&path, &announced, at(2 * YEAR)).unwrap());
+        let announced_keys = keys.announce("a", at(2 * YEAR)).unwrap();
+        assert!(renew(&path, &announced_keys, at(2 * YEAR)).unwrap());
         assert_eq!(
             read_ca_and_client_certificate(&path),
-            (announced.server_ca.certificate_pem(), second.1.clone()),
+            (announced_keys.server_ca.certificate_pem(), second.1.clone()),
             "both CAs, the same user"
         );
-        let switched = announced.switch().unwrap();
-        assert!(renew(&path, &switched, at(2 * YEAR)).unwrap());
+        let switched_keys = announced_keys.switch().unwrap();
+        assert!(renew(&path, &switched_keys, at(2 * YEAR)).unwrap());
         assert_ne!(read_ca_and_client_certificate(&path).1, second.1);
-        let dropped = switched.drop_old().unwrap();
-        assert!(renew(&path, &dropped, at(2 * YEAR)).unwrap() && !renew(&path, &dropped, at(2 * YEAR)).unwrap());
-        assert_eq!(read_ca_and_client_certificate(&path).0, dropped.server_ca.certificate_pem());
+        let final_keys = switched_keys.drop_old().unwrap();
+        assert!(renew(&path, &final_keys, at(2 * YEAR)).unwrap() && !renew(&path, &final_keys, at(2 * YEAR)).unwrap());
+        assert_eq!(read_ca_and_client_certificate(&path).0, final_keys.server_ca.certificate_pem());
         Kubeconfig::load(&path).unwrap().http_config().expect("a usable connection");
     }
 

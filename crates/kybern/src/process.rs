@@ -13,14 +13,14 @@ const MAX_ERROR: usize = 500;
 /// Runs a program to completion and returns its standard output.
 ///
 /// # Errors
-/// Fails if the program is not installed, takes longer than `limit`, or exits with an error. In the last case, the
+/// Fails if the program is not installed, takes longer than `timeout`, or exits with an error. In the last case, the
 /// message is the last line of its standard error.
-pub async fn run(mut command: Command, limit: Duration) -> Result<Vec<u8>> {
+pub async fn run(mut command: Command, timeout: Duration) -> Result<Vec<u8>> {
     let name = Path::new(command.as_std().get_program()).file_name().unwrap_or_default();
     let name = name.to_string_lossy().into_owned();
     command.stdin(Stdio::null()).kill_on_drop(true);
-    let output = match tokio::time::timeout(limit, command.output()).await {
-        Err(_) => bail!("{name} did not finish within {} minutes", limit.as_secs().div_ceil(60)),
+    let output = match tokio::time::timeout(timeout, command.output()).await {
+        Err(_) => bail!("{name} did not finish within {} minutes", timeout.as_secs().div_ceil(60)),
         Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {
             bail!("{name} is not installed on this machine; install it")
         }

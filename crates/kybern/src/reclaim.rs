@@ -45,15 +45,15 @@ fn reclaim_code() {
 /// Returns the start and length of each file mapping that is not writable and has never been written to. This excludes
 /// relocated constants, which the loader has written.
 fn clean_mappings(maps: &str) -> Vec<(usize, usize)> {
-    let (mut found, mut mapping) = (Vec::new(), None);
+    let (mut mappings, mut mapping) = (Vec::new(), None);
     for line in maps.lines() {
         if let Some(anonymous) = line.strip_prefix("Anonymous:") {
-            found.extend(mapping.take().filter(|_| anonymous.trim() == "0 kB"));
+            mappings.extend(mapping.take().filter(|_| anonymous.trim() == "0 kB"));
         } else if line.split_whitespace().next().is_some_and(|word| !word.ends_with(':')) {
             mapping = parse_read_only_mapping(line);
         }
     }
-    found
+    mappings
 }
 
 /// Parses the first line of a mapping. Returns start and length if the mapping belongs to a file and is not writable.

@@ -148,11 +148,11 @@ fn append(command: &mut Command, text: &mut String) {
 }
 
 /// Collects the environment variables of a command and its subcommands, with their flags.
-fn collect_variables(command: &Command, found: &mut BTreeMap<String, String>) {
+fn collect_variables(command: &Command, variables: &mut BTreeMap<String, String>) {
     for arg in arguments(command) {
-        found.extend(arg.get_env().map(|name| (name.to_string_lossy().into_owned(), syntax(arg))));
+        variables.extend(arg.get_env().map(|name| (name.to_string_lossy().into_owned(), syntax(arg))));
     }
-    command.get_subcommands().for_each(|subcommand| collect_variables(subcommand, found));
+    command.get_subcommands().for_each(|subcommand| collect_variables(subcommand, variables));
 }
 
 /// Returns the generated part of the page.
@@ -166,9 +166,9 @@ fn generate() -> String {
     }
     assert!(remaining_keys.is_empty(), "keys of the configuration file without a flag: {remaining_keys:?}");
     text += "\n## Variables that set flags\n\n| Variable | Flag |\n|---|---|\n";
-    let mut found = BTreeMap::new();
-    collect_variables(&program, &mut found);
-    found.iter().for_each(|(name, flag)| text += &format!("| `{name}` | {flag} |\n"));
+    let mut variables = BTreeMap::new();
+    collect_variables(&program, &mut variables);
+    variables.iter().for_each(|(name, flag)| text += &format!("| `{name}` | {flag} |\n"));
     text += "\n## Other commands\n";
     for subcommand in program.get_subcommands_mut().filter(|c| c.get_name() != "help" && c.get_name() != "agent") {
         append(subcommand, &mut text);

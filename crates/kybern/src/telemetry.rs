@@ -28,8 +28,8 @@ impl LogLevel {
     /// Turns debug logs on or off, unless `KYBERN_LOG` sets the filter.
     pub fn set_debug(&self, is_debug: bool) {
         // This should not fail: the filter was valid at startup, and the logger lives as long as the process.
-        let changed = parse_filter(is_debug).map(|filter| self.0.reload(filter));
-        if !matches!(changed, Ok(Ok(()))) {
+        let result = parse_filter(is_debug).map(|filter| self.0.reload(filter));
+        if !matches!(result, Ok(Ok(()))) {
             tracing::warn!("cannot change the log level");
         }
     }

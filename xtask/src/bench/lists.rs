@@ -58,7 +58,7 @@ async fn list_repeatedly(api: &ApiClient, media_type: &str, duration: Duration) 
 }
 
 async fn measure_stalled_lists(cluster: &Cluster, api: &ApiClient) -> Result<()> {
-    let before = process::servers_mb(cluster)?;
+    let memory_before = process::servers_mb(cluster)?;
     let mut stalled_lists = Vec::with_capacity(IN_FLIGHT);
     for _ in 0..IN_FLIGHT {
         let mut connection = api.connect(0).await?;
@@ -67,7 +67,7 @@ async fn measure_stalled_lists(cluster: &Cluster, api: &ApiClient) -> Result<()>
         stalled_lists.push((connection, body));
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let mb_per_list = (process::servers_mb(cluster)? - before) / IN_FLIGHT as f64;
+    let mb_per_list = (process::servers_mb(cluster)? - memory_before) / IN_FLIGHT as f64;
     drop(stalled_lists);
     print_row("memory of a list whose client stopped reading", format!("{mb_per_list:.2} MB"), "<= 2 MB");
     Ok(())

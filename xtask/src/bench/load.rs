@@ -101,7 +101,7 @@ async fn measure_applies(cluster: &Cluster, api: &ApiClient) -> Result<()> {
 /// Returns the CPU time in milliseconds that all servers spend on one apply.
 async fn cpu_per_apply(cluster: &Cluster, api: &ApiClient, path: &str) -> Result<f64> {
     let mut connection = api.connect(0).await?;
-    let before = process::servers_cpu(cluster)?;
+    let cpu_before = process::servers_cpu(cluster)?;
     for i in 0..APPLIES {
         let fields: Vec<String> =
             (0..100).map(|f| format!(r#""field-{f}":"{}""#, if f == i % 100 { i } else { f })).collect();
@@ -110,7 +110,7 @@ async fn cpu_per_apply(cluster: &Cluster, api: &ApiClient, path: &str) -> Result
             format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"applied"}},"data":{{{fields}}}}}"#);
         connection.call("PATCH", path, "application/apply-patch+yaml", map.into()).await?;
     }
-    Ok((process::servers_cpu(cluster)? - before) * 1e3 / APPLIES as f64)
+    Ok((process::servers_cpu(cluster)? - cpu_before) * 1e3 / APPLIES as f64)
 }
 
 /// Method, path, media type and body of a request.

@@ -66,24 +66,24 @@ fn measure_round_trip() -> Result<Duration> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
     let echo = std::thread::spawn(move || -> std::io::Result<()> {
-        let (mut s, _) = listener.accept()?;
-        s.set_nodelay(true)?;
-        let mut b = [0];
-        while s.read(&mut b)? == 1 {
-            s.write_all(&b)?;
+        let (mut stream, _) = listener.accept()?;
+        stream.set_nodelay(true)?;
+        let mut byte = [0];
+        while stream.read(&mut byte)? == 1 {
+            stream.write_all(&byte)?;
         }
         Ok(())
     });
-    let mut s = TcpStream::connect(address)?;
-    s.set_nodelay(true)?;
-    let (start_time, mut n, mut b) = (Instant::now(), 0u32, [0]);
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_nodelay(true)?;
+    let (start_time, mut n, mut byte) = (Instant::now(), 0u32, [0]);
     while start_time.elapsed() < DURATION {
-        s.write_all(&b)?;
-        s.read_exact(&mut b)?;
+        stream.write_all(&byte)?;
+        stream.read_exact(&mut byte)?;
         n += 1;
     }
     let mean = start_time.elapsed() / n.max(1);
-    drop(s);
+    drop(stream);
     echo.join().map_err(|_| anyhow::anyhow!("echo thread"))??;
     print_row("loopback round trip", format!("{} us", mean.as_micros()), "");
     Ok(mean)

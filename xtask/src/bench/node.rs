@@ -71,9 +71,9 @@ pub(super) fn pod(name: &str) -> Value {
 }
 
 /// Returns the directory of a created pod's files on the node.
-fn pod_directory(created: &[u8]) -> Result<PathBuf> {
-    let created: Value = serde_json::from_slice(created)?;
-    let uid = created["metadata"]["uid"].as_str().context("a uid")?;
+fn pod_directory(response: &[u8]) -> Result<PathBuf> {
+    let response: Value = serde_json::from_slice(response)?;
+    let uid = response["metadata"]["uid"].as_str().context("a uid")?;
     Ok(Cluster::directories(NODE).0.join("pods").join(uid))
 }
 
@@ -137,14 +137,14 @@ async fn measure_config_map(api: &ApiClient) -> Result<Vec<Duration>> {
     reader["spec"]["volumes"] = json!([{ "name": "v", "configMap": { "name": "bench" } }]);
     reader["spec"]["containers"][0]["volumeMounts"] = json!([{ "name": "v", "mountPath": "/v" }]);
     let mut events = watch(api).await?;
-    let created = connection.call("POST", PODS, "application/json", reader.to_string().into()).await?;
+    let response = connection.call("POST", PODS, "application/json", reader.to_string().into()).await?;
     loop {
         let pod = events.next().await?["object"].take();
         if pod["metadata"]["name"] == "reader" && pod["status"]["phase"] == "Running" {
             break;
         }
     }
-    let file = pod_directory(&created)?.join("volumes/v/k");
+    let file = pod_directory(&response)?.join("volumes/v/k");
     let mut times = Vec::new();
     for i in 1..=CHANGES {
         let start_time = Instant::now();

@@ -32,10 +32,10 @@ struct RequestCounts {
 /// The longest interval without a renewal for each Lease, and the number of leader changes.
 #[derive(Default)]
 struct LeaseStats {
-    last: HashMap<String, Instant>,
-    longest: HashMap<String, Duration>,
+    last_renewal: HashMap<String, Instant>,
+    longest_gap: HashMap<String, Duration>,
     holders: HashMap<String, Value>,
-    changes: usize,
+    leader_changes: usize,
 }
 
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
@@ -68,11 +68,11 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     is_done.store(true, Ordering::Relaxed);
     let leases =
         tokio::task::spawn_blocking(|| watcher.join()).await?.map_err(|_| anyhow!("the watcher panicked"))??;
-    let nodes = leases.longest.iter().filter(|(name, _)| name.starts_with("kube-node-lease/"));
-    let longest = nodes.map(|(_, d)| *d).max().unwrap_or_default().as_secs_f64();
+    let nodes = leases.longest_gap.iter().filter(|(name, _)| name.starts_with("kube-node-lease/"));
+    let longest_gap = nodes.map(|(_, d)| *d).max().unwrap_or_default().as_secs_f64();
     let label = format!("  a node's Lease without renewal, longest of {NODES}");
-    print_row(&label, format!("{longest:.1} s"), "< 40 s (every 10 s)");
-    print_row("  changes of leader", leases.changes, "0");
+    print_row(&label, format!("{longest_gap:.1} s"), "< 40 s (every 10 s)");
+    print_row("  changes of leader", leases.leader_changes, "0");
     Ok(())
 }
 
@@ -142,17 +142,17 @@ async fn watch_leases(mut watch: Watch, is_done: Arc<AtomicBool>) -> Result<Leas
         let metadata_field = |key: &str| lease["metadata"][key].as_str().context("a name");
         let name = format!("{}/{}", metadata_field("namespace")?, metadata_field("name")?);
         let now = Instant::now();
-        if let Some(before) = leases.last.insert(name.clone(), now) {
-            let longest = leases.longest.entry(name.clone()).or_default();
-            *longest = (*longest).max(now - before);
+        if let Some(previous_renewal) = leases.last_renewal.insert(name.clone(), now) {
+            let longest_gap = leases.longest_gap.entry(name.clone()).or_default();
+            *longest_gap = (*longest_gap).max(now - previous_renewal);
         }
         let holder = lease["spec"]["holderIdentity"].clone();
-        leases.changes += usize::from(leases.holders.insert(name, holder.clone()).is_some_and(|h| h != holder));
+        leases.leader_changes += usize::from(leases.holders.insert(name, holder.clone()).is_some_and(|h| h != holder));
     }
     // Also count the time from each Lease's last renewal to the end.
-    for (name, renewed_at) in &leases.last {
-        let longest = leases.longest.entry(name.clone()).or_default();
-        *longest = (*longest).max(renewed_at.elapsed());
+    for (name, renewed_at) in &leases.last_renewal {
+        let longest_gap = leases.longest_gap.entry(name.clone()).or_default();
+        *longest_gap = (*longest_gap).max(renewed_at.elapsed());
     }
     Ok(leases)
 }

@@ -41,8 +41,8 @@ pub(crate) fn age_seconds(pid: u32) -> Result<f64> {
 /// Returns the fields of /proc/PID/stat after the program's name. The first one is not a number and becomes 0.
 fn stat_ticks(pid: u32) -> Vec<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let after = text.rsplit(')').next().unwrap_or_default();
-    after.split_whitespace().map(|field| field.parse().unwrap_or(0.0)).collect()
+    let fields = text.rsplit(')').next().unwrap_or_default();
+    fields.split_whitespace().map(|field| field.parse().unwrap_or(0.0)).collect()
 }
 
 /// Returns the kilobytes that a process has written to files, in whole pages.
@@ -90,10 +90,10 @@ pub(crate) fn print_idle_usage(cluster: &Cluster) -> Result<()> {
 pub(crate) fn print_idle_usage_of(cluster: &Cluster, target: impl Fn(&str) -> Option<&'static str>) -> Result<()> {
     std::thread::sleep(Duration::from_secs(5));
     let processes = cluster.processes()?;
-    let before: Vec<f64> = processes.iter().map(|(_, pid)| cpu_seconds(*pid)).collect();
+    let cpu_before: Vec<f64> = processes.iter().map(|(_, pid)| cpu_seconds(*pid)).collect();
     std::thread::sleep(IDLE_TIME);
-    for ((host, pid), before) in processes.iter().zip(before) {
-        let share = (cpu_seconds(*pid) - before) / IDLE_TIME.as_secs_f64() * 100.0;
+    for ((host, pid), cpu_before) in processes.iter().zip(cpu_before) {
+        let share = (cpu_seconds(*pid) - cpu_before) / IDLE_TIME.as_secs_f64() * 100.0;
         if let Some(target) = target(host) {
             print_row(&format!("idle {host}"), format!("{:.1} MB {share:.1} %", rss_mb(*pid)), target);
         }

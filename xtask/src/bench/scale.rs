@@ -230,10 +230,10 @@ async fn measure_steady_load(api: &ApiClient) -> Result<()> {
         ticker.tick().await;
         connection.call("POST", &pods(), "application/json", pod(&format!("steady-{i}"))).await?;
     }
-    let seen = watcher.await??;
-    let steady = seen.iter().filter(|(name, _)| name.starts_with("steady-"));
+    let pod_times = watcher.await??;
+    let steady = pod_times.iter().filter(|(name, _)| name.starts_with("steady-"));
     let times: Vec<Duration> =
-        steady.filter_map(|(_, (seen, bound))| Some(bound.as_ref()?.duration_since(*seen))).collect();
+        steady.filter_map(|(_, (pod_times, bound))| Some(bound.as_ref()?.duration_since(*pod_times))).collect();
     print_row(&format!("pod observed until observed as bound, at {rate}/s"), quantiles(&times), "p99 <= 50 ms");
     Ok(())
 }

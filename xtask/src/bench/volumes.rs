@@ -183,7 +183,7 @@ async fn measure_memory(cluster: &Cluster, connection: &mut Connection, is_csi: 
     let volume = |number| if is_csi { claim_volume(number) } else { json!({ "emptyDir": {} }) };
     let name = if is_csi { "csi" } else { "empty" };
     tokio::time::sleep(SETTLE_TIME).await;
-    let before = process::anonymous_bytes(agent)?;
+    let memory_before = process::anonymous_bytes(agent)?;
     post(connection, PODS, &pod_with(name, (1..=VOLUMES).map(volume))).await?;
     if is_csi {
         // The extra attachment belongs to the holder pod of the first measurement.
@@ -191,5 +191,5 @@ async fn measure_memory(cluster: &Cluster, connection: &mut Connection, is_csi: 
     }
     wait_until_running(connection, name).await?;
     tokio::time::sleep(SETTLE_TIME).await;
-    Ok(process::anonymous_bytes(agent)? - before)
+    Ok(process::anonymous_bytes(agent)? - memory_before)
 }

@@ -129,8 +129,8 @@ impl WatchLoad {
         }
         let (mut received, mut bytes, mut chunks) = (0, 0, 0);
         for result in try_join_all(watcher_tasks).await? {
-            let (s, b, p) = result?;
-            (received, bytes, chunks) = (received + s, bytes + b, chunks + p);
+            let (task_received, task_bytes, task_chunks) = result?;
+            (received, bytes, chunks) = (received + task_received, bytes + task_bytes, chunks + task_chunks);
         }
         let rate = received as f64 / start_time.elapsed().as_secs_f64();
         Ok(Deliveries {
@@ -172,7 +172,7 @@ async fn measure_deliveries(api: &ApiClient) -> Result<()> {
 #[derive(Default)]
 struct Arrival {
     micros: AtomicU64,
-    seen: AtomicUsize,
+    watcher_count: AtomicUsize,
 }
 
 async fn measure_latency(api: &ApiClient) -> Result<()> {
@@ -190,7 +190,7 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
                 let now = u64::try_from(start_time.elapsed().as_micros())?;
                 for arrival in pending.by_ref().take(lines) {
                     arrival.micros.fetch_max(now, Ordering::Relaxed);
-                    arrival.seen.fetch_add(1, Ordering::Relaxed);
+                    arrival.watcher_count.fetch_add(1, Ordering::Relaxed);
                 }
             }
             anyhow::Ok(())
@@ -207,7 +207,7 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
     for result in try_join_all(watcher_tasks).await? {
         result?;
     }
-    ensure!(arrivals.iter().all(|a| a.seen.load(Ordering::Relaxed) == watchers), "events were lost");
+    ensure!(arrivals.iter().all(|a| a.watcher_count.load(Ordering::Relaxed) == watchers), "events were lost");
     let mut latencies: Vec<u64> = arrivals
         .iter()
         .zip(committed)
@@ -221,19 +221,19 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
 }
 
 async fn measure_idle_memory(cluster: &Cluster, api: &ApiClient) -> Result<()> {
-    let before = process::servers_mb(cluster)?;
-    let tasks = (0..MAX_CONCURRENT).map(|o| {
+    let memory_before = process::servers_mb(cluster)?;
+    let tasks = (0..MAX_CONCURRENT).map(|first| {
         let api = api.clone();
         tokio::spawn(async move {
             let mut watches = Vec::with_capacity(IDLE_WATCHES / MAX_CONCURRENT + 1);
-            for i in (o..IDLE_WATCHES).step_by(MAX_CONCURRENT) {
+            for i in (first..IDLE_WATCHES).step_by(MAX_CONCURRENT) {
                 watches.push(open(&api, i, MAPS, "nobody").await?);
             }
             anyhow::Ok(watches)
         })
     });
     let watches = try_join_all(tasks).await?.into_iter().collect::<Result<Vec<_>>>()?;
-    let kb_per_watch = (process::servers_mb(cluster)? - before) * 1024.0 / IDLE_WATCHES as f64;
+    let kb_per_watch = (process::servers_mb(cluster)? - memory_before) * 1024.0 / IDLE_WATCHES as f64;
     drop(watches);
     print_row(&format!("memory of an idle watch, of {IDLE_WATCHES}"), format!("{kb_per_watch:.1} KB"), "<= 40 KB");
     Ok(())

@@ -42,19 +42,19 @@ fn unpack(archive: &[u8]) -> Vec<(String, u32, Vec<u8>)> {
 /// Returns the members of an `ar` archive.
 fn members(mut package: &[u8]) -> BTreeMap<String, Vec<u8>> {
     package = package.strip_prefix(b"!<arch>\n").expect("an ar archive");
-    let mut found = BTreeMap::new();
+    let mut members = BTreeMap::new();
     while let Some((header, rest)) = package.split_at_checked(60) {
         let field = |range: std::ops::Range<usize>| String::from_utf8_lossy(&header[range]).trim().to_owned();
         assert_eq!(&header[58..], b"`\n");
         let size: usize = field(48..58).parse().unwrap();
-        found.insert(field(0..16), rest[..size].to_vec());
+        members.insert(field(0..16), rest[..size].to_vec());
         package = &rest[size.next_multiple_of(2).min(rest.len())..];
     }
-    found
+    members
 }
 
 #[test]
-fn the_debian_package_has_these_files() {
+fn debian_package_contains_the_expected_files() {
     let tree = debian_files(&program(), &sources()).unwrap();
     let data = unpack(&tree.to_tar_gz(TIME).unwrap());
     let files: Vec<(&str, u32)> =

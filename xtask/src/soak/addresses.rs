@@ -41,7 +41,7 @@ spec:
 "#;
 
 pub(super) fn run() -> Result<()> {
-    let before = Inventory::take()?;
+    let inventory = Inventory::take()?;
     let cluster = Cluster::create("moving", 3, 2)?;
     let nodes = cluster.get(&["nodes"])?;
     let node = nodes["items"][0]["status"]["addresses"][0]["address"].as_str().context("a node's address")?;
@@ -83,7 +83,7 @@ pub(super) fn run() -> Result<()> {
     }
     println!("    with a server off, {CALLS} of {CALLS} calls of a pod reach the API");
     drop(cluster);
-    before.check_no_leftovers()
+    inventory.check_no_leftovers()
 }
 
 fn fetch_page(address: IpAddr) -> Result<()> {

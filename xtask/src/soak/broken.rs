@@ -24,7 +24,7 @@ const TABLE_HEADER: &str =
 pub(super) fn run() -> Result<()> {
     let minutes = std::env::var("MINUTES").unwrap_or_else(|_| "10".into());
     let minutes: usize = minutes.parse().with_context(|| format!("MINUTES is not a number: {minutes:?}"))?;
-    let before = Inventory::take()?;
+    let inventory = Inventory::take()?;
     // From here on an interrupted run deletes its cluster.
     let mut interrupts = Interrupts::new()?;
     let cluster = Cluster::create("broken", 1, 1)?;
@@ -45,7 +45,7 @@ pub(super) fn run() -> Result<()> {
         println!("    from the first minute to the last: {}", first.changes_to(last));
     }
     drop(cluster);
-    before.check_no_leftovers()
+    inventory.check_no_leftovers()
 }
 
 /// The signals that end a run. Without a handler the program would exit immediately and leave its cluster

@@ -13,9 +13,9 @@ pub(super) fn command(target: &[&str], filter: &[&str]) -> Result<Command> {
         command.args(["test", "--release", "--locked", "--package"]).args(target).arg("--").args(filter);
         command
     };
-    let listed = new_command().arg("--list").stderr(Stdio::inherit()).output().context("cannot run cargo")?;
-    ensure!(listed.status.success(), "cannot list the tests of {}", target.join(" "));
-    let has_tests = contains_test(&String::from_utf8_lossy(&listed.stdout));
+    let list_output = new_command().arg("--list").stderr(Stdio::inherit()).output().context("cannot run cargo")?;
+    ensure!(list_output.status.success(), "cannot list the tests of {}", target.join(" "));
+    let has_tests = contains_test(&String::from_utf8_lossy(&list_output.stdout));
     ensure!(has_tests, "no test of {} matches {}", target.join(" "), filter.join(" "));
     let mut command = new_command();
     command.arg("--nocapture");

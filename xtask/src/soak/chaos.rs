@@ -50,32 +50,32 @@ struct ExpectedState {
 
 pub(super) fn run(options: SoakOptions) -> Result<()> {
     let mut random = Random::new(options.seed());
-    let before = Inventory::take()?;
+    let inventory = Inventory::take()?;
     let cluster = Cluster::create("chaos", 3, 3)?;
     let idle = pod_resources(&cluster);
-    let mut declared = ExpectedState::default();
+    let mut expected_state = ExpectedState::default();
     cluster.apply(&writers())?;
     let watch = Watch::start(&cluster)?;
     let end = Instant::now() + Duration::from_secs(60 * options.minutes);
     let mut faults: BTreeMap<String, usize> = BTreeMap::new();
     while Instant::now() < end {
-        start_next_round(&cluster, &mut declared)?;
+        start_next_round(&cluster, &mut expected_state)?;
         let (host, fault) = (*random.choose(&HOSTS), *random.choose(&FAULTS));
         let time = Duration::from_millis(500 + random.below(12_000) as u64);
         println!("    {fault:?} {host} for {:.1} s", time.as_secs_f64());
         start_fault(&cluster, host, fault)?;
-        create_objects_for(&cluster, &mut declared, time)?;
+        create_objects_for(&cluster, &mut expected_state, time)?;
         end_fault(&cluster, host, fault)?;
         *faults.entry(format!("{fault:?}")).or_default() += 1;
         let pause = Duration::from_millis(random.below(5_000) as u64);
-        create_objects_for(&cluster, &mut declared, pause)?;
+        create_objects_for(&cluster, &mut expected_state, pause)?;
     }
-    println!("    {faults:?}, {} rollouts, {} objects acknowledged", declared.round, declared.maps.len());
-    check(&cluster, &declared, &watch)?;
+    println!("    {faults:?}, {} rollouts, {} objects acknowledged", expected_state.round, expected_state.maps.len());
+    check(&cluster, &expected_state, &watch)?;
     delete_all(&cluster, &idle)?;
     drop(watch);
     drop(cluster);
-    before.check_no_leftovers()
+    inventory.check_no_leftovers()
 }
 
 fn start_fault(cluster: &Cluster, host: &str, fault: Fault) -> Result<()> {
@@ -106,27 +106,27 @@ fn signal(cluster: &Cluster, host: &str, signal: &str) -> Result<()> {
 }
 
 /// Starts the next rollout, and a new Job as long as there are not too many.
-fn start_next_round(cluster: &Cluster, declared: &mut ExpectedState) -> Result<()> {
-    declared.round += 1;
-    let mut manifest = deployment(declared.round);
-    if declared.jobs < JOBS {
-        manifest += &format!("---{}", indexed_job(declared.jobs));
-        declared.jobs += 1;
+fn start_next_round(cluster: &Cluster, expected_state: &mut ExpectedState) -> Result<()> {
+    expected_state.round += 1;
+    let mut manifest = deployment(expected_state.round);
+    if expected_state.jobs < JOBS {
+        manifest += &format!("---{}", indexed_job(expected_state.jobs));
+        expected_state.jobs += 1;
     }
     cluster.apply(&manifest)
 }
 
 /// Creates objects for the given time, and checks that no pod of the StatefulSet runs twice.
-fn create_objects_for(cluster: &Cluster, declared: &mut ExpectedState, time: Duration) -> Result<()> {
+fn create_objects_for(cluster: &Cluster, expected_state: &mut ExpectedState, time: Duration) -> Result<()> {
     let end = Instant::now() + time;
     while Instant::now() < end {
         for (process, count) in running_processes()?.iter().filter(|(process, _)| is_writer(process)) {
             ensure!(*count <= 1, "a pod of the StatefulSet runs {count} times: {process}");
         }
-        let name = format!("acknowledged-{}", declared.attempts);
-        declared.attempts += 1;
+        let name = format!("acknowledged-{}", expected_state.attempts);
+        expected_state.attempts += 1;
         if cluster.kubectl(&["create", "configmap", &name, REQUEST_TIMEOUT]).is_ok() {
-            declared.maps.insert(format!("configmap/{name}"));
+            expected_state.maps.insert(format!("configmap/{name}"));
         }
         std::thread::sleep(CHECK_INTERVAL);
     }
@@ -218,22 +218,22 @@ spec:
 }
 
 /// Waits until exactly the declared workloads run. On timeout, fails with all differences.
-fn check(cluster: &Cluster, declared: &ExpectedState, watch: &Watch) -> Result<()> {
+fn check(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch) -> Result<()> {
     let healed_at = Instant::now();
     cluster.retry("the declared workloads run", || {
-        let differences = differences(cluster, declared, watch)?;
+        let differences = differences(cluster, expected_state, watch)?;
         ensure!(differences.is_empty(), "{} differences:\n  {}", differences.len(), differences.join("\n  "));
         Ok(())
     })?;
-    for job in 0..declared.jobs {
+    for job in 0..expected_state.jobs {
         check_job(cluster, job)?;
     }
     println!("    0 differences {:.1} s after the last fault", healed_at.elapsed().as_secs_f64());
     Ok(())
 }
 
-fn differences(cluster: &Cluster, declared: &ExpectedState, watch: &Watch) -> Result<Vec<String>> {
-    let mut found = Vec::new();
+fn differences(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch) -> Result<Vec<String>> {
+    let mut differences = Vec::new();
     let nodes = cluster.get(&["nodes", REQUEST_TIMEOUT])?;
     let is_ready = |node: &&Value| {
         let conditions = node["status"]["conditions"].as_array();
@@ -241,29 +241,33 @@ fn differences(cluster: &Cluster, declared: &ExpectedState, watch: &Watch) -> Re
     };
     let ready = nodes["items"].as_array().context("nodes")?.iter().filter(is_ready).count();
     if ready != 3 {
-        found.push(format!("{ready} of 3 nodes are ready"));
+        differences.push(format!("{ready} of 3 nodes are ready"));
     }
-    let mut expected = BTreeMap::from([(replica(declared.round), REPLICAS)]);
+    let mut expected = BTreeMap::from([(replica(expected_state.round), REPLICAS)]);
     expected.extend((0..WRITERS).map(|ordinal| (writer(ordinal), 1)));
     let running = running_processes()?;
     for process in expected.keys().chain(running.keys()).collect::<BTreeSet<_>>() {
         let count_in = |table: &BTreeMap<String, usize>| table.get(process).copied().unwrap_or(0);
         if count_in(&expected) != count_in(&running) {
-            found.push(format!("{process:?} runs {} times instead of {}", count_in(&running), count_in(&expected)));
+            differences.push(format!(
+                "{process:?} runs {} times instead of {}",
+                count_in(&running),
+                count_in(&expected)
+            ));
         }
     }
     for (object, count) in [("deployment/rolling", REPLICAS), ("statefulset/writer", WRITERS)] {
         let status = cluster.get(&[object, REQUEST_TIMEOUT])?["status"].take();
         if status["readyReplicas"] != count || status["updatedReplicas"] != count || status["replicas"] != count {
-            found.push(format!("{object} should have {count} pods: {status}"));
+            differences.push(format!("{object} should have {count} pods: {status}"));
         }
     }
     let maps = cluster.kubectl(&["get", "configmaps", "-o", "name", REQUEST_TIMEOUT])?;
     let maps: BTreeSet<String> = maps.lines().map(str::to_owned).collect();
-    found.extend(declared.maps.difference(&maps).map(|map| format!("{map} was acknowledged and is lost")));
+    differences.extend(expected_state.maps.difference(&maps).map(|map| format!("{map} was acknowledged and is lost")));
     let watched = watch.reported_names()?;
-    found.extend(maps.difference(&watched).map(|map| format!("{map} was not seen by the watch")));
-    Ok(found)
+    differences.extend(maps.difference(&watched).map(|map| format!("{map} was not seen by the watch")));
+    Ok(differences)
 }
 
 /// Deletes all workloads, and waits until the nodes are as they were before.
@@ -280,19 +284,19 @@ fn delete_all(cluster: &Cluster, idle: &BTreeMap<String, usize>) -> Result<()> {
 /// Counts the resources that pods use on the nodes.
 fn pod_resources(cluster: &Cluster) -> BTreeMap<String, usize> {
     let entries = |path: &Path| std::fs::read_dir(path).map_or(0, Iterator::count);
-    let mut found = BTreeMap::new();
+    let mut counts = BTreeMap::new();
     for node in HOSTS.iter().filter(|host| host.starts_with("node")) {
         let data = cluster.host_dir(node);
         let containerd = Path::new("/run/kybern/chaos").join(node).join("containerd");
-        found.insert(format!("{node}: pod directories"), entries(&data.join("pods")));
-        found.insert(format!("{node}: addresses"), count_addresses(&data.join("cni/addresses/addresses")));
-        found.insert(format!("{node}: volumes"), entries(&data.join("storage")));
+        counts.insert(format!("{node}: pod directories"), entries(&data.join("pods")));
+        counts.insert(format!("{node}: addresses"), count_addresses(&data.join("cni/addresses/addresses")));
+        counts.insert(format!("{node}: volumes"), entries(&data.join("storage")));
         let namespaces = containerd.join("io.containerd.grpc.v1.cri/netns");
-        found.insert(format!("{node}: network namespaces"), entries(&namespaces));
+        counts.insert(format!("{node}: network namespaces"), entries(&namespaces));
         let tasks = containerd.join("io.containerd.runtime.v2.task/k8s.io");
-        found.insert(format!("{node}: containers"), entries(&tasks));
+        counts.insert(format!("{node}: containers"), entries(&tasks));
     }
-    found
+    counts
 }
 
 /// Counts the allocated addresses. The directory also has a lock and the last address that was allocated.

@@ -18,7 +18,7 @@ const TOO_LATE_MESSAGE: &str =
 
 pub(super) fn run() -> Result<()> {
     let program = build()?;
-    let before = Inventory::take()?;
+    let inventory = Inventory::take()?;
     let new_year = new_year()?;
     let offset = new_year - SECONDS_TO_NEW_YEAR - now()?;
     let config = ClusterConfig { program, clock_offset: seconds(offset), ..ClusterConfig::new("clock")? };
@@ -34,7 +34,7 @@ pub(super) fn run() -> Result<()> {
     check_after_hours(&cluster)?;
     println!("    hours off: too many missed schedules are reported, the last one runs, old jobs are gone");
     drop(cluster);
-    before.check_no_leftovers()
+    inventory.check_no_leftovers()
 }
 
 /// Builds a `kybern` whose clock can be shifted, in addition to the regular one. Returns its path.

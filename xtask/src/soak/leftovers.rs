@@ -18,24 +18,24 @@ pub(super) struct Inventory(BTreeSet<String>);
 impl Inventory {
     /// Records the current state.
     pub(super) fn take() -> Result<Self> {
-        let mut found = BTreeSet::new();
-        found.extend(processes()?);
+        let mut resources = BTreeSet::new();
+        resources.extend(processes()?);
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").context("mountinfo")?;
         let points = mounts.lines().filter_map(|l| l.split(' ').nth(4));
-        found.extend(points.filter(|p| p.contains("kybern")).map(|p| format!("mount {p}")));
-        found.extend(entries(Path::new("/run/netns")).map(|n| format!("network namespace {n}")));
-        found.extend(entries(Path::new("/sys/class/net")).map(|n| format!("link {n}")));
+        resources.extend(points.filter(|p| p.contains("kybern")).map(|p| format!("mount {p}")));
+        resources.extend(entries(Path::new("/run/netns")).map(|n| format!("network namespace {n}")));
+        resources.extend(entries(Path::new("/sys/class/net")).map(|n| format!("link {n}")));
         let tables = Command::new("nft").args(["list", "tables"]).output().context("nft")?;
-        found.extend(String::from_utf8_lossy(&tables.stdout).lines().map(|t| format!("nft {t}")));
+        resources.extend(String::from_utf8_lossy(&tables.stdout).lines().map(|t| format!("nft {t}")));
         let hierarchies = entries(Path::new("/sys/fs/cgroup")).map(|h| Path::new("/sys/fs/cgroup").join(h));
         for root in hierarchies.chain([Path::new("/sys/fs/cgroup").to_owned()]) {
             let cgroup = root.join("kybern");
-            found.extend(cgroup.exists().then(|| format!("cgroup {}", cgroup.display())));
+            resources.extend(cgroup.exists().then(|| format!("cgroup {}", cgroup.display())));
         }
         for dir in ["/run/kybern", "/var/lib/kybern/dev"] {
-            found.extend(entries(Path::new(dir)).map(|n| format!("directory {dir}/{n}")));
+            resources.extend(entries(Path::new(dir)).map(|n| format!("directory {dir}/{n}")));
         }
-        Ok(Self(found))
+        Ok(Self(resources))
     }
 
     /// Returns an error that lists the resources that exist now and are not in `self`.
@@ -44,12 +44,12 @@ impl Inventory {
         let deadline = Instant::now() + REAP_TIMEOUT;
         loop {
             let now = Self::take()?;
-            let new: Vec<&str> = now.0.difference(&self.0).map(String::as_str).collect();
-            if new.is_empty() {
+            let leftovers: Vec<&str> = now.0.difference(&self.0).map(String::as_str).collect();
+            if leftovers.is_empty() {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                bail!("{} resources are left:\n  {}", new.len(), new.join("\n  "));
+                bail!("{} resources are left:\n  {}", leftovers.len(), leftovers.join("\n  "));
             }
             std::thread::sleep(Duration::from_millis(100));
         }

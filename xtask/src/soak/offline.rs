@@ -61,7 +61,7 @@ spec:
 const START_WAIT: Duration = Duration::from_secs(20);
 
 pub(super) fn run() -> Result<()> {
-    let before = Inventory::take()?;
+    let inventory = Inventory::take()?;
     let cluster = Cluster::create_with(ClusterConfig {
         arguments: &["--node-arg=--offline-restart"],
         ..ClusterConfig::new("alone")?
@@ -99,7 +99,7 @@ pub(super) fn run() -> Result<()> {
     })?;
     println!("    with the server again: all run, the same pods as before");
     drop(cluster);
-    before.check_no_leftovers()
+    inventory.check_no_leftovers()
 }
 
 fn uid(cluster: &Cluster) -> Result<String> {

@@ -7,7 +7,7 @@ use super::leftovers::Inventory;
 use anyhow::{Context, Result, bail};
 
 pub(super) fn run() -> Result<()> {
-    let before = Inventory::take()?;
+    let inventory = Inventory::take()?;
     let cluster = Cluster::create("soak", 1, 1)?;
     for (test, cycles) in [("pods_that_come_and_go", "1000"), ("pods_terminate_correctly", "200")] {
         let mut command = cargo_test::command(&["kybern-e2e", "--test", "soak_node"], &["--ignored", test])?;
@@ -18,5 +18,5 @@ pub(super) fn run() -> Result<()> {
         }
     }
     drop(cluster);
-    before.check_no_leftovers()
+    inventory.check_no_leftovers()
 }

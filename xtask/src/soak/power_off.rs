@@ -12,7 +12,7 @@ const CLOCK_OFFSET: &str = "-9600h";
 
 pub(super) fn run() -> Result<()> {
     let program = build()?;
-    let before = Inventory::take()?;
+    let inventory = Inventory::take()?;
     let config =
         ClusterConfig { program, clock_offset: CLOCK_OFFSET.to_owned(), servers: 3, ..ClusterConfig::new("poweroff")? };
     let mut cluster = Cluster::create_with(config)?;
@@ -32,7 +32,7 @@ pub(super) fn run() -> Result<()> {
     })?;
     println!("    the pod's new token authenticates its service account; {}", run_load(&cluster)?);
     drop(cluster);
-    before.check_no_leftovers()
+    inventory.check_no_leftovers()
 }
 
 /// Number of concurrent workers, and of rounds for each.

@@ -18,7 +18,7 @@ const KILLS: usize = 5;
 const CUT_OFF_TIME: Duration = Duration::from_secs(15);
 
 pub(super) fn run() -> Result<()> {
-    let before = Inventory::take()?;
+    let inventory = Inventory::take()?;
     let cluster = Cluster::create("rules", 1, 2)?;
     for round in 0..KILLS {
         replace_services(&cluster, round)?;
@@ -33,7 +33,7 @@ pub(super) fn run() -> Result<()> {
     cluster.kybern(&["dev", "heal", NODE])?;
     wait_until_converged(&cluster, "the node was cut off meanwhile")?;
     drop(cluster);
-    before.check_no_leftovers()
+    inventory.check_no_leftovers()
 }
 
 /// Replaces all Services of the last round.

@@ -9,10 +9,10 @@ use std::time::Instant;
 const NAME: &str = "soak";
 
 pub(super) fn run() -> Result<()> {
-    let before = Inventory::take()?;
-    let others = processes()?;
-    if !others.is_empty() {
-        bail!("other clusters run here, and this soak kills everything: {}", others.join(", "));
+    let inventory = Inventory::take()?;
+    let other_processes = processes()?;
+    if !other_processes.is_empty() {
+        bail!("other clusters run here, and this soak kills everything: {}", other_processes.join(", "));
     }
     run_script("up.sh", "without a cluster")?;
     run_script("up.sh", "on the running cluster")?;
@@ -20,7 +20,7 @@ pub(super) fn run() -> Result<()> {
     println!("    SIGKILL to {killed} processes");
     run_script("up.sh", "after everything was killed")?;
     run_script("down.sh", "")?;
-    before.check_no_leftovers()?;
+    inventory.check_no_leftovers()?;
     println!("    nothing is left");
     Ok(())
 }

@@ -82,8 +82,8 @@ fn describe(setting: &Setting, flags_origin: &str, all: bool) -> Option<String> 
 fn quote(value: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:+=<>% ".contains(c);
     let is_safe = value.chars().all(is_plain) && !value.contains(": ") && !value.ends_with([':', ' ']);
-    let begins_plain = value.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/');
-    if is_safe && begins_plain { value.to_owned() } else { serde_json::Value::from(value).to_string() }
+    let has_plain_start = value.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/');
+    if is_safe && has_plain_start { value.to_owned() } else { serde_json::Value::from(value).to_string() }
 }
 
 /// Returns a line for each setting that has changed since the service started.
@@ -124,9 +124,9 @@ mod tests {
 
     #[test]
     fn settings_are_shown_in_config_file_format() {
-        let shown = lines("token: xyzzy\nnode-label: ['a=b: c']\n", &["--node-name", "n", "--debug"], false);
+        let output = lines("token: xyzzy\nnode-label: ['a=b: c']\n", &["--node-name", "n", "--debug"], false);
         let squeeze = |line: &String| line.split_whitespace().collect::<Vec<_>>().join(" ");
-        let words: Vec<String> = shown.iter().map(squeeze).collect();
+        let words: Vec<String> = output.iter().map(squeeze).collect();
         assert_eq!(
             words,
             ["token: (hidden) # file", "node-name: n # flag", "node-label: [\"a=b: c\"] # file", "debug: true # flag"]
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_of_a_service_name_their_file() {
+    fn origin_of_a_service_flag_is_its_environment_file() {
         let setting = Setting {
             key: "vip".into(),
             values: vec!["10.0.0.9".into()],

@@ -35,9 +35,9 @@ fn print_findings(findings: Vec<Finding>) -> usize {
 struct HardeningFacts {
     /// Files and directories with their mode and owner.
     modes: Vec<(PathBuf, u32, u32)>,
-    audit_log: bool,
+    has_audit_log: bool,
     fingerprints: Vec<String>,
-    expires_soon: Vec<String>,
+    expiring_cas: Vec<String>,
     /// HTTP status of a request without credentials to an API path.
     anonymous_status: u16,
     /// Permissions that ordinary users should not have.
@@ -64,7 +64,7 @@ fn gather(args: &DoctorArgs) -> Result<HardeningFacts> {
     let (keys, config) = (load_keys(&args.data_dir)?, &args.kubeconfig);
     let soon = SystemClock::default().now().saturating_add(parse_lifetime("90d")?)?;
     let cas = keys.authorities();
-    let forbidden = [
+    let forbidden_requests = [
         ("system:anonymous", "system:unauthenticated", "list", "secrets"),
         ("somebody", "system:authenticated", "list", "secrets"),
         ("somebody", "system:authenticated", "create", "pods"),
@@ -72,7 +72,7 @@ fn gather(args: &DoctorArgs) -> Result<HardeningFacts> {
         ("system:serviceaccount:default:default", "system:serviceaccounts", "create", "pods"),
     ];
     let mut excessive_permissions = Vec::new();
-    for (user, group, verb, resource) in forbidden {
+    for (user, group, verb, resource) in forbidden_requests {
         if is_allowed(config, user, group, verb, resource)? {
             excessive_permissions.push(format!("{user} may {verb} {resource}"));
         }
@@ -80,9 +80,9 @@ fn gather(args: &DoctorArgs) -> Result<HardeningFacts> {
     let bindings = list(config, &Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings"))?;
     Ok(HardeningFacts {
         modes: modes(&args.data_dir, config.current())?,
-        audit_log: args.data_dir.join("server/audit/audit.log").exists(),
+        has_audit_log: args.data_dir.join("server/audit/audit.log").exists(),
         fingerprints: cas.iter().map(|(_, ca)| ca.fingerprint()).collect(),
-        expires_soon: cas.iter().filter(|(_, ca)| ca.not_after() < soon).map(|(n, _)| (*n).to_owned()).collect(),
+        expiring_cas: cas.iter().filter(|(_, ca)| ca.not_after() < soon).map(|(n, _)| (*n).to_owned()).collect(),
         anonymous_status: anonymous_status(config, &keys)?,
         excessive_permissions,
         admins: bindings.iter().flat_map(admins).collect(),
@@ -146,7 +146,7 @@ fn check_hardening(facts: &HardeningFacts) -> Vec<Finding> {
         Finding {
             id: "1.2.16-19",
             description: "the audit log is enabled",
-            failure: (!facts.audit_log).then(|| {
+            failure: (!facts.has_audit_log).then(|| {
                 "there is no server/audit/audit.log; remove --audit-log-path none, unless the log is elsewhere"
                     .to_owned()
             }),
@@ -160,7 +160,7 @@ fn check_hardening(facts: &HardeningFacts) -> Vec<Finding> {
         Finding {
             id: "-",
             description: "no CA expires within 90 days",
-            failure: describe_failure(facts.expires_soon.clone(), "`kybern certificate rotate-ca`"),
+            failure: describe_failure(facts.expiring_cas.clone(), "`kybern certificate rotate-ca`"),
         },
         Finding {
             id: "5.1.1",
@@ -175,12 +175,12 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn good() -> HardeningFacts {
+    fn secure_facts() -> HardeningFacts {
         HardeningFacts {
             modes: vec![("/k".into(), 0o600, 0), ("/d".into(), 0o700, 0)],
-            audit_log: true,
+            has_audit_log: true,
             fingerprints: vec!["a".into(), "b".into(), "c".into()],
-            expires_soon: Vec::new(),
+            expiring_cas: Vec::new(),
             anonymous_status: 401,
             excessive_permissions: Vec::new(),
             admins: vec![("cluster-admin".into(), "system:masters".into())],
@@ -193,22 +193,25 @@ mod tests {
 
     #[test]
     fn each_problem_fails_its_own_check() {
-        assert_eq!(failures(&good()), Vec::<String>::new());
+        assert_eq!(failures(&secure_facts()), Vec::<String>::new());
         let cases: [(HardeningFacts, &str); 8] = [
-            (HardeningFacts { modes: vec![("/k".into(), 0o640, 0)], ..good() }, "1.1, 4.1 /k has mode 640"),
+            (HardeningFacts { modes: vec![("/k".into(), 0o640, 0)], ..secure_facts() }, "1.1, 4.1 /k has mode 640"),
             (
-                HardeningFacts { modes: vec![("/k".into(), 0o600, 1000)], ..good() },
+                HardeningFacts { modes: vec![("/k".into(), 0o600, 1000)], ..secure_facts() },
                 "1.1, 4.1 /k has mode 600 and owner 1000",
             ),
-            (HardeningFacts { anonymous_status: 200, ..good() }, "1.2.1 a request got the HTTP status 200"),
+            (HardeningFacts { anonymous_status: 200, ..secure_facts() }, "1.2.1 a request got the HTTP status 200"),
             (
-                HardeningFacts { excessive_permissions: vec!["x may list secrets".into()], ..good() },
+                HardeningFacts { excessive_permissions: vec!["x may list secrets".into()], ..secure_facts() },
                 "1.2.6-8 x may list secrets",
             ),
-            (HardeningFacts { audit_log: false, ..good() }, "1.2.16-19 there is no"),
-            (HardeningFacts { fingerprints: vec!["a".into(), "a".into()], ..good() }, "2.7 two CAs are the same"),
-            (HardeningFacts { expires_soon: vec!["peer".into()], ..good() }, "- peer"),
-            (HardeningFacts { admins: vec![("b".into(), "ann".into())], ..good() }, "5.1.1 b binds ann"),
+            (HardeningFacts { has_audit_log: false, ..secure_facts() }, "1.2.16-19 there is no"),
+            (
+                HardeningFacts { fingerprints: vec!["a".into(), "a".into()], ..secure_facts() },
+                "2.7 two CAs are the same",
+            ),
+            (HardeningFacts { expiring_cas: vec!["peer".into()], ..secure_facts() }, "- peer"),
+            (HardeningFacts { admins: vec![("b".into(), "ann".into())], ..secure_facts() }, "5.1.1 b binds ann"),
         ];
         for (facts, expected) in cases {
             let found = failures(&facts);

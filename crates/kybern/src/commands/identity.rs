@@ -27,8 +27,8 @@ const RESERVED_PREFIX: &str = "system:";
 /// Returns an error with the cause and the remedy.
 pub fn kubeconfig(command: KubeconfigCommand) -> Result<()> {
     let KubeconfigCommand::Create { user, groups, expires, output, reserved, data_dir, kubeconfig } = command;
-    let system = std::iter::once(&user).chain(&groups).find(|name| name.starts_with(RESERVED_PREFIX));
-    if let Some(name) = system.filter(|_| !reserved) {
+    let reserved_name = std::iter::once(&user).chain(&groups).find(|name| name.starts_with(RESERVED_PREFIX));
+    if let Some(name) = reserved_name.filter(|_| !reserved) {
         bail!("{name}: names that begin with system: are reserved for the cluster; allow them with --reserved");
     }
     let now = SystemClock::default().now();
@@ -67,19 +67,19 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
             println!("{:<10} {:<26} {:<10} FINGERPRINT", "CA", "EXPIRES", "USE");
             for (name, ca) in keys.authorities() {
                 for (i, der) in ca.trusted().iter().enumerate() {
-                    let (until, usage) = (pki::validity(der)?.1.to_string(), if i == 0 { "signs" } else { "trusted" });
-                    println!("{name:<10} {until:<26} {usage:<10} {}", pki::fingerprint(der));
+                    let (expiry, usage) = (pki::validity(der)?.1.to_string(), if i == 0 { "signs" } else { "trusted" });
+                    println!("{name:<10} {expiry:<26} {usage:<10} {}", pki::fingerprint(der));
                 }
             }
             Ok(())
         }
         CertificateCommand::Check { within, data_dir } => {
             let (keys, within) = (load_keys(&data_dir)?, parse_lifetime(&within)?);
-            let until = SystemClock::default().now().saturating_add(within)?;
+            let expiry = SystemClock::default().now().saturating_add(within)?;
             let expiring: Vec<String> = keys
                 .authorities()
                 .into_iter()
-                .filter(|(_, ca)| ca.not_after() < until)
+                .filter(|(_, ca)| ca.not_after() < expiry)
                 .map(|(name, ca)| format!("the {name} CA expires at {}", ca.not_after()))
                 .collect();
             if expiring.is_empty() { Ok(()) } else { bail!("{}", expiring.join("; ")) }
@@ -244,8 +244,8 @@ pub(super) fn list_selected(
     resource: &Resource,
     selection: &Selection,
 ) -> Result<Vec<Value>> {
-    let listed = with_client(kubeconfig, async |api| Ok(api.list(resource, selection).await?))?;
-    listed.items.iter().map(|object| Ok(serde_json::from_slice(&object.bytes)?)).collect()
+    let response = with_client(kubeconfig, async |api| Ok(api.list(resource, selection).await?))?;
+    response.items.iter().map(|object| Ok(serde_json::from_slice(&object.bytes)?)).collect()
 }
 
 /// Returns the HTTP status of a request for Secrets without credentials.

@@ -49,11 +49,11 @@ fn nodes(args: ImageNodeArgs) -> Result<Vec<Node>> {
         let socket = Paths::new(&cluster.host_dir(h), &cluster.host_run_dir(h)).containerd_socket();
         Node { name: h.name.clone(), socket, last_error: last_error(&cluster, &h.name) }
     };
-    let found: Vec<Node> = cluster.nodes().map(node).collect();
-    if found.is_empty() {
+    let nodes: Vec<Node> = cluster.nodes().map(node).collect();
+    if nodes.is_empty() {
         bail!("cluster {} has no nodes", args.cluster.name);
     }
-    Ok(found)
+    Ok(nodes)
 }
 
 /// Returns the context for errors on a node: its name, and whether its containerd is running.
@@ -83,8 +83,8 @@ async fn import(file: &Path, nodes: &[Node]) -> Result<()> {
 }
 
 async fn import_from(file: &Path, scratch: &Path, nodes: &[Node]) -> Result<()> {
-    let saved = scratch.join("saved.tar");
-    let file = if file.exists() { file } else { save(file, &saved)? };
+    let saved_archive = scratch.join("saved.tar");
+    let file = if file.exists() { file } else { save(file, &saved_archive)? };
     let bundle = archive::open(file, &scratch.join("plain.tar"))?;
     for node in nodes {
         let channel = channel(&node.socket).with_context(error_context(node))?;
@@ -98,13 +98,13 @@ async fn import_from(file: &Path, scratch: &Path, nodes: &[Node]) -> Result<()> 
 
 /// Exports an image from this machine's Docker with `docker image save`. Used if the argument is not a file.
 fn save<'a>(image: &Path, archive_path: &'a Path) -> Result<&'a Path> {
-    let missing =
+    let no_docker_message =
         || format!("there is no file {}, and this machine has no docker to save such an image from", image.display());
-    let saved =
+    let output =
         Command::new("docker").args(["image", "save", "--output"]).arg(archive_path).arg("--").arg(image).output();
-    let saved = saved.with_context(missing)?;
-    if !saved.status.success() {
-        let reason = String::from_utf8_lossy(&saved.stderr).trim().to_owned();
+    let output = output.with_context(no_docker_message)?;
+    if !output.status.success() {
+        let reason = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         bail!("there is no file {}, and docker has no such image: {reason}", image.display());
     }
     Ok(archive_path)
@@ -147,11 +147,11 @@ async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
     let mut found = false;
     for node in nodes {
         let cri = cri(node)?;
-        let present = cri.images().await.with_context(error_context(node))?;
+        let node_images = cri.images().await.with_context(error_context(node))?;
         for requested in images {
-            let full = reference::normalise(requested).map(|full| reference::listed_name(&full));
-            let is_requested = |n: &String| full.as_ref() == Some(n);
-            let matches = present.iter().filter(|i| {
+            let full_name = reference::normalise(requested).map(|full_name| reference::listed_name(&full_name));
+            let is_requested = |n: &String| full_name.as_ref() == Some(n);
+            let matches = node_images.iter().filter(|i| {
                 i.repo_tags.iter().chain(&i.repo_digests).any(is_requested)
                     || *requested == i.id
                     || *requested == short_id(&i.id)

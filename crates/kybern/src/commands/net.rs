@@ -85,8 +85,8 @@ type Outcome = Result<Vec<Option<String>>, String>;
 fn nodes(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let address = |node: &Value| {
-        let all = node["status"]["addresses"].as_array().into_iter().flatten();
-        all.clone().find(|a| a["type"] == "InternalIP").map(|a| text(&a["address"])).unwrap_or_default()
+        let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
+        addresses.clone().find(|a| a["type"] == "InternalIP").map(|a| text(&a["address"])).unwrap_or_default()
     };
     let nodes = list(kubeconfig, &Resource::new("", "v1", "nodes"))?;
     Ok(nodes.iter().map(|n| (text(&n["metadata"]["name"]), address(n))).collect())
@@ -94,8 +94,9 @@ fn nodes(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
 
 /// Returns the checks of the `kubernetes` Service and the external address, which are the same for every node.
 fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<Check>> {
-    let all = list(kubeconfig, &Resource::new("", "v1", "services"))?;
-    let api = all.iter().find(|s| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes");
+    let services = list(kubeconfig, &Resource::new("", "v1", "services"))?;
+    let api =
+        services.iter().find(|s| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes");
     let api = api.and_then(|s| s["spec"]["clusterIP"].as_str()).context("the Service kubernetes does not exist")?;
     // Only used in the remedy's text. If they cannot be listed, the text shows the default port.
     let slices = list(kubeconfig, &Resource::new("discovery.k8s.io", "v1", "endpointslices")).unwrap_or_default();
@@ -114,9 +115,9 @@ fn endpoints_of_api(slices: &[Value]) -> String {
     let slice = slices.iter().find(is_api);
     let port = slice.and_then(|s| s["ports"][0]["port"].as_u64()).unwrap_or(6443);
     let endpoints = slice.and_then(|s| s["endpoints"].as_array()).into_iter().flatten();
-    let all: Vec<String> =
+    let descriptions: Vec<String> =
         endpoints.filter_map(|e| Some(format!("TCP {}:{port}", e["addresses"][0].as_str()?))).collect();
-    if all.is_empty() { format!("TCP port {port}") } else { all.join(", ") }
+    if descriptions.is_empty() { format!("TCP port {port}") } else { descriptions.join(", ") }
 }
 
 fn path(node: &str, verb: &str) -> String {
@@ -126,14 +127,14 @@ fn path(node: &str, verb: &str) -> String {
 async fn create_namespaces(api: &HttpTransport, nodes: &[(String, String)]) -> Vec<CheckedNode> {
     // The agents look for firewalls that block the other nodes.
     let peers: Vec<String> = nodes.iter().map(|(_, address)| format!("peer={address}")).collect();
-    let begin = format!("begin?{}", peers.join("&"));
+    let begin_path = format!("begin?{}", peers.join("&"));
     join_all(nodes.iter().map(async |(node, address)| {
-        let response = get(api, &path(node, &begin)).await;
+        let response = get(api, &path(node, &begin_path)).await;
         let text = |v: &Value, key: &str| v[key].as_str().unwrap_or_default().to_owned();
         let port = response.as_ref().ok().and_then(|v| v["port"].as_u64()?.try_into().ok()).unwrap_or_default();
-        let addresses = response.as_ref().map(|v| sockets(&v["addresses"], port));
+        let addresses = response.as_ref().map(|v| socket_addresses(&v["addresses"], port));
         let name = |v: &Value| format!("kubernetes.default.svc.{}.", text(v, "domain"));
-        let dns = response.as_ref().map(|v| (name(v), sockets(&v["dns"], DNS_PORT)));
+        let dns = response.as_ref().map(|v| (name(v), socket_addresses(&v["dns"], DNS_PORT)));
         let problems = response.as_ref().ok().and_then(|v| v["wrong"].as_array()).into_iter().flatten();
         let problems = problems.filter_map(|w| w.as_str().map(str::to_owned)).collect();
         let (addresses, dns) = (addresses.map_err(Clone::clone), dns.unwrap_or_default());
@@ -142,9 +143,9 @@ async fn create_namespaces(api: &HttpTransport, nodes: &[(String, String)]) -> V
     .await
 }
 
-fn sockets(addresses: &Value, port: u16) -> Vec<SocketAddr> {
-    let all = addresses.as_array().into_iter().flatten().filter_map(|a| a.as_str()?.parse::<IpAddr>().ok());
-    all.map(|address| (address, port).into()).collect()
+fn socket_addresses(addresses: &Value, port: u16) -> Vec<SocketAddr> {
+    let ips = addresses.as_array().into_iter().flatten().filter_map(|a| a.as_str()?.parse::<IpAddr>().ok());
+    ips.map(|address| (address, port).into()).collect()
 }
 
 async fn run_checks(api: &HttpTransport, checked_nodes: &[CheckedNode], plans: &[Vec<Check>]) -> Vec<Outcome> {
@@ -214,7 +215,7 @@ fn report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Out
                 Some(reason) => {
                     format!(
                         "{FAIL}  {node}: {}: {reason}; {}",
-                        failure(check),
+                        describe_failure(check),
                         choose_remedy(checked, check, checked_nodes)
                     )
                 }
@@ -225,7 +226,7 @@ fn report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Out
     lines.iter().map(|line| line.replace(char::is_control, " ")).collect()
 }
 
-fn failure(check: &Check) -> String {
+fn describe_failure(check: &Check) -> String {
     match check.description.strip_prefix(DNS_PREFIX) {
         Some(name) => format!("cannot resolve {name}"),
         None => format!("cannot reach {}", check.description),

@@ -53,8 +53,8 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
         bail!("this is the cluster's only server: it needs no recovery; start it again");
     }
     let now = SystemClock::default().now();
-    let renewed = last_renewal(&*member.view(), now);
-    println!("{}", describe(member.last_entry(), renewed, now));
+    let renew_time = last_renewal(&*member.view(), now);
+    println!("{}", describe(member.last_entry(), renew_time, now));
     println!("Other servers: {}", join_names(&others));
     if member.damage().is_some() {
         println!("The data of this server is damaged: recover another server or restore a snapshot if you can.");
@@ -73,7 +73,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
     if !args.yes && !ask_to_continue()? {
         bail!("nothing has been changed");
     }
-    let revision_increase = revision_raise(renewed.unwrap_or(now), now);
+    let revision_increase = revision_raise(renew_time.unwrap_or(now), now);
     // Drop the old servers' leases, or they would count as live until the leases expire.
     member.recover(&new_cluster_id(), revision_increase, |kv| !kv.key.starts_with(SERVER_LEASES))?;
     println!("start this server with its former configuration, then let new servers join it");
@@ -137,12 +137,12 @@ fn describe(last: LogPosition, renewed: Option<Timestamp>, now: Timestamp) -> St
 fn last_renewal(view: &dyn View, now: Timestamp) -> Option<Timestamp> {
     let keys = Keys::new("coordination.k8s.io", "leases", true);
     let (leases, _) = view.range(keys.prefix(), &prefix_range_end(keys.prefix()), 0);
-    let renewed = leases.iter().filter_map(|row| {
+    let renew_times = leases.iter().filter_map(|row| {
         let lease: Value = serde_json::from_slice(&row.value).ok()?;
         time::parse(lease["spec"]["renewTime"].as_str()?)
     });
     // Ignore times in the future, which come from a node with a wrong clock.
-    renewed.filter(|at| *at <= now).max()
+    renew_times.filter(|renew_time| *renew_time <= now).max()
 }
 
 #[cfg(test)]
@@ -163,13 +163,13 @@ mod tests {
         assert_eq!(last_renewal(&*store.view(), now), None);
         let keys = Keys::new("coordination.k8s.io", "leases", true);
         let leases = [("a", "2026-01-01T00:00:00.5Z"), ("b", "2026-01-02T02:57:00Z"), ("c", "2030-01-01T00:00:00Z")];
-        for (name, renewed) in leases {
-            let lease = json!({"metadata": {"name": name}, "spec": {"renewTime": renewed}});
+        for (name, renew_time) in leases {
+            let lease = json!({"metadata": {"name": name}, "spec": {"renewTime": renew_time}});
             let key = keys.object("kube-node-lease", name);
             put_json(&store, std::str::from_utf8(&key).unwrap(), &lease).await;
         }
-        let renewed = last_renewal(&*store.view(), now);
-        let text = describe(LogPosition { term: 4, index: 17 }, renewed, now);
+        let renew_time = last_renewal(&*store.view(), now);
+        let text = describe(LogPosition { term: 4, index: 17 }, renew_time, now);
         assert!(text.contains("term 4, index 17") && text.ends_with("2026-01-02T02:57:00Z, 3m ago"), "{text}");
     }
 
@@ -185,10 +185,10 @@ mod tests {
 
     #[test]
     fn recovery_is_rejected_for_stale_foreign_or_single_server_data() {
-        let at = |term, index| LogPosition { term, index };
-        assert!(check_newest(at(3, 9), Path::new("/b"), at(3, 9)).is_ok());
-        assert!(check_newest(at(3, 9), Path::new("/b"), at(2, 99)).is_ok());
-        let error = check_newest(at(3, 9), Path::new("/b"), at(4, 1)).unwrap_err().to_string();
+        let position = |term, index| LogPosition { term, index };
+        assert!(check_newest(position(3, 9), Path::new("/b"), position(3, 9)).is_ok());
+        assert!(check_newest(position(3, 9), Path::new("/b"), position(2, 99)).is_ok());
+        let error = check_newest(position(3, 9), Path::new("/b"), position(4, 1)).unwrap_err().to_string();
         assert!(error.contains("/b has newer data"), "{error}");
 
         let home = tempfile::tempdir().unwrap();

@@ -33,11 +33,11 @@ pub fn unit(role: &str) -> String {
 /// # Errors
 /// Fails if the settings of a service cannot be read.
 pub fn installed() -> Result<Vec<RoleArgs>> {
-    let parsed = command_lines()?.into_iter().map(|line| {
+    let roles = command_lines()?.into_iter().map(|line| {
         let role = line.first().map(|role| role.to_string_lossy().into_owned()).unwrap_or_default();
         parse(line).with_context(|| settings_path(&role).display().to_string())
     });
-    parsed.collect()
+    roles.collect()
 }
 
 /// Returns the command lines of this machine's services, without the name of the program.
@@ -45,7 +45,7 @@ pub fn installed() -> Result<Vec<RoleArgs>> {
 /// # Errors
 /// Fails if the settings of a service cannot be read.
 pub fn command_lines() -> Result<Vec<Vec<OsString>>> {
-    let mut found = Vec::new();
+    let mut lines = Vec::new();
     for role in ROLES {
         let path = settings_path(role);
         let settings = match std::fs::read_to_string(&path) {
@@ -53,9 +53,9 @@ pub fn command_lines() -> Result<Vec<Vec<OsString>>> {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
             text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };
-        found.push(command_line(role, &settings).into_iter().map(OsString::from).collect());
+        lines.push(command_line(role, &settings).into_iter().map(OsString::from).collect());
     }
-    Ok(found)
+    Ok(lines)
 }
 
 /// Returns the path of the file with a service's flags and variables.
@@ -97,18 +97,18 @@ fn command_line(role: &str, settings: &str) -> Vec<String> {
         let mut arguments = program.find_subcommand(role)?.get_arguments();
         arguments.find(|arg| arg.get_env().is_some_and(|name| name == variable))?.get_long()
     };
-    let (mut variables, mut flags) = (vec![role.to_owned()], Vec::new());
+    let (mut args, mut flags) = (vec![role.to_owned()], Vec::new());
     for (name, value) in settings.lines().filter_map(|line| line.trim().split_once('=')) {
         let value = value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
         if name == FLAGS_VARIABLE {
             flags = split_words(value);
         } else if let Some(flag) = flag(name) {
-            variables.push(format!("--{flag}={value}"));
+            args.push(format!("--{flag}={value}"));
         }
     }
     // The last occurrence of a flag wins, so appending the flags gives them precedence over the variables.
-    variables.extend(flags);
-    variables
+    args.extend(flags);
+    args
 }
 
 /// Splits text into words as systemd does. Whitespace inside quotes does not split.

@@ -128,7 +128,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
     let snapshot = if args.local {
         copy_local_data(&args.data_dir, secret, UnfinishedSnapshot::create(dir, max_size)?)?
     } else {
-        let copied = with_client(&args.kubeconfig, async |api| {
+        let result = with_client(&args.kubeconfig, async |api| {
             let key = match &secret {
                 Some(secret) => secret.new_file_key()?,
                 None => recovery_key::secret(api).await?.new_file_key()?,
@@ -141,7 +141,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
             }
             Ok(snapshot)
         });
-        copied.map_err(suggest_local)?
+        result.map_err(suggest_local)?
     };
     let (path, header) = snapshot.finish(|header| match name {
         Some(name) => name.to_owned(),

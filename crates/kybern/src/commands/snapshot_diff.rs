@@ -46,7 +46,7 @@ pub fn run(args: SnapshotDiffArgs) -> Result<ExitCode> {
         Some(file) => open(file, &args.secret, &args.kubeconfig)?,
         None => read_cluster(args.kubeconfig.clone()).context("cannot read the objects of the running cluster")?,
     };
-    let since = rfc3339(old.header().created);
+    let snapshot_time = rfc3339(old.header().created);
     let mut counts = BTreeMap::new();
     compare(old, new, &options, |difference| {
         *counts.entry(difference.change()).or_insert(0) += 1;
@@ -55,7 +55,7 @@ pub fn run(args: SnapshotDiffArgs) -> Result<ExitCode> {
     if kind.is_none() {
         let counts: Vec<String> = counts.iter().map(|(change, number)| format!("{number} {change}")).collect();
         let summary = if counts.is_empty() { "no differences".to_owned() } else { counts.join(", ") };
-        println!("{summary} since {since}");
+        println!("{summary} since {snapshot_time}");
     }
     Ok(if counts.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_DIFFERENCES) })
 }
@@ -82,7 +82,7 @@ fn read_cluster(kubeconfig: KubeconfigPaths) -> Result<SnapshotReader> {
     let request = Bytes::from(serde_json::to_vec(&secret.new_file_key()?)?);
     let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
     std::thread::spawn(move || {
-        let sent = with_client(&kubeconfig, async |api| {
+        let result = with_client(&kubeconfig, async |api| {
             let mut chunks = api.post_stream(PATH, request.clone()).await?;
             while let Some(chunk) = chunks.next().await {
                 if sender.send(Ok(chunk?)).await.is_err() {
@@ -92,7 +92,7 @@ fn read_cluster(kubeconfig: KubeconfigPaths) -> Result<SnapshotReader> {
             }
             Ok(())
         });
-        if let Err(error) = sent {
+        if let Err(error) = result {
             let _ = sender.blocking_send(Err(error));
         }
     });

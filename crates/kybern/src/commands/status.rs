@@ -68,8 +68,8 @@ fn watch_changes(connection: &HttpConfig, cancel: &CancellationToken) -> Result<
     let api = Arc::new(HttpTransport::new(connection.clone())?);
     let changed = Arc::new(Notify::new());
     for plural in ["nodes", "pods", "persistentvolumeclaims"] {
-        let kind = Resource::new("", "v1", plural);
-        let informer = Informer::start(api.clone(), kind, Selection::default(), None, cancel.clone());
+        let resource = Resource::new("", "v1", plural);
+        let informer = Informer::start(api.clone(), resource, Selection::default(), None, cancel.clone());
         let changed = changed.clone();
         tokio::spawn(async move {
             let mut changes = informer.subscribe();
@@ -141,8 +141,8 @@ fn summarize_objects(state: &ClusterState) -> Vec<String> {
 
 /// Formats counts like `3 ready, 1 starting`. Zero counts are omitted, except for the first.
 fn join(counts: &[(usize, &str)]) -> String {
-    let shown = counts.iter().enumerate().filter(|(index, (count, _))| *index == 0 || *count > 0);
-    shown.map(|(_, (count, label))| format!("{count} {label}")).collect::<Vec<_>>().join(", ")
+    let shown_counts = counts.iter().enumerate().filter(|(index, (count, _))| *index == 0 || *count > 0);
+    shown_counts.map(|(_, (count, label))| format!("{count} {label}")).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -199,8 +199,11 @@ mod tests {
 
     #[test]
     fn without_a_majority_only_the_servers_are_shown() {
-        let lost = ServerState { problem: "does not respond".into(), ..server("b", "votes", "0.1.0") };
-        let state = ClusterState { servers: vec![server("a", "votes", "0.1.0"), lost], ..ClusterState::default() };
+        let unreachable_server = ServerState { problem: "does not respond".into(), ..server("b", "votes", "0.1.0") };
+        let state = ClusterState {
+            servers: vec![server("a", "votes", "0.1.0"), unreachable_server],
+            ..ClusterState::default()
+        };
         let lines = summarize(&state, &find_problems(&state));
         assert_eq!(lines[1], "servers    1 of 2 ready");
         assert!(lines[3].starts_with("the cluster is not available"), "{lines:?}");

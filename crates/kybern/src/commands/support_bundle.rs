@@ -90,11 +90,11 @@ pub fn run(args: &SupportBundleArgs) -> Result<()> {
         for (file, content) in collect_machine(args).await {
             bundle.add(&file, &content).with_context(context)?;
         }
-        let collected = match args.kubeconfig.connection() {
+        let result = match args.kubeconfig.connection() {
             Ok(connection) => collect_cluster(&connection).await,
             Err(error) => Err(error),
         };
-        let files = collected.unwrap_or_else(|error| vec![("cluster/error.txt".into(), format!("{error:#}\n"))]);
+        let files = result.unwrap_or_else(|error| vec![("cluster/error.txt".into(), format!("{error:#}\n"))]);
         for (file, content) in files {
             bundle.add(&file, &content).with_context(context)?;
         }
@@ -166,8 +166,9 @@ async fn read_output(mut command: Command) -> String {
 async fn collect_cluster(connection: &HttpConfig) -> Result<Vec<(String, String)>> {
     let api = HttpTransport::new(connection.clone())?;
     let mut files: Vec<(String, String)> = join_all(KINDS.map(async |(group, version, plural)| {
-        let listed = api.list(&Resource::new(group, version, plural), &Selection::default()).await;
-        let objects = listed.map(|list| list.items.iter().filter_map(|item| item.tree().ok()).collect::<Vec<Value>>());
+        let response = api.list(&Resource::new(group, version, plural), &Selection::default()).await;
+        let objects =
+            response.map(|list| list.items.iter().filter_map(|item| item.tree().ok()).collect::<Vec<Value>>());
         let content = objects.map_or_else(|error| redact_text(&format!("{error}\n")), to_lines);
         (format!("cluster/{plural}{OBJECTS_SUFFIX}"), content)
     }))
@@ -213,18 +214,18 @@ mod tests {
         let map = json!({"metadata": {"name": "settings"}, "data": {"key": "xyzzy"}});
         bundle.add("cluster/configmaps.jsonl", &to_lines(vec![map])).unwrap();
         bundle.add("log.txt", "joining with --token xyzzy\n").unwrap();
-        let written = bundle.finish().unwrap();
-        let mut archive = tar::Archive::new(GzDecoder::new(&written[..]));
-        let mut found = Vec::new();
+        let archive_bytes = bundle.finish().unwrap();
+        let mut archive = tar::Archive::new(GzDecoder::new(&archive_bytes[..]));
+        let mut files = Vec::new();
         for entry in archive.entries().unwrap() {
             let mut entry = entry.unwrap();
             let mut content = String::new();
             entry.read_to_string(&mut content).unwrap();
-            found.push((entry.path().unwrap().display().to_string(), content));
+            files.push((entry.path().unwrap().display().to_string(), content));
         }
-        assert_eq!(found[0].0, "b/cluster/configmaps.jsonl");
-        assert!(found[0].1.contains("settings") && found[1].1.contains("joining"), "{found:?}");
-        assert!(found.iter().all(|(_, content)| !content.contains("xyzzy")), "{found:?}");
+        assert_eq!(files[0].0, "b/cluster/configmaps.jsonl");
+        assert!(files[0].1.contains("settings") && files[1].1.contains("joining"), "{files:?}");
+        assert!(files.iter().all(|(_, content)| !content.contains("xyzzy")), "{files:?}");
     }
 
     #[tokio::test]

@@ -47,8 +47,8 @@ fn delete(tokens: &[String], kubeconfig: &KubeconfigPaths) -> Result<()> {
     for token in tokens {
         let id = token_id(token);
         let name = format!("{SECRET_PREFIX}{id}");
-        let deleted = send(kubeconfig, &target(name), Write::Delete(Bytes::new()));
-        deleted.with_context(|| format!("cannot delete the token {id}; see `kybern token list`"))?;
+        let result = send(kubeconfig, &target(name), Write::Delete(Bytes::new()));
+        result.with_context(|| format!("cannot delete the token {id}; see `kybern token list`"))?;
         println!("token {id} is deleted");
         if let Some(flag) = existing.iter().find(|info| info.id == id).and_then(TokenInfo::server_flag) {
             eprintln!(
@@ -69,8 +69,8 @@ fn create(role: &str, ttl: &str, data_dir: &Path, kubeconfig: &KubeconfigPaths) 
     let expires = expiry(SystemClock::default().now(), ttl)?;
     let token = JoinToken::generate(load_keys(data_dir)?.server_ca.der())?;
     let secret = token.to_secret(role, Some(expires), "created by kybern token create");
-    let created = send(kubeconfig, &target(String::new()), Write::Create(secret.to_string().into()));
-    created.context("cannot create the token")?;
+    let result = send(kubeconfig, &target(String::new()), Write::Create(secret.to_string().into()));
+    result.context("cannot create the token")?;
     println!("{token}");
     Ok(())
 }

@@ -42,8 +42,8 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
     let directories: BTreeSet<&Path> = nodes.iter().flat_map(|node| [&*node.data_dir, &*node.run_dir]).collect();
     let plugin_dirs = nodes.iter().map(|node| &*node.kubelet_root_dir);
     let plugin_dirs: BTreeSet<&Path> = plugin_dirs.filter(|directory| plugins::directory::is_own(directory)).collect();
-    let all = directories.union(&plugin_dirs).copied().collect();
-    if !args.keep_files && !args.yes && !confirm(&all)? {
+    let all_directories = directories.union(&plugin_dirs).copied().collect();
+    if !args.keep_files && !args.yes && !confirm(&all_directories)? {
         bail!("nothing has been removed");
     }
     stop_services();
@@ -71,7 +71,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
 /// Returns the configuration of each service on this machine, or the default configuration if there is none. A server
 /// is represented by an `AgentConfig` too, because only its directories matter.
 fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
-    let mut found: Vec<AgentArgs> = service::installed()?
+    let mut node_args: Vec<AgentArgs> = service::installed()?
         .into_iter()
         .map(|role| match role {
             RoleArgs::Agent(agent) => *agent,
@@ -80,8 +80,8 @@ fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
             }
         })
         .collect();
-    if found.is_empty() {
-        found.push(AgentArgs { config: defaults::CONFIG_FILE.into(), ..AgentArgs::default() });
+    if node_args.is_empty() {
+        node_args.push(AgentArgs { config: defaults::CONFIG_FILE.into(), ..AgentArgs::default() });
     }
     let resolve = |mut node: AgentArgs| {
         node.data_dir = args.data_dir.clone().or(node.data_dir);
@@ -91,7 +91,7 @@ fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
         node.node_name = Some("node".into());
         AgentConfig::resolve_unjoined(node)
     };
-    found.into_iter().map(resolve).collect()
+    node_args.into_iter().map(resolve).collect()
 }
 
 /// Asks whether to delete the data.
@@ -173,8 +173,8 @@ fn remove_directory(directory: &Path, is_run_dir: bool) -> Result<()> {
 
 /// Removes a directory, given by its canonical path. If other programs may use it too, removes only Kybern's files.
 fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
-    let mounted = mounts_below(&[directory])?;
-    if let Some(mount) = mounted.iter().find(|mount| *mount != directory) {
+    let mounts = mounts_below(&[directory])?;
+    if let Some(mount) = mounts.iter().find(|mount| *mount != directory) {
         bail!("{} is still mounted; unmount it, then run this again", mount.display());
     }
     let is_own = directory.file_name().is_some_and(|name| name == OWN_DIR);
@@ -187,16 +187,16 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
         names.extend(RUN_ENTRIES.own_entries(directory));
     }
     if is_own {
-        let others: Vec<PathBuf> =
+        let unrecorded_entries: Vec<PathBuf> =
             role_entries.iter().map(PathBuf::from).filter(|name| !names.contains(name)).collect();
-        names.extend(others);
+        names.extend(unrecorded_entries);
         names.push(PathBuf::from(DEV_DIR));
     }
     let entries: Vec<PathBuf> = names.into_iter().map(|name| directory.join(name)).collect();
     for (entry, target) in entries.iter().filter_map(|entry| Some((entry, fs::read_link(entry).ok()?))) {
         println!("{} is still there: {} was a link to it", directory.join(target).display(), entry.display());
     }
-    if is_own && mounted.is_empty() {
+    if is_own && mounts.is_empty() {
         return check_removal(directory, fs::remove_dir_all(directory));
     }
     for entry in entries {
@@ -225,10 +225,10 @@ fn check_removal(path: &Path, result: std::io::Result<()>) -> Result<()> {
 /// Removes this program and the files that were installed with it.
 fn remove_program() -> Result<()> {
     let program = std::env::current_exe()?;
-    let is_packaged = Command::new("dpkg-query").arg("--search").arg(&program).output();
-    if is_packaged.is_ok_and(|output| output.status.success()) {
-        let purged = Command::new("dpkg").args(["--purge", "kybern"]).status().context("cannot run dpkg")?;
-        if !purged.success() {
+    let package_query = Command::new("dpkg-query").arg("--search").arg(&program).output();
+    if package_query.is_ok_and(|output| output.status.success()) {
+        let purge_status = Command::new("dpkg").args(["--purge", "kybern"]).status().context("cannot run dpkg")?;
+        if !purge_status.success() {
             bail!("the data is removed, but not the package; run `apt-get purge kybern`");
         }
         remove_staged(&program)?;

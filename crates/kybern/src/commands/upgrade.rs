@@ -48,7 +48,7 @@ pub fn run(args: &UpgradeArgs) -> Result<()> {
     let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
         let upgrade = Upgrade::prepare(args).await?;
-        if args.dry_run { upgrade.show().await } else { upgrade.run().await }
+        if args.dry_run { upgrade.print_plan().await } else { upgrade.run().await }
     })
 }
 
@@ -152,7 +152,7 @@ struct Upgrade {
     /// A connection to each individual server, by name.
     servers: BTreeMap<String, HttpTransport>,
     /// A connection to any server.
-    any: Arc<HttpTransport>,
+    any_server: Arc<HttpTransport>,
 }
 
 impl Upgrade {
@@ -168,12 +168,12 @@ impl Upgrade {
             let config = HttpConfig { servers: vec![url], ..connection.clone() };
             servers.insert(name.clone(), HttpTransport::new(config)?);
         }
-        let any = Arc::new(HttpTransport::new(HttpConfig { servers: urls, ..connection })?);
-        Ok(Self { release, servers, any })
+        let any_server = Arc::new(HttpTransport::new(HttpConfig { servers: urls, ..connection })?);
+        Ok(Self { release, servers, any_server })
     }
 
     /// Prints what an upgrade would do.
-    async fn show(&self) -> Result<()> {
+    async fn print_plan(&self) -> Result<()> {
         let mut hosts = self.find_servers().await?;
         hosts.extend(self.find_nodes().await?);
         hosts.sort_by(|a, b| (a.role, &a.name).cmp(&(b.role, &b.name)));
@@ -249,12 +249,12 @@ impl Upgrade {
     async fn members(&self) -> Result<Vec<ServerEntry>> {
         let request = serde_json::to_vec(&ServersRequest::default())?;
         let response =
-            self.any.post_raw(members::PATH, request.into()).await.context("the cluster does not respond")?;
+            self.any_server.post_raw(members::PATH, request.into()).await.context("the cluster does not respond")?;
         Ok(serde_json::from_slice(&response)?)
     }
 
     async fn find_nodes(&self) -> Result<Vec<Host>> {
-        let nodes = self.any.list(&nodes(), &Selection::default()).await?;
+        let nodes = self.any_server.list(&nodes(), &Selection::default()).await?;
         let nodes = nodes.items.iter().map(|node| Ok(node.tree()?)).collect::<Result<Vec<Value>>>()?;
         let statuses = futures::stream::iter(&nodes).map(async |node| {
             let name = node["metadata"]["name"].as_str().unwrap_or_default();
@@ -269,8 +269,8 @@ impl Upgrade {
     async fn send(&self, name: &str, role: HostRole, action: HostAction, data: &[u8]) -> Result<HostStatus> {
         let (api, path) = match role {
             HostRole::Follower | HostRole::Leader => (self.servers.get(name), PATH),
-            HostRole::Witness => (Some(&*self.any), WITNESS_PATH),
-            HostRole::Node => (Some(&*self.any), PATH),
+            HostRole::Witness => (Some(&*self.any_server), WITNESS_PATH),
+            HostRole::Node => (Some(&*self.any_server), PATH),
         };
         let api = api.context("it joined after the upgrade started; run the command again")?;
         let request = HostRequest { node: (role == HostRole::Node).then(|| name.to_owned()), action };
@@ -331,7 +331,7 @@ impl Upgrade {
             return Ok(());
         }
         if host.role == HostRole::Node {
-            let node = self.any.get(&nodes(), "", &host.name).await?.tree()?;
+            let node = self.any_server.get(&nodes(), "", &host.name).await?.tree()?;
             return check_ready_since(&node, status.started);
         }
         let api = self.servers.get(&host.name).context("it has no address")?;
@@ -342,10 +342,10 @@ impl Upgrade {
     /// Raises the feature level to the highest one that all servers and the witness support.
     async fn raise_level(&self) -> Result<()> {
         let members = self.members().await?;
-        let supported = members.iter().map(|member| member.level).min().unwrap_or(1);
-        if supported > level::load(&*self.any).await? {
-            level::raise(&*self.any, supported).await?;
-            println!("the cluster uses feature level {supported}");
+        let supported_level = members.iter().map(|member| member.level).min().unwrap_or(1);
+        if supported_level > level::load(&*self.any_server).await? {
+            level::raise(&*self.any_server, supported_level).await?;
+            println!("the cluster uses feature level {supported_level}");
         }
         let version = &self.release.version;
         let witnesses = members.iter().filter(|member| member.role == "witness");
@@ -387,8 +387,8 @@ fn check_ready_since(node: &Value, started: i64) -> Result<()> {
     }
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.find(|condition| condition["type"] == "Ready");
-    let reported = ready.and_then(|ready| ready["lastHeartbeatTime"].as_str()?.parse::<Timestamp>().ok());
-    if reported.is_none_or(|reported| reported.as_second() < started) {
+    let heartbeat_time = ready.and_then(|ready| ready["lastHeartbeatTime"].as_str()?.parse::<Timestamp>().ok());
+    if heartbeat_time.is_none_or(|heartbeat_time| heartbeat_time.as_second() < started) {
         bail!("it has not reported its status since its restart");
     }
     Ok(())
@@ -426,8 +426,8 @@ fn is_unsupported(error: &anyhow::Error) -> bool {
 /// Checks that a witness that is too old for upgrade requests is reachable, because one server needs its vote while the
 /// other restarts. Such a witness is upgraded by hand.
 async fn check_old_witness(member: &ServerEntry) -> Host {
-    let connected = tokio::time::timeout(WITNESS_TIMEOUT, TcpStream::connect(&member.address)).await;
-    let problem = match connected {
+    let connect_result = tokio::time::timeout(WITNESS_TIMEOUT, TcpStream::connect(&member.address)).await;
+    let problem = match connect_result {
         Ok(Ok(_)) => String::new(),
         _ => format!("does not respond at {}; start it first, because the servers need its vote", member.address),
     };

@@ -94,8 +94,8 @@ mod tests {
         let head = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins:\n";
         let limits = "{ apiVersion: eventratelimit.admission.k8s.io/v1alpha1, kind: Configuration, limits: [{ type: Server, qps: 5, burst: 9 }] }";
         std::fs::write(&file, format!("{head}- name: EventRateLimit\n  configuration: {limits}\n")).unwrap();
-        let found = chain_options(list("EventRateLimit"), list("Priority"), Some(&file)).unwrap();
-        assert_eq!((found.event_limits.len(), found.disable), (1, list("Priority")));
+        let options = chain_options(list("EventRateLimit"), list("Priority"), Some(&file)).unwrap();
+        assert_eq!((options.event_limits.len(), options.disable), (1, list("Priority")));
         std::fs::write(&referenced_file, limits).unwrap();
         std::fs::write(&file, format!("{head}- {{ name: EventRateLimit, path: events }}\n")).unwrap();
         assert_eq!(chain_options(list("EventRateLimit"), Vec::new(), Some(&file)).unwrap().event_limits.len(), 1);

@@ -48,10 +48,10 @@ pub const SKIP_SUFFIX: &str = ".skip";
 /// # Errors
 /// Fails if a name is unknown.
 pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
-    let mut found = Vec::new();
+    let mut components = Vec::new();
     for name in names.iter().filter(|name| WITHOUT_EFFECT.iter().all(|(known_name, _)| known_name != name)) {
         match find(name) {
-            Some(component) => found.push(component),
+            Some(component) => components.push(component),
             None => {
                 let known_names = NAMES.map(|(known_name, _)| known_name);
                 let similar = suggestion::closest(name, known_names).map(|name| format!("; did you mean {name}?"));
@@ -59,7 +59,7 @@ pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
             }
         }
     }
-    Ok(found)
+    Ok(components)
 }
 
 /// Splits a server's `--disable` values into component names and manifest names. A name that resembles a component
@@ -76,11 +76,11 @@ pub(super) fn split_names(names: Vec<String>, has_manifest: impl Fn(&str) -> boo
 
 /// Returns a warning for each name that has no effect.
 pub(super) fn component_warnings(names: &[String]) -> Vec<String> {
-    let reason = |name: &String| {
-        let (_, reason) = WITHOUT_EFFECT.iter().find(|(known_name, _)| known_name == name)?;
-        Some(format!("--disable {name} has no effect: {reason}"))
+    let warning = |name: &String| {
+        let (_, warning) = WITHOUT_EFFECT.iter().find(|(known_name, _)| known_name == name)?;
+        Some(format!("--disable {name} has no effect: {warning}"))
     };
-    names.iter().filter_map(reason).collect()
+    names.iter().filter_map(warning).collect()
 }
 
 /// Returns the components for which a manifests directory has a file such as `traefik.yaml.skip`.

@@ -71,7 +71,7 @@ impl RoleEntries {
         format!(".kybern-{}", self.role)
     }
 
-    fn has_used(&self, directory: &Path) -> bool {
+    fn has_used_directory(&self, directory: &Path) -> bool {
         directory.join(self.marker).exists()
     }
 
@@ -79,7 +79,7 @@ impl RoleEntries {
         let names = self.names.iter().copied();
         match fs::read_to_string(directory.join(self.record_name())) {
             Ok(record) => names.filter(|name| record.lines().any(|line| line == *name)).collect(),
-            Err(_) if self.has_used(directory) => names.collect(),
+            Err(_) if self.has_used_directory(directory) => names.collect(),
             Err(_) => Vec::new(),
         }
     }
@@ -97,15 +97,16 @@ impl RoleEntries {
     /// Fails if the record cannot be written.
     pub fn record(&self, directory: &Path) -> Result<()> {
         let record = directory.join(self.record_name());
-        if record.exists() || self.has_used(directory) {
+        if record.exists() || self.has_used_directory(directory) {
             return Ok(());
         }
         // Users may create `server/manifests` before the first start. `server` must still be removed, since it will
         // hold keys.
-        let is_prepared = |name: &str| name == "server" && crate::manifests::directory(directory).exists();
-        let is_own = |name: &&str| fs::symlink_metadata(directory.join(name)).is_err() || is_prepared(name);
-        let own: Vec<&str> = self.names.iter().copied().filter(is_own).collect();
-        Ok(write_private(&record, own.join("\n").as_bytes(), false)?)
+        let is_precreated_server_dir = |name: &str| name == "server" && crate::manifests::directory(directory).exists();
+        let is_own =
+            |name: &&str| fs::symlink_metadata(directory.join(name)).is_err() || is_precreated_server_dir(name);
+        let own_names: Vec<&str> = self.names.iter().copied().filter(is_own).collect();
+        Ok(write_private(&record, own_names.join("\n").as_bytes(), false)?)
     }
 }
 

@@ -125,8 +125,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("f");
         std::fs::write(&file, "").unwrap();
-        let resolved = |args: ServerArgs| resolve(&args);
-        assert_eq!(resolved(ServerArgs::default()).unwrap().authorizers, [AuthorizerKind::Node, AuthorizerKind::Rbac]);
+        let resolve_args = |args: ServerArgs| resolve(&args);
+        assert_eq!(
+            resolve_args(ServerArgs::default()).unwrap().authorizers,
+            [AuthorizerKind::Node, AuthorizerKind::Rbac]
+        );
         let hook = ServerArgs {
             authorization_webhook_config_file: Some(file.clone()),
             authorization_webhook_cache_unauthorized_ttl: Some("7s".into()),
@@ -137,10 +140,10 @@ mod tests {
             ..WebhookSettings::new("webhook", file.clone())
         };
         assert_eq!(
-            resolved(hook.clone()).unwrap().authorizers,
+            resolve_args(hook.clone()).unwrap().authorizers,
             [AuthorizerKind::Node, AuthorizerKind::Rbac, AuthorizerKind::Webhook(settings)]
         );
-        let error_text = |args: ServerArgs| format!("{:#}", resolved(args).unwrap_err());
+        let error_text = |args: ServerArgs| format!("{:#}", resolve_args(args).unwrap_err());
         assert!(
             error_text(ServerArgs { authorization_config: Some(file.clone()), ..hook }).contains("cannot be combined")
         );

@@ -45,12 +45,12 @@ pub fn file_keys() -> &'static [&'static str] {
 /// Fails if a path is not UTF-8.
 pub(super) fn merge<T: Serialize + DeserializeOwned + Default>(flags: &T, file: &T) -> Result<T> {
     let mut merged = serde_json::to_value(flags).context("invalid flag")?;
-    let (file, unset) = (serde_json::to_value(file)?, serde_json::to_value(T::default())?);
+    let (file, defaults) = (serde_json::to_value(file)?, serde_json::to_value(T::default())?);
     for (key, value) in merged.as_object_mut().into_iter().flatten() {
-        let in_file = &file[key.as_str()];
-        if *value == unset[key.as_str()] {
-            *value = in_file.clone();
-        } else if let (Some(list), Some(file_items)) = (value.as_array_mut(), in_file.as_array()) {
+        let file_value = &file[key.as_str()];
+        if *value == defaults[key.as_str()] {
+            *value = file_value.clone();
+        } else if let (Some(list), Some(file_items)) = (value.as_array_mut(), file_value.as_array()) {
             list.extend_from_slice(file_items);
         }
     }
@@ -82,9 +82,9 @@ pub(super) fn read_values(path: &Path) -> Result<Map<String, Value>> {
 pub(super) fn parse(text: &str) -> Result<ConfigFile> {
     let file = ConfigFile { server: parse_or_default(text)?, agent: parse_or_default(text)? };
     let keys: Option<BTreeMap<String, IgnoredAny>> = parse_or_default(text)?;
-    let unknown = keys.unwrap_or_default().into_keys().filter(|key| !file_keys().contains(&key.as_str()));
-    if let Some((line, key)) = unknown.map(|key| (line_of_key(text, &key), key)).min() {
-        bail!("{}{}", at_line(line), describe_unknown_key(&key, file_keys()));
+    let unknown_keys = keys.unwrap_or_default().into_keys().filter(|key| !file_keys().contains(&key.as_str()));
+    if let Some((line, key)) = unknown_keys.map(|key| (line_of_key(text, &key), key)).min() {
+        bail!("{}{}", line_prefix(line), describe_unknown_key(&key, file_keys()));
     }
     Ok(file)
 }
@@ -147,10 +147,10 @@ fn describe_error(error: &YamlError, text: &str) -> String {
         return format!("line {line} must have the form `key: value`, with a space after the colon");
     }
     let key = line.and_then(|line| key_at(text, line)).map(|key| format!("{key}: ")).unwrap_or_default();
-    format!("{}{key}{}", at_line(line), describe_problem(error.without_snippet()))
+    format!("{}{key}{}", line_prefix(line), describe_problem(error.without_snippet()))
 }
 
-fn at_line(line: Option<usize>) -> String {
+fn line_prefix(line: Option<usize>) -> String {
     line.map(|line| format!("line {line}: ")).unwrap_or_default()
 }
 

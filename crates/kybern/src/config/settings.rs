@@ -122,12 +122,12 @@ impl RoleSettings {
 
     /// Returns a record of the explicitly set values.
     pub fn to_record(&self) -> SettingsRecord {
-        let set = self.settings.iter().filter(|setting| setting.source != Source::Default);
+        let explicit_settings = self.settings.iter().filter(|setting| setting.source != Source::Default);
         let hash = |value: &String| hex::encode(&Sha256::digest(value)[..8]);
         let values = |setting: &Setting| -> Vec<String> {
             if setting.is_secret { setting.values.iter().map(hash).collect() } else { setting.values.clone() }
         };
-        SettingsRecord(set.map(|setting| (setting.key.clone(), values(setting))).collect())
+        SettingsRecord(explicit_settings.map(|setting| (setting.key.clone(), values(setting))).collect())
     }
 
     /// Returns the data directory.
@@ -144,10 +144,10 @@ impl RoleSettings {
     /// Records the settings that this process uses. Without the record, `kybern config diff` has nothing to compare.
     pub fn save_record(&self, record: &SettingsRecord) {
         let path = self.directory().join(RECORD);
-        let saved = serde_json::to_vec(record)
+        let result = serde_json::to_vec(record)
             .map_err(anyhow::Error::from)
             .and_then(|record| Ok(write_private(&path, &record, false)?));
-        if let Err(error) = saved {
+        if let Err(error) = result {
             tracing::warn!("cannot record the settings: {error:#}");
         }
     }
@@ -171,14 +171,15 @@ impl RoleSettings {
 
 /// Returns the settings that differ between two records of a role.
 pub fn compare(role: &str, running: &SettingsRecord, configured: &SettingsRecord) -> Vec<SettingChange> {
-    let live = RELOADABLE_KEYS.iter().find(|(name, _)| *name == role).map(|(_, keys)| *keys).unwrap_or_default();
+    let reloadable_keys =
+        RELOADABLE_KEYS.iter().find(|(name, _)| *name == role).map(|(_, keys)| *keys).unwrap_or_default();
     let keys: BTreeSet<&String> = running.0.keys().chain(configured.0.keys()).collect();
     let changed = keys.into_iter().filter(|key| running.0.get(*key) != configured.0.get(*key));
     let change = |key: &String| SettingChange {
         key: key.clone(),
         from: running.0.get(key).cloned(),
         to: configured.0.get(key).cloned(),
-        is_live: live.contains(&key.as_str()),
+        is_live: reloadable_keys.contains(&key.as_str()),
     };
     changed.map(change).collect()
 }
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn live_keys_exist() {
+    fn reloadable_keys_are_existing_flags() {
         for (role, keys) in RELOADABLE_KEYS {
             let command = Cli::command();
             let flags = command.find_subcommand(role).unwrap().get_arguments().filter_map(Arg::get_long);

@@ -9,8 +9,8 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
         return None;
     }
     let limit = (word.chars().count() / 3).max(1);
-    let compared = candidates.into_iter().map(|candidate| (distance(word, candidate), candidate));
-    compared.filter(|(distance, _)| *distance <= limit).min().map(|(_, candidate)| candidate)
+    let distances = candidates.into_iter().map(|candidate| (distance(word, candidate), candidate));
+    distances.filter(|(distance, _)| *distance <= limit).min().map(|(_, candidate)| candidate)
 }
 
 /// Returns the edit distance: the number of insertions, deletions, substitutions and swaps of adjacent characters that

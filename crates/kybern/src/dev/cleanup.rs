@@ -19,11 +19,11 @@ const MAX_ATTEMPTS: u32 = 50;
 /// Fails if a process survives SIGKILL.
 pub fn kill_processes(cluster: &Cluster) -> Result<()> {
     for attempt in 0..MAX_ATTEMPTS {
-        let found = find_processes(cluster);
-        if found.is_empty() {
+        let pids = find_processes(cluster);
+        if pids.is_empty() {
             return Ok(());
         }
-        for pid in &found {
+        for pid in &pids {
             let _ = kill(*pid, Signal::SIGKILL);
         }
         std::thread::sleep(Duration::from_millis(if attempt < 5 { 10 } else { 100 }));
@@ -144,7 +144,7 @@ mod tests {
     use crate::dev::host;
 
     #[test]
-    fn programs_that_only_name_the_files_of_a_cluster_do_not_belong_to_it() {
+    fn programs_that_only_mention_cluster_files_are_not_cluster_processes() {
         let cluster = Cluster::plan("dev", 1, 1, &[]).unwrap();
         let belongs = |command: &str| is_cluster_command(&cluster, &format!("{command} ").replace(' ', "\0"));
         for host in &cluster.hosts {

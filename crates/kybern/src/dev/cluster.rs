@@ -125,10 +125,10 @@ impl Cluster {
     /// Returns all clusters of this machine.
     pub fn all() -> Vec<Self> {
         let Ok(dir) = std::fs::read_dir(STATE_DIR) else { return Vec::new() };
-        let mut found: Vec<Self> =
+        let mut clusters: Vec<Self> =
             dir.filter_map(|e| Self::load(e.ok()?.file_name().to_str()?).ok().flatten()).collect();
-        found.sort_by(|a, b| a.name.cmp(&b.name));
-        found
+        clusters.sort_by(|a, b| a.name.cmp(&b.name));
+        clusters
     }
 
     /// Writes the cluster's file.

@@ -13,9 +13,11 @@ use kybern_authn::join::JoinToken;
 /// Fails if a file cannot be written.
 pub fn create(cluster: &mut Cluster) -> Result<()> {
     let cluster_clock = clock::cluster_clock()?;
-    let first = cluster.servers().next().context("a cluster has a server")?;
-    let keys =
-        keys::load_or_create(&cluster.host_dir(first), clock::ca_creation_time(SystemClock::default(), cluster_clock))?;
+    let first_server = cluster.servers().next().context("a cluster has a server")?;
+    let keys = keys::load_or_create(
+        &cluster.host_dir(first_server),
+        clock::ca_creation_time(SystemClock::default(), cluster_clock),
+    )?;
     cluster.server_token = JoinToken::generate(keys.server_ca.der())?.to_string();
     cluster.agent_token = JoinToken::generate(keys.server_ca.der())?.to_string();
     let (name, server) = (format!("kybern-{}", cluster.name), format!("https://127.0.0.1:{}", cluster.api_port));
@@ -27,7 +29,7 @@ pub fn create(cluster: &mut Cluster) -> Result<()> {
 /// # Errors
 /// Fails if the keys cannot be read or the file cannot be written.
 pub fn renew(cluster: &Cluster) -> Result<()> {
-    let first = cluster.servers().next().context("a cluster has a server")?;
-    let Some(keys) = keys::load(&cluster.host_dir(first))? else { return Ok(()) };
+    let first_server = cluster.servers().next().context("a cluster has a server")?;
+    let Some(keys) = keys::load(&cluster.host_dir(first_server))? else { return Ok(()) };
     kubeconfig::renew(&cluster.kubeconfig(), &keys, clock::cluster_clock()?.now()).map(|_| ())
 }

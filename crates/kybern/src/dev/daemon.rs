@@ -69,13 +69,13 @@ struct Failures(Mutex<BTreeMap<String, (u32, Instant)>>);
 
 impl Failures {
     fn record(&self, host: &str) {
-        let before = self.current().get(host).copied().unwrap_or_default();
-        self.0.lock().insert(host.to_owned(), (before + 1, Instant::now()));
+        let previous_count = self.current().get(host).copied().unwrap_or_default();
+        self.0.lock().insert(host.to_owned(), (previous_count + 1, Instant::now()));
     }
 
     fn current(&self) -> BTreeMap<String, u32> {
-        let all = self.0.lock();
-        let recent = all.iter().filter(|(_, (_, at))| at.elapsed() < HEALTHY_AFTER);
+        let failures = self.0.lock();
+        let recent = failures.iter().filter(|(_, (_, failed_at))| failed_at.elapsed() < HEALTHY_AFTER);
         recent.map(|(host, (count, _))| (host.clone(), *count)).collect()
     }
 }
@@ -175,7 +175,7 @@ async fn handle_request(
 /// Runs and restarts the program of one host until the daemon stops.
 async fn keep_running(
     cluster: Arc<Cluster>,
-    h: Host,
+    host_spec: Host,
     mut commands: mpsc::Receiver<HostCommand>,
     failures: Arc<Failures>,
     cancel: CancellationToken,
@@ -187,9 +187,9 @@ async fn keep_running(
             tokio::select! {
                 () = cancel.cancelled() => return,
                 command = commands.recv() => match command {
-                    Some((op, clock, reply)) => {
+                    Some((op, new_offset, reply)) => {
                         should_run = op == Op::Start;
-                        clock_offset = clock.or(clock_offset);
+                        clock_offset = new_offset.or(clock_offset);
                         let _ = reply.send(0);
                     }
                     None => return,
@@ -198,13 +198,15 @@ async fn keep_running(
             continue;
         }
         let started = Instant::now();
-        match host::spawn(&cluster, &h, clock_offset.as_deref()) {
+        match host::spawn(&cluster, &host_spec, clock_offset.as_deref()) {
             Ok(mut child) => {
-                if !supervise(&mut child, &mut commands, &cancel, &mut should_run, || failures.record(&h.name)).await {
+                if !supervise(&mut child, &mut commands, &cancel, &mut should_run, || failures.record(&host_spec.name))
+                    .await
+                {
                     return;
                 }
             }
-            Err(e) => tracing::error!(host = %h.name, "cannot start the program: {e:#}"),
+            Err(e) => tracing::error!(host = %host_spec.name, "cannot start the program: {e:#}"),
         }
         delay = if started.elapsed() > HEALTHY_AFTER { RESTART_DELAY } else { (delay * 2).min(RESTART_DELAY_MAX) };
         if should_run {

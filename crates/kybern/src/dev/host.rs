@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 
 /// Returns the arguments of a host's program.
 pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
-    let first = cluster.servers().next().map(|h| h.address.to_string()).unwrap_or_default();
+    let first_address = cluster.servers().next().map(|h| h.address.to_string()).unwrap_or_default();
     let mut args: Vec<String> = Vec::new();
     let mut flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
     flag("data-dir", cluster.host_dir(host).display().to_string());
@@ -24,7 +24,7 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
     }
     let is_first = cluster.servers().next() == Some(host);
     if !is_first {
-        flag("server", format!("https://{first}:6443"));
+        flag("server", format!("https://{first_address}:6443"));
     }
     match host.role {
         Role::Server => {

@@ -236,8 +236,8 @@ fn list() -> Result<()> {
         for h in &c.hosts {
             let pid = state.hosts.get(&h.name).copied().unwrap_or(0);
             let role = if h.role == Role::Server { "server" } else { "node" };
-            let running = if pid == 0 { "stopped".into() } else { format!("pid {pid}") };
-            println!("  {:<10} {:<6} {:<12} {running}", h.name, role, h.address);
+            let status = if pid == 0 { "stopped".into() } else { format!("pid {pid}") };
+            println!("  {:<10} {:<6} {:<12} {status}", h.name, role, h.address);
         }
     }
     Ok(())

@@ -19,7 +19,7 @@ pub fn up(cluster: &Cluster) -> Result<()> {
     let bridge = cluster.bridge_netns();
     netns::create(&bridge).context("cannot create a network namespace (root is needed)")?;
     let gateway = cluster.gateway();
-    in_ns(&bridge, move || async move {
+    in_netns(&bridge, move || async move {
         let links = Links::open()?;
         links.set_up("lo").await?;
         links.add_bridge(BRIDGE).await?;
@@ -39,7 +39,7 @@ pub fn up(cluster: &Cluster) -> Result<()> {
 /// Fails if a namespace cannot be removed.
 pub fn down(cluster: &Cluster) -> Result<()> {
     let link = cluster.machine_link();
-    in_current(move || async move { Links::open()?.delete(&link).await })?;
+    in_machine_netns(move || async move { Links::open()?.delete(&link).await })?;
     for host in &cluster.hosts {
         netns::delete(&cluster.netns(host))?;
     }
@@ -54,7 +54,7 @@ pub fn down(cluster: &Cluster) -> Result<()> {
 pub fn remove(cluster: &Cluster, host: &Host) -> Result<()> {
     let port = port_name(&host.name);
     // Delete the link explicitly: the kernel removes the links of a deleted namespace only after a delay.
-    in_ns(&cluster.bridge_netns(), move || async move { Links::open()?.delete(&port).await })?;
+    in_netns(&cluster.bridge_netns(), move || async move { Links::open()?.delete(&port).await })?;
     Ok(netns::delete(&cluster.netns(host))?)
 }
 
@@ -64,7 +64,7 @@ pub fn remove(cluster: &Cluster, host: &Host) -> Result<()> {
 /// Fails on netlink errors.
 pub fn cut(cluster: &Cluster, host: &Host) -> Result<()> {
     let port = port_name(&host.name);
-    in_ns(&cluster.bridge_netns(), move || async move { Links::open()?.clear_master(&port).await })
+    in_netns(&cluster.bridge_netns(), move || async move { Links::open()?.clear_master(&port).await })
 }
 
 /// Reverts [`cut`].
@@ -73,7 +73,7 @@ pub fn cut(cluster: &Cluster, host: &Host) -> Result<()> {
 /// Fails on netlink errors.
 pub fn heal(cluster: &Cluster, host: &Host) -> Result<()> {
     let port = port_name(&host.name);
-    in_ns(&cluster.bridge_netns(), move || async move { Links::open()?.set_master(&port, BRIDGE).await })
+    in_netns(&cluster.bridge_netns(), move || async move { Links::open()?.set_master(&port, BRIDGE).await })
 }
 
 /// Returns the name of the bridge's end of a host's link.
@@ -87,11 +87,11 @@ fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
     let bridge = cluster.bridge_netns();
     let host_link = host.map_or_else(|| cluster.machine_link(), |_| "eth0".to_owned());
     let port_to_find = port.clone();
-    if in_ns(&bridge, move || async move { Links::open()?.find(&port_to_find).await })?.is_none() {
+    if in_netns(&bridge, move || async move { Links::open()?.find(&port_to_find).await })?.is_none() {
         make_link(cluster, &port, host, &host_link)?;
     }
     let port_to_enable = port.clone();
-    in_ns(&bridge, move || async move {
+    in_netns(&bridge, move || async move {
         let links = Links::open()?;
         links.set_master(&port_to_enable, BRIDGE).await?;
         links.set_up(&port_to_enable).await
@@ -101,9 +101,9 @@ fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
     let ipv6 = cluster.ipv6_address(address);
     let configure = move || configure(host_link, address, ipv6, gateway);
     match host {
-        Some(h) => in_ns(&cluster.netns(h), configure),
+        Some(h) => in_netns(&cluster.netns(h), configure),
         None => {
-            in_current(configure)?;
+            in_machine_netns(configure)?;
             forbid_forwarding(&cluster.machine_link())
         }
     }
@@ -120,7 +120,7 @@ fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str
     let resolved_target = std::fs::canonicalize(&target).unwrap_or(target);
     let target_netns =
         if host.is_none() { format!("/proc/{}/ns/net", std::process::id()).into() } else { resolved_target };
-    in_ns(&cluster.bridge_netns(), move || async move {
+    in_netns(&cluster.bridge_netns(), move || async move {
         let links = Links::open()?;
         links.add_veth(&port, &temporary, MTU).await?;
         links.rename(&temporary, &host_link).await?;
@@ -159,7 +159,7 @@ fn forbid_forwarding(link: &str) -> Result<()> {
     Ok(())
 }
 
-fn in_ns<T, F, Fut>(name: &str, work: F) -> Result<T>
+fn in_netns<T, F, Fut>(name: &str, work: F) -> Result<T>
 where
     T: Send + 'static,
     F: FnOnce() -> Fut + Send + 'static,
@@ -168,7 +168,7 @@ where
     netns::run_in_async(&netns::path(name), work).with_context(|| format!("cannot change the network namespace {name}"))
 }
 
-fn in_current<T, F, Fut>(work: F) -> Result<T>
+fn in_machine_netns<T, F, Fut>(work: F) -> Result<T>
 where
     T: Send + 'static,
     F: FnOnce() -> Fut + Send + 'static,
@@ -204,15 +204,18 @@ mod tests {
         let listener =
             netns::run_in(&netns::path(&cluster.netns(&server)), move || TcpListener::bind(address)).unwrap();
         let from = cluster.netns(&node);
-        let before = can_connect(&from, address);
-        let machine = TcpStream::connect_timeout(&address, Duration::from_millis(400)).is_ok();
+        let connects_before_cut = can_connect(&from, address);
+        let machine_connects = TcpStream::connect_timeout(&address, Duration::from_millis(400)).is_ok();
         cut(&cluster, &node).unwrap();
-        let during = can_connect(&from, address);
+        let connects_during_cut = can_connect(&from, address);
         heal(&cluster, &node).unwrap();
-        let after = can_connect(&from, address);
+        let connects_after_heal = can_connect(&from, address);
         drop(listener);
         down(&cluster).unwrap();
         down(&cluster).unwrap();
-        assert_eq!((before, machine, during, after), (true, true, false, true));
+        assert_eq!(
+            (connects_before_cut, machine_connects, connects_during_cut, connects_after_heal),
+            (true, true, false, true)
+        );
     }
 }

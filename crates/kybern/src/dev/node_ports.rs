@@ -81,8 +81,9 @@ async fn listen(port: u16, nodes: &[Ipv4Addr], cancel: &CancellationToken) -> Op
 }
 
 fn tcp_ports(services: &Store) -> BTreeSet<u16> {
-    let views = services.iter().filter_map(|i| i.object.deserialize::<Service>().ok());
-    let ports =
-        views.flat_map(|s| s.spec.ports).filter(|p| p.node_port != 0 && p.protocol != "UDP" && p.protocol != "SCTP");
+    let parsed_services = services.iter().filter_map(|i| i.object.deserialize::<Service>().ok());
+    let ports = parsed_services
+        .flat_map(|s| s.spec.ports)
+        .filter(|p| p.node_port != 0 && p.protocol != "UDP" && p.protocol != "SCTP");
     ports.map(|p| p.node_port).collect()
 }

@@ -122,6 +122,6 @@ struct Condition {
 }
 
 fn is_ready(nodes: &Store, name: &NamespacedName) -> bool {
-    let view = nodes.get(name).and_then(|i| i.object.deserialize::<Node>().ok()).unwrap_or_default();
-    view.status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True")
+    let node = nodes.get(name).and_then(|i| i.object.deserialize::<Node>().ok()).unwrap_or_default();
+    node.status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True")
 }

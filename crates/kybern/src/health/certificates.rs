@@ -45,18 +45,23 @@ mod tests {
         let (authority, day) = (&keys.server_ca, SignedDuration::from_hours(24));
         let metadata = json!({"namespace": "shop", "name": "tls"});
         let secret = |pem: String| json!({"metadata": metadata, "data": {"tls.crt": STANDARD.encode(pem)}});
-        let (long, short) = (authority.certificate_pem(), keys.client_certificate("web", &[], created, day).unwrap());
+        let (long_lived, short_lived) =
+            (authority.certificate_pem(), keys.client_certificate("web", &[], created, day).unwrap());
         let broken = json!({"metadata": metadata, "data": {"tls.crt": "?"}});
         for (certificate, now, expected) in [
-            (&long, created, ""),
-            (&long, authority.not_after() - day, "Secret shop/tls has a certificate that expires at"),
-            (&long, authority.not_after() + day, "has a certificate that has expired at"),
-            (&short.chain, created + day / 2, ""),
-            (&short.chain, created + day * 9 / 10, "has a certificate that expires at"),
+            (&long_lived, created, ""),
+            (&long_lived, authority.not_after() - day, "Secret shop/tls has a certificate that expires at"),
+            (&long_lived, authority.not_after() + day, "has a certificate that has expired at"),
+            (&short_lived.chain, created + day / 2, ""),
+            (&short_lived.chain, created + day * 9 / 10, "has a certificate that expires at"),
         ] {
             let objects = [("secrets", vec![secret(certificate.clone()), broken.clone()])].into();
-            let found = single_problem_text(&find_problems(&ClusterState { now, objects, ..ClusterState::default() }));
-            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found}, not {expected}");
+            let problem =
+                single_problem_text(&find_problems(&ClusterState { now, objects, ..ClusterState::default() }));
+            assert!(
+                problem.contains(expected) && problem.is_empty() == expected.is_empty(),
+                "{problem}, not {expected}"
+            );
         }
     }
 }

@@ -83,12 +83,12 @@ pub fn count_pods(state: &ClusterState) -> PodCounts {
 
 /// Returns the problems of all pods. Pods with the same cause are reported as one problem.
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
-    let mut found: Vec<(Problem, usize)> = Vec::new();
+    let mut problems: Vec<(Problem, usize)> = Vec::new();
     for pod in state.list("pods") {
         let PodState::Failing { cause, remedy } = check_pod(pod, state) else { continue };
-        match found.iter_mut().find(|(problem, _)| problem.cause == cause) {
+        match problems.iter_mut().find(|(problem, _)| problem.cause == cause) {
             Some((_, others)) => *others += 1,
-            None => found.push((Problem::new(format!("pod {}", name(pod)), cause, remedy), 0)),
+            None => problems.push((Problem::new(format!("pod {}", name(pod)), cause, remedy), 0)),
         }
     }
     let merge = |(mut problem, others): (Problem, usize)| {
@@ -97,7 +97,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
         }
         problem
     };
-    found.into_iter().map(merge).collect()
+    problems.into_iter().map(merge).collect()
 }
 
 fn failing(cause: impl Into<String>, remedy: impl Into<String>) -> PodState {
@@ -121,8 +121,8 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
         return failing(format!("runs on the node {node}, which is not Ready"), "repair or delete the node");
     }
     let statuses = ["initContainerStatuses", "containerStatuses"].map(|key| items(&pod["status"][key]));
-    if let Some(found) = statuses.into_iter().flatten().find_map(|status| explain_container(pod, status, state)) {
-        return found;
+    if let Some(pod_state) = statuses.into_iter().flatten().find_map(|status| explain_container(pod, status, state)) {
+        return pod_state;
     }
     if time(&pod["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE) {
         return PodState::Starting;

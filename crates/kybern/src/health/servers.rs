@@ -38,7 +38,7 @@ fn find_differences(servers: &[ServerState]) -> Option<Problem> {
     (!names.is_empty()).then(problem)
 }
 
-fn check_server(server: &ServerState, all: &[ServerState]) -> Vec<Problem> {
+fn check_server(server: &ServerState, servers: &[ServerState]) -> Vec<Problem> {
     let ServerState { entry, problem, failed_upgrade, clock_offset } = server;
     let subject = format!("server {}", entry.name);
     let mut problems = Vec::new();
@@ -70,11 +70,11 @@ fn check_server(server: &ServerState, all: &[ServerState]) -> Vec<Problem> {
         );
     }
     // Only the servers are compared with each other: the clock of this machine may be wrong.
-    let others = all.iter().filter(|other| !other.entry.api.is_empty() && other.problem.is_empty());
-    let ahead = others.map(|other| clock_offset - other.clock_offset).max().unwrap_or_default();
-    if problem.is_empty() && !entry.api.is_empty() && ahead > MAX_CLOCK_OFFSET {
+    let others = servers.iter().filter(|other| !other.entry.api.is_empty() && other.problem.is_empty());
+    let ahead_ms = others.map(|other| clock_offset - other.clock_offset).max().unwrap_or_default();
+    if problem.is_empty() && !entry.api.is_empty() && ahead_ms > MAX_CLOCK_OFFSET {
         add(
-            &format!("has a clock that is {} s ahead of another server's", ahead / 1_000),
+            &format!("has a clock that is {} s ahead of another server's", ahead_ms / 1_000),
             "synchronise the clocks of all machines, for example with `timedatectl set-ntp true`",
         );
     }

@@ -35,14 +35,14 @@ pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
             let latest = changes[..index].iter().rev().find_map(Change::second).unwrap_or(i64::MAX);
             let change = &mut changes[index];
             let is_match = |write: &usize| writes[*write].matches(change, (earliest, latest));
-            let found: Vec<usize> = (0..writes.len()).filter(is_match).collect();
-            if let [only_match] = found[..] {
+            let matching: Vec<usize> = (0..writes.len()).filter(is_match).collect();
+            if let [only_match] = matching[..] {
                 let write = writes.remove(only_match);
                 (change.user, change.audit_id) = (Some(write.user), Some(write.id));
                 if !has_time {
                     change.time = write.time;
                 }
-            } else if let [first, others @ ..] = &found[..]
+            } else if let [first, others @ ..] = &matching[..]
                 && others.iter().all(|other| writes[*other].user == writes[*first].user)
             {
                 change.user = Some(writes[*first].user.clone());

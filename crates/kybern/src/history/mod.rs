@@ -147,22 +147,22 @@ fn change(older: &PastState, newer: &PastState, is_secret: bool) -> Option<Chang
 /// Returns the managers that wrote between two states, newest first. `sets_fields` is true if fields were added or
 /// changed; such a change always has a manager.
 fn writers(old: Option<&Value>, new: &Value, sets_fields: bool) -> Vec<ManagedFieldsEntry> {
-    let before = old.map(read_entries).unwrap_or_default();
+    let old_entries = old.map(read_entries).unwrap_or_default();
     let mut entries = read_entries(new);
     entries.sort_by(|a, b| b.time.cmp(&a.time));
     let has_written = |entry: &&ManagedFieldsEntry| {
         let identity = |entry: &ManagedFieldsEntry| {
             (entry.manager.clone(), entry.operation, entry.subresource.clone(), entry.api_version.clone())
         };
-        before.iter().find(|old| identity(old) == identity(entry)).is_none_or(|old| {
+        old_entries.iter().find(|old| identity(old) == identity(entry)).is_none_or(|old| {
             let mut added = entry.fields.clone();
             added.subtract(&old.fields);
             old.time != entry.time || !added.is_empty()
         })
     };
-    let found: Vec<_> = entries.iter().filter(has_written).cloned().collect();
-    if !found.is_empty() || !sets_fields {
-        return found;
+    let writer_entries: Vec<_> = entries.iter().filter(has_written).cloned().collect();
+    if !writer_entries.is_empty() || !sets_fields {
+        return writer_entries;
     }
     // Two writes of the same fields within a second leave the entries unchanged. Assume the most recent manager.
     entries.truncate(1);
@@ -183,14 +183,14 @@ fn earlier_changes(object: &Value) -> Vec<Change> {
 
 /// Returns the paths of the leaf fields in a set.
 fn paths(fields: &FieldSet) -> Vec<String> {
-    let all = fields.common_paths(fields);
+    let all_paths = fields.common_paths(fields);
     // Each path is directly followed by the paths of its children.
     let contains_next = |index: usize| {
-        let suffix = all.get(index + 1).and_then(|next: &String| next.strip_prefix(all[index].as_str()));
+        let suffix = all_paths.get(index + 1).and_then(|next: &String| next.strip_prefix(all_paths[index].as_str()));
         suffix.is_some_and(|suffix| suffix.starts_with(['.', '[']))
     };
-    let leaves = (0..all.len()).filter(|index| !contains_next(*index));
-    leaves.map(|index| all[index].trim_start_matches('.').to_owned()).collect()
+    let leaves = (0..all_paths.len()).filter(|index| !contains_next(*index));
+    leaves.map(|index| all_paths[index].trim_start_matches('.').to_owned()).collect()
 }
 
 #[cfg(test)]

@@ -68,19 +68,19 @@ impl KubeStateListener {
     pub async fn run(self, listener: TcpListener, stop: CancellationToken) {
         let connections = TaskTracker::new();
         let accept_loop = async {
-            let mut newest: VecDeque<CancellationToken> = VecDeque::new();
+            let mut recent_connections: VecDeque<CancellationToken> = VecDeque::new();
             loop {
                 match listener.accept().await {
                     Ok((stream, _)) => {
-                        let (server, stop, displaced) = (self.clone(), stop.clone(), CancellationToken::new());
-                        newest.push_back(displaced.clone());
-                        if newest.len() > MAX_UNAUTHORIZED
-                            && let Some(oldest) = newest.pop_front()
+                        let (server, stop, evict) = (self.clone(), stop.clone(), CancellationToken::new());
+                        recent_connections.push_back(evict.clone());
+                        if recent_connections.len() > MAX_UNAUTHORIZED
+                            && let Some(oldest) = recent_connections.pop_front()
                         {
                             oldest.cancel();
                         }
                         connections.spawn(async move {
-                            stop.run_until_cancelled(server.serve_until_displaced(stream, displaced)).await;
+                            stop.run_until_cancelled(server.serve_until_evicted(stream, evict)).await;
                         });
                     }
                     Err(error) => {
@@ -95,11 +95,11 @@ impl KubeStateListener {
         connections.wait().await;
     }
 
-    /// Serves a connection. Cancelling `displaced` closes it, unless it has had an authorized request.
-    async fn serve_until_displaced(&self, stream: TcpStream, displaced: CancellationToken) {
+    /// Serves a connection. Cancelling `evict` closes it, unless it has had an authorized request.
+    async fn serve_until_evicted(&self, stream: TcpStream, evict: CancellationToken) {
         let is_authorized = Arc::new(AtomicBool::new(false));
         let mut connection = std::pin::pin!(self.serve_connection(stream, is_authorized.clone()));
-        let has_ended = displaced.run_until_cancelled(&mut connection).await.is_some();
+        let has_ended = evict.run_until_cancelled(&mut connection).await.is_some();
         if !has_ended && is_authorized.load(Ordering::Relaxed) {
             connection.await;
         }

@@ -112,8 +112,8 @@ impl Applier<'_> {
         objects.sort_by_key(|id| std::cmp::Reverse(creation_rank(&id.kind)));
         let mut result = Ok(());
         for id in objects {
-            let deleted = self.delete_owned(file, id).await.with_context(|| format!("cannot delete {id}"));
-            result = result.and(deleted);
+            let delete_result = self.delete_owned(file, id).await.with_context(|| format!("cannot delete {id}"));
+            result = result.and(delete_result);
         }
         result
     }
@@ -312,8 +312,8 @@ spec:\n  group: example.org\n  scope: Namespaced\n  names: {plural: widgets, kin
                 tokio::task::yield_now().await;
             }
         };
-        let (applied, ()) = tokio::join!(apply(&test_server, text), accept_names);
-        applied.unwrap();
+        let (result, ()) = tokio::join!(apply(&test_server, text), accept_names);
+        result.unwrap();
         let path = "/apis/example.org/v1/namespaces/default/widgets/w";
         assert_eq!(test_server.call("GET", path, &Value::Null).await.code, 200);
     }

@@ -114,9 +114,10 @@ impl DirectoryContent {
         let values = path.with_file_name(format!("{}{VALUES_SUFFIX}", release_name(&path)));
         let values = Some(values).filter(|values| is_chart && values.is_file());
         let mut digest = FileDigest::default();
-        let hashed = digest.add(&path, 0).and_then(|()| values.iter().try_for_each(|values| digest.add(values, 0)));
+        let hash_result =
+            digest.add(&path, 0).and_then(|()| values.iter().try_for_each(|values| digest.add(values, 0)));
         self.directories.append(&mut digest.directories);
-        match hashed {
+        match hash_result {
             // `command > file` truncates the file first, and leaves it empty if the command fails.
             Ok(()) if !is_chart && digest.size == 0 => {
                 self.skipped.insert(name);

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn charts_of_k3s_become_releases() {
+    fn k3s_helm_charts_become_releases() {
         let read = |spec: &str| {
             let header =
                 "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: web, namespace: kube-system}";

@@ -158,16 +158,16 @@ impl ManifestController {
         let (mut kinds, mut members) = (self.custom_kinds.clone(), self.members.clone());
         let mut leadership = self.leadership.clone();
         loop {
-            let next = match self.reconcile(records, &mut files, &mut progress).await {
-                Ok(next) => next,
+            let next_due = match self.reconcile(records, &mut files, &mut progress).await {
+                Ok(next_due) => next_due,
                 Err(error) => {
                     tracing::warn!("cannot apply the manifests: {error:#}; retrying");
                     Some(Instant::now() + MIN_BACKOFF * 10)
                 }
             };
             let timer = async {
-                match next {
-                    Some(next) => tokio::time::sleep_until(next).await,
+                match next_due {
+                    Some(next_due) => tokio::time::sleep_until(next_due).await,
                     None => std::future::pending().await,
                 }
             };
@@ -196,7 +196,7 @@ impl ManifestController {
         progress: &mut Progress<'a>,
     ) -> Result<Option<Instant>> {
         let root = directory(&self.data_dir);
-        let id = directory::open(&root)?;
+        let directory_id = directory::open(&root)?;
         let read = || {
             let root = root.clone();
             tokio::task::spawn_blocking(move || DirectoryContent::read(&root))
@@ -211,15 +211,16 @@ impl ManifestController {
         // There are no events for files that were written before the directories were watched.
         let mut content = read().await??;
         content.files.retain(|file, _| !self.disabled.iter().any(|name| has_name(file, name)));
-        self.publish(records, &content, &id).await?;
-        let (due, mut next) = self.find_due(records, &content, progress);
+        self.publish(records, &content, &directory_id).await?;
+        let (due_tasks, mut next) = self.find_due(records, &content, progress);
         // Objects can move from one file to another, so nothing is deleted until all files are applied.
-        let start_tasks = futures::stream::iter(due).map(|task| self.start(task)).buffer_unordered(MAX_CONCURRENT);
-        let started: Vec<_> = start_tasks.collect().await;
-        let (charts, others): (Vec<_>, Vec<_>) = started.into_iter().partition(StartedTask::has_charts);
-        charts.into_iter().for_each(|task| progress.add_charts(self, task));
+        let start_tasks =
+            futures::stream::iter(due_tasks).map(|task| self.start(task)).buffer_unordered(MAX_CONCURRENT);
+        let started_tasks: Vec<_> = start_tasks.collect().await;
+        let (chart_tasks, other_tasks): (Vec<_>, Vec<_>) = started_tasks.into_iter().partition(StartedTask::has_charts);
+        chart_tasks.into_iter().for_each(|task| progress.start_chart_task(self, task));
         let complete_tasks =
-            futures::stream::iter(others).map(|task| self.complete(task)).buffer_unordered(MAX_CONCURRENT);
+            futures::stream::iter(other_tasks).map(|task| self.complete(task)).buffer_unordered(MAX_CONCURRENT);
         let results: Vec<_> = complete_tasks.collect().await;
         let mut revision = 0;
         for task in results {
@@ -233,15 +234,15 @@ impl ManifestController {
     }
 
     /// Publishes this server's copies of all files, and withdraws the copies of files that were removed.
-    async fn publish(&self, records: &Informer, content: &DirectoryContent, id: &str) -> Result<()> {
-        let (records_by_file, servers) = (known_records(records), self.servers());
+    async fn publish(&self, records: &Informer, content: &DirectoryContent, directory_id: &str) -> Result<()> {
+        let (records_by_file, servers) = (cached_records(records), self.servers());
         let mut revision = 0;
         for (name, file) in &content.files {
             let copy = FileCopy {
                 server: self.server.clone(),
                 hash: file.hash.clone(),
                 modified: file.modified,
-                directory: id.to_owned(),
+                directory: directory_id.to_owned(),
             };
             if records_by_file.get(name).and_then(|record| record.copies.get(&self.server)) != Some(&copy) {
                 revision = self.patch_record(name, &copy_patch(name, &self.server, Some(&copy))).await?;
@@ -252,7 +253,7 @@ impl ManifestController {
             let is_removed = !is_present && !content.is_skipped(name);
             let is_outdated = |copy: &&FileCopy| {
                 if copy.server == self.server {
-                    return is_removed && copy.directory == id;
+                    return is_removed && copy.directory == directory_id;
                 }
                 // This server has taken over the file from a server that has left the cluster.
                 is_present && !servers.contains(&copy.server)
@@ -284,8 +285,8 @@ impl ManifestController {
             // The list of servers is not complete yet.
             return (due, next);
         }
-        let records = known_records(records);
-        let is_pending = records.values().any(|record| record.is_pending(&servers));
+        let records = cached_records(records);
+        let is_any_pending = records.values().any(|record| record.is_pending(&servers));
         for (name, record) in records {
             if progress.releases.contains_key(&name) {
                 continue;
@@ -297,7 +298,7 @@ impl ManifestController {
                     continue;
                 }
                 ManifestAction::Prune if content.is_skipped(&name) => continue,
-                ManifestAction::Prune => (None, if is_pending { MAX_PRUNE_DELAY } else { PRUNE_DELAY }),
+                ManifestAction::Prune => (None, if is_any_pending { MAX_PRUNE_DELAY } else { PRUNE_DELAY }),
                 ManifestAction::Apply(delay) => {
                     // The copy may have changed since it was published.
                     let Some(file) = content.files.get(&name) else { continue };
@@ -376,25 +377,25 @@ impl ManifestController {
         let StartedTask { task: DueTask { record, file }, created, mut recorded } = task;
         let outcome = self.finish(&record.file, created, &mut recorded).await;
         let Some(file) = file else {
-            let pruned = match outcome {
+            let prune_result = match outcome {
                 Ok(()) => self.delete_record(&record.file).await.map(|()| 0),
                 Err(error) => Err(error),
             };
-            match &pruned {
+            match &prune_result {
                 Ok(_) => tracing::info!(file = record.file, "deleted the objects of a manifest that was removed"),
                 Err(error) => {
                     tracing::warn!(file = record.file, "cannot delete the objects of a removed manifest: {error:#}");
                 }
             }
-            return (record.file, String::new(), pruned);
+            return (record.file, String::new(), prune_result);
         };
         let error = outcome.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default();
         let result = ApplyResult { hash: file.hash.clone(), objects: recorded, error };
         let record_revision =
             if result == record.result { Ok(0) } else { self.patch_record(&record.file, &result_patch(&result)).await };
-        let applied = outcome.and(record_revision);
-        self.report(&record.file, &applied);
-        (record.file, file.hash, applied)
+        let apply_result = outcome.and(record_revision);
+        self.report(&record.file, &apply_result);
+        (record.file, file.hash, apply_result)
     }
 
     /// Installs the charts of a file, and deletes the objects that are no longer in it.
@@ -442,15 +443,15 @@ impl ManifestController {
         if ids.is_empty() {
             return Ok(());
         }
-        let others = self.objects_of_other_files(file).await?;
+        let files_by_object = self.objects_of_other_files(file).await?;
         let (applier, mut objects) = (self.applier(), Vec::new());
         for id in ids {
-            let other = others.get(&applier.identity(id));
-            match other {
+            let other_file = files_by_object.get(&applier.identity(id));
+            match other_file {
                 // A new version of a chart is usually an archive with another name, but the same release.
                 Some(_) if is_release(id) => {}
-                Some(other) => {
-                    applier.transfer(file, id, other).await.with_context(|| format!("cannot change {id}"))?;
+                Some(other_file) => {
+                    applier.transfer(file, id, other_file).await.with_context(|| format!("cannot change {id}"))?;
                 }
                 None if is_release(id) => {
                     self.helm.uninstall(id).await.with_context(|| format!("cannot delete {id}"))?;
@@ -464,11 +465,11 @@ impl ManifestController {
     /// Returns the objects and releases of all other files that are still on a server, each mapped to its file.
     async fn objects_of_other_files(&self, file: &str) -> Result<BTreeMap<ObjectId, String>> {
         let records = self.load_records().await?;
-        let (applier, mut found) = (self.applier(), BTreeMap::new());
+        let (applier, mut files_by_object) = (self.applier(), BTreeMap::new());
         for record in records.iter().filter(|record| record.file != file && !record.copies.is_empty()) {
-            found.extend(record.result.objects.iter().map(|id| (applier.identity(id), record.file.clone())));
+            files_by_object.extend(record.result.objects.iter().map(|id| (applier.identity(id), record.file.clone())));
         }
-        Ok(found)
+        Ok(files_by_object)
     }
 
     fn applier(&self) -> Applier<'_> {
@@ -483,22 +484,22 @@ impl ManifestController {
     async fn patch_record(&self, file: &str, patch: &Value) -> Result<u64> {
         let (resource, name, writer) = (ManifestRecord::resource(), ManifestRecord::name(file), self.writer());
         let path = ObjectPath { resource: &resource, namespace: NAMESPACE, name: &name, subresource: "" };
-        let record_revision = match writer.patch(path, MERGE_PATCH, patch).await {
+        let response = match writer.patch(path, MERGE_PATCH, patch).await {
             Err(status) if status.reason == Reason::NotFound => {
                 let mut object = patch.clone();
                 object["apiVersion"] = "v1".into();
                 object["kind"] = "Secret".into();
                 object["type"] = TYPE.into();
                 object["metadata"]["name"] = name.as_str().into();
-                let created = writer.create(ObjectPath { name: "", ..path }, &object).await;
+                let create_result = writer.create(ObjectPath { name: "", ..path }, &object).await;
                 // Another server may have the same file.
-                let exists = matches!(&created, Err(status) if status.reason == Reason::AlreadyExists);
-                if exists { writer.patch(path, MERGE_PATCH, patch).await } else { created }
+                let exists = matches!(&create_result, Err(status) if status.reason == Reason::AlreadyExists);
+                if exists { writer.patch(path, MERGE_PATCH, patch).await } else { create_result }
             }
-            record_revision => record_revision,
+            response => response,
         };
         let error_context = || format!("cannot write the Secret {NAMESPACE}/{name}");
-        record_revision.with_context(error_context)?.revision.with_context(error_context)
+        response.with_context(error_context)?.revision.with_context(error_context)
     }
 
     /// Reports the result in the log and as an event.
@@ -549,10 +550,10 @@ impl<'a> Progress<'a> {
 
     /// Completes a task with charts concurrently with later passes. If too many are running, or one with the same
     /// release, which `helm` cannot change concurrently, the task stays due until one of them has finished.
-    fn add_charts(&mut self, controller: &'a ManifestController, task: StartedTask) {
+    fn start_chart_task(&mut self, controller: &'a ManifestController, task: StartedTask) {
         let releases = task.releases();
-        let is_free = self.releases.values().all(|running| running.is_disjoint(&releases));
-        if is_free && self.releases.len() < MAX_CONCURRENT {
+        let has_no_conflict = self.releases.values().all(|running| running.is_disjoint(&releases));
+        if has_no_conflict && self.releases.len() < MAX_CONCURRENT {
             self.releases.insert(task.task.record.file.clone(), releases);
             self.charts.push(Box::pin(controller.complete(task)));
         }
@@ -590,7 +591,7 @@ impl<'a> Progress<'a> {
 }
 
 /// Returns the records by file.
-fn known_records(records: &Informer) -> BTreeMap<String, ManifestRecord> {
+fn cached_records(records: &Informer) -> BTreeMap<String, ManifestRecord> {
     let parsed = records.list().into_iter().filter_map(|item| item.object.tree().ok());
     let parsed = parsed.map(|object| ManifestRecord::parse(&object));
     parsed.filter(|record| !record.file.is_empty()).map(|record| (record.file.clone(), record)).collect()

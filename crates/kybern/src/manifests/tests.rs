@@ -71,8 +71,9 @@ impl Fixture {
     /// Waits until a ConfigMap has this value, or does not exist.
     async fn wait_for(&self, name: &str, value: Option<&str>) {
         let name = NamespacedName::new("default", name);
-        let found = |store: &Store| Some(store.get(&name)?.object.tree().ok()?["data"]["key"].clone());
-        self.wait_until(Resource::new("", "v1", "configmaps"), |store| found(store) == value.map(Value::from)).await;
+        let stored_value = |store: &Store| Some(store.get(&name)?.object.tree().ok()?["data"]["key"].clone());
+        self.wait_until(Resource::new("", "v1", "configmaps"), |store| stored_value(store) == value.map(Value::from))
+            .await;
     }
 
     /// Waits until the objects of a removed file are deleted.
@@ -84,8 +85,8 @@ impl Fixture {
     /// Returns the UID of a ConfigMap.
     async fn uid(&self, name: &str) -> String {
         let path = format!("/api/v1/namespaces/default/configmaps/{name}");
-        let found = self.test_server.call("GET", &path, &Value::Null).await.json();
-        found["metadata"]["uid"].as_str().expect("a ConfigMap").to_owned()
+        let config_map = self.test_server.call("GET", &path, &Value::Null).await.json();
+        config_map["metadata"]["uid"].as_str().expect("a ConfigMap").to_owned()
     }
 
     /// Waits until the record of a file has this error. An empty `error` waits until the file is applied.

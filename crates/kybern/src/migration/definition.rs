@@ -66,8 +66,8 @@ fn upgrade_schema(version: &mut Map<String, Value>, preserves_unknown: bool) {
 
 fn upgrade_conversion(conversion: &mut Map<String, Value>) {
     let fields = [("webhookClientConfig", "clientConfig"), ("conversionReviewVersions", "conversionReviewVersions")];
-    let found = fields.map(|(old, new)| (new.to_owned(), conversion.remove(old)));
-    let webhook: Map<_, _> = found.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+    let moved_fields = fields.map(|(old, new)| (new.to_owned(), conversion.remove(old)));
+    let webhook: Map<_, _> = moved_fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     if conversion.get("strategy").is_some_and(|strategy| strategy == "Webhook") {
         conversion.insert("webhook".into(), webhook.into());
     }

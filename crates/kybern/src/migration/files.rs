@@ -84,15 +84,15 @@ mod tests {
     #[test]
     fn file_is_replaced_only_when_finished() {
         let dir = tempfile::tempdir().unwrap();
-        let names = || fs::read_dir(dir.path()).unwrap().count();
+        let entry_count = || fs::read_dir(dir.path()).unwrap().count();
         let path = dir.path().join("a");
         fs::write(&path, "the previous one").unwrap();
         drop(UnfinishedFile::create(&path).unwrap());
-        assert_eq!((names(), fs::read_to_string(&path).unwrap()), (1, "the previous one".into()));
+        assert_eq!((entry_count(), fs::read_to_string(&path).unwrap()), (1, "the previous one".into()));
         let (unfinished, mut file) = UnfinishedFile::create(&path).unwrap();
         file.write_all(b"new").unwrap();
         unfinished.finish(&file).unwrap();
-        assert_eq!((names(), fs::read_to_string(&path).unwrap()), (1, "new".into()));
+        assert_eq!((entry_count(), fs::read_to_string(&path).unwrap()), (1, "new".into()));
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(UnfinishedFile::create(&dir.path().join("missing/a")).is_err());
     }

@@ -86,8 +86,8 @@ impl Selection {
     /// Registers a Service. All Services must be registered before the first call to [`Self::prepare`].
     pub(super) fn add_service(&mut self, service: &Value) {
         let key = key_of(service);
-        let is_left_out = SKIPPED_OBJECTS.iter().any(|(_, plural, name, _)| *plural == "services" && *name == key);
-        if service["spec"]["selector"].as_object().is_none_or(|selector| selector.is_empty()) && !is_left_out {
+        let is_skipped = SKIPPED_OBJECTS.iter().any(|(_, plural, name, _)| *plural == "services" && *name == key);
+        if service["spec"]["selector"].as_object().is_none_or(|selector| selector.is_empty()) && !is_skipped {
             self.manual_services.insert(key);
         }
     }

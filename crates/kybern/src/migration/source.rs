@@ -61,9 +61,9 @@ pub fn open(source: &str, credentials: &Credentials, scratch: &Path) -> Result<S
 
 fn open_file(path: &Path) -> Result<Snapshot<File>> {
     let mut file = File::open(path)?;
-    let mut start = Vec::new();
-    (&file).take(16).read_to_end(&mut start)?;
-    if let Some((_, remedy)) = OTHER_FILES.iter().find(|(magic, _)| start.starts_with(magic)) {
+    let mut first_bytes = Vec::new();
+    (&file).take(16).read_to_end(&mut first_bytes)?;
+    if let Some((_, remedy)) = OTHER_FILES.iter().find(|(magic, _)| first_bytes.starts_with(magic)) {
         bail!("{remedy}");
     }
     file.rewind()?;

@@ -77,8 +77,8 @@ async fn start_old_cluster(keys: &ClusterKeys) -> (TestServer, Arc<MemoryStore>)
     let node = ("/api/v1/nodes", "node-1", json!({}));
     for (collection, name, mut object) in objects().into_iter().chain([node]) {
         object["metadata"] = json!({"name": name});
-        let created = server.call("POST", collection, &object).await;
-        assert_eq!(created.code, 201, "{}", created.text());
+        let response = server.call("POST", collection, &object).await;
+        assert_eq!(response.code, 201, "{}", response.text());
     }
     put_json(&store, WIDGETS, &definition()).await;
     let widget = json!({"metadata": {"name": "w", "namespace": "default", "uid": "1"}, "spec": {"size": 3}});
@@ -140,9 +140,9 @@ async fn exported_objects_are_the_same_after_an_import() {
 
     // The address of a Service stays allocated.
     let service = get(&new, "/api/v1/namespaces/default/services", "web").await;
-    let mut rival = json!({"metadata": {"name": "rival"}, "spec": {"ports": [{"port": 80}]}});
-    rival["spec"]["clusterIP"] = service["spec"]["clusterIP"].clone();
-    let response = new.call("POST", "/api/v1/namespaces/default/services", &rival).await;
+    let mut conflicting_service = json!({"metadata": {"name": "rival"}, "spec": {"ports": [{"port": 80}]}});
+    conflicting_service["spec"]["clusterIP"] = service["spec"]["clusterIP"].clone();
+    let response = new.call("POST", "/api/v1/namespaces/default/services", &conflicting_service).await;
     assert!(response.text().contains("already allocated"), "{}", response.text());
     new.server.stop().await;
     store.shutdown().await;
@@ -162,8 +162,8 @@ async fn secrets_are_exported_only_on_request() {
     let mut snapshot = Snapshot::open(Cursor::new(content)).unwrap();
     let names: Vec<Bytes> = snapshot.latest_keys().unwrap().map(|kv| kv.unwrap().key).collect();
     assert!(names.iter().any(|key| key == "/registry/services/specs/default/web"), "{names:?}");
-    let damaged = export(&|| open_checked(&file, Some(&passphrase())), &file, false);
-    assert!(damaged.is_err());
+    let failed_export = export(&|| open_checked(&file, Some(&passphrase())), &file, false);
+    assert!(failed_export.is_err());
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file is left");
 }
 
@@ -181,10 +181,10 @@ fn etcd_snapshot(path: &Path, entries: &[(&str, Vec<u8>)]) {
 
 /// Returns the keys of a cluster as kube-apiserver writes them.
 fn kubernetes_cluster() -> Vec<(&'static str, Vec<u8>)> {
-    let mut old = definition();
-    old["apiVersion"] = "apiextensions.k8s.io/v1beta1".into();
-    old["kind"] = "CustomResourceDefinition".into();
-    old["spec"]["versions"][0].as_object_mut().unwrap().remove("schema");
+    let mut old_definition = definition();
+    old_definition["apiVersion"] = "apiextensions.k8s.io/v1beta1".into();
+    old_definition["kind"] = "CustomResourceDefinition".into();
+    old_definition["spec"]["versions"][0].as_object_mut().unwrap().remove("schema");
     let widget = |version: &str| {
         let metadata = json!({"name": version, "namespace": "default"});
         json!({"apiVersion": format!("example.org/{version}"), "kind": "Widget", "metadata": metadata}).to_string()
@@ -196,7 +196,7 @@ fn kubernetes_cluster() -> Vec<(&'static str, Vec<u8>)> {
         ("/registry/ranges/serviceips", b"k8s\0\x12\x0e\x12\x0c10.96.0.0/12".into()),
         ("/registry/minions/n", codec::etcd_value("v1", "Node", node).unwrap()),
         ("/registry/podsecuritypolicy/p", b"{}".into()),
-        (WIDGETS, old.to_string().into()),
+        (WIDGETS, old_definition.to_string().into()),
         ("/registry/example.org/widgets/default/v1", widget("v1").into()),
         ("/registry/example.org/widgets/default/v2", widget("v2").into()),
         ("/registry/example.org/gadgets/default/g", b"{}".into()),
@@ -210,11 +210,11 @@ async fn kubernetes_cluster_is_imported() {
     let (file, configuration) = (dir.path().join("snapshot.db"), dir.path().join("encryption.yaml"));
     etcd_snapshot(&file, &kubernetes_cluster());
     fs::write(&configuration, CONFIGURATION).unwrap();
-    let old = cluster_keys();
+    let old_keys = cluster_keys();
     let options = ImportOptions {
         decryptor: Decryptor::read(&configuration).unwrap(),
-        service_account_key: Some(old.service_account.0[0].clone()),
-        client_ca: Some(old.client_ca.certificate_pem()),
+        service_account_key: Some(old_keys.service_account.0[0].clone()),
+        client_ca: Some(old_keys.client_ca.certificate_pem()),
     };
     let (data_dir, imported) = import_file(&file, &options);
     assert_eq!(imported.service_cidrs, ["10.96.0.0/12"]);
@@ -225,8 +225,8 @@ async fn kubernetes_cluster_is_imported() {
     assert_eq!(imported.report.migrated(), 4, "{report}");
 
     let keys = keys::load(data_dir.path()).unwrap().unwrap();
-    assert!(keys.service_account.0.len() == 2 && keys.service_account.0[1] == old.service_account.0[0]);
-    assert_eq!(keys.client_ca.trusted()[1], old.client_ca.trusted()[0]);
+    assert!(keys.service_account.0.len() == 2 && keys.service_account.0[1] == old_keys.service_account.0[0]);
+    assert_eq!(keys.client_ca.trusted()[1], old_keys.client_ca.trusted()[0]);
     let store = start_store(&data_dir.path().join("server/store"), &keys).await;
     let stored = |key: &str| store.get(key.as_bytes()).unwrap();
     let secret = stored("/registry/core/secrets/default/a");
@@ -267,8 +267,9 @@ fn a_failed_import_changes_nothing() {
         &options,
         "/registry/configmaps/default/a",
     );
-    let moved = codec::etcd_value("v1", "ConfigMap", br#"{"metadata":{"name":"b","namespace":"default"}}"#).unwrap();
-    assert_rejected(&[("/registry/configmaps/default/a", moved)], &options, "does not match its key");
+    let misnamed_object =
+        codec::etcd_value("v1", "ConfigMap", br#"{"metadata":{"name":"b","namespace":"default"}}"#).unwrap();
+    assert_rejected(&[("/registry/configmaps/default/a", misnamed_object)], &options, "does not match its key");
     let options = ImportOptions { service_account_key: Some("no key".into()), ..ImportOptions::default() };
     assert_rejected(&[], &options, "cannot use the service account key");
     let options = ImportOptions { client_ca: Some("no certificate".into()), ..ImportOptions::default() };

@@ -40,12 +40,12 @@ fn for_each_command(command: &Command, visit: &mut impl FnMut(&Command)) {
 
 #[test]
 fn help_fits_into_a_terminal() {
-    let mut all = cli::Cli::command().term_width(100);
-    all.build();
-    for_each_command(&all, &mut |command| {
+    let mut program = cli::Cli::command().term_width(100);
+    program.build();
+    for_each_command(&program, &mut |command| {
         let help = command.clone().render_help().to_string();
-        let long = help.lines().find(|line| line.chars().count() > 100);
-        assert_eq!(long, None, "kybern {}", command.get_name());
+        let long_line = help.lines().find(|line| line.chars().count() > 100);
+        assert_eq!(long_line, None, "kybern {}", command.get_name());
     });
 }
 

@@ -115,7 +115,8 @@ fn config(settings: &Settings) -> Result<Config> {
     config.unsafe_sysctls.clone_from(&settings.unsafe_sysctls);
     config.registries_file.clone_from(&settings.registries);
     config.static_pod_path.clone_from(&settings.static_pod_path);
-    config.system_reserved = settings.system_reserved.iter().map(|(k, v)| reserved(k, v)).collect::<Result<_>>()?;
+    config.system_reserved =
+        settings.system_reserved.iter().map(|(k, v)| parse_reserved(k, v)).collect::<Result<_>>()?;
     config.resource_managers = settings.resource_managers.clone();
     if let Some(cpus) = &config.resource_managers.reserved_cpus {
         let milli = i64::try_from(cpus.len()).unwrap_or(0) * 1000;
@@ -130,8 +131,8 @@ fn config(settings: &Settings) -> Result<Config> {
         thresholds => Thresholds::parse(thresholds).map_err(|e| anyhow::anyhow!("--eviction-hard {e}"))?,
     };
     // An IPv6 socket accepts IPv4 connections too.
-    let any = settings.address6.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |_| Ipv6Addr::UNSPECIFIED.into());
-    let listen_address = |port| SocketAddr::new(any, port);
+    let wildcard = settings.address6.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |_| Ipv6Addr::UNSPECIFIED.into());
+    let listen_address = |port| SocketAddr::new(wildcard, port);
     config.kubelet_address = settings.kubelet_port.map(listen_address);
     config.proxy_healthz_address = settings.kube_proxy_healthz_port.map(listen_address);
     if settings.disabled.contains(&Component::Ingress) {
@@ -150,7 +151,7 @@ fn image_verification((policy, allowlist): &(Option<String>, Vec<String>)) -> Re
     parsed.map_err(|e| anyhow::anyhow!("--image-pull-credentials-verification-policy {e}"))
 }
 
-fn reserved(resource: &str, quantity: &str) -> Result<(String, Quantity)> {
+fn parse_reserved(resource: &str, quantity: &str) -> Result<(String, Quantity)> {
     if !["cpu", "memory", "ephemeral-storage", "pid"].contains(&resource) {
         bail!("--system-reserved {resource}: must be cpu, memory, ephemeral-storage or pid");
     }
@@ -205,8 +206,8 @@ fn load_ca(path: &Path, token: Option<&JoinToken>) -> Result<Option<String>> {
         bytes => bytes.with_context(|| format!("cannot read {}", path.display()))?,
     };
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    let checked = pki::certificates(&text).and_then(|all| all.iter().try_for_each(|c| pki::validity(c).map(drop)));
-    if checked.is_ok() {
+    let validation = pki::certificates(&text).and_then(|all| all.iter().try_for_each(|c| pki::validity(c).map(drop)));
+    if validation.is_ok() {
         return Ok(Some(text));
     }
     if token.is_none() {
@@ -289,12 +290,12 @@ mod tests {
         let path = dir.path().join("server-ca.crt");
         let token = JoinToken::generate(b"a CA").unwrap();
         assert!(load_ca(&path, None).unwrap().is_none(), "there is none yet");
-        let good = pki::ClusterKeys::create(jiff::Timestamp::UNIX_EPOCH).unwrap().server_ca.certificate_pem();
-        std::fs::write(&path, &good).unwrap();
-        assert_eq!(load_ca(&path, None).unwrap().as_ref(), Some(&good));
-        let garbled = good.replacen("MII", "AAA", 1);
+        let valid_pem = pki::ClusterKeys::create(jiff::Timestamp::UNIX_EPOCH).unwrap().server_ca.certificate_pem();
+        std::fs::write(&path, &valid_pem).unwrap();
+        assert_eq!(load_ca(&path, None).unwrap().as_ref(), Some(&valid_pem));
+        let garbled = valid_pem.replacen("MII", "AAA", 1);
         let damaged: [&[u8]; 5] =
-            [b"", &[0; 600], good.as_bytes().split_at(good.len() / 2).0, garbled.as_bytes(), b"\xff\xfe"];
+            [b"", &[0; 600], valid_pem.as_bytes().split_at(valid_pem.len() / 2).0, garbled.as_bytes(), b"\xff\xfe"];
         for bytes in damaged {
             std::fs::write(&path, bytes).unwrap();
             assert!(load_ca(&path, Some(&token)).unwrap().is_none());

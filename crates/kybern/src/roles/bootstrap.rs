@@ -21,7 +21,7 @@ fn controller_roles() -> Vec<ControllerRole> {
         .collect()
 }
 
-fn declared_rule(r: PolicyRule) -> Rule {
+fn to_rule(r: PolicyRule) -> Rule {
     Rule {
         verbs: r.verbs,
         api_groups: r.api_groups.unwrap_or_default(),
@@ -65,14 +65,15 @@ const DEFAULT_CLASSES: &str = "kybern.io/default-classes";
 /// Creates each default class once in the lifetime of the cluster.
 async fn create_default_classes(api: &dyn Transport, disabled: &[Component]) -> Result<(), Status> {
     let namespaces = Resource::new("", "v1", "namespaces");
-    let system = api.get(&namespaces, "", ingress::NAMESPACE).await?;
-    let system = system.tree().map_err(|e| Status::internal(e.to_string()))?;
-    let created = system["metadata"]["annotations"][DEFAULT_CLASSES].as_str().unwrap_or_default();
-    let mut created: Vec<String> = created.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
-    let before = created.len();
+    let system_namespace = api.get(&namespaces, "", ingress::NAMESPACE).await?;
+    let system_namespace = system_namespace.tree().map_err(|e| Status::internal(e.to_string()))?;
+    let created_classes = system_namespace["metadata"]["annotations"][DEFAULT_CLASSES].as_str().unwrap_or_default();
+    let mut created_classes: Vec<String> =
+        created_classes.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
+    let previous_count = created_classes.len();
     for (component, mut class) in [(Component::LocalStorage, storage_class()), (Component::Ingress, ingress_class())] {
         let name = class["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        if disabled.contains(&component) || created.contains(&name) {
+        if disabled.contains(&component) || created_classes.contains(&name) {
             continue;
         }
         let resource = resource_of(&class)?;
@@ -81,10 +82,10 @@ async fn create_default_classes(api: &dyn Transport, disabled: &[Component]) -> 
             class["metadata"]["annotations"] = Value::Null;
         }
         write(api, resource, String::new(), String::new(), Write::Create(class.to_string().into())).await?;
-        created.push(name);
+        created_classes.push(name);
     }
-    if created.len() > before {
-        let patch = json!({"metadata": {"annotations": {DEFAULT_CLASSES: created.join(",")}}}).to_string();
+    if created_classes.len() > previous_count {
+        let patch = json!({"metadata": {"annotations": {DEFAULT_CLASSES: created_classes.join(",")}}}).to_string();
         let name = ingress::NAMESPACE.to_owned();
         write(api, namespaces, String::new(), name, Write::Patch(MERGE_PATCH, patch.into())).await?;
     }
@@ -146,7 +147,7 @@ async fn ensure(api: &dyn Transport, desired: Value) -> Result<(), Status> {
     let text = |path: &str| desired.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (namespace, name, resource) = (text("/metadata/namespace"), text("/metadata/name"), resource_of(&desired)?);
     let stored = match api.get(&resource, &namespace, &name).await {
-        Ok(found) => found.tree().map_err(|e| Status::internal(e.to_string()))?,
+        Ok(object) => object.tree().map_err(|e| Status::internal(e.to_string()))?,
         Err(s) if s.reason == Reason::NotFound => {
             return write(api, resource, namespace, String::new(), Write::Create(desired.to_string().into())).await;
         }

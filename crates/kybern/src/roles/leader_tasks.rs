@@ -137,14 +137,14 @@ impl LeaderTasks {
     }
 
     async fn run_rotation(self, term: u64, cancel: CancellationToken) {
-        let certificates = certificates::RotationController {
+        let controller = certificates::RotationController {
             manager: self.cert_manager.clone(),
             api: Arc::new(self.api.own_transport()),
             members: self.members.clone(),
             clock: Arc::new(self.clock),
             term,
         };
-        certificates.run(cancel).await;
+        controller.run(cancel).await;
     }
 
     async fn run_scheduler(self, term: u64, cancel: CancellationToken) {
@@ -160,13 +160,13 @@ impl LeaderTasks {
                 metrics: self.metrics.scheduler.clone(),
             };
             let scheduler_cancel = cancel.child_token();
-            let mut running = std::pin::pin!(kybern_scheduler::run(config, scheduler_cancel.clone()));
+            let mut scheduler = std::pin::pin!(kybern_scheduler::run(config, scheduler_cancel.clone()));
             tokio::select! {
-                () = &mut running => {}
+                () = &mut scheduler => {}
                 () = wait_for_change(&mut settings) => {
                     tracing::info!("restarting the scheduler with new settings");
                     scheduler_cancel.cancel();
-                    running.await;
+                    scheduler.await;
                 }
             }
         }

@@ -35,7 +35,7 @@ pub(crate) struct ServerEntry {
     #[serde(rename = "part")]
     pub(crate) role: String,
     /// `damaged` if its data is damaged, [`DIFFERS`] if its data differs from another server's and it is unknown which
-    /// is damaged, `full` if its disk is full, otherwise empty.
+    /// is damaged, `members_with_full_disk` if its disk is full, otherwise empty.
     #[serde(default)]
     pub(crate) disk: String,
     /// The size of a witness's log. Empty for servers.
@@ -55,7 +55,7 @@ pub(crate) struct ServerEntry {
 /// The states of all members.
 struct MemberStates {
     leader: Option<u64>,
-    full: Vec<u64>,
+    members_with_full_disk: Vec<u64>,
     reports: MemberReports,
 }
 
@@ -72,7 +72,7 @@ impl ServerEntry {
             "damaged"
         } else if states.reports.undecided.contains(&member.id) {
             DIFFERS
-        } else if states.full.contains(&member.id) {
+        } else if states.members_with_full_disk.contains(&member.id) {
             "full"
         } else {
             ""
@@ -134,8 +134,8 @@ impl PathHandler for ServersHandler {
             store.read_barrier().await.map_err(unavailable)?;
         }
         let leader = store.leadership().borrow().leader;
-        let full = store.full_disks().borrow().members.clone();
-        let states = MemberStates { leader, full, reports: store.reports() };
+        let members_with_full_disk = store.full_disks().borrow().members.clone();
+        let states = MemberStates { leader, members_with_full_disk, reports: store.reports() };
         let list: Vec<ServerEntry> =
             store.members().into_iter().map(|m| ServerEntry::from_member(m, &states)).collect();
         serde_json::to_vec(&list).map(PathResponse::from).map_err(|e| Status::internal(e.to_string()))
@@ -152,7 +152,7 @@ mod tests {
         let log = WitnessLog { bytes: (3 << 20) + 1, limit: 1 << 30, is_incomplete: false };
         let mut reports = MemberReports { damaged: vec![2], undecided: vec![5], witness_log: Some(log) };
         let summary = |member: Member, id: u64, reports: &MemberReports| {
-            let states = MemberStates { leader: Some(1), full: vec![1, 2], reports: reports.clone() };
+            let states = MemberStates { leader: Some(1), members_with_full_disk: vec![1, 2], reports: reports.clone() };
             let entry = ServerEntry::from_member(MemberInfo { id, member, voter: id != 4 }, &states);
             [entry.role, entry.disk, entry.log].join("/")
         };

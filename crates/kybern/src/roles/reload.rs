@@ -45,19 +45,20 @@ impl Reloader {
     }
 
     /// Logs the outcome of a reload, and records the settings that are now in use.
-    fn record_outcome(&mut self, applied: Result<()>) {
-        let configured = match applied.and_then(|()| RoleSettings::for_this_process()) {
+    fn record_outcome(&mut self, apply_result: Result<()>) {
+        let configured = match apply_result.and_then(|()| RoleSettings::for_this_process()) {
             Ok(configured) => configured,
             Err(error) => return tracing::error!("cannot reload the configuration: {error:#}"),
         };
         let (role, record) = (&configured.role, configured.to_record());
         let changes = compare(role, &self.in_use, &record);
-        let keys = |is_live: bool| {
-            let keys = changes.iter().filter(|change| change.is_live == is_live).map(|change| change.key.as_str());
-            keys.collect::<Vec<_>>().join(", ")
+        let changed_keys = |is_live: bool| {
+            let changed_keys =
+                changes.iter().filter(|change| change.is_live == is_live).map(|change| change.key.as_str());
+            changed_keys.collect::<Vec<_>>().join(", ")
         };
-        tracing::info!(changed = keys(true), "reloaded the configuration");
-        let needs_restart = keys(false);
+        tracing::info!(changed = changed_keys(true), "reloaded the configuration");
+        let needs_restart = changed_keys(false);
         if !needs_restart.is_empty() {
             tracing::warn!("restart the service to change these settings: {needs_restart}");
         }

@@ -111,11 +111,11 @@ async fn serve(
     let manifests_task = supervise::spawn("manifests", &stop, move |stop| controller.clone().run(stop));
     let kube_state_task = server.serve_kube_state(kube_state, clients, &stop)?;
     let etcd = etcd.map(|listener| server.serve_etcd(listener, clients, &stop)).transpose()?;
-    let started = [api_task, leader_task, reload_task, renewal_task, manifests_task]
+    let started_tasks = [api_task, leader_task, reload_task, renewal_task, manifests_task]
         .into_iter()
         .chain(kube_state_task)
         .chain(etcd);
-    server.run(started, stop).await
+    server.run(started_tasks, stop).await
 }
 
 /// A server whose store has started.
@@ -264,13 +264,13 @@ impl Server {
         }
     }
 
-    /// Runs the tasks of a member until `stop` is cancelled. Then waits for them and for the tasks in `started`, and
+    /// Runs the tasks of a member until `stop` is cancelled. Then waits for them and for the tasks in `started_tasks`, and
     /// closes the store.
     ///
     /// # Errors
     /// Stops and fails if this server's data turns out to be damaged, because what it has read from its store must not
     /// be served. After a restart, its store rejects all requests.
-    async fn run(self, started: impl IntoIterator<Item = JoinHandle<()>>, stop: CancellationToken) -> Result<()> {
+    async fn run(self, started_tasks: impl IntoIterator<Item = JoinHandle<()>>, stop: CancellationToken) -> Result<()> {
         self.cert_manager.write_kubeconfig()?;
         let (api, last_snapshot_time) = (self.transport, self.last_snapshot);
         let (source, settings) = (self.snapshots, self.live.snapshots);
@@ -299,7 +299,7 @@ impl Server {
         tracing::info!(address = %self.config.address, port = self.config.api_port, "the server is up");
         let damage = stop.run_until_cancelled(self.store.wait_for_damage()).await;
         stop.cancel();
-        for task in started
+        for task in started_tasks
             .into_iter()
             .chain([key_receiver_task, snapshot_task])
             .chain(key_encryption_task)
@@ -340,9 +340,9 @@ async fn follow_keys(
 
 /// Binds a port. The error suggests changing the port with `flag`.
 async fn listen(port: u16, flag: &str) -> Result<TcpListener> {
-    let bound = TcpListener::bind(("0.0.0.0", port)).await;
+    let result = TcpListener::bind(("0.0.0.0", port)).await;
     let remedy = "find the program that uses it with `ss -ltnp`, or choose another port";
-    bound.with_context(|| format!("cannot listen on port {port}; {remedy} with --{flag}"))
+    result.with_context(|| format!("cannot listen on port {port}; {remedy} with --{flag}"))
 }
 
 /// Opens the audit log.

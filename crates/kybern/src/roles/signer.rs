@@ -46,11 +46,11 @@ impl CertificateSigner for ClusterSigner {
         request: &ServiceAccountTokenRequest<'_>,
         now: Timestamp,
     ) -> Result<String, String> {
-        let bound = |(name, uid): (&str, &str)| BoundRef { name: name.to_owned(), uid: uid.to_owned() };
+        let bound_ref = |(name, uid): (&str, &str)| BoundRef { name: name.to_owned(), uid: uid.to_owned() };
         let claim = KubernetesClaim {
             namespace: request.namespace.to_owned(),
-            serviceaccount: bound(request.service_account),
-            secret: Some(bound(request.secret)),
+            serviceaccount: bound_ref(request.service_account),
+            secret: Some(bound_ref(request.secret)),
             ..KubernetesClaim::default()
         };
         let issuer = self.issuer.as_ref().ok_or("this server issues no tokens")?;
@@ -66,16 +66,16 @@ impl CertificateSigner for ClusterSigner {
     }
 }
 
-/// Returns true if `host` is a server's name or address and `node` is on a different machine. `is_own` is true if
+/// Returns true if `host` is a server's name or address and `node` is on a different machine. `is_api_name` is true if
 /// `host` is a name of this server's API. Such a name that belongs to no single member, like the virtual IP, is shared
 /// by all servers.
-fn is_server_elsewhere(members: &[MemberInfo], is_own: bool, host: &str, node: &str) -> bool {
+fn is_server_elsewhere(members: &[MemberInfo], is_api_name: bool, host: &str, node: &str) -> bool {
     let is_node = |member: &MemberInfo| name_of(member) == node;
-    let mut at_host = members.iter().filter(|member| has_host(member, host)).peekable();
-    if at_host.peek().is_some() {
-        return !at_host.any(is_node);
+    let mut members_at_host = members.iter().filter(|member| has_host(member, host)).peekable();
+    if members_at_host.peek().is_some() {
+        return !members_at_host.any(is_node);
     }
-    is_own && !members.iter().any(is_node)
+    is_api_name && !members.iter().any(is_node)
 }
 
 fn has_host(member: &MemberInfo, host: &str) -> bool {
@@ -111,8 +111,8 @@ mod tests {
             (other, "worker", false),
             ("worker", "worker", false),
         ] {
-            let found = is_server_elsewhere(&members, host == vip, host, node);
-            assert_eq!(found, expected, "{host} of {node}");
+            let is_elsewhere = is_server_elsewhere(&members, host == vip, host, node);
+            assert_eq!(is_elsewhere, expected, "{host} of {node}");
         }
     }
 }

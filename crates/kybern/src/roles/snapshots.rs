@@ -115,10 +115,10 @@ pub(super) struct SnapshotScheduler {
 
 /// Registers the metric of scheduled snapshots.
 pub(super) fn register_metric(registry: &mut Registry) -> Gauge {
-    let last = Gauge::default();
+    let gauge = Gauge::default();
     let help = "Time of this server's last scheduled snapshot, in seconds since 1970";
-    registry.register("kybern_snapshot_last_timestamp_seconds", help, last.clone());
-    last
+    registry.register("kybern_snapshot_last_timestamp_seconds", help, gauge.clone());
+    gauge
 }
 
 impl SnapshotScheduler {
@@ -140,7 +140,7 @@ impl SnapshotScheduler {
 
     /// Runs until `stop` is cancelled.
     pub(super) async fn run(self, stop: CancellationToken) {
-        let copying = async {
+        let copy_to_bucket = async {
             match &self.bucket {
                 Some(bucket) => self.copy_to(bucket).await,
                 None => std::future::pending().await,
@@ -148,7 +148,7 @@ impl SnapshotScheduler {
         };
         tokio::select! {
             () = self.save_on_schedule(&stop) => {}
-            () = copying => {}
+            () = copy_to_bucket => {}
         }
     }
 
@@ -167,12 +167,12 @@ impl SnapshotScheduler {
                 }
                 continue;
             }
-            let saved = self.save(stop).await;
+            let result = self.save(stop).await;
             if stop.is_cancelled() {
                 return;
             }
-            earliest = Instant::now() + if saved.is_ok() { MIN_INTERVAL } else { RETRY_DELAY };
-            match saved {
+            earliest = Instant::now() + if result.is_ok() { MIN_INTERVAL } else { RETRY_DELAY };
+            match result {
                 Ok(()) => self.saved.notify_one(),
                 Err(error) => {
                     tracing::warn!("cannot save the scheduled snapshot, retrying in ten minutes: {error:#}");
@@ -182,9 +182,9 @@ impl SnapshotScheduler {
     }
 
     fn last_snapshot(&self, now: Timestamp) -> Option<Entry> {
-        let found = directory::list(&self.config.dir).inspect_err(|error| tracing::warn!("{error:#}")).ok()?;
-        let name = self.owner.last(&found, now)?.name.clone();
-        found.into_iter().find(|entry| entry.name == name)
+        let entries = directory::list(&self.config.dir).inspect_err(|error| tracing::warn!("{error:#}")).ok()?;
+        let name = self.owner.last(&entries, now)?.name.clone();
+        entries.into_iter().find(|entry| entry.name == name)
     }
 
     async fn save(&self, stop: &CancellationToken) -> Result<()> {

@@ -75,8 +75,8 @@ async fn start_store(
 ) -> Result<Arc<RaftStore>> {
     let mut raft_config = store_config(config, cert_manager, membership)?;
     raft_config.advertise.meta.extend(etcd::metadata(config));
-    let started = RaftStore::start(raft_config, metrics).await;
-    let store = started.map_err(|error| with_remedy(config, error))?;
+    let result = RaftStore::start(raft_config, metrics).await;
+    let store = result.map_err(|error| with_remedy(config, error))?;
     // The parent directory is private too, but its mode may be changed, and the store may be copied.
     std::fs::set_permissions(store_dir(config), std::fs::Permissions::from_mode(0o700))?;
     Ok(store)

@@ -102,10 +102,10 @@ mod tests {
     #[tokio::test]
     async fn a_listener_that_panics_is_counted_and_stops_the_server() {
         let stop = CancellationToken::new();
-        for panics_now in [false, true] {
-            let serve = async move { assert!(!panics_now, "an injected panic") };
+        for should_panic in [false, true] {
+            let serve = async move { assert!(!should_panic, "an injected panic") };
             spawn_listener("test-listener", &Handle::current(), &stop, Box::pin(serve)).await.unwrap();
-            assert_eq!(stop.is_cancelled(), panics_now);
+            assert_eq!(stop.is_cancelled(), should_panic);
         }
         assert_eq!(panics()["test-listener"], 1);
     }

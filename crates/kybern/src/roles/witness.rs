@@ -65,7 +65,7 @@ async fn receive_keys(
         let servers = api_urls(&members.borrow_and_update());
         let cancel = stop.child_token();
         let _guard = cancel.clone().drop_guard();
-        let receiving = async {
+        let receive = async {
             match connect_to_servers(&manager, servers.clone()) {
                 Ok(api) => KeyReceiver { manager: manager.clone(), api: Arc::new(api) }.run(cancel).await,
                 Err(error) => {
@@ -76,7 +76,7 @@ async fn receive_keys(
         };
         let servers_changed = async { members.wait_for(|current| api_urls(current) != servers).await.is_ok() };
         tokio::select! {
-            () = receiving => return,
+            () = receive => return,
             servers_changed = servers_changed => if !servers_changed { return },
         }
     }

@@ -187,14 +187,14 @@ mod tests {
 
     fn diff_samples(old: &Sample, new: &Sample, options: &DiffOptions<'_>) -> Vec<String> {
         let open = |sample: &Sample| SnapshotFile::open(&sample.path).unwrap().decrypt(&passphrase()).unwrap();
-        let mut found = Vec::new();
+        let mut differences = Vec::new();
         let report = |difference: Difference<'_>| -> Result<()> {
             let line = format!("{} {} {}", difference.change(), difference.id, difference.id.namespace);
-            found.push(format!("{}\n{}", line.trim_end(), difference.into_yaml()?));
+            differences.push(format!("{}\n{}", line.trim_end(), difference.into_yaml()?));
             Ok(())
         };
         compare(open(old), open(new), options, report).unwrap();
-        found
+        differences
     }
 
     #[tokio::test]
@@ -219,21 +219,26 @@ mod tests {
         }
         call(&server, "PATCH", &format!("{SECRETS}/login"), json!({"stringData": {"password": "plugh"}})).await;
         let new = Sample::of(&store, &keys);
-        let found = diff_samples(&old, &new, &DiffOptions::default());
-        let first_lines =
-            |found: &[String]| found.iter().map(|text| text.lines().next().unwrap().to_owned()).collect::<Vec<_>>();
+        let differences = diff_samples(&old, &new, &DiffOptions::default());
+        let first_lines = |differences: &[String]| {
+            differences.iter().map(|text| text.lines().next().unwrap().to_owned()).collect::<Vec<_>>()
+        };
         let expected = [
             "changed configmaps/changed default",
             "created configmaps/created default",
             "deleted configmaps/deleted default",
             "changed secrets/login default",
         ];
-        assert_eq!(first_lines(&found), expected);
-        let has_line = |sign| found[0].lines().any(|line| line.starts_with(sign) && line.contains("a: "));
-        assert!(has_line('-') && has_line('+'), "{}", found[0]);
-        assert!(found[3].contains("*** (before)") && found[3].contains("*** (after)"), "{}", found[3]);
+        assert_eq!(first_lines(&differences), expected);
+        let has_line = |sign| differences[0].lines().any(|line| line.starts_with(sign) && line.contains("a: "));
+        assert!(has_line('-') && has_line('+'), "{}", differences[0]);
+        assert!(
+            differences[3].contains("*** (before)") && differences[3].contains("*** (after)"),
+            "{}",
+            differences[3]
+        );
         for value in ["eHl6enk=", "cGx1Z2g=", "YW5uYQ==", "xyzzy", "plugh", "anna"] {
-            assert!(!found[3].contains(value), "{value} in {}", found[3]);
+            assert!(!differences[3].contains(value), "{value} in {}", differences[3]);
         }
         let count_selected = |resource, name, namespace| {
             first_lines(&diff_samples(&old, &new, &DiffOptions { resource, name, namespace, status: false })).len()

@@ -140,16 +140,16 @@ impl Entry {
 /// Fails if the directory cannot be read.
 pub fn list(dir: &Path) -> Result<Vec<Entry>> {
     let error_context = || format!("cannot read {}", dir.display());
-    let mut found = Vec::new();
+    let mut entries = Vec::new();
     for file in files(dir, EXTENSION).with_context(error_context)? {
         // The file may have been pruned in the meantime.
         let Ok(metadata) = fs::metadata(&file) else { continue };
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let header = SnapshotFile::open(&file).map(|snapshot| snapshot.header().clone());
-        found.push(Entry { name, size: metadata.len(), header });
+        entries.push(Entry { name, size: metadata.len(), header });
     }
-    found.sort_by_key(|entry| Reverse(entry.created()));
-    Ok(found)
+    entries.sort_by_key(|entry| Reverse(entry.created()));
+    Ok(entries)
 }
 
 /// Deletes all but the newest snapshots (see [`outdated`]), and files that interrupted processes left behind. Returns

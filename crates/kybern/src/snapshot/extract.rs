@@ -15,9 +15,10 @@ const SYSTEM_FIELDS: [&str; 5] = ["resourceVersion", "uid", "creationTimestamp",
 /// # Errors
 /// Fails if the snapshot or its secret cannot be used, or if it does not contain the object.
 pub fn extract(file: &Path, secret: Option<&SnapshotSecret>, id: ObjectId<'_>) -> Result<String> {
-    let found = find_object(&mut open_checked(file, secret)?, id)?.object;
+    let object_in_snapshot = find_object(&mut open_checked(file, secret)?, id)?.object;
     let ObjectId { plural, namespace, name, .. } = id;
-    let mut object = found.with_context(|| format!("it has no {plural}/{name} in the namespace {namespace}"))?;
+    let mut object =
+        object_in_snapshot.with_context(|| format!("it has no {plural}/{name} in the namespace {namespace}"))?;
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.retain(|field, _| !SYSTEM_FIELDS.contains(&field.as_str()));
     }

@@ -385,12 +385,12 @@ mod tests {
     fn blocks(file: &[u8]) -> Vec<(usize, usize)> {
         let length = |offset: usize| u32::from_be_bytes(file[offset..offset + 4].try_into().unwrap()) as usize;
         let mut offset = MAGIC.len() + 8 + length(MAGIC.len() + 4) + 4;
-        let mut found = Vec::new();
+        let mut positions = Vec::new();
         while offset < file.len() - SHA256_OUTPUT_LEN {
-            found.push((offset, 9 + length(offset + 1)));
+            positions.push((offset, 9 + length(offset + 1)));
             offset += 9 + length(offset + 1);
         }
-        found
+        positions
     }
 
     /// Recomputes the checksums of a file, as an attacker would after changing it.
@@ -412,16 +412,16 @@ mod tests {
     async fn tampered_snapshot_file_is_rejected() {
         let sample = Sample::new(300).await;
         let original = std::fs::read(&sample.path).unwrap();
-        let found = blocks(&original);
-        assert!(found.len() > 4, "keys, several chunks and the end: {found:?}");
+        let positions = blocks(&original);
+        assert!(positions.len() > 4, "keys, several chunks and the end: {positions:?}");
         let assert_rejected = |mut file: Vec<u8>, case: &str| {
             repair_checksums(&mut file);
             std::fs::write(&sample.path, &file).unwrap();
-            let checked = SnapshotFile::open(&sample.path).and_then(SnapshotFile::check);
-            assert!(checked.is_ok(), "{case}: the checksums are right");
+            let check_result = SnapshotFile::open(&sample.path).and_then(SnapshotFile::check);
+            assert!(check_result.is_ok(), "{case}: the checksums are right");
             assert!(read_all(&sample.path, &passphrase()).is_err(), "{case}");
         };
-        for (offset, length) in &found {
+        for (offset, length) in &positions {
             let mut file = original.clone();
             file[offset + length - 1] ^= 1;
             assert_rejected(file, "a changed block");
@@ -429,7 +429,7 @@ mod tests {
                 assert_rejected([&original[..*offset], &original[offset + length..]].concat(), "a missing block");
             }
         }
-        let ((first, a), (second, b)) = (found[1], found[2]);
+        let ((first, a), (second, b)) = (positions[1], positions[2]);
         let swapped =
             [&original[..first], &original[second..second + b], &original[first..first + a], &original[second + b..]];
         assert_rejected(swapped.concat(), "swapped blocks");

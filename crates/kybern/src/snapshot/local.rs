@@ -40,8 +40,8 @@ impl LocalServer {
     /// # Errors
     /// Fails if the cluster has none.
     pub fn recovery_key(&self) -> Result<SnapshotSecret> {
-        let found = recovery_key::from_member_data(&self.data, &self.keys)?;
-        found.context("the cluster has no recovery key yet; use --passphrase-file or --key-file")
+        let key = recovery_key::from_member_data(&self.data, &self.keys)?;
+        key.context("the cluster has no recovery key yet; use --passphrase-file or --key-file")
     }
 
     /// Returns a snapshot file of the data.

@@ -68,13 +68,13 @@ pub fn create_server_data<T>(data_dir: &Path, fill: impl FnOnce(&Path) -> Result
     check_unused(&server, data_dir)?;
     let staging = Staging(server.join("restore"));
     staging.remove().with_context(error_context)?;
-    let created = fill(&staging.0)?;
+    let output = fill(&staging.0)?;
     for part in PARTS {
         let result = fs::rename(staging.0.join(part), server.join(part));
         result.with_context(|| format!("cannot create {}", server.join(part).display()))?;
     }
     lock.sync_all().with_context(error_context)?;
-    Ok(created)
+    Ok(output)
 }
 
 /// Fails if a data directory holds a cluster.
@@ -221,20 +221,20 @@ mod tests {
         ];
         for (path, object) in OBJECTS.iter().zip(objects) {
             let (collection, _) = path.rsplit_once('/').unwrap();
-            let created = test_server.call("POST", collection, &object).await;
-            assert_eq!(created.code, 201, "{}", created.text());
+            let response = test_server.call("POST", collection, &object).await;
+            assert_eq!(response.code, 201, "{}", response.text());
         }
     }
 
     /// Returns the objects and their revisions.
     async fn objects(test_server: &TestServer) -> Vec<(Value, u64)> {
-        let mut found = Vec::new();
+        let mut objects_and_revisions = Vec::new();
         for path in OBJECTS {
             let mut object = test_server.call("GET", path, &Value::Null).await.json();
             let revision = object["metadata"]["resourceVersion"].take();
-            found.push((object, revision.as_str().unwrap().parse().unwrap()));
+            objects_and_revisions.push((object, revision.as_str().unwrap().parse().unwrap()));
         }
-        found
+        objects_and_revisions
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -303,15 +303,16 @@ mod tests {
         let restore =
             || restore(&sample.path, Some(&passphrase()), data_dir.path(), now()).map(|restored| restored.keys);
         let results = std::thread::scope(|threads| {
-            let started: Vec<_> = (0..4).map(|_| threads.spawn(restore)).collect();
-            started.into_iter().map(|thread| thread.join().unwrap()).collect::<Vec<_>>()
+            let handles: Vec<_> = (0..4).map(|_| threads.spawn(restore)).collect();
+            handles.into_iter().map(|thread| thread.join().unwrap()).collect::<Vec<_>>()
         });
-        let (restored, refused): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
+        let (restored, rejected): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
         assert_eq!(restored.into_iter().map(Result::unwrap).collect::<Vec<_>>(), [30]);
-        for error in refused.into_iter().filter_map(Result::err) {
+        for error in rejected.into_iter().filter_map(Result::err) {
             let error = format!("{error:#}");
-            let is_clear = error.contains("another process restores") || error.contains("holds the data of a cluster");
-            assert!(is_clear, "{error}");
+            let is_expected_error =
+                error.contains("another process restores") || error.contains("holds the data of a cluster");
+            assert!(is_expected_error, "{error}");
         }
         assert!(keys::load(data_dir.path()).unwrap().is_some() && !data_dir.path().join("server/restore").exists());
     }
@@ -319,12 +320,12 @@ mod tests {
     #[test]
     fn only_one_process_at_a_time_creates_the_data_of_a_server() {
         let data_dir = tempfile::tempdir().unwrap();
-        let created = create_server_data(data_dir.path(), |dir| {
+        let result = create_server_data(data_dir.path(), |dir| {
             let error = create_server_data(data_dir.path(), |_| Ok(())).unwrap_err();
             assert!(error.to_string().contains("another process restores"), "{error}");
             Ok(PARTS.iter().try_for_each(|part| fs::create_dir_all(dir.join(part)))?)
         });
-        created.unwrap();
+        result.unwrap();
         assert!(!data_dir.path().join("server/restore").exists());
     }
 

@@ -190,11 +190,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_snapshot_secret_opens_a_file_and_others_do_not() {
+    fn only_the_same_secret_derives_the_file_key() {
         let secrets = || [SnapshotSecret::Passphrase(b"correct horse".into()), SnapshotSecret::Key(vec![7; 32])];
-        for (secret, same) in secrets().iter().zip(secrets()) {
+        for (secret, same_secret) in secrets().iter().zip(secrets()) {
             let (first, second) = (secret.new_file_key().unwrap(), secret.new_file_key().unwrap());
-            assert!(same.file_key(&first.derivation).unwrap().key == first.key);
+            assert!(same_secret.file_key(&first.derivation).unwrap().key == first.key);
             assert!(first.key != second.key, "each file has a key of its own");
         }
         let [passphrase, key] = secrets();

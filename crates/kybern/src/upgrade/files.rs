@@ -252,17 +252,17 @@ pub fn replace_program(from: &Path, program: &Path) -> Result<()> {
     let error_context = || format!("cannot write {}", program.display());
     // A power failure may leave this file behind, so `kybern uninstall` removes files with this name.
     let name = program.file_name().with_context(error_context)?.to_string_lossy();
-    let new = program.with_file_name(format!("{name}.new"));
-    let replaced = fs::copy(from, &new)
-        .and_then(|_| fs::set_permissions(&new, Permissions::from_mode(0o755)))
-        .and_then(|()| File::open(&new))
+    let staged = program.with_file_name(format!("{name}.new"));
+    let result = fs::copy(from, &staged)
+        .and_then(|_| fs::set_permissions(&staged, Permissions::from_mode(0o755)))
+        .and_then(|()| File::open(&staged))
         .and_then(|file| file.sync_all())
-        .and_then(|()| fs::rename(&new, program));
-    if replaced.is_err() {
+        .and_then(|()| fs::rename(&staged, program));
+    if result.is_err() {
         // Remove the partial copy, which may be filling the disk.
-        let _ = fs::remove_file(&new);
+        let _ = fs::remove_file(&staged);
     }
-    replaced.with_context(error_context)
+    result.with_context(error_context)
 }
 
 #[cfg(test)]
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_confirmed_program_stays() {
+    fn confirmed_program_is_kept() {
         let (_dir, files) = files();
         files.confirm().unwrap();
         files.begin_trial(&files.program).unwrap();

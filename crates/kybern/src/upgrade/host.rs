@@ -225,7 +225,7 @@ impl HostProgram {
             NewVersion::PackageVersion(_) => PathBuf::new(),
         };
         files.begin_trial(Path::new(SELF_EXE))?;
-        let installed = match version {
+        let install_result = match version {
             NewVersion::Program(_) => replace_program(&upload, &files.program),
             NewVersion::Package(_) => install_package(upload.into()),
             NewVersion::PackageVersion(version) => {
@@ -234,7 +234,7 @@ impl HostProgram {
                 install_package(format!("kybern={version}").into())
             }
         };
-        let result = installed.and_then(|()| check_program(&files.program));
+        let result = install_result.and_then(|()| check_program(&files.program));
         if let Err(error) = &result {
             files.roll_back(&format!("{error:#}")).context("cannot restore the old program")?;
         }
@@ -260,16 +260,16 @@ fn installed_program() -> Result<PathBuf> {
     Ok(text.strip_suffix(" (deleted)").map_or_else(|| path.clone(), PathBuf::from))
 }
 
-/// Returns true if this process runs the installed program. `running` is the hash of the running program. A server and
+/// Returns true if this process runs the installed program. `running_hash` is the hash of the running program. A server and
 /// an agent on the same machine share the program, and upgrading one replaces the other's file with an identical copy.
-fn is_running(program: &Path, running: &str) -> Result<bool> {
+fn is_running(program: &Path, running_hash: &str) -> Result<bool> {
     let Ok(installed) = std::fs::metadata(program) else { return Ok(true) };
     let own_metadata = std::fs::metadata(SELF_EXE).with_context(|| format!("cannot read {SELF_EXE}"))?;
     if (installed.dev(), installed.ino()) == (own_metadata.dev(), own_metadata.ino()) {
         return Ok(true);
     }
     let installed = FileHash::of_file(program).with_context(|| format!("cannot read {}", program.display()))?;
-    Ok(installed.as_str() == running)
+    Ok(installed.as_str() == running_hash)
 }
 
 /// Returns true if a supervisor restarts the program after it exits.
@@ -322,8 +322,8 @@ fn check_program(program: &Path) -> Result<()> {
 }
 
 /// Runs a program. Must be called from a `spawn_blocking` thread.
-fn run(command: Command, limit: Duration) -> Result<()> {
-    Handle::current().block_on(process::run(command, limit)).map(drop)
+fn run(command: Command, timeout: Duration) -> Result<()> {
+    Handle::current().block_on(process::run(command, timeout)).map(drop)
 }
 
 #[cfg(test)]

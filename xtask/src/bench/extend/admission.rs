@@ -98,15 +98,15 @@ async fn configure(
     let configuration = json!({"apiVersion": "admissionregistration.k8s.io/v1", "webhooks": [hook],
         "kind": "ValidatingWebhookConfiguration", "metadata": {"name": namespace}});
     post(api, &format!("{ADMISSION}/validatingwebhookconfigurations"), configuration).await?;
-    let before = webhook.count();
-    request.repeat_until(|result| result.is_ok() && webhook.count() > before).await?;
+    let previous_count = webhook.count();
+    request.repeat_until(|result| result.is_ok() && webhook.count() > previous_count).await?;
     Ok(request)
 }
 
 /// Measures requests to which several policies apply.
 async fn measure_policies(api: &ApiClient, map: &Bytes) -> Result<()> {
-    let validated = request_in(api, "validated", map).await?;
-    let mut mutated = request_in(api, "mutated", map).await?;
+    let validated_request = request_in(api, "validated", map).await?;
+    let mut mutated_request = request_in(api, "mutated", map).await?;
     for i in 0..POLICIES {
         let validation = json!({"expression": format!("size(object.data) <= 100 && !('refused-{i}' in object.data)")});
         let spec =
@@ -126,10 +126,10 @@ async fn measure_policies(api: &ApiClient, map: &Bytes) -> Result<()> {
     refused.repeat_until(|result| result.as_ref().is_err_and(|e| e.to_string().contains("AdmissionPolicy"))).await?;
     let label = format!("policy-{last}");
     let is_labelled = |object: &Bytes| String::from_utf8_lossy(object).contains(&label);
-    mutated.repeat_until(|result| result.as_ref().is_ok_and(is_labelled)).await?;
+    mutated_request.repeat_until(|result| result.as_ref().is_ok_and(is_labelled)).await?;
 
     let baseline = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), map.clone()).await?;
-    let runs = measure([baseline, validated, mutated], REPETITIONS).await?;
+    let runs = measure([baseline, validated_request, mutated_request], REPETITIONS).await?;
     let baseline_time = median_of(&runs, |run| run[0]);
     for (index, description) in [(1, "ValidatingAdmissionPolicy"), (2, "MutatingAdmissionPolicy")] {
         let per_policy = median_of(&runs, |run| (run[index] - run[0]) / POLICIES as f64);

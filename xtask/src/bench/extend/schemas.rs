@@ -38,13 +38,17 @@ pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) 
     };
     let requests = [request(kinds[0].0).await?, request(kinds[1].0).await?, request(kinds[2].0).await?];
     let runs = measure(requests, REPETITIONS).await?;
-    let rule = median_of(&runs, |[ruled, typed, _]| (ruled - typed) / (ITEMS * RULES_PER_ITEM) as f64);
-    let schema = median_of(&runs, |[_, typed, loose]| (typed - loose) / ITEMS as f64);
-    print_row("a CEL rule of 10 operators", format!("{rule:.2} us"), &format!("<= 2 us; {:.0}/s", 1e6 / rule));
+    let rule_time = median_of(&runs, |[ruled, typed, _]| (ruled - typed) / (ITEMS * RULES_PER_ITEM) as f64);
+    let schema_time = median_of(&runs, |[_, typed, loose]| (typed - loose) / ITEMS as f64);
+    print_row(
+        "a CEL rule of 10 operators",
+        format!("{rule_time:.2} us"),
+        &format!("<= 2 us; {:.0}/s", 1e6 / rule_time),
+    );
     print_row(
         "  for comparison: the schema check of 30 fields alone",
-        format!("{schema:.2} us"),
-        &format!("{:.0}/s", 1e6 / schema),
+        format!("{schema_time:.2} us"),
+        &format!("{:.0}/s", 1e6 / schema_time),
     );
     Ok(())
 }

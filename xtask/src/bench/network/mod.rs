@@ -63,7 +63,7 @@ fn number(value: &Value, key: &str) -> f64 {
 /// Returns the result of `work`, and the CPU seconds that the agent used meanwhile.
 fn with_cpu_time<T>(cluster: &Cluster, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
     let pid = agent_pid(cluster)?;
-    let before = process::cpu_seconds(pid);
+    let cpu_before = process::cpu_seconds(pid);
     let result = work()?;
-    Ok((result, process::cpu_seconds(pid) - before))
+    Ok((result, process::cpu_seconds(pid) - cpu_before))
 }

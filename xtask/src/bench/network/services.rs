@@ -96,13 +96,13 @@ pub(super) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient, testbed
     let mut connection = runtime.block_on(api.connect(0))?;
     let page = runtime.block_on(create(&mut connection, "page", &[&testbed.same_node.address]))?;
     let baseline = client.first_packet(&page)?;
-    let (pid, before) = (agent_pid(cluster)?, process::rss_mb(agent_pid(cluster)?));
+    let (pid, memory_before) = (agent_pid(cluster)?, process::rss_mb(agent_pid(cluster)?));
     runtime.block_on(create_services(api, testbed))?;
     // The server has closed the idle connection by now.
     let mut connection = runtime.block_on(api.connect(0))?;
     let last = runtime.block_on(create(&mut connection, "last", &[&testbed.same_node.address]))?;
     client.first_packet(&last)?;
-    let kb_per_service = (process::rss_mb(pid) - before) * 1024.0 / SERVICE_COUNT as f64;
+    let kb_per_service = (process::rss_mb(pid) - memory_before) * 1024.0 / SERVICE_COUNT as f64;
     print_row(
         &format!("the agent's memory for each of {SERVICE_COUNT} Services"),
         format!("{kb_per_service:.1} KB"),

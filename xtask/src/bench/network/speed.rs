@@ -53,7 +53,7 @@ pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed
             .collect::<Result<Vec<_>>>()?;
         Ok(median(results.iter().map(|f| f[1]).collect()))
     };
-    let before = measure()?;
+    let baseline = measure()?;
     let block = |i: usize| json!({"ipBlock": {"cidr": format!("198.{}.{}.0/24", 18 + i / 250, i % 250)}});
     let mut peers: Vec<Value> = (1..RULES).map(block).collect();
     peers.push(json!({"podSelector": {}}));
@@ -64,7 +64,7 @@ pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed
     let mut connection = api.connect(0).await?;
     connection.call("POST", path, "application/json", policy.to_string().into()).await?;
     tokio::time::sleep(SYNC_WAIT).await;
-    let share = measure()? / before * 100.0;
+    let share = measure()? / baseline * 100.0;
     print_row(&format!("the same under a policy with {RULES} rules"), format!("{share:.0} %"), ">= 95 %");
     connection.call("DELETE", &format!("{path}/bench"), "", Vec::new().into()).await?;
     Ok(())

@@ -71,7 +71,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     print_row(&format!("memory with {KEYS} keys of 1 KB, largest server"), format!("{largest:.0} MB"), &target);
     drop(members);
     measure_restarts(cluster, &kybern).await?;
-    measure_lost_leaders(cluster, api, &kybern).await?;
+    measure_leader_failures(cluster, api, &kybern).await?;
     measure_snapshot(cluster, &kybern).await
 }
 
@@ -80,10 +80,10 @@ async fn measure_idle_writes(cluster: &Cluster) -> Result<()> {
     // A new cluster first creates its built-in objects.
     tokio::time::sleep(Duration::from_secs(5)).await;
     let servers = cluster.processes()?;
-    let written = || servers.iter().map(|(_, pid)| process::written_kb(*pid)).collect::<Vec<f64>>();
-    let before = written();
+    let written_kb = || servers.iter().map(|(_, pid)| process::written_kb(*pid)).collect::<Vec<f64>>();
+    let before = written_kb();
     tokio::time::sleep(IDLE_TIME).await;
-    let most_kb = written().into_iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
+    let most_kb = written_kb().into_iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
     let mb_per_hour = most_kb / 1e3 * 3_600.0 / IDLE_TIME.as_secs_f64();
     let note = format!("from {} s without nodes", IDLE_TIME.as_secs());
     print_row("idle cluster, written to disk by the busiest server", format!("{mb_per_hour:.1} MB/hour"), &note);
@@ -133,17 +133,17 @@ async fn measure_restarts(cluster: &Cluster, system: &System) -> Result<()> {
 }
 
 /// Measures how long writes are unavailable after the leader is killed.
-async fn measure_lost_leaders(cluster: &Cluster, api: &ApiClient, system: &System) -> Result<()> {
+async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &System) -> Result<()> {
     let mut outages = Vec::new();
     for _ in 0..KILLS {
         let leader = leader(api).await?;
-        let other = usize::from(leader == "server-1");
+        let other_server = usize::from(leader == "server-1");
         // Writes values continuously through another server, and returns the longest gap between two successful writes.
         let writer = tokio::spawn({
             let system = system.clone();
             async move {
                 let (start_time, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
-                let mut connection = system.open(other).await?;
+                let mut connection = system.open(other_server).await?;
                 while start_time.elapsed() < Duration::from_secs(5) {
                     let (method, body) = put(0, 1_024);
                     if etcd::call(&mut connection, method, body).await.is_ok() {

@@ -83,7 +83,7 @@ struct Round {
 
 pub(super) fn run() -> Result<()> {
     let image = csi_driver::build_image()?;
-    let before = Inventory::take()?;
+    let inventory = Inventory::take()?;
     let cluster = Cluster::create(CLUSTER, 3, 2)?;
     let driver = Driver::install(&cluster, &image)?;
     let has_devices = Command::new("losetup").arg("-f").output().is_ok_and(|found| found.status.success());
@@ -102,7 +102,7 @@ pub(super) fn run() -> Result<()> {
     }
     print_table(&rounds);
     drop(cluster);
-    before.check_no_leftovers()?;
+    inventory.check_no_leftovers()?;
     let problems: Vec<String> = rounds.into_iter().flat_map(|round| round.problems).collect();
     ensure!(problems.is_empty(), "{} problems:\n  {}", problems.len(), problems.join("\n  "));
     Ok(())
@@ -115,7 +115,7 @@ fn run_round(
     (victim, name): (Victim, &'static str),
     mut volumes: Vec<Volume>,
 ) -> Result<Round> {
-    let before = leftovers::list(cluster, &driver.data)?;
+    let existing = leftovers::list(cluster, &driver.data)?;
     start_all_steps(cluster, driver, &mut volumes)?;
     let killed_at = Instant::now();
     victim.kill(cluster)?;
@@ -143,8 +143,8 @@ fn run_round(
     let mut problems: Vec<String> = volumes.iter().filter_map(problem).collect();
     let cleanup = cluster.retry("nothing is left", || {
         let now = leftovers::list(cluster, &driver.data)?;
-        let new: Vec<&str> = now.difference(&before).map(String::as_str).collect();
-        ensure!(new.is_empty(), "{}", new.join(", "));
+        let new_leftovers: Vec<&str> = now.difference(&existing).map(String::as_str).collect();
+        ensure!(new_leftovers.is_empty(), "{}", new_leftovers.join(", "));
         Ok(())
     });
     problems.extend(cleanup.err().map(|error| format!("{name}: {error:#}")));

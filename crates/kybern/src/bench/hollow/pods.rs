@@ -146,8 +146,8 @@ impl PodTable {
     fn terminate_pod(&mut self, name: NamespacedName, node: u32, object: &Object) -> Option<PodTask> {
         let uid = object.metadata.uid.clone();
         let relist_generation = self.relist_generation;
-        let new = || KnownPod { uid: uid.clone(), node, pod_index: None, terminating: false, relist_generation };
-        let known_pod = self.pods.entry(name.clone()).or_insert_with(new);
+        let new_entry = || KnownPod { uid: uid.clone(), node, pod_index: None, terminating: false, relist_generation };
+        let known_pod = self.pods.entry(name.clone()).or_insert_with(new_entry);
         known_pod.relist_generation = relist_generation;
         (!std::mem::replace(&mut known_pod.terminating, true)).then_some(PodTask::Delete { name, uid })
     }

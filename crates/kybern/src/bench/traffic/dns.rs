@@ -22,12 +22,12 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
         Ok(socket)
     })?;
     socket.set_read_timeout(Some(RECV_TIMEOUT))?;
-    let question = build_query(name);
+    let query = build_query(name);
     let (start, mut send_times, mut times) =
         (Instant::now(), vec![Instant::now(); usize::from(u16::MAX) + 1], Vec::new());
     let send_query = |id: u16, send_times: &mut Vec<Instant>| -> io::Result<()> {
         send_times[usize::from(id)] = Instant::now();
-        socket.send(&[&id.to_be_bytes()[..], &question].concat()).map(drop)
+        socket.send(&[&id.to_be_bytes()[..], &query].concat()).map(drop)
     };
     let (mut next_id, mut in_flight, mut buffer) = (0u16, 0u16, [0; 1500]);
     while start.elapsed() < MEASUREMENT_DURATION {

@@ -53,8 +53,8 @@ pub(super) fn get(netns: &Path, server: SocketAddr, host: &str, connections: usi
 /// Returns the duration of each request, and the total duration.
 async fn run_clients(server: SocketAddr, request: Vec<u8>, count: usize) -> io::Result<(Vec<Duration>, Duration)> {
     let start = Instant::now();
-    let all = try_join_all((0..count).map(|_| run_client(server, &request, start))).await?;
-    Ok((all.concat(), start.elapsed()))
+    let times_per_client = try_join_all((0..count).map(|_| run_client(server, &request, start))).await?;
+    Ok((times_per_client.concat(), start.elapsed()))
 }
 
 async fn run_client(server: SocketAddr, request: &[u8], start: Instant) -> io::Result<Vec<Duration>> {

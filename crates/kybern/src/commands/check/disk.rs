@@ -31,11 +31,11 @@ pub(super) fn check_speed(data_dir: &Path) -> Finding {
 }
 
 fn evaluate_speed(time: Duration) -> Finding {
-    let measured = format!("a synced write takes {:.1} ms", time.as_secs_f64() * 1000.0);
+    let summary = format!("a synced write takes {:.1} ms", time.as_secs_f64() * 1000.0);
     if time <= SLOW_WRITE {
-        return Finding::new(SUBJECT, Outcome::Passed, measured);
+        return Finding::new(SUBJECT, Outcome::Passed, summary);
     }
-    let text = format!("{measured}, which delays every write to the cluster; put --data-dir on a faster disk");
+    let text = format!("{summary}, which delays every write to the cluster; put --data-dir on a faster disk");
     Finding::new(SUBJECT, Outcome::Warning, text)
 }
 
@@ -100,10 +100,10 @@ pub(super) fn check_node_space(data_dir: &Path, thresholds: &[String]) -> Findin
 
 fn evaluate_node_space(available: u64, total: u64, thresholds: &Thresholds) -> Finding {
     let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-    let level = SignalObservation { available: bytes(available), capacity: bytes(total) };
-    let levels = BTreeMap::from([Signal::NodeFs, Signal::ImageFs].map(|signal| (signal, level)));
+    let observation = SignalObservation { available: bytes(available), capacity: bytes(total) };
+    let observations = BTreeMap::from([Signal::NodeFs, Signal::ImageFs].map(|signal| (signal, observation)));
     let free = format!("{} MB free for images and volumes", available >> 20);
-    let needed = thresholds_met(&levels, thresholds).iter().map(|shortage| shortage.threshold.value()).max();
+    let needed = thresholds_met(&observations, thresholds).iter().map(|shortage| shortage.threshold.value()).max();
     let Some(needed) = needed else { return Finding::new(SUBJECT, Outcome::Passed, free) };
     let text = format!("{free}, but pods are evicted below {} MB; free some space", needed >> 20);
     Finding::new(SUBJECT, Outcome::Failed, text)

@@ -226,13 +226,13 @@ fn check_runtime(socket: Option<&Path>) -> Finding {
 
 /// Returns the ports that an agent listens on.
 fn node_ports(config: &AgentConfig) -> Vec<Port> {
-    let any = |port| SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port);
+    let wildcard = |port| SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port);
     let mut ports = Vec::new();
     if !config.disabled.contains(&Component::Ingress) {
         let (http, https) = config.ingress_ports;
         for (port, flag) in [(http, "--ingress-http-port"), (https, "--ingress-https-port")] {
             let remedy = format!("stop that program, choose another port with {flag}, or use --disable ingress");
-            ports.push(Port { protocol: Protocol::Tcp, address: any(port), purpose: "Ingress", remedy });
+            ports.push(Port { protocol: Protocol::Tcp, address: wildcard(port), purpose: "Ingress", remedy });
         }
     }
     for (port, purpose, flag) in [
@@ -241,12 +241,12 @@ fn node_ports(config: &AgentConfig) -> Vec<Port> {
     ] {
         let Some(port) = port else { continue };
         let remedy = format!("stop that program, or choose another port with {flag}");
-        ports.push(Port { protocol: Protocol::Tcp, address: any(port), purpose, remedy });
+        ports.push(Port { protocol: Protocol::Tcp, address: wildcard(port), purpose, remedy });
     }
     // If the overlay device exists, an agent created it (it outlives the agent), so the port belongs to Kybern.
     if !Path::new("/sys/class/net").join(cni::OVERLAY).exists() {
         let remedy = "remove the other pod network, such as Flannel's".into();
-        let address = any(cni::OVERLAY_PORT);
+        let address = wildcard(cni::OVERLAY_PORT);
         ports.push(Port { protocol: Protocol::Udp, address, purpose: "the pod network", remedy });
     }
     for address in config.service_cidr.addresses_at(SERVICE_IP_INDEX) {

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_program_that_uses_a_port_is_named() {
+    fn finding_names_the_program_that_uses_the_port() {
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
         let own_pid = std::process::id();

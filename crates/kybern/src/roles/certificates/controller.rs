@@ -114,8 +114,8 @@ impl RotationController {
         let input =
             PlanInput { now, keys: &keys, state: &state, servers: &servers, nodes: node_generations.as_deref() };
         let step = next_step(&input);
-        let until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default().min(MAX_WAIT);
-        let status = |text: String| (text != state.status).then(|| rotation_state::status_data(&text));
+        let time_until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default().min(MAX_WAIT);
+        let status_patch = |text: String| (text != state.status).then(|| rotation_state::status_data(&text));
         // Re-encrypt well before the old key is removed: a starting server may load data that is several minutes old.
         if matches!(step, RotationStep::Pause(_) | RotationStep::DropOld)
             && keys.sealing.phase() == RotationPhase::Switched
@@ -125,14 +125,14 @@ impl RotationController {
         let (state_patch, wait) = match &step {
             RotationStep::Idle(due) => {
                 *nodes = None;
-                return Ok(until(*due));
+                return Ok(time_until(*due));
             }
             RotationStep::WatchNodes => {
                 *nodes = Some(NodeWatch::start(&self.api).await);
                 return Ok(Duration::ZERO);
             }
-            RotationStep::Wait(reason) => (status(reason.clone()), MAX_WAIT),
-            RotationStep::Pause(due) => (status(format!("the next step starts at {due}")), until(*due)),
+            RotationStep::Wait(reason) => (status_patch(reason.clone()), MAX_WAIT),
+            RotationStep::Pause(due) => (status_patch(format!("the next step starts at {due}")), time_until(*due)),
             RotationStep::RequestRenewal => (Some(rotation_state::request_data(&renewal_request(&keys))), RETRY_DELAY),
             RotationStep::Publish => (Some(rotation_state::published_data(&keys, now)), RETRY_DELAY),
             RotationStep::Finish => (Some(rotation_state::done_data(&state.request)), RETRY_DELAY),
@@ -154,9 +154,9 @@ impl RotationController {
     async fn reencrypt_secrets(&self) -> Result<()> {
         for def in kybern_api::kinds::table().iter().filter(|def| def.encrypted) {
             let resource = Resource::new(&def.group, &def.stored_version().version, &def.plural);
-            let listed = self.api.list(&resource, &Selection::default()).await?;
-            tracing::info!(kind = %def.kind, objects = listed.items.len(), "re-encrypting objects with the new key");
-            for object in &listed.items {
+            let response = self.api.list(&resource, &Selection::default()).await?;
+            tracing::info!(kind = %def.kind, objects = response.items.len(), "re-encrypting objects with the new key");
+            for object in &response.items {
                 let (namespace, name) = (object.metadata.namespace.to_string(), object.metadata.name.to_string());
                 let (subresource, query) = (String::new(), Vec::new());
                 let target =

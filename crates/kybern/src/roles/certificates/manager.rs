@@ -70,12 +70,12 @@ pub(in crate::roles) struct CertificateManager {
     /// The generation that was installed last. Also notifies receivers when certificates are renewed.
     generation: watch::Sender<u64>,
     /// The time at which the server's own certificates were issued.
-    issued: Mutex<Timestamp>,
+    issued_at: Mutex<Timestamp>,
 }
 
 /// A server's own certificates, which are issued together.
 struct LeafCertificates {
-    issued: Timestamp,
+    issued_at: Timestamp,
     serving: IssuedCertificate,
     peer: IssuedCertificate,
     relay: IssuedCertificate,
@@ -87,7 +87,7 @@ impl LeafCertificates {
     fn issue(keys: &ClusterKeys, config: &CertificateConfig, now: Timestamp, api_now: Timestamp) -> Result<Self> {
         let user = format!("kybern:server:{}", config.name);
         Ok(Self {
-            issued: now,
+            issued_at: now,
             serving: keys.serving_certificate(&config.name, &config.sans, config.domain, now)?,
             peer: keys.peer_certificate(&config.name, &[San::host(&config.address)], now)?,
             relay: keys.client_certificate(&user, config.groups, api_now, LIFETIME)?,
@@ -122,7 +122,7 @@ impl CertificateManager {
             front_proxy: (Identity::new(&leaves.front_proxy)?, watch::Sender::new(Arc::new(leaves.client_authorities))),
             authenticator: Mutex::default(),
             generation: watch::Sender::new(keys.rotation.generation),
-            issued: Mutex::new(leaves.issued),
+            issued_at: Mutex::new(leaves.issued_at),
             current: ArcSwap::new(keys),
             key_store,
             sans: Mutex::new(config.sans.clone()),
@@ -194,12 +194,12 @@ impl CertificateManager {
     /// Fails if a name is invalid. In that case, the old certificate stays in use.
     pub(in crate::roles) fn set_api_names(&self, names: Vec<San>) -> Result<()> {
         let previous = std::mem::replace(&mut *self.sans.lock(), names);
-        let replaced = self.issue(&self.keys()).and_then(|leaves| self.replace_certificates(&leaves));
-        if replaced.is_err() {
+        let result = self.issue(&self.keys()).and_then(|leaves| self.replace_certificates(&leaves));
+        if result.is_err() {
             *self.sans.lock() = previous;
         }
         self.generation.send_modify(|_| {});
-        replaced
+        result
     }
 
     fn issue(&self, keys: &ClusterKeys) -> Result<LeafCertificates> {
@@ -213,7 +213,7 @@ impl CertificateManager {
         self.relay.0.replace(&leaves.relay)?;
         self.front_proxy.0.replace(&leaves.front_proxy)?;
         self.front_proxy.1.send_replace(Arc::new(leaves.client_authorities.clone()));
-        *self.issued.lock() = leaves.issued;
+        *self.issued_at.lock() = leaves.issued_at;
         Ok(())
     }
 
@@ -221,16 +221,16 @@ impl CertificateManager {
     /// startup.
     pub(in crate::roles) async fn run_renewal(self: Arc<Self>, cancel: CancellationToken) {
         while cancel.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
-            let issued = *self.issued.lock();
-            if !is_due(issued, self.clock.now()) {
+            let issued_at = *self.issued_at.lock();
+            if !is_renewal_due(issued_at, self.clock.now()) {
                 continue;
             }
-            let renewed = self.issue(&self.keys()).and_then(|leaves| self.replace_certificates(&leaves));
-            if renewed.is_ok() {
+            let result = self.issue(&self.keys()).and_then(|leaves| self.replace_certificates(&leaves));
+            if result.is_ok() {
                 self.generation.send_modify(|_| {});
                 tracing::info!("renewed this server's certificates");
             }
-            if let Err(error) = renewed.and_then(|()| self.write_kubeconfig()) {
+            if let Err(error) = result.and_then(|()| self.write_kubeconfig()) {
                 tracing::error!(error = format!("{error:#}"), "cannot renew this server's certificates");
             }
         }
@@ -259,11 +259,11 @@ impl CertificateManager {
     }
 }
 
-/// Returns true if certificates issued at `issued` must be replaced: either 80% of their lifetime has passed, or the
+/// Returns true if certificates issued at `issued_at` must be replaced: either 80% of their lifetime has passed, or the
 /// clock was set back so that they are not valid yet.
-fn is_due(issued: Timestamp, now: Timestamp) -> bool {
-    let expiry = issued.saturating_add(LIFETIME).unwrap_or(issued);
-    now >= renew_at(issued, expiry) || issued.duration_since(now) > MAX_CLOCK_ROLLBACK
+fn is_renewal_due(issued_at: Timestamp, now: Timestamp) -> bool {
+    let expiry = issued_at.saturating_add(LIFETIME).unwrap_or(issued_at);
+    now >= renew_at(issued_at, expiry) || issued_at.duration_since(now) > MAX_CLOCK_ROLLBACK
 }
 
 /// Encrypts Secrets with the current keys.
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_a_reload_adds_are_served() {
+    fn api_names_added_by_a_reload_are_served() {
         let home = tempfile::tempdir().unwrap();
         let manager = new_manager(home.path(), Arc::new(FixedClock::new(at(0))));
         assert!(manager.serves("a") && !manager.serves("api.example.org"));
@@ -338,23 +338,23 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let clock = Arc::new(AdjustableClock(Mutex::new(at(10))));
         let manager = new_manager(home.path(), clock.clone());
-        let (mut renewed, cancel) = (manager.watch_generation(), CancellationToken::new());
-        let renewing = tokio::spawn(manager.clone().run_renewal(cancel.clone()));
-        let unchanged = tokio::time::timeout(10 * CHECK_INTERVAL, renewed.changed()).await;
-        assert!(unchanged.is_err(), "the certificates are valid");
+        let (mut generation, cancel) = (manager.watch_generation(), CancellationToken::new());
+        let renewal_task = tokio::spawn(manager.clone().run_renewal(cancel.clone()));
+        let wait_result = tokio::time::timeout(10 * CHECK_INTERVAL, generation.changed()).await;
+        assert!(wait_result.is_err(), "the certificates are valid");
         *clock.0.lock() = at(1);
-        renewed.changed().await.unwrap();
-        assert_eq!(*manager.issued.lock(), at(1));
+        generation.changed().await.unwrap();
+        assert_eq!(*manager.issued_at.lock(), at(1));
         cancel.cancel();
-        renewing.await.unwrap();
+        renewal_task.await.unwrap();
     }
 
     #[test]
     fn certificates_are_due_late_in_their_lifetime_and_when_they_are_not_valid_yet() {
         let (day, minute) = (24, jiff::SignedDuration::from_mins(1));
         for (now, expected) in [(at(0), false), (at(291 * day), false), (at(292 * day), true), (at(400 * day), true)] {
-            assert_eq!(is_due(at(0), now), expected, "{now}");
+            assert_eq!(is_renewal_due(at(0), now), expected, "{now}");
         }
-        assert!(!is_due(at(0), at(0) - minute) && is_due(at(0), at(0) - minute * 2));
+        assert!(!is_renewal_due(at(0), at(0) - minute) && is_renewal_due(at(0), at(0) - minute * 2));
     }
 }

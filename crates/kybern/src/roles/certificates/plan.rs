@@ -55,13 +55,13 @@ pub(super) fn next_step(input: &PlanInput<'_>) -> RotationStep {
     if input.state.generation != Some(rotation.generation) {
         return RotationStep::Publish;
     }
-    let (phase, requested) = (input.keys.phase(), &input.state.request);
-    if phase == RotationPhase::Idle && (requested.is_empty() || *requested == input.state.done) {
+    let (phase, requested_rotation) = (input.keys.phase(), &input.state.request);
+    if phase == RotationPhase::Idle && (requested_rotation.is_empty() || *requested_rotation == input.state.done) {
         let due = input.keys.renew_at();
         return if due <= input.now { RotationStep::RequestRenewal } else { RotationStep::Idle(due) };
     }
-    if phase == RotationPhase::Idle && *requested != rotation.request {
-        return requested.parse().map_or(RotationStep::Finish, RotationStep::Start);
+    if phase == RotationPhase::Idle && *requested_rotation != rotation.request {
+        return requested_rotation.parse().map_or(RotationStep::Finish, RotationStep::Start);
     }
     let request = rotation.request.parse::<RotationRequest>();
     // Nodes do not need the key that encrypts Secrets.
@@ -103,12 +103,12 @@ pub(super) fn next_keys(
 }
 
 fn join_names<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
-    let all: Vec<&str> = names.map(String::as_str).collect();
-    let mut text = all.iter().take(MAX_NAMES).copied().collect::<Vec<_>>().join(", ");
-    if all.len() > MAX_NAMES {
-        write!(text, " and {} more", all.len() - MAX_NAMES).ok()?;
+    let all_names: Vec<&str> = names.map(String::as_str).collect();
+    let mut text = all_names.iter().take(MAX_NAMES).copied().collect::<Vec<_>>().join(", ");
+    if all_names.len() > MAX_NAMES {
+        write!(text, " and {} more", all_names.len() - MAX_NAMES).ok()?;
     }
-    (!all.is_empty()).then_some(text)
+    (!all_names.is_empty()).then_some(text)
 }
 
 #[cfg(test)]
@@ -303,8 +303,8 @@ mod tests {
 
     #[test]
     fn long_name_list_is_truncated() {
-        let many: Vec<String> = (1..=7).map(|i| format!("n{i}")).collect();
-        assert_eq!(join_names(many.iter()).as_deref(), Some("n1, n2, n3, n4, n5 and 2 more"));
+        let names: Vec<String> = (1..=7).map(|i| format!("n{i}")).collect();
+        assert_eq!(join_names(names.iter()).as_deref(), Some("n1, n2, n3, n4, n5 and 2 more"));
         assert_eq!(join_names(std::iter::empty()), None);
     }
 }

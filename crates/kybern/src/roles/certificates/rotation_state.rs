@@ -227,8 +227,8 @@ mod tests {
         let secret = keys_to_secret(&keys, Some(7)).unwrap();
         assert!(!secret.to_string().contains("PRIVATE") && secret["metadata"]["resourceVersion"] == "7");
         let stored = object(&secret);
-        let found = keys_from_secret(&stored, &keys.sealing).unwrap();
-        assert_eq!(found.to_bundle().unwrap(), keys.to_bundle().unwrap());
+        let decrypted_keys = keys_from_secret(&stored, &keys.sealing).unwrap();
+        assert_eq!(decrypted_keys.to_bundle().unwrap(), keys.to_bundle().unwrap());
         let other_keys = ClusterKeys::create(now).unwrap();
         assert!(
             keys_from_secret(&object(&keys_to_secret(&other_keys, None).unwrap()), &keys.sealing).is_err(),

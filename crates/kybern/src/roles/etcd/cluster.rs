@@ -62,10 +62,10 @@ impl Cluster for StoreCluster {
     }
 
     fn members(&self) -> Vec<Member> {
-        let (full, reports) = (self.store.full_disks().borrow().members.clone(), self.store.reports());
+        let (full_disks, reports) = (self.store.full_disks().borrow().members.clone(), self.store.reports());
         // As in etcd, if members disagree about their data and there is no majority, all of them get the alarm.
         let damaged = [reports.damaged, reports.undecided].concat();
-        self.store.members().iter().map(|info| member(info, &full, &damaged)).collect()
+        self.store.members().iter().map(|info| member(info, &full_disks, &damaged)).collect()
     }
 
     fn status(&self) -> MemberStatus {
@@ -82,8 +82,8 @@ impl Cluster for StoreCluster {
     }
 
     fn temporary_file(&self) -> io::Result<File> {
-        let spare = spare_space(&self.dir).map_err(|error| io::Error::other(format!("{error:#}")))?;
-        if spare < self.disk_bytes().saturating_mul(MAX_EXPANSION_FACTOR) {
+        let spare_bytes = spare_space(&self.dir).map_err(|error| io::Error::other(format!("{error:#}")))?;
+        if spare_bytes < self.disk_bytes().saturating_mul(MAX_EXPANSION_FACTOR) {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "it could fill the disk; free some space"));
         }
         // The file has no name, so its space is freed when it is closed.

@@ -115,8 +115,8 @@ impl ClientCa {
         while self.generation.changed().await.is_ok() {
             let keys = self.cert_manager.keys();
             let current = keys.client_ca.trusted();
-            let replaced = self.trust.replace(current).and_then(|()| self.certificates.set_authorities(current));
-            if let Err(error) = replaced {
+            let result = self.trust.replace(current).and_then(|()| self.certificates.set_authorities(current));
+            if let Err(error) = result {
                 tracing::error!(%error, "the etcd API cannot use the new client CA");
             }
         }

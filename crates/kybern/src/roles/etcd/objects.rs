@@ -134,11 +134,11 @@ mod tests {
         define_widgets(&cluster).await;
         let object =
             |kind: &str, api_version: &str| json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": "a"}});
-        let mut map = object("ConfigMap", "v1");
-        map["data"] = json!({"greeting": "hello"});
+        let mut config_map = object("ConfigMap", "v1");
+        config_map["data"] = json!({"greeting": "hello"});
         let mut secret = object("Secret", "v1");
         secret["data"] = json!({"password": "c3dvcmRmaXNo"});
-        call(&cluster, "POST", "/api/v1/namespaces/default/configmaps", map).await;
+        call(&cluster, "POST", "/api/v1/namespaces/default/configmaps", config_map).await;
         call(&cluster, "POST", "/api/v1/namespaces/default/secrets", secret).await;
         let widgets = "/apis/example.com/v1/namespaces/default/widgets";
         call(&cluster, "POST", widgets, object("Widget", "example.com/v1")).await;

@@ -175,8 +175,8 @@ impl Bucket {
     /// Fails if the service returns an error, or if the file cannot be written.
     pub async fn download(&self, name: &str, file: &mut UnfinishedSnapshot) -> Result<()> {
         let error_context = || format!("cannot download {name}");
-        let request = self.request(S3Request::new(Method::GET, &self.key(name), "")).await;
-        let mut body = request.with_context(error_context)?.into_body();
+        let response = self.request(S3Request::new(Method::GET, &self.key(name), "")).await;
+        let mut body = response.with_context(error_context)?.into_body();
         while let Some(frame) =
             tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await.with_context(error_context)?
         {
@@ -197,14 +197,14 @@ impl Bucket {
             let header = self.header(&name).await;
             Entry { name, size, header }
         });
-        let mut found: Vec<Entry> = stream::iter(entries).buffered(CONCURRENT_READS).collect().await;
-        found.sort_by_key(|entry| Reverse(entry.created()));
-        Ok(found)
+        let mut snapshots: Vec<Entry> = stream::iter(entries).buffered(CONCURRENT_READS).collect().await;
+        snapshots.sort_by_key(|entry| Reverse(entry.created()));
+        Ok(snapshots)
     }
 
     /// Returns the names and sizes of the snapshots.
     async fn names(&self) -> Result<Vec<(String, u64)>> {
-        let (prefix, mut continuation, mut found) = (self.key(""), String::new(), Vec::new());
+        let (prefix, mut continuation, mut names_and_sizes) = (self.key(""), String::new(), Vec::new());
         loop {
             let query = format!("{continuation}list-type=2&prefix={}", encode(&prefix, ""));
             let document = read_document(self.request(S3Request::new(Method::GET, "", &query)).await?).await?;
@@ -212,11 +212,11 @@ impl Bucket {
                 let name = xml_elements(object, "Key").first().map(|key| unescape(key)).unwrap_or_default();
                 let size = xml_elements(object, "Size").first().and_then(|size| size.parse().ok()).unwrap_or_default();
                 let name = name.strip_prefix(&prefix).filter(|name| is_name(name)).map(str::to_owned);
-                found.extend(name.map(|name| (name, size)));
+                names_and_sizes.extend(name.map(|name| (name, size)));
             }
             let Some(token) = xml_elements(&document, "NextContinuationToken").first().map(|token| unescape(token))
             else {
-                return Ok(found);
+                return Ok(names_and_sizes);
             };
             continuation = format!("continuation-token={}&", encode(&token, ""));
         }
@@ -264,8 +264,8 @@ impl Bucket {
         tokio::time::timeout(RESPONSE_TIMEOUT, self.send(request, body, 0)).await.context("no response")?
     }
 
-    async fn send(&self, call: S3Request<'_>, body: Body, length: u64) -> Result<Response<Incoming>> {
-        let S3Request { method, key, query, first_bytes } = call;
+    async fn send(&self, s3_request: S3Request<'_>, body: Body, length: u64) -> Result<Response<Incoming>> {
+        let S3Request { method, key, query, first_bytes } = s3_request;
         let S3Config { endpoint, region, bucket, access_key, secret_key, .. } = &self.config;
         let time = SystemClock::default().now().strftime("%Y%m%dT%H%M%SZ").to_string();
         let path = format!("/{}/{}", encode(bucket, ""), encode(key, "/"));
