@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail};
 use std::process::Command;
 
-/// Allowed licences of linked packages; an expression passes when one side of each OR is listed.
+/// Allowed licences of linked packages. An SPDX expression is accepted if at least one side of each OR is listed.
 const LICENCES: &[&str] = &[
     "MIT",
     "MIT-0",

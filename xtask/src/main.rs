@@ -26,7 +26,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Check everything, change nothing: format, lints, docs, licences, crate edges, tidiness, pages, tests
+    /// Run all checks without changing files: format, lints, docs, licences, crate dependencies, tidy rules, pages,
+    /// tests
     Verify {
         /// Skip the tests
         #[arg(long)]
@@ -68,7 +69,7 @@ enum Task {
         #[arg(long, value_name = "PATH")]
         etcd: Option<PathBuf>,
     },
-    /// Run one of the long tests; an unknown name lists them
+    /// Run one of the long tests; an unknown name prints the list of tests
     Soak {
         /// Name of the test
         name: String,

@@ -250,8 +250,8 @@ pub struct AgentArgs {
         defaults::IMAGE_VERIFICATION_POLICY
     ))]
     pub image_pull_credentials_verification_policy: Option<String>,
-    /// Preloaded images that need no credentials under NeverVerifyAllowlistedImages. Names have no tag and may end with
-    /// /*
+    /// Preloaded images that need no credentials under NeverVerifyAllowlistedImages. Names have no tag, and a trailing
+    /// /* matches a prefix
     #[arg(long, value_delimiter = ',', value_name = "IMAGES")]
     pub preloaded_images_verification_allowlist: Vec<String>,
     /// After a reboot, start pods even if no server is reachable, except StatefulSet pods and pods with volumes that

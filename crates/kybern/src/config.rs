@@ -125,7 +125,7 @@ pub struct AgentConfig {
     pub address6: Option<Ipv6Addr>,
     /// Node labels.
     pub labels: Vec<(String, String)>,
-    /// Node taints, as given.
+    /// Node taints, unparsed.
     pub taints: Vec<String>,
     /// Cgroup under which pods run.
     pub cgroup_root: String,
@@ -143,7 +143,7 @@ pub struct AgentConfig {
     pub system_reserved: Vec<(String, String)>,
     /// Policies of the CPU, memory and topology managers.
     pub resource_managers: ResourceManagerSettings,
-    /// Eviction thresholds, as given. An empty list uses the defaults.
+    /// Eviction thresholds, unparsed. An empty list uses the defaults.
     pub eviction_hard: Vec<String>,
     /// The high and low thresholds of image garbage collection, as disk usage in percent.
     pub image_gc: (u8, u8),

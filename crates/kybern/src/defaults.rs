@@ -62,8 +62,8 @@ pub const INGRESS_HTTP_PORT: u16 = 80;
 /// The default of `--ingress-https-port`.
 pub const INGRESS_HTTPS_PORT: u16 = 443;
 
-/// Returns the help of a flag with its default. Clap must not fill in the default itself: the flag would then win over
-/// the configuration file.
+/// Returns a flag's help text, with its default appended. Clap must not fill in the default itself, because the flag
+/// would then override the configuration file.
 pub fn help(description: &str, default: impl std::fmt::Display) -> String {
     format!("{description} [default: {default}]")
 }

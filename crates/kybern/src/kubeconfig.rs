@@ -94,7 +94,7 @@ pub fn set_mode(path: &Path, mode: u32) -> Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).with_context(error_context)
 }
 
-/// Creates the directory of a kubeconfig if it does not exist, accessible to the users who may read the file.
+/// Creates the directory of a kubeconfig if it does not exist. Users who may read the file get access to the directory.
 ///
 /// # Errors
 /// Fails if the file system returns an error.
@@ -105,9 +105,9 @@ pub fn make_directory(path: &Path, mode: u32) -> Result<()> {
     result.with_context(|| format!("cannot create {}", dir.display()))
 }
 
-/// Updates the current context of a kubeconfig if it belongs to this cluster: the CAs, and a certificate that has
-/// passed 80 % of its lifetime or was not signed by the current CA. Preserves everything else in the file. Returns true
-/// if the file was changed.
+/// Updates the current context of a kubeconfig if it belongs to this cluster. Replaces the CAs, and renews the client
+/// certificate if it has passed 80 % of its lifetime or was not signed by the current CA. Preserves everything else in
+/// the file. Returns true if the file was changed.
 ///
 /// # Errors
 /// Fails if the file cannot be read or written.
@@ -247,7 +247,7 @@ mod tests {
         assert_eq!(
             read_ca_and_client_certificate(&path),
             (announced_keys.server_ca.certificate_pem(), second.1.clone()),
-            "both CAs, the same user"
+            "both CAs are trusted, and the client certificate is unchanged"
         );
         let switched_keys = announced_keys.switch().unwrap();
         assert!(renew(&path, &switched_keys, at(2 * YEAR)).unwrap());

@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Delay before the first release. On most machines startup is complete by then, but a node may still be waiting for
-/// its certificate, its container runtime and its images, so the interval grows gradually: it doubles each time.
+/// its certificate, its container runtime and its images. The release is therefore repeated, and the interval doubles
+/// each time.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest interval. Releases continue at this rate to free code that ran only once. A release takes a millisecond
 /// or two, and 20 ms for a process with 800 MB.

@@ -1,4 +1,4 @@
-//! A plain HTTPS client: one kept-alive HTTP/1.1 connection per client, certificates from the kubeconfig.
+//! A plain HTTPS client: one keep-alive HTTP/1.1 connection per client, with the certificates from the kubeconfig.
 
 use super::cluster::Cluster;
 use anyhow::{Context, Result, bail};
@@ -159,7 +159,7 @@ impl Watch {
         Ok(Self { _connection: connection, body, buffer: BytesMut::new() })
     }
 
-    /// Returns the next event; an error when the stream ends.
+    /// Returns the next event. Fails when the stream ends.
     pub(crate) async fn next(&mut self) -> Result<serde_json::Value> {
         loop {
             if let Some(newline) = memchr::memchr(b'\n', &self.buffer) {

@@ -89,7 +89,7 @@ impl Cluster {
         PathBuf::from(format!("/run/netns/kybern-{NAME}-{host}"))
     }
 
-    /// Runs a command such as stop or start for one of its hosts.
+    /// Runs a `kybern dev` command, such as stop or start, for one of the cluster's hosts.
     pub(crate) fn host(&self, verb: &str, host: &str) -> Result<()> {
         self.kybern(&["dev", verb, host, "--name", NAME]).map(drop)
     }
@@ -118,7 +118,7 @@ impl Cluster {
         Ok(self.processes()?.into_iter().filter(|(host, _)| host.starts_with("server")).map(|(_, pid)| pid).collect())
     }
 
-    /// Starts simulated nodes in addition to this cluster's own, and waits until they are registered.
+    /// Starts simulated nodes in addition to the real ones, and waits until they are registered.
     pub(crate) fn hollow(&self, nodes: usize) -> Result<Hollow> {
         let mut child = Command::new(&self.program)
             .args(["bench", "hollow", "--nodes", &nodes.to_string()])

@@ -75,7 +75,7 @@ pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
     let program = match program() {
         Ok(program) => program,
         Err(e) => {
-            print_row("etcd (the peer)", "not measured", &format!("{e:#}"));
+            print_row("etcd (the reference)", "not measured", &format!("{e:#}"));
             return Ok(MachineSpeed { writes: 1.0, reads: 1.0 });
         }
     };
@@ -84,7 +84,7 @@ pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
     let put = measure_rate(duration, "Put", |i| message(i, VALUE_SIZE)).await?;
     let get = measure_rate(duration, "Range", |i| message(i % 1_000, 0)).await?;
     let speed = MachineSpeed { writes: put / REFERENCE_RATES.0, reads: get / REFERENCE_RATES.1 };
-    let comparison = |reference: f64, scale: f64| format!("{scale:.2} x the quiet machine's {reference:.0}/s");
+    let comparison = |reference: f64, scale: f64| format!("{scale:.2} x the reference machine's {reference:.0}/s");
     print_row(
         "etcd 3.4: puts of 1 KB (64 clients)",
         format!("{put:.0}/s"),

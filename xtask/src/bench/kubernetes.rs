@@ -119,7 +119,7 @@ fn apiserver_flags() -> Vec<String> {
     let fixed = [
         "--bind-address=127.0.0.1",
         "--advertise-address=127.0.0.1",
-        // Endpoints may not have a loopback address.
+        // Endpoints must not have a loopback address.
         "--endpoint-reconciler-type=none",
         "--authorization-mode=Node,RBAC",
         "--service-account-issuer=https://kubernetes.default.svc",

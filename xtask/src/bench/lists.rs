@@ -88,7 +88,7 @@ pub(super) async fn measure_searches(api: &ApiClient, pod_count: usize) -> Resul
         }
         times.sort_unstable();
         let median = times[SEARCHES / 2].as_secs_f64() * 1e3;
-        print_row(&format!("nothing found among {pod_count} pods, {label}"), format!("{median:.1} ms"), target);
+        print_row(&format!("list without matches among {pod_count} pods, {label}"), format!("{median:.1} ms"), target);
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Load over many connections: create, get, patch, apply; then [`super::lists`] and [`super::watches`].
+//! Measures creates, gets, patches and applies over many connections, then runs [`super::lists`] and
+//! [`super::watches`].
 
 use super::client::ApiClient;
 use super::cluster::Cluster;
@@ -35,7 +36,7 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed,
     create_pods_up_to(api, &created, SEARCHED_PODS).await?;
     lists::measure_searches(api, SEARCHED_PODS).await?;
     let stored_mb = bytes as f64 / 1e6 * (SEARCHED_PODS / LISTED_PODS) as f64;
-    let target = format!("<= {:.0} MB (1.5 x {stored_mb:.0} MB of objects, and 60)", stored_mb * 1.5 + 60.0);
+    let target = format!("<= {:.0} MB (1.5 x {stored_mb:.0} MB of objects + 60 MB)", stored_mb * 1.5 + 60.0);
     for (host, pid) in cluster.processes()?.into_iter().filter(|(host, _)| host.starts_with("server")) {
         process::print_process_memory(&format!("{host} with {SEARCHED_PODS} pods"), pid, &target);
     }

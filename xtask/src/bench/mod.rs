@@ -52,7 +52,7 @@ fn median_of<R>(runs: &[R], figure: impl Fn(&R) -> f64) -> f64 {
 pub enum Case {
     /// Start, size, requests, lists and watches of a small cluster
     Api,
-    /// Pods on a real node: start times, compared with the runtime alone; the cost of CSI volumes
+    /// Pod start times on a real node, compared with the runtime alone, and the cost of CSI volumes
     Node,
     /// Many nodes and pods, simulated
     Scale,
@@ -60,7 +60,7 @@ pub enum Case {
     Identity,
     /// Services, DNS, Ingress and pod traffic, compared with plain links and the backend alone
     Network,
-    /// Ten times the clients that the API has capacity for: effects on nodes and leaders
+    /// Ten times as many clients as the API has capacity for, and the effect on nodes and leaders
     Overload,
     /// Custom resources, CEL rules, webhooks and policies, compared with built-in kinds
     Extend,
@@ -81,7 +81,7 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
 pub fn api(seconds: u64) -> Result<()> {
     let runtime = runtime()?;
     let duration = Duration::from_secs(seconds);
-    println!("limits of this machine, now");
+    println!("current limits of this machine");
     runtime.block_on(machine_limits::run())?;
     let speed = runtime.block_on(etcd::run(duration))?;
     println!("\nstart and size");
@@ -141,7 +141,8 @@ pub fn network() -> Result<()> {
     network::run(&runtime()?, &cluster, &api)
 }
 
-/// Measures three servers with many simulated nodes, on which `pods` pods run before the first measurement.
+/// Measures three servers with many simulated nodes. `pods` is the number of pods that run before the first
+/// measurement.
 ///
 /// # Errors
 /// Fails if the cluster cannot be created or a request is rejected.
@@ -175,7 +176,7 @@ pub fn overload() -> Result<()> {
 /// Fails if the cluster cannot be created or a request is rejected.
 pub fn extend(seconds: u64) -> Result<()> {
     let runtime = runtime()?;
-    println!("limits of this machine, now");
+    println!("current limits of this machine");
     runtime.block_on(machine_limits::run())?;
     println!("\nstart");
     // Webhooks behind a Service are called through a node.

@@ -35,7 +35,7 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     let share = rate / runtime_only["rate"] * 100.0;
     print_row(&format!("{CONCURRENT_PODS} concurrent pods"), format!("{rate:.1}/s"), "");
     print_row(
-        "of the runtime's rate alone",
+        "relative to the runtime alone",
         format!("{share:.0} %"),
         &format!(">= 80 % of {:.1}/s", runtime_only["rate"]),
     );
@@ -70,7 +70,7 @@ pub(super) fn pod(name: &str) -> Value {
     json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "labels": { "app": "bench" } }, "spec": spec })
 }
 
-/// Returns the directory of a created pod's files on the node.
+/// Returns the directory of a pod's files on the node, given the response to its creation.
 fn pod_directory(response: &[u8]) -> Result<PathBuf> {
     let response: Value = serde_json::from_slice(response)?;
     let uid = response["metadata"]["uid"].as_str().context("a uid")?;

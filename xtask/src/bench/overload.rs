@@ -70,7 +70,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
         tokio::task::spawn_blocking(|| watcher.join()).await?.map_err(|_| anyhow!("the watcher panicked"))??;
     let nodes = leases.longest_gap.iter().filter(|(name, _)| name.starts_with("kube-node-lease/"));
     let longest_gap = nodes.map(|(_, d)| *d).max().unwrap_or_default().as_secs_f64();
-    let label = format!("  a node's Lease without renewal, longest of {NODES}");
+    let label = format!("  longest gap between Lease renewals of {NODES} nodes");
     print_row(&label, format!("{longest_gap:.1} s"), "< 40 s (every 10 s)");
     print_row("  changes of leader", leases.leader_changes, "0");
     Ok(())
@@ -128,7 +128,7 @@ async fn run_clients(user: &ApiClient, clients: usize, duration: Duration) -> Re
         result?;
     }
     let rate = |n: &AtomicUsize| n.load(Ordering::Relaxed) as f64 / start_time.elapsed().as_secs_f64();
-    let rejected = format!("{:.0}/s refused", rate(&counts.rejected));
+    let rejected = format!("{:.0}/s rejected", rate(&counts.rejected));
     print_row(&format!("lists of 1 MB by {clients} clients"), format!("{:.0}/s", rate(&counts.succeeded)), &rejected);
     Ok(())
 }

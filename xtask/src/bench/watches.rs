@@ -235,6 +235,10 @@ async fn measure_idle_memory(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let watches = try_join_all(tasks).await?.into_iter().collect::<Result<Vec<_>>>()?;
     let kb_per_watch = (process::servers_mb(cluster)? - memory_before) * 1024.0 / IDLE_WATCHES as f64;
     drop(watches);
-    print_row(&format!("memory of an idle watch, of {IDLE_WATCHES}"), format!("{kb_per_watch:.1} KB"), "<= 40 KB");
+    print_row(
+        &format!("memory per watch, with {IDLE_WATCHES} idle watches"),
+        format!("{kb_per_watch:.1} KB"),
+        "<= 40 KB",
+    );
     Ok(())
 }

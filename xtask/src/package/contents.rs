@@ -38,7 +38,7 @@ impl Sources {
         paths.map(read).collect::<Result<_>>().map(Self)
     }
 
-    /// Returns a file, which must be one of those that [`Self::read`] reads.
+    /// Returns the content of a file. Panics if the file is not in the list that [`Self::read`] reads.
     pub(super) fn get(&self, path: &str) -> Vec<u8> {
         self.0.get(path).cloned().unwrap_or_else(|| panic!("{path} is not read"))
     }

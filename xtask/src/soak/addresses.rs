@@ -1,6 +1,6 @@
-//! Tests addresses that move between machines: a load balancer's address when its node fails, the API's address when
-//! its server loses power, and meanwhile the API's Service as seen from a pod. Times are printed but not checked, since
-//! the machine may be busy.
+//! Tests the failover of addresses between machines: a load balancer's address when its node fails, and the API's
+//! virtual IP when its server loses power. Also checks that pods can reach the API's Service in the meantime. Times are
+//! printed but not checked, since the machine may be busy.
 
 use super::cluster::Cluster;
 use super::leftovers::Inventory;
@@ -50,14 +50,17 @@ pub(super) fn run() -> Result<()> {
     let pool = format!("--from-literal=default={balancer}");
     cluster.kubectl(&["-n", "kube-system", "create", "configmap", "kybern-load-balancer", &pool])?;
     cluster.apply(WORKLOADS)?;
-    cluster.retry("the load balancer answers", || fetch_page(balancer))?;
+    cluster.retry("the load balancer responds", || fetch_page(balancer))?;
     for _ in 0..ROUNDS {
         // The new owner of the address has it a moment before the old one releases it.
-        let owner = cluster.retry("one node answers", || self::find_owner(balancer))?;
+        let owner = cluster.retry("exactly one node has the address", || self::find_owner(balancer))?;
         cluster.kybern(&["dev", "poweroff", owner])?;
         let powered_off_at = Instant::now();
-        cluster.retry("another node answers", || fetch_page(balancer))?;
-        println!("    {owner} is off: the load balancer answers after {:.1} s", powered_off_at.elapsed().as_secs_f64());
+        cluster.retry("another node responds", || fetch_page(balancer))?;
+        println!(
+            "    {owner} is off: the load balancer responds after {:.1} s",
+            powered_off_at.elapsed().as_secs_f64()
+        );
         cluster.kybern(&["dev", "start", owner])?;
         cluster.retry("the node's pod is back", || {
             cluster.kubectl(&["rollout", "status", "daemonset/web", "--timeout=5s"])
@@ -69,9 +72,9 @@ pub(super) fn run() -> Result<()> {
         let powered_off_at = Instant::now();
         let api_address = SocketAddr::new(api, 6443);
         cluster
-            .retry("the API answers", || Ok(TcpStream::connect_timeout(&api_address, Duration::from_millis(200))?))?;
+            .retry("the API responds", || Ok(TcpStream::connect_timeout(&api_address, Duration::from_millis(200))?))?;
         println!(
-            "    {leader} is off: the API's address answers after {:.1} s",
+            "    {leader} is off: the API's address responds after {:.1} s",
             powered_off_at.elapsed().as_secs_f64()
         );
         std::thread::sleep(DETECTION_TIME);

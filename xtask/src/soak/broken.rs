@@ -64,7 +64,7 @@ impl Interrupts {
         Ok(Self { runtime, signals })
     }
 
-    /// Sleeps; fails when a signal has arrived since the start.
+    /// Sleeps. Fails if a signal has arrived since the handlers were installed.
     fn sleep(&mut self, duration: Duration) -> Result<()> {
         let [interrupt, terminate] = &mut self.signals;
         self.runtime.block_on(async {
@@ -223,7 +223,7 @@ fn manifest() -> Vec<Value> {
     for (fault, container, pod) in faults() {
         for kind in KINDS {
             items.extend((0..COPIES).map(|copy| {
-                // A pod waits for its volumes first, so every second copy has only the environment variable.
+                // A pod waits for its volumes before it needs its environment, so every second copy omits the volume.
                 let pod = if fault == "secret" && copy % 2 == 0 { &json!({}) } else { &pod };
                 workload(kind, fault, copy, &container, pod)
             }));

@@ -75,12 +75,12 @@ const SOAKS: &[Soak] = &[
     },
     Soak {
         name: "broken",
-        about: "200 workloads that can't work, and what they cost each minute; MINUTES for how many (10 minutes)",
+        about: "200 workloads that can't work, and their cost per minute; MINUTES sets the duration (10 minutes)",
         run: broken::run,
     },
     Soak {
         name: "fuzz",
-        about: "every decoder and whole requests under broken input; KYBERN_FUZZ_SECONDS for how long (builds, then 6 minutes)",
+        about: "malformed input for decoders and requests; KYBERN_FUZZ_SECONDS each (builds, then 6 minutes)",
         run: fuzz::run,
     },
 ];

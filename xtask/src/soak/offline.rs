@@ -93,7 +93,7 @@ pub(super) fn run() -> Result<()> {
         Ok(())
     })?;
     ensure!(self::uid(&cluster)? == uid, "the Deployment's pod was replaced");
-    cluster.retry("its token is there", || {
+    cluster.retry("the pod has its token", || {
         let token = ["exec", "deployment/web", "--", "ls", "/var/run/secrets/kubernetes.io/serviceaccount/token"];
         cluster.kubectl(&token)
     })?;

@@ -36,7 +36,7 @@ pub(super) fn run() -> Result<()> {
     inventory.check_no_leftovers()
 }
 
-/// Replaces all Services of the last round.
+/// Creates this round's Services, and deletes those of the previous round.
 fn replace_services(cluster: &Cluster, round: usize) -> Result<()> {
     let service = |i: usize| {
         format!(
@@ -71,6 +71,6 @@ fn wait_until_converged(cluster: &Cluster, scenario: &str) -> Result<()> {
         ensure!(missing + stale == 0, "{missing} rules are missing, {stale} are stale");
         Ok(())
     })?;
-    println!("    {scenario}: {} Services are in force after {:.1} s", SERVICES, start_time.elapsed().as_secs_f64());
+    println!("    {scenario}: {} Services are in effect after {:.1} s", SERVICES, start_time.elapsed().as_secs_f64());
     Ok(())
 }

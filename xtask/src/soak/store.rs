@@ -28,6 +28,6 @@ fn run_test(name: &str, options: SoakOptions) -> Result<()> {
         .env("KYBERN_SOAK_SEED", options.seed().to_string())
         .env("KYBERN_REPORTS", Path::new(&cache).join("reports"))
         .status()?;
-    ensure!(status.success(), "guarantees were broken, or something else failed: see above");
+    ensure!(status.success(), "the test failed; see its output above");
     Ok(())
 }

@@ -25,7 +25,7 @@ pub struct UninstallArgs {
     /// Data directory of a server or agent that is not run as a service [default: the services' directory]
     #[arg(long, short = 'd')]
     pub data_dir: Option<PathBuf>,
-    /// Directory of its sockets and mounts [default: the services' directory]
+    /// Directory of the sockets and mounts of that server or agent [default: the services' directory]
     #[arg(long)]
     pub run_dir: Option<PathBuf>,
 }

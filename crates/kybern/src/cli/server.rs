@@ -61,7 +61,7 @@ pub struct ServerArgs {
     #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = defaults::CONFIG_FILE, value_name = "FILE")]
     #[serde(skip)]
     pub config: PathBuf,
-    /// Create a new cluster. A server without --server does so anyway; this flag is accepted for scripts
+    /// Create a new cluster. This is the default without --server; the flag is accepted so that scripts keep working
     #[arg(long)]
     pub cluster_init: bool,
     /// Server of the cluster to join, https://HOST:6443
@@ -71,10 +71,11 @@ pub struct ServerArgs {
     /// survives the loss of either one. Requires --server
     #[arg(long)]
     pub witness: bool,
-    /// Join token for servers; on the first server: a token that servers can join with, or only its ID.SECRET
+    /// Join token for servers. On the first server: the token that other servers will join with, or only its ID.SECRET
+    /// part
     #[arg(long, short = 't', env = "KYBERN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub token: Option<String>,
-    /// On the first server: a token that nodes can join with, or only its ID.SECRET
+    /// On the first server: the token that nodes will join with, or only its ID.SECRET part
     #[arg(long, env = "KYBERN_AGENT_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub agent_token: Option<String>,
     #[arg(long, short = 'd', value_name = "DIRECTORY")]

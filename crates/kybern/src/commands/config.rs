@@ -39,11 +39,11 @@ pub fn run(command: ConfigCommand) -> Result<()> {
     Ok(())
 }
 
-/// Returns the command lines of this machine's services, or the given one.
+/// Returns the command line that the user specified, or else the command lines of this machine's services.
 fn command_lines(role: RoleCommandArgs) -> Result<Vec<Vec<OsString>>> {
     let mut lines = if role.command.is_empty() { service::command_lines()? } else { vec![role.command] };
     if lines.is_empty() {
-        bail!("this machine has no service; name the command whose settings you mean, for example `server`");
+        bail!("this machine has no service; specify the command whose settings to use, for example `server`");
     }
     lines.iter_mut().for_each(|line| line.insert(0, "kybern".into()));
     Ok(lines)

@@ -33,7 +33,7 @@ fn print_findings(findings: Vec<Finding>) -> usize {
 
 /// The facts about this machine and the cluster's security.
 struct HardeningFacts {
-    /// Files and directories with their mode and owner.
+    /// The path, mode and owner UID of each file and directory that holds keys.
     modes: Vec<(PathBuf, u32, u32)>,
     has_audit_log: bool,
     fingerprints: Vec<String>,

@@ -98,7 +98,7 @@ fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) ->
     let api =
         services.iter().find(|s| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes");
     let api = api.and_then(|s| s["spec"]["clusterIP"].as_str()).context("the Service kubernetes does not exist")?;
-    // Only used in the remedy's text. If they cannot be listed, the text shows the default port.
+    // The EndpointSlices are only used in the remedy's text. If they cannot be listed, the text shows the default port.
     let slices = list(kubeconfig, &Resource::new("discovery.k8s.io", "v1", "endpointslices")).unwrap_or_default();
     let api_remedy = format!("open {} for nodes and pods in the servers' firewalls", endpoints_of_api(&slices));
     let check =

@@ -63,7 +63,7 @@ async fn wait(connection: &HttpConfig, timeout: Duration) -> Result<ClusterState
     }
 }
 
-/// Watches the objects that the cluster's health depends on. The returned `Notify` fires when one changes.
+/// Watches the objects that the cluster's health depends on. The returned `Notify` fires when one of them changes.
 fn watch_changes(connection: &HttpConfig, cancel: &CancellationToken) -> Result<Arc<Notify>> {
     let api = Arc::new(HttpTransport::new(connection.clone())?);
     let changed = Arc::new(Notify::new());
@@ -127,20 +127,20 @@ fn summarize_objects(state: &ClusterState) -> Vec<String> {
     let claims = state.list("persistentvolumeclaims");
     let bound = claims.iter().filter(|claim| claim["status"]["phase"] == "Bound").count();
     let failed = state.manifests.iter().filter(|manifest| !manifest.result.error.is_empty()).count();
-    let pods = join(&[(running, "ready"), (starting, "starting"), (failing, "failing"), (ended, "ended")]);
+    let pods = format_counts(&[(running, "ready"), (starting, "starting"), (failing, "failing"), (ended, "ended")]);
     let mut lines = vec![format!("nodes      {ready} of {} ready", nodes.len()), format!("pods       {pods}")];
     if !claims.is_empty() {
-        lines.push(format!("volumes    {}", join(&[(bound, "bound"), (claims.len() - bound, "waiting")])));
+        lines.push(format!("volumes    {}", format_counts(&[(bound, "bound"), (claims.len() - bound, "waiting")])));
     }
     if !state.manifests.is_empty() {
         let applied = state.manifests.len() - failed;
-        lines.push(format!("manifests  {}", join(&[(applied, "applied"), (failed, "failed")])));
+        lines.push(format!("manifests  {}", format_counts(&[(applied, "applied"), (failed, "failed")])));
     }
     lines
 }
 
 /// Formats counts like `3 ready, 1 starting`. Zero counts are omitted, except for the first.
-fn join(counts: &[(usize, &str)]) -> String {
+fn format_counts(counts: &[(usize, &str)]) -> String {
     let shown_counts = counts.iter().enumerate().filter(|(index, (count, _))| *index == 0 || *count > 0);
     shown_counts.map(|(_, (count, label))| format!("{count} {label}")).collect::<Vec<_>>().join(", ")
 }

@@ -86,7 +86,7 @@ fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
     let resolve = |mut node: AgentArgs| {
         node.data_dir = args.data_dir.clone().or(node.data_dir);
         node.run_dir = args.run_dir.clone().or(node.run_dir);
-        // Neither is used here, and the machine may have no network.
+        // The node's address and name are not used here, and the machine may have no network to derive them from.
         node.node_ip = Some("127.0.0.1".into());
         node.node_name = Some("node".into());
         AgentConfig::resolve_unjoined(node)

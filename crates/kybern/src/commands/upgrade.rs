@@ -28,8 +28,8 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-/// How long a host may take to become healthy after installing the new version. Shorter than `TRIAL_TIMEOUT`, after which
-/// the host rolls back.
+/// How long a host may take to become healthy after installing the new version. Shorter than `TRIAL_TIMEOUT`, after
+/// which the host rolls back.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval at which a restarting host is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -115,7 +115,7 @@ impl Release {
         }
     }
 
-    /// Returns a host's entry for the upgrade plan. `problem` is the machine's known problem, or empty.
+    /// Returns a host's entry for the upgrade plan. `problem` is a problem that the caller already found, or empty.
     fn describe(&self, name: &str, role: HostRole, status: Result<HostStatus>, problem: &str) -> Host {
         let name = name.to_owned();
         match status {
@@ -423,8 +423,8 @@ fn is_unsupported(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Status>().is_some_and(|status| status.reason == Reason::NotFound)
 }
 
-/// Checks that a witness that is too old for upgrade requests is reachable, because one server needs its vote while the
-/// other restarts. Such a witness is upgraded by hand.
+/// Checks the reachability of a witness that is too old for upgrade requests. It must be reachable, because one server
+/// needs its vote while the other restarts. Such a witness is upgraded by hand.
 async fn check_old_witness(member: &ServerEntry) -> Host {
     let connect_result = tokio::time::timeout(WITNESS_TIMEOUT, TcpStream::connect(&member.address)).await;
     let problem = match connect_result {

@@ -64,8 +64,8 @@ pub(super) fn node_name(value: Option<String>, max_len: usize) -> Result<String>
     Ok(name)
 }
 
-/// Returns the addresses from `--node-ip` (`IPv4` or `IPv4,IPv6`), or else the source address of the default route.
-/// Finding it sends no packet.
+/// Returns the addresses from `--node-ip` (`IPv4` or `IPv4,IPv6`), or else the source address of the default route. No
+/// packet is sent to find that address.
 pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option<Ipv6Addr>)> {
     let Some(node_ip) = node_ip else {
         let socket = std::net::UdpSocket::bind("0.0.0.0:0")?;

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use kybern_authn::oidc::AuthenticationConfiguration;
 use kybern_console::{Console, OidcClient};
 
-/// Returns the console. None if it is turned off.
+/// Returns the console, or None if it is turned off.
 pub(super) fn resolve(args: &ServerArgs, issuers: Option<&AuthenticationConfiguration>) -> Result<Option<Console>> {
     let client = args.console_oidc_client_id.clone().map(|id| oidc_client(id, issuers)).transpose()?;
     Ok(args.console.unwrap_or(defaults::CONSOLE).then(|| Console::new(client.as_ref())))

@@ -90,8 +90,8 @@ impl RoleEntries {
         names.chain([PathBuf::from(self.record_name())]).collect()
     }
 
-    /// When the role first uses a directory, records which of its entries do not exist yet and will therefore belong to
-    /// Kybern.
+    /// When the role first uses a directory, records which of the role's entries do not exist there yet. Those entries
+    /// will belong to Kybern.
     ///
     /// # Errors
     /// Fails if the record cannot be written.

@@ -86,7 +86,8 @@ fn find_processes(cluster: &Cluster) -> Vec<Pid> {
 }
 
 /// Returns true if a command line (as in /proc) runs the cluster's daemon, one of its servers or agents, or the
-/// container runtime of one of its nodes. Other programs, such as kubectl or an editor, may name its files too.
+/// container runtime of one of its nodes. Other programs, such as kubectl or an editor, may have the cluster's files as
+/// arguments too, and must not match.
 fn is_cluster_command(cluster: &Cluster, command: &str) -> bool {
     let directories = [cluster.run_dir(), cluster.dir()];
     let is_cluster_path = |argument: &str| directories.iter().any(|dir| Path::new(argument).starts_with(dir));

@@ -1,5 +1,5 @@
-//! The state of a cluster, and explanations of its problems: sentences with the cause and the remedy. All explanations
-//! are pure functions of the state.
+//! Reads the state of a cluster and explains its problems, each in one sentence with the cause and the remedy. All
+//! explanations are pure functions of the state.
 
 mod certificates;
 mod extensions;
@@ -25,7 +25,7 @@ const GRACE: SignedDuration = SignedDuration::from_mins(2);
 pub struct Problem {
     /// The affected object, for example `pod shop/web-1`.
     pub subject: String,
-    /// The problem and its cause, as the predicate of the sentence.
+    /// The problem and its cause, worded to follow the subject, for example `is not Ready`.
     pub cause: String,
     /// How to solve the problem.
     pub remedy: String,
@@ -48,7 +48,7 @@ impl std::fmt::Display for Problem {
 
 /// Returns all problems, in the order in which they should be solved.
 pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
-    let find: [fn(&ClusterState) -> Vec<Problem>; 7] = [
+    let finders: [fn(&ClusterState) -> Vec<Problem>; 7] = [
         servers::find_problems,
         nodes::find_problems,
         extensions::find_problems,
@@ -57,7 +57,7 @@ pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
         volumes::find_problems,
         pods::find_problems,
     ];
-    find.iter().flat_map(|find| find(state)).collect()
+    finders.iter().flat_map(|find| find(state)).collect()
 }
 
 fn text(value: &Value) -> &str {

@@ -24,7 +24,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-/// Reports servers whose data differs when it is unknown which of them is damaged. The administrator has to compare
+/// Reports servers that have different data, if it is unknown which copy is damaged. The administrator has to compare
 /// their snapshots.
 fn find_differences(servers: &[ServerState]) -> Option<Problem> {
     let differing = servers.iter().filter(|server| server.entry.disk == DIFFERS);

@@ -39,7 +39,7 @@ const MAX_LOGS: usize = 20;
 pub struct ServerState {
     /// The server's entry in the member list.
     pub entry: ServerEntry,
-    /// The reason why it is not ready. Empty if it is ready, and for a witness.
+    /// The reason why the server is not ready. Empty if it is ready or is a witness.
     pub problem: String,
     /// The reason why its last upgrade failed, or an empty string.
     pub failed_upgrade: String,
@@ -190,7 +190,8 @@ async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus,
     Ok((status, clock_offset, problem))
 }
 
-/// Returns a text such as `is not ready: disk, data` for the response of `/readyz`.
+/// Returns a text such as `is not ready: the checks store, disk fail` for the response of `/readyz`, or None if it
+/// lists no failed check.
 fn failed_checks(response: &str) -> Option<String> {
     let failed = response.split("[-]").skip(1).filter_map(|check| check.split_whitespace().next());
     let failed: Vec<&str> = failed.collect();

@@ -12,7 +12,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     claims.filter_map(explain).collect()
 }
 
-/// Returns the reason why a claim has no volume, and the remedy. None if it has one or will soon have one.
+/// Returns the reason why a claim has no volume, and the remedy. Returns None if the claim is bound or will be soon.
 pub(super) fn explain_claim(claim: &Value, state: &ClusterState) -> Option<(String, String)> {
     match text(&claim["status"]["phase"]) {
         "Bound" => return None,

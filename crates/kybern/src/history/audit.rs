@@ -24,8 +24,8 @@ struct AuditedWrite {
 /// Adds the user and the audit ID to each change for which the log is unambiguous.
 pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
     let mut writes: Vec<AuditedWrite> = files(log).iter().flat_map(|file| read(file, id)).collect();
-    // Match changes with a timestamp first. The requests of the other changes must lie between those of their
-    // neighbours.
+    // Match the changes that have a timestamp first. The request of any other change must lie between the timestamps of
+    // the neighbouring changes.
     for has_time in [true, false] {
         for index in 0..changes.len() {
             if changes[index].second().is_some() != has_time {

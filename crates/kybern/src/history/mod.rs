@@ -169,7 +169,7 @@ fn writers(old: Option<&Value>, new: &Value, sets_fields: bool) -> Vec<ManagedFi
     entries
 }
 
-/// Returns the changes that led to a state: the last write of each manager, and the creation.
+/// Returns the changes that led to a state: the last write of each manager, and the creation of the object.
 fn earlier_changes(object: &Value) -> Vec<Change> {
     let mut entries = read_entries(object);
     entries.sort_by(|a, b| b.time.cmp(&a.time));

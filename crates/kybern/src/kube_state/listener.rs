@@ -95,7 +95,7 @@ impl KubeStateListener {
         connections.wait().await;
     }
 
-    /// Serves a connection. Cancelling `evict` closes it, unless it has had an authorized request.
+    /// Serves a connection. Cancelling `evict` closes the connection, unless it has had an authorized request.
     async fn serve_until_evicted(&self, stream: TcpStream, evict: CancellationToken) {
         let is_authorized = Arc::new(AtomicBool::new(false));
         let mut connection = std::pin::pin!(self.serve_connection(stream, is_authorized.clone()));
@@ -167,7 +167,7 @@ impl KubeStateListener {
     }
 }
 
-/// Encodes the metrics, one kind after the other, while the client reads them. Releases `permit` at the end.
+/// Encodes the metrics, one kind at a time, while the client reads them. Releases `permit` at the end.
 fn start_encoding(objects: Arc<dyn Lister>, permit: Option<OwnedSemaphorePermit>) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::task::spawn_blocking(move || {

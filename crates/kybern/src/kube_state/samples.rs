@@ -65,7 +65,8 @@ impl<'a> ObjectSamples<'a> {
         }
     }
 
-    /// Adds a sample for each possible status of a condition. `labels` identify the condition.
+    /// Adds a sample for each possible status of a condition. `labels` identify the condition, and `key` is the name of
+    /// the label that holds the status.
     pub fn condition(&mut self, metric: &'static str, labels: &[(&str, &str)], key: &str, status: &str) {
         for value in ["true", "false", "unknown"] {
             let labels = [labels, &[(key, value)]].concat();

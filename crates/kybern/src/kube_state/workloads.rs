@@ -233,7 +233,7 @@ fn add_autoscaler(object: &Value, samples: &mut ObjectSamples<'_>) {
         samples.condition("kube_horizontalpodautoscaler_status_condition", &labels, "status", status);
     }
     for metric in items(&object["status"]["currentMetrics"]) {
-        // The metric's only field of type object is its source, whose field name depends on the metric's type.
+        // The metric's source is its only field that is an object. The name of that field depends on the metric's type.
         let Some(source) = metric.as_object().and_then(|fields| fields.values().find(|field| field.is_object())) else {
             continue;
         };

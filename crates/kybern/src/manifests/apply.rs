@@ -78,8 +78,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Returns a canonical ID, which is the same for every version of the object's group, and whether or not the
-    /// default namespace is spelled out.
+    /// Returns a canonical ID. It depends neither on the API version nor on whether the default namespace is spelled
+    /// out.
     pub fn identity(&self, id: &ObjectId) -> ObjectId {
         let current = self.custom_kinds.borrow().clone();
         let namespace = find_kind(id, &current).map_or_else(|| id.namespace.clone(), |kind| namespace_of(id, &kind));

@@ -208,7 +208,7 @@ impl FileDigest {
 }
 
 /// Creates the directory if it is missing, and returns its ID. A new directory gets a new ID, so that the files of a
-/// lost directory do not count as removed.
+/// lost directory (for example after a disk failure) do not count as removed.
 ///
 /// # Errors
 /// Fails if the file system returns an error.

@@ -1,10 +1,10 @@
 //! Applies the manifests and Helm charts in each server's manifests directory.
 //!
-//! Each server publishes which files it has ([`record`]). If the copies of a file differ, the newest copy wins, and a
-//! server that has it applies it. So a file can be placed on one server, on several or on all. When the last server has
-//! removed a file, the leader deletes the objects that came from it, unless they are in another file now. If a server
-//! is removed from the cluster or loses its disk, the objects of its files are kept. Invalid manifests are retried with
-//! exponential backoff and are reported in the record, in an event and in the log.
+//! Each server publishes which files it has ([`record`]). If the copies of a file differ, the newest copy wins, and one
+//! of the servers with that copy applies it. A file can therefore be placed on one server, on several or on all. When
+//! the last server has removed a file, the leader deletes the objects that came from it, unless they are in another
+//! file now. If a server is removed from the cluster or loses its disk, the objects of its files are kept. Invalid
+//! manifests are retried with exponential backoff and are reported in the record, in an event and in the log.
 
 mod apply;
 mod directory;
@@ -78,7 +78,7 @@ pub struct ManifestController {
     pub data_dir: PathBuf,
     /// Name of the server.
     pub server: String,
-    /// Names of the manifests that count as removed from this server.
+    /// Names of the manifests that `--disable` turns off. They count as removed from this server.
     pub disabled: Vec<String>,
     /// Sends requests with all permissions.
     pub api: Arc<dyn Transport>,
@@ -125,7 +125,7 @@ struct CreatedFile {
     objects: Result<()>,
 }
 
-/// The file name of a task, the hash of the copy, and the revision at which the result was recorded.
+/// The outcome of a task: the file's name, the hash of the copy, and the revision at which the result was recorded.
 type CompletedTask = (String, String, Result<u64>);
 
 /// The state that is carried over from one reconcile pass to the next.
@@ -361,7 +361,8 @@ impl ManifestController {
         if self.api.list(&secrets, &revisions_of(id)).await?.items.is_empty() {
             return Ok(false);
         }
-        // Files record a release before they install it. A removed file may be the older version of this one.
+        // A release is recorded before it is installed. Removed files count too, because one of them may be an older
+        // version of this file.
         Ok(!self.load_records().await?.iter().any(|record| record.result.objects.contains(id)))
     }
 
@@ -548,8 +549,9 @@ impl<'a> Progress<'a> {
         waiting.1
     }
 
-    /// Completes a task with charts concurrently with later passes. If too many are running, or one with the same
-    /// release, which `helm` cannot change concurrently, the task stays due until one of them has finished.
+    /// Starts to complete a task with charts in the background, concurrently with later passes. The task stays due
+    /// instead if too many tasks are running, or if a running task has the same release, because `helm` cannot change a
+    /// release concurrently.
     fn start_chart_task(&mut self, controller: &'a ManifestController, task: StartedTask) {
         let releases = task.releases();
         let has_no_conflict = self.releases.values().all(|running| running.is_disjoint(&releases));

@@ -1,7 +1,7 @@
 //! The state of a manifest in the cluster: one Secret in kube-system for each file. Every server writes its own entry,
 //! and the server that applies the manifest writes the result.
 //!
-//! The servers delete the objects that a record lists, with all permissions, so only administrators may be able to
+//! The servers use full permissions to delete the objects that a record lists, so only administrators must be able to
 //! change a record. That is why it is a Secret in kube-system, where nobody else can write Secrets.
 
 use super::objects::ObjectId;
@@ -22,7 +22,8 @@ const LABEL: &str = "kybern.io/manifest";
 /// Keys of the Secret.
 const FILE_KEY: &str = "file";
 const RESULT_KEY: &str = "result";
-/// Prefix of the keys with the servers' copies. A hash of the server's name follows, since names may be too long.
+/// Prefix of the keys that hold the servers' copies. It is followed by a hash of the server's name, because the name
+/// itself may be too long for a key.
 const COPY_KEY_PREFIX: &str = "copy.";
 
 /// Time after which another server with the same copy applies a manifest that nobody has applied yet.

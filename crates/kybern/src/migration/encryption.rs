@@ -157,7 +157,7 @@ impl Key {
         Ok(Self { provider, name: key.name, secret })
     }
 
-    /// Returns None if the key is wrong or the value was changed.
+    /// Decrypts a value. Returns None if the key is wrong or the value was tampered with.
     fn decrypt(&self, context: &[u8], data: &[u8]) -> Option<Vec<u8>> {
         match self.provider {
             Provider::AesCbc => self.decrypt_cbc(data),
@@ -255,7 +255,7 @@ resources:
         }
         assert!(
             decryptor.decrypt(b"/registry/secrets/default/b", &encrypt_gcm(b"{}")).is_err(),
-            "GCM binds to the key"
+            "GCM authenticates the etcd key"
         );
     }
 

@@ -43,14 +43,14 @@ const RANGES: &str = "/registry/ranges/";
 /// The range of Service addresses, in clusters without ServiceCIDRs.
 const SERVICE_IPS: &str = "/registry/ranges/serviceips";
 
-/// The keys of the old cluster that the new one accepts.
+/// The old cluster's keys: for decrypting its values, and for keeping its tokens and client certificates valid.
 #[derive(Default)]
 pub struct ImportOptions {
     /// Decrypts the values.
     pub decryptor: Decryptor,
-    /// A private key of service account tokens in PEM.
+    /// The private key (PEM) that signed the old cluster's service account tokens.
     pub service_account_key: Option<String>,
-    /// The CAs of client certificates in PEM.
+    /// The CAs (PEM) that signed the old cluster's client certificates.
     pub client_ca: Option<String>,
 }
 
@@ -263,7 +263,8 @@ impl<'a> Importer<'a> {
     }
 }
 
-/// Builds a store entry that has the revisions of the etcd key `kv`.
+/// Builds a store entry that has the revisions of the etcd key `kv`. The revision is also inserted into the value at
+/// `revision_offset`, if there is one.
 fn store_entry(kv: &EtcdKeyValue, key: Bytes, value: Bytes, revision_offset: Option<u32>) -> Result<KeyValue> {
     let mod_revision = u64::try_from(kv.mod_revision)?;
     let value = match revision_offset {
@@ -289,7 +290,7 @@ fn import_error(kv: &EtcdKeyValue) -> String {
     format!("cannot import {}", String::from_utf8_lossy(&kv.key))
 }
 
-/// Returns the range of a `RangeAllocation`, which kube-apiserver stores and does not serve.
+/// Returns the range of a `RangeAllocation`, which kube-apiserver stores in etcd but does not serve.
 fn allocated_range(value: &[u8]) -> Option<String> {
     #[derive(Clone, PartialEq, prost::Message)]
     struct Envelope {

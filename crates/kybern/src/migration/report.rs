@@ -49,7 +49,7 @@ pub(super) fn resource_name(group: &str, plural: &str) -> String {
     if group.is_empty() { plural.to_owned() } else { format!("{plural}.{group}") }
 }
 
-/// Formats one line per resource, and one per reason.
+/// Formats one line per migrated resource, then one line per skipped resource and reason.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:<60} {:>8}", "RESOURCE", "OBJECTS")?;

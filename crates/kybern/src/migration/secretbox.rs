@@ -13,7 +13,7 @@ const BLOCK_SIZE: usize = 64;
 /// The words of Salsa20's state that are constant.
 const CONSTANTS: [u32; 4] = [0x6170_7865, 0x3320_646e, 0x7962_2d32, 0x6b20_6574];
 
-/// Decrypts a box. Returns None if the key is wrong or the box was changed.
+/// Decrypts a box. Returns None if the key is wrong or the box was tampered with.
 pub(super) fn open(key: &[u8; KEY_SIZE], nonce: &[u8; NONCE_SIZE], sealed: &[u8]) -> Option<Vec<u8>> {
     let (tag, ciphertext) = sealed.split_at_checked(TAG_SIZE)?;
     let (tag_key, stream) = key_stream(key, nonce);

@@ -74,7 +74,7 @@ pub(super) struct Selection {
     direction: Direction,
     /// True if the service account tokens in Secrets stay valid in the new cluster.
     keeps_tokens: bool,
-    /// Services without a selector, as `NAMESPACE/NAME`. Users write their Endpoints.
+    /// Services without a selector, as `NAMESPACE/NAME`. Their Endpoints are written by users, so they are migrated.
     manual_services: HashSet<String>,
 }
 

@@ -1,5 +1,5 @@
-//! Searches the source code for the released routes, metrics and event reasons that only a running cluster would
-//! expose. The API server's tests check the entries marked `served`, and `resources.txt`.
+//! Searches the source code for released routes, metrics and event reasons that could otherwise only be checked in a
+//! running cluster. The API server's tests check the entries marked `served`, and `resources.txt`.
 
 use std::path::Path;
 

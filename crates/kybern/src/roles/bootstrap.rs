@@ -183,7 +183,7 @@ mod tests {
         let class = format!("{STORAGE}/local-path");
         assert_eq!(server.call("DELETE", &class, &Value::Null).await.code, 200);
         create_default_classes(api.as_ref(), &[]).await.unwrap();
-        assert!(storage_classes(&server).await.is_empty(), "it was deleted");
+        assert!(storage_classes(&server).await.is_empty(), "a deleted class is not created again");
         let classes = server.call("GET", "/apis/networking.k8s.io/v1/ingressclasses", &Value::Null).await.json();
         assert_eq!(classes["items"][0]["metadata"]["name"], ingress::DEFAULT_CLASS);
     }

@@ -28,6 +28,7 @@ impl KeyEncryptor {
     /// Encrypts or decrypts the keys on the disk as configured, before anything else is written there. Returns None if
     /// no service is used.
     ///
+    /// # Errors
     /// Fails if the service or the file system returns an error.
     pub(super) async fn start(
         key_store: &Arc<KeyStore>,

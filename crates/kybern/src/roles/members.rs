@@ -31,7 +31,7 @@ pub(crate) struct ServerEntry {
     pub(crate) name: String,
     /// Address at which the other servers reach it.
     pub(crate) address: String,
-    /// `leads`, `votes`, `witness` or `joins`.
+    /// Its Raft role: `leads` (leader), `votes` (follower), `witness` or `joins` (learner).
     #[serde(rename = "part")]
     pub(crate) role: String,
     /// `damaged` if its data is damaged, [`DIFFERS`] if its data differs from another server's and it is unknown which

@@ -264,12 +264,12 @@ impl Server {
         }
     }
 
-    /// Runs the tasks of a member until `stop` is cancelled. Then waits for them and for the tasks in `started_tasks`, and
-    /// closes the store.
+    /// Runs the tasks of a member until `stop` is cancelled. Then waits for them and for `started_tasks`, and closes
+    /// the store.
     ///
     /// # Errors
-    /// Stops and fails if this server's data turns out to be damaged, because what it has read from its store must not
-    /// be served. After a restart, its store rejects all requests.
+    /// Stops and fails if this server's data turns out to be damaged, because data that it has already read from its
+    /// store must not be served. After a restart, its store rejects all requests.
     async fn run(self, started_tasks: impl IntoIterator<Item = JoinHandle<()>>, stop: CancellationToken) -> Result<()> {
         self.cert_manager.write_kubeconfig()?;
         let (api, last_snapshot_time) = (self.transport, self.last_snapshot);

@@ -67,8 +67,8 @@ impl CertificateSigner for ClusterSigner {
 }
 
 /// Returns true if `host` is a server's name or address and `node` is on a different machine. `is_api_name` is true if
-/// `host` is a name of this server's API. Such a name that belongs to no single member, like the virtual IP, is shared
-/// by all servers.
+/// `host` is a name of this server's API. If such a name belongs to no single member, as with the virtual IP, all
+/// servers share it.
 fn is_server_elsewhere(members: &[MemberInfo], is_api_name: bool, host: &str, node: &str) -> bool {
     let is_node = |member: &MemberInfo| name_of(member) == node;
     let mut members_at_host = members.iter().filter(|member| has_host(member, host)).peekable();

@@ -108,7 +108,7 @@ pub(super) struct SnapshotScheduler {
     /// Selects the scheduled snapshots of this server.
     owner: SnapshotOwner,
     /// The metric for the time of the last snapshot, as a Unix timestamp in seconds.
-    last: Gauge,
+    last_snapshot_time: Gauge,
     /// Notified after each snapshot.
     saved: Notify,
 }
@@ -122,7 +122,7 @@ pub(super) fn register_metric(registry: &mut Registry) -> Gauge {
 }
 
 impl SnapshotScheduler {
-    /// Creates a scheduler, which reports the time of the last snapshot in the gauge `last`.
+    /// Creates a scheduler, which reports the time of the last snapshot in the gauge `last_snapshot_time`.
     ///
     /// # Errors
     /// Fails if the configuration of the bucket is invalid.
@@ -130,12 +130,12 @@ impl SnapshotScheduler {
         source: Arc<SnapshotSource>,
         api: Arc<dyn Transport>,
         config: SnapshotConfig,
-        last: Gauge,
+        last_snapshot_time: Gauge,
     ) -> Result<Self> {
         let bucket = config.s3.clone().map(Bucket::new).transpose()?;
         let cluster = source.store.upgrade().ok_or(StoreError::Stopped)?.cluster().to_owned();
         let owner = SnapshotOwner { cluster, server: source.server.clone() };
-        Ok(Self { source, api, config, bucket, owner, last, saved: Notify::new() })
+        Ok(Self { source, api, config, bucket, owner, last_snapshot_time, saved: Notify::new() })
     }
 
     /// Runs until `stop` is cancelled.
@@ -158,7 +158,7 @@ impl SnapshotScheduler {
         loop {
             let now = self.source.clock.now();
             let last = self.last_snapshot(now).and_then(|entry| entry.created());
-            self.last.set(last.map_or(0, Timestamp::as_second));
+            self.last_snapshot_time.set(last.map_or(0, Timestamp::as_second));
             let wait = until_next(&self.config.schedule, last, now).unwrap_or(MAX_SLEEP);
             let wait = wait.max(earliest.saturating_duration_since(Instant::now())).min(MAX_SLEEP);
             if !wait.is_zero() {
@@ -233,8 +233,8 @@ impl SnapshotScheduler {
     }
 }
 
-/// Returns the time until the next snapshot, or zero if it is overdue. `last` is the time of the last one. Returns None if
-/// the schedule never matches.
+/// Returns the time until the next snapshot, or zero if it is overdue. `last` is the time of the last snapshot. Returns
+/// None if the schedule never matches.
 fn until_next(schedule: &Schedule, last: Option<Timestamp>, now: Timestamp) -> Option<Duration> {
     let Some(last) = last else { return Some(Duration::ZERO) };
     let due = schedule.next(last, &TimeZone::UTC)?;

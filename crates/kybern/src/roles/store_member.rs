@@ -27,13 +27,13 @@ use std::time::Duration;
 /// Delay before a server tries again to become a member of its cluster.
 const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Member metadata key for the address of its API.
+/// Metadata key for the address of a member's API.
 pub(super) const API: &str = "api";
 
-/// Member metadata key for its Kybern version.
+/// Metadata key for a member's Kybern version.
 pub(super) const VERSION: &str = "version";
 
-/// Member metadata key for the highest feature level that it supports.
+/// Metadata key for the highest feature level that a member supports.
 pub(super) const LEVEL: &str = "level";
 
 /// The parts that a server and a witness have in common: the cluster's keys, and a member of the store.

@@ -60,7 +60,7 @@ pub struct UnfinishedSnapshot {
 }
 
 impl UnfinishedSnapshot {
-    /// Creates a file in a directory (empty for the current one), which may grow to `space` bytes.
+    /// Creates a temporary file in `dir` (the current directory if `dir` is empty). The file may grow to `space` bytes.
     ///
     /// # Errors
     /// Fails if the file system returns an error.
@@ -291,7 +291,11 @@ mod tests {
         ];
         assert_eq!(remaining, expected);
         assert_eq!(names(dir.path()).len(), 5, "the file in use stays");
-        assert_eq!(prune(dir.path(), None, 1, at(4)).unwrap().len(), 2, "without an owner, all names count");
+        assert_eq!(
+            prune(dir.path(), None, 1, at(4)).unwrap().len(),
+            2,
+            "without an owner, manual snapshots are pruned too"
+        );
         drop(in_use);
         assert_eq!(names(dir.path()), ["scheduled-old-20300317T204640Z.snapshot", "scheduled-x.snapshot"]);
     }

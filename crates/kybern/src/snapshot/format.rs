@@ -33,7 +33,7 @@ mod kind {
     pub(super) const KEYS: u8 = b'K';
     /// A chunk of the store.
     pub(super) const ROWS: u8 = b'R';
-    /// The end, an empty block. A checksum of the whole file follows it.
+    /// An empty block that marks the end. A checksum of the whole file follows it.
     pub(super) const END: u8 = b'E';
 }
 
@@ -56,7 +56,7 @@ pub struct Header {
     pub encryption: KeyDerivation,
 }
 
-/// The pieces of a snapshot file in order.
+/// The bytes of a snapshot file, in consecutive pieces: first the header, then one piece per block.
 pub type Pieces = Box<dyn Iterator<Item = Result<Bytes>> + Send>;
 
 /// Encodes a snapshot file. The pieces are produced lazily.
@@ -144,7 +144,7 @@ impl BlockCipher {
         self.key.seal_in_place_append_tag(nonce, context, body).map_err(|_| anyhow!("a block cannot be encrypted"))
     }
 
-    /// Returns None if the key is wrong or the block was changed.
+    /// Decrypts a block. Returns None if the key is wrong or the block was tampered with.
     fn decrypt<'a>(&mut self, kind: u8, body: &'a mut [u8]) -> Option<&'a [u8]> {
         let (nonce, context) = self.advance(kind);
         self.key.open_in_place(nonce, context, body).ok().map(|plain| &*plain)
@@ -294,7 +294,7 @@ impl SnapshotReader {
     /// Returns the next chunk of the store, or None at the end.
     ///
     /// # Errors
-    /// Fails if the file is incomplete, damaged or was changed.
+    /// Fails if the file is incomplete, damaged or was tampered with.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>> {
         let mut block = self.file.next_block()?;
         let Some(content) = self.cipher.decrypt(block.kind, &mut block.body) else {

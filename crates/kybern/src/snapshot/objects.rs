@@ -98,7 +98,7 @@ pub struct FoundObject {
 /// Reads a snapshot to its end and searches for an object.
 ///
 /// # Errors
-/// Fails if the snapshot is incomplete, damaged or was changed, or if the object cannot be decoded.
+/// Fails if the snapshot is incomplete, damaged or was tampered with, or if the object cannot be decoded.
 pub fn find_object(reader: &mut SnapshotReader, id: ObjectId<'_>) -> Result<FoundObject> {
     let (group, plural) = storage_resource(id.group, id.plural);
     // Look up both the namespaced and the cluster-scoped key; at most one of them exists.

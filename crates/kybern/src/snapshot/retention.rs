@@ -1,4 +1,4 @@
-//! Selects scheduled snapshots, and the snapshots that are old enough to be deleted.
+//! Finds a server's last scheduled snapshot, and selects the snapshots that are old enough to be deleted.
 //!
 //! Snapshots are ordered by revision, which only increases, and not by time, since clocks may be set back. Clusters may
 //! share a directory or a bucket, and may even have servers of the same name, so the header of a snapshot determines

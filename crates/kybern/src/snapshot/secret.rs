@@ -111,8 +111,8 @@ impl SnapshotSecret {
     /// Returns the key of an existing file.
     ///
     /// # Errors
-    /// Fails if the file was encrypted with another kind of secret or with another key. A wrong passphrase returns a
-    /// wrong key.
+    /// Fails if the file was encrypted with another kind of secret or with another key. A wrong passphrase is not
+    /// detected here: it yields a wrong key.
     pub fn file_key(&self, derivation: &KeyDerivation) -> Result<FileKey> {
         let key = match (self, derivation) {
             (Self::Passphrase(passphrase), KeyDerivation::Passphrase { iterations, salt }) => {
@@ -195,7 +195,7 @@ mod tests {
         for (secret, same_secret) in secrets().iter().zip(secrets()) {
             let (first, second) = (secret.new_file_key().unwrap(), secret.new_file_key().unwrap());
             assert!(same_secret.file_key(&first.derivation).unwrap().key == first.key);
-            assert!(first.key != second.key, "each file has a key of its own");
+            assert!(first.key != second.key, "each file has a unique key");
         }
         let [passphrase, key] = secrets();
         let passphrase_derivation = passphrase.new_file_key().unwrap().derivation;

@@ -287,7 +287,7 @@ mod tests {
         let (_dir, files) = files();
         let (hash, other) = (FileHash::of(b"abcd"), FileHash::of(b"x"));
         assert_eq!(files.store_part(&hash, 0, b"ab").unwrap(), 2);
-        assert_eq!(files.store_part(&hash, 0, b"ab").unwrap(), 2, "the host has it already");
+        assert_eq!(files.store_part(&hash, 0, b"ab").unwrap(), 2, "a part that was already stored is ignored");
         assert_eq!(files.store_part(&hash, 2, b"cd").unwrap(), 4);
         assert_eq!(fs::read(files.find_upload(&hash).unwrap()).unwrap(), b"abcd");
         files.store_part(&other, 0, b"y").unwrap();
@@ -321,7 +321,7 @@ mod tests {
     fn only_the_new_program_is_on_trial() {
         let (_dir, files) = files();
         files.begin_trial(&files.program).unwrap();
-        assert!(!files.count_start(&files.program).unwrap(), "the new one was not installed");
+        assert!(!files.count_start(&files.program).unwrap(), "the new program was not installed");
         assert!(!files.is_on_trial());
         files.begin_trial(&files.program).unwrap();
         fs::write(&files.program, "new").unwrap();

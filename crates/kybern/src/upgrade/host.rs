@@ -21,8 +21,8 @@ use tokio::process::Command;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// Environment variable with the path of the installed program. `kybern dev` sets it, since its hosts share one
-/// program.
+/// Environment variable with the path of the installed program. `kybern dev` sets it, because its hosts would otherwise
+/// share one program file.
 pub const PROGRAM_VARIABLE: &str = "KYBERN_PROGRAM";
 /// Time within which `kybern upgrade` must confirm a new version.
 pub const TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -260,8 +260,9 @@ fn installed_program() -> Result<PathBuf> {
     Ok(text.strip_suffix(" (deleted)").map_or_else(|| path.clone(), PathBuf::from))
 }
 
-/// Returns true if this process runs the installed program. `running_hash` is the hash of the running program. A server and
-/// an agent on the same machine share the program, and upgrading one replaces the other's file with an identical copy.
+/// Returns true if this process runs the installed program. `running_hash` is the hash of the running program. A server
+/// and an agent on the same machine share the program, and upgrading one replaces the other's file with an identical
+/// copy.
 fn is_running(program: &Path, running_hash: &str) -> Result<bool> {
     let Ok(installed) = std::fs::metadata(program) else { return Ok(true) };
     let own_metadata = std::fs::metadata(SELF_EXE).with_context(|| format!("cannot read {SELF_EXE}"))?;

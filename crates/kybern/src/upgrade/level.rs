@@ -77,7 +77,9 @@ pub async fn check(api: &dyn Transport) -> Result<()> {
 /// Fails if it does not.
 pub fn check_known(level: u32) -> Result<()> {
     if level > LEVEL {
-        bail!("the cluster uses feature level {level}, but this version only knows {LEVEL}; install a newer version");
+        bail!(
+            "the cluster uses feature level {level}, but this version only supports {LEVEL}; install a newer version"
+        );
     }
     Ok(())
 }

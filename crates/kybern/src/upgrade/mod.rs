@@ -44,7 +44,7 @@ pub struct HostRequest {
 pub enum HostAction {
     /// Return the status.
     Status,
-    /// Return only the clock and the last failure, because the rest of the status takes a while.
+    /// Return only the clock and the last failure, because the rest of the status is slow to compute.
     Health,
     /// Store a part of a file. Nothing is stored unless the host has exactly `offset` bytes of it. The response
     /// contains only the size of the file.

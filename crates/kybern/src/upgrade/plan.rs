@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(next_host(&hosts, "0.2.0").unwrap(), Some(&hosts[1]));
         assert!(!no_rollback_pending(&hosts));
         hosts[1].is_done = true;
-        assert!(no_rollback_pending(&hosts), "its new version was confirmed since");
+        assert!(no_rollback_pending(&hosts), "its new version has been confirmed in the meantime");
     }
 
     #[test]

@@ -118,7 +118,7 @@ async fn measure_policies(api: &ApiClient, map: &Bytes) -> Result<()> {
             "mutations": [mutation]});
         create_policy(api, "Mutating", i, spec, json!({})).await?;
     }
-    // The last policies are in effect once this object is denied and the other one is labelled.
+    // The last policies are in effect once this ConfigMap is denied and the mutated one gets its label.
     let last = POLICIES - 1;
     let refused = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "refused"},
         "data": {format!("refused-{last}"): "yes"}});

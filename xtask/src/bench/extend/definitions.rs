@@ -161,8 +161,8 @@ impl Words {
     }
 }
 
-/// Applies definitions one after another, as kubectl does, and waits until all are established. They get the label
-/// `set`. Returns the number of definitions per second.
+/// Applies definitions one at a time, as kubectl does, and waits until all are established. Each gets a label `set`
+/// with the value of `set`. Returns the number of definitions applied per second.
 pub(super) async fn apply(api: &ApiClient, set: &str, definitions: Vec<Value>) -> Result<f64> {
     let count = definitions.len();
     let request = |mut definition: Value| {

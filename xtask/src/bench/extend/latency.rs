@@ -15,7 +15,7 @@ pub(super) struct RepeatedRequest {
 }
 
 impl RepeatedRequest {
-    /// Creates an object as a dry run, so that no disk is involved.
+    /// Returns a request that creates an object as a dry run, so that no disk is involved.
     pub(super) async fn dry_run(api: &ApiClient, path: &str, body: Bytes) -> Result<Self> {
         Ok(Self { connection: api.connect(0).await?, path: format!("{path}?dryRun=All"), body })
     }

@@ -1,4 +1,5 @@
-//! 300 large definitions: how fast they are applied, and their cost for the servers and for requests for other kinds.
+//! Measures 300 large definitions: how fast they are applied, what they cost the servers, and how they affect requests
+//! for other kinds.
 
 use super::super::client::{ApiClient, Connection};
 use super::super::cluster::Cluster;
@@ -209,7 +210,7 @@ async fn measure_other_kinds(cluster: &Cluster, api: &ApiClient, duration: Durat
             median_of(&with_definitions, figure) / median_of(&without_definitions, figure) * 100.0
         };
         let [rate, cpu_time] = [share(|load| load.rate), share(|load| load.cpu_time)];
-        let label = format!("ConfigMap {label}: of the rate without definitions");
+        let label = format!("ConfigMap {label}, relative to the rate without definitions");
         print_row(&label, format!("{rate:.0} %"), &format!("about 100 %; CPU time {cpu_time:.0} %"));
     }
     Ok(())

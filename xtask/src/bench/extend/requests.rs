@@ -41,7 +41,7 @@ pub(super) async fn run(
         let [custom_cpu, built_in_cpu] = cpu_times;
         let details =
             format!("{target}; {custom:.0}/s vs. {built_in:.0}/s, CPU {custom_cpu:.0} us vs. {built_in_cpu:.0} us");
-        print_row(&format!("{description}: of the ConfigMaps' rate"), format!("{share:.0} %"), &details);
+        print_row(&format!("{description}, relative to ConfigMaps"), format!("{share:.0} %"), &details);
     }
     compare_watches(api, gadgets, maps).await
 }
@@ -73,7 +73,7 @@ async fn compare_watches(api: &ApiClient, gadgets: &Objects, maps: &Objects) -> 
     }
     let share = median_of(&runs, |rates| rates[0] / rates[1]) * 100.0;
     let [custom, built_in] = [0, 1].map(|kind| median_of(&runs, |rates| rates[kind]));
-    let description = format!("watch by {} connections: of the ConfigMaps' rate", DELIVERY_LOAD.0);
+    let description = format!("watch by {} connections, relative to ConfigMaps", DELIVERY_LOAD.0);
     print_row(&description, format!("{share:.0} %"), &format!(">= 95 %; {custom:.0}/s vs. {built_in:.0}/s"));
     Ok(())
 }

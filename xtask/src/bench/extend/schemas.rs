@@ -1,4 +1,4 @@
-//! The cost of schemas and CEL rules: kinds that differ only in their schema get the same objects.
+//! Measures the cost of schemas and CEL rules by sending the same objects to kinds that differ only in their schema.
 
 use super::super::client::ApiClient;
 use super::super::print_row;

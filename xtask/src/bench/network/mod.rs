@@ -23,7 +23,7 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     let mut web_server = cluster.program();
     web_server.args(["bench", "traffic", "page", &testbed.same_node.netns, "0.0.0.0:8080"]);
     let _web_server = spawn(web_server)?;
-    println!("\nServices, the kernel of one node");
+    println!("\nServices in the kernel of one node");
     services::run(runtime, cluster, api, &testbed)?;
     println!("\nDNS and Ingress");
     speed::measure_dns(cluster, &testbed)?;

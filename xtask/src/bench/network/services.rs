@@ -33,15 +33,15 @@ impl Client {
         let mut command = cluster.program();
         command.args(["bench", "traffic", "reach", netns]);
         let mut child = spawn(command)?;
-        let input = child.0.stdin.take().context("its input")?;
-        let output = BufReader::new(child.0.stdout.take().context("its output")?);
+        let input = child.0.stdin.take().context("the client's stdin")?;
+        let output = BufReader::new(child.0.stdout.take().context("the client's stdout")?);
         Ok(Self { _process: child, input, output })
     }
 
     fn read_line(&mut self) -> Result<String> {
         let mut line = String::new();
         if self.output.read_line(&mut line)? == 0 {
-            bail!("the client has ended");
+            bail!("the client has exited");
         }
         Ok(line.trim().to_owned())
     }
@@ -137,11 +137,11 @@ fn measure_changes(
     let ms = |d: Duration| d.as_secs_f64() * 1e3;
     let (p50, p99) = (ms(times[CHANGES / 2]), ms(times[CHANGES * 99 / 100]));
     print_row(
-        "Service committed to rule in force, p99",
+        "Service committed until its rule is in effect, p99",
         format!("{p99:.1} ms"),
         &format!("<= 50 ms (p50 {p50:.1} ms)"),
     );
-    print_row("  CPU of the agent for it", format!("{:.1} ms", cpu * 1e3 / CHANGES as f64), "");
+    print_row("  CPU time of the agent per change", format!("{:.1} ms", cpu * 1e3 / CHANGES as f64), "");
     Ok(())
 }
 

@@ -108,7 +108,7 @@ pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed:
     }
     let (direct_rate, proxy_rate) = (median(rates.0), median(rates.1));
     print_row("pages through Ingress", format!("{proxy_rate:.0}/s"), &format!("the backend alone {direct_rate:.0}/s"));
-    print_row("  of the backend's own rate", format!("{:.0} %", proxy_rate / direct_rate * 100.0), ">= 60 %");
+    print_row("  relative to the backend alone", format!("{:.0} %", proxy_rate / direct_rate * 100.0), ">= 60 %");
     let single_connection = ["--connections", "1"];
     let added = number(&get(&proxy, &single_connection)?, "p99") - number(&get(&direct, &single_connection)?, "p99");
     print_row("  added to each request, p99", format!("{added:.0} us"), "<= 2,000 us");

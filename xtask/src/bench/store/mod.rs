@@ -32,7 +32,7 @@ const GET: Request = |number| get(number % 1_000);
 
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     measure_idle_writes(cluster).await?;
-    println!("\nlimits of this machine, now");
+    println!("\ncurrent limits of this machine");
     let write_time = machine_limits::write_time().await?;
     let program = etcd::program()?;
     let certificate = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use volume::{Goal, LABEL, Volume, wait_for_goals};
 
 const CLUSTER: &str = "volumes";
-/// The node of the victims, and the one to which the volumes move in the end.
+/// The node on which the victims run, and the node to which the volumes move in the end.
 const NODES: [&str; 2] = ["node-1", "node-2"];
 
 /// A step in the lifecycle of a volume.
@@ -34,7 +34,7 @@ struct Step {
 enum Trigger {
     /// The claim and its first pod are created.
     FirstPod,
-    /// The pod runs.
+    /// No change: the pod keeps running.
     Nothing,
     /// The claim requests more space.
     LargerClaim,
@@ -76,7 +76,7 @@ const VICTIMS: [(Victim, &str); 4] =
 /// The results for one victim.
 struct Round {
     victim: &'static str,
-    /// The recovery times of the steps' volumes. None if one did not recover.
+    /// The recovery time of each step. None if a volume of that step did not recover.
     recovery: Vec<Option<Duration>>,
     problems: Vec<String>,
 }

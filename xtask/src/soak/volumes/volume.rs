@@ -155,7 +155,8 @@ spec:
     }
 }
 
-/// Waits until all volumes without a problem have reached their goals. Records the time since `since`, or the problem.
+/// Waits until all volumes without a problem have reached their goals. For each volume, records the time elapsed since
+/// `since`, or the problem after a timeout.
 pub(super) fn wait_for_goals<'a>(
     cluster: &Cluster,
     volumes: impl IntoIterator<Item = &'a mut Volume>,

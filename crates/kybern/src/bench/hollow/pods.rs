@@ -128,7 +128,7 @@ impl PodTable {
                 used_addresses.set(host);
                 Some(host)
             }
-            // Allocation fails if no address is left, but the scheduler does not assign more pods than the node
+            // Allocation cannot fail in practice, because the scheduler does not assign more pods than the node
             // accepts.
             None => Some(used_addresses.allocate()?),
         };
@@ -174,11 +174,11 @@ mod tests {
         table
     }
 
-    /// Applies an event. Returns the pod's address, `end` for a deletion, or `-` if there is no task.
+    /// Applies an event. Returns the pod's address, `delete` for a deletion, or `-` if there is no task.
     fn apply_and_describe(table: &mut PodTable, kind: EventType, pod: Object) -> String {
         match table.apply_event(kind, pod) {
             Some(PodTask::ReportRunning { address, .. }) => address.to_string(),
-            Some(PodTask::Delete { .. }) => "end".into(),
+            Some(PodTask::Delete { .. }) => "delete".into(),
             None => "-".into(),
         }
     }
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(apply_and_describe(&mut t, Added, pod("a", "1", none())), "10.0.1.2");
         assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", json!({"status.phase": "Running"}))), "-");
         let terminating = || json!({"metadata.deletionTimestamp": "2026-01-01T00:00:00Z"});
-        assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", terminating())), "end");
+        assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", terminating())), "delete");
         assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", terminating())), "-");
         assert_eq!(apply_and_describe(&mut t, Added, pod("b", "2", none())), "10.0.1.3", "a's address is still in use");
         assert_eq!(apply_and_describe(&mut t, Deleted, pod("a", "1", none())), "-");

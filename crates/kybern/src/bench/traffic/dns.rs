@@ -60,7 +60,7 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
     Ok(())
 }
 
-/// Returns a query for a name's IPv4 address, without the id.
+/// Returns a query for a name's IPv4 address, without the leading transaction ID.
 fn build_query(name: &str) -> Vec<u8> {
     let mut out = vec![1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.').filter(|l| !l.is_empty()) {

@@ -145,7 +145,7 @@ async fn check_agent(args: AgentArgs) -> Vec<Finding> {
         Err(e) => return vec![Finding::new("settings", Outcome::Failed, crate::format_error(&e))],
     };
     if !nix::unistd::geteuid().is_root() {
-        let text = "an agent needs root for containers and networks, and so do its checks; run this with sudo";
+        let text = "an agent and its checks need root for containers and networks; run this with sudo";
         return vec![Finding::new("rights", Outcome::Failed, text)];
     }
     let mut findings = vec![

@@ -341,7 +341,7 @@ mod tests {
         let (mut generation, cancel) = (manager.watch_generation(), CancellationToken::new());
         let renewal_task = tokio::spawn(manager.clone().run_renewal(cancel.clone()));
         let wait_result = tokio::time::timeout(10 * CHECK_INTERVAL, generation.changed()).await;
-        assert!(wait_result.is_err(), "the certificates are valid");
+        assert!(wait_result.is_err(), "valid certificates are not renewed");
         *clock.0.lock() = at(1);
         generation.changed().await.unwrap();
         assert_eq!(*manager.issued_at.lock(), at(1));

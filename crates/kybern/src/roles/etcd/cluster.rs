@@ -33,7 +33,7 @@ impl StoreCluster {
 
 /// Returns the size of the files in a directory.
 fn size(dir: &Path) -> io::Result<u64> {
-    // A compaction may delete a file between the two calls.
+    // A compaction may delete a file after it has been listed. Such a file counts as empty.
     let sizes = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.metadata().map_or(0, |file| file.len())));
     sizes.sum()
 }

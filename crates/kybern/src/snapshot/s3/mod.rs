@@ -55,7 +55,7 @@ pub struct S3Config {
     folder: String,
     access_key: String,
     secret_key: String,
-    /// File with the CAs of the service. None trusts those of the system.
+    /// File with the CAs of the service. If None, the system's CAs are trusted.
     certificate_authority: Option<PathBuf>,
 }
 

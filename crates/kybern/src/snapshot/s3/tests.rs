@@ -1,4 +1,4 @@
-//! Tests with a small S3 service on loopback, which checks signatures and lists two objects at a time.
+//! Tests with a small S3 service on loopback, which checks signatures and returns lists in pages of two objects.
 
 use super::*;
 use crate::snapshot::testing::{Sample, now};
