@@ -26,8 +26,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run all checks without changing files: format, lints, docs, licences, crate dependencies, tidy rules, pages,
-    /// tests
+    /// Check format, lints, docs, licences, crate dependencies, tidy rules, pages and tests without changing files
     Verify {
         /// Skip the tests
         #[arg(long)]

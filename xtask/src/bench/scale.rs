@@ -233,7 +233,7 @@ async fn measure_steady_load(api: &ApiClient) -> Result<()> {
     let pod_times = watcher.await??;
     let steady = pod_times.iter().filter(|(name, _)| name.starts_with("steady-"));
     let times: Vec<Duration> =
-        steady.filter_map(|(_, (pod_times, bound))| Some(bound.as_ref()?.duration_since(*pod_times))).collect();
+        steady.filter_map(|(_, (first_seen, bound))| Some(bound.as_ref()?.duration_since(*first_seen))).collect();
     print_row(&format!("pod seen in a watch until seen as bound, at {rate}/s"), quantiles(&times), "p99 <= 50 ms");
     Ok(())
 }

@@ -75,11 +75,11 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
         }
         CertificateCommand::Check { within, data_dir } => {
             let (keys, within) = (load_keys(&data_dir)?, parse_lifetime(&within)?);
-            let expiry = SystemClock::default().now().saturating_add(within)?;
+            let deadline = SystemClock::default().now().saturating_add(within)?;
             let expiring: Vec<String> = keys
                 .authorities()
                 .into_iter()
-                .filter(|(_, ca)| ca.not_after() < expiry)
+                .filter(|(_, ca)| ca.not_after() < deadline)
                 .map(|(name, ca)| format!("the {name} CA expires at {}", ca.not_after()))
                 .collect();
             if expiring.is_empty() { Ok(()) } else { bail!("{}", expiring.join("; ")) }

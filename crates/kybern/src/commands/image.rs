@@ -149,7 +149,7 @@ async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
         let cri = cri(node)?;
         let node_images = cri.images().await.with_context(error_context(node))?;
         for requested in images {
-            let full_name = reference::normalise(requested).map(|full_name| reference::listed_name(&full_name));
+            let full_name = reference::normalise(requested).map(|name| reference::listed_name(&name));
             let is_requested = |n: &String| full_name.as_ref() == Some(n);
             let matches = node_images.iter().filter(|i| {
                 i.repo_tags.iter().chain(&i.repo_digests).any(is_requested)

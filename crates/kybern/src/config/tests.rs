@@ -186,8 +186,8 @@ fn file_accepts_only_flag_names_as_keys() {
 #[test]
 fn node_name_must_be_valid_for_the_api() {
     let check_name = |name: &str, max_len| node_name(Some(name.to_owned()), max_len);
-    let (max_len, longer) = ("a".repeat(63), "a".repeat(64));
-    for (input, name) in [("node-1", "node-1"), ("PHost01.Example.com", "phost01.example.com"), (&*max_len, &*max_len)]
+    let (longest, longer) = ("a".repeat(63), "a".repeat(64));
+    for (input, name) in [("node-1", "node-1"), ("PHost01.Example.com", "phost01.example.com"), (&*longest, &*longest)]
     {
         assert_eq!(check_name(input, names::LABEL_MAX).unwrap(), name);
     }

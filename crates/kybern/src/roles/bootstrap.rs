@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 fn controller_roles() -> Vec<ControllerRole> {
     kybern_controller_manager::roles()
         .into_iter()
-        .map(|r| ControllerRole { name: r.name.to_owned(), rules: r.rules.into_iter().map(declared_rule).collect() })
+        .map(|r| ControllerRole { name: r.name.to_owned(), rules: r.rules.into_iter().map(to_rule).collect() })
         .collect()
 }
 

@@ -35,11 +35,8 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     let memory_before = server_memory(cluster)?;
     let rates = apply_definitions(api).await?;
     tokio::time::sleep(SETTLE_TIME).await;
-    let growth = server_memory(cluster)?
-        .into_iter()
-        .zip(memory_before)
-        .map(|(now, memory_before)| now - memory_before)
-        .fold(0.0, f64::max);
+    let growth =
+        server_memory(cluster)?.into_iter().zip(memory_before).map(|(now, before)| now - before).fold(0.0, f64::max);
     let size = mean_size(api).await?;
     let with_definitions = measure_restarts(cluster, api, &objects_path(COUNT - 1)).await?;
     let map_rates = apply_large_maps(api, size as usize).await?;
