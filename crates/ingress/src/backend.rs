@@ -93,10 +93,10 @@ impl Backends {
         namespace: &'a str,
         service: &'a str,
     ) -> impl Iterator<Item = (&'a ServiceRef, Arc<Backend>)> + 'a {
-        let if_matching = move |((ns, service_ref), backend): (&'a Key, &'a Weak<Backend>)| {
+        let matching_backend = move |((ns, service_ref), backend): (&'a Key, &'a Weak<Backend>)| {
             (ns == namespace && service_ref.service == service).then(|| Some((service_ref, backend.upgrade()?)))?
         };
-        self.entries.iter().filter_map(if_matching)
+        self.entries.iter().filter_map(matching_backend)
     }
 }
 

@@ -26,7 +26,7 @@ struct Shared {
     remaining: Option<u64>,
     too_large: bool,
     started: bool,
-    progress: bool,
+    made_progress: bool,
 }
 
 /// A request body that is shared between the attempts to send the request.
@@ -35,7 +35,7 @@ pub(crate) struct SharedBody(Arc<Mutex<Shared>>);
 
 impl SharedBody {
     pub(crate) fn new(body: Incoming, limit: Option<u64>) -> Self {
-        let shared = Shared { body, remaining: limit, too_large: false, started: false, progress: false };
+        let shared = Shared { body, remaining: limit, too_large: false, started: false, made_progress: false };
         Self(Arc::new(Mutex::new(shared)))
     }
     /// Returns true if another attempt can still send the whole body.
@@ -48,7 +48,7 @@ impl SharedBody {
     }
     /// Returns true if a part of the body was sent since the last call.
     pub(crate) fn take_progress(&self) -> bool {
-        std::mem::take(&mut self.0.lock().progress)
+        std::mem::take(&mut self.0.lock().made_progress)
     }
 }
 
@@ -60,7 +60,7 @@ impl Body for SharedBody {
         let mut shared = self.0.lock();
         let Some(frame) = ready!(Pin::new(&mut shared.body).poll_frame(cx)) else { return Poll::Ready(None) };
         let frame = frame?;
-        (shared.started, shared.progress) = (true, true);
+        (shared.started, shared.made_progress) = (true, true);
         if let (Some(remaining), Some(data)) = (shared.remaining, frame.data_ref()) {
             match remaining.checked_sub(data.len() as u64) {
                 Some(rest) => shared.remaining = Some(rest),

@@ -302,7 +302,7 @@ async fn propagate_panic(task: &mut Option<JoinHandle<()>>) {
 
 /// Listens and serves. If a port is in use, waits until it is free.
 async fn listen(config: Config, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cancel: CancellationToken) {
-    let bound = async {
+    let bind_with_retry = async {
         loop {
             match Listeners::bind(&config).await {
                 Ok(listeners) => return listeners,
@@ -311,7 +311,7 @@ async fn listen(config: Config, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cance
             tokio::time::sleep(BIND_RETRY_DELAY).await;
         }
     };
-    let Some(listeners) = cancel.run_until_cancelled(bound).await else { return };
+    let Some(listeners) = cancel.run_until_cancelled(bind_with_retry).await else { return };
     tracing::info!(http = %config.http, https = %config.https, "serving Ingresses");
     listeners.serve(proxy, tls, cancel).await;
 }

@@ -61,7 +61,7 @@ pub(crate) fn prepare_request(
     from: &ClientConnection,
     upgrade: Option<&HeaderValue>,
 ) {
-    let trailers = tokens(&head.headers, &TE).any(|t| t.eq_ignore_ascii_case("trailers"));
+    let accepts_trailers = tokens(&head.headers, &TE).any(|t| t.eq_ignore_ascii_case("trailers"));
     let headers = &mut head.headers;
     strip_hop_by_hop(headers);
     headers.remove(EXPECT);
@@ -70,24 +70,24 @@ pub(crate) fn prepare_request(
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, protocol.clone());
     }
-    if trailers {
+    if accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     join_cookies(headers);
-    let mut put = |name: HeaderName, text: &str| {
+    let mut set_header = |name: HeaderName, text: &str| {
         // The values are digits, addresses and a parsed authority, so this cannot fail.
         if let Ok(value) = HeaderValue::from_str(text) {
             headers.insert(name, value);
         }
     };
     let client = from.client.to_canonical().to_string();
-    put(FORWARDED_FOR, &client);
-    put(REAL_IP, &client);
-    put(FORWARDED_PORT, &from.port.to_string());
-    put(FORWARDED_PROTO, if from.tls { "https" } else { "http" });
+    set_header(FORWARDED_FOR, &client);
+    set_header(REAL_IP, &client);
+    set_header(FORWARDED_PORT, &from.port.to_string());
+    set_header(FORWARDED_PROTO, if from.tls { "https" } else { "http" });
     if !host.is_empty() {
-        put(FORWARDED_HOST, host);
-        put(HOST, host);
+        set_header(FORWARDED_HOST, host);
+        set_header(HOST, host);
     }
 }
 

@@ -119,7 +119,7 @@ impl Proxy {
         table: &'a Table,
         route: &mut Option<&'a Route>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
-        let requested = request_host(&request)?;
+        let requested_host = request_host(&request)?;
         if request.method() == Method::CONNECT {
             return Err(ErrorResponse::new(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported"));
         }
@@ -127,7 +127,7 @@ impl Proxy {
         if path::is_ambiguous(&decoded_path) {
             return Err(ErrorResponse::new(StatusCode::BAD_REQUEST, "the path is ambiguous"));
         }
-        let (target, expression) = match table.find(&requested.host, &decoded_path) {
+        let (target, expression) = match table.find(&requested_host.host, &decoded_path) {
             RouteMatch::Target(target, expression) => (target, expression),
             RouteMatch::NoService => {
                 return Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"));
@@ -137,8 +137,8 @@ impl Proxy {
             }
         };
         *route = Some(&target.route);
-        if !from.tls && target.settings.ssl_redirect && self.certificates.find(&requested.host).is_some() {
-            return self.redirect(&requested, request.uri());
+        if !from.tls && target.settings.ssl_redirect && self.certificates.find(&requested_host.host).is_some() {
+            return self.redirect(&requested_host, request.uri());
         }
         check_length(&request, target)?;
         let path = upstream_path(request.uri(), &decoded_path, target, expression)?;
@@ -146,13 +146,13 @@ impl Proxy {
         let upgrade = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut request)));
         let (head, body) = request.into_parts();
         let body = SharedBody::new(body, target.settings.body_size);
-        self.upstream.send(UpstreamRequest { target, head, host: requested.raw, path, body, from, upgrade }).await
+        self.upstream.send(UpstreamRequest { target, head, host: requested_host.raw, path, body, from, upgrade }).await
     }
 
-    fn redirect(&self, requested: &RequestHost, uri: &Uri) -> Result<Response<ResponseBody>, ErrorResponse> {
+    fn redirect(&self, requested_host: &RequestHost, uri: &Uri) -> Result<Response<ResponseBody>, ErrorResponse> {
         let port = if self.tls_port == 443 { String::new() } else { format!(":{}", self.tls_port) };
         let path = uri.path_and_query().map_or("/", PathAndQuery::as_str);
-        let location = HeaderValue::try_from(format!("https://{}{port}{path}", requested.host));
+        let location = HeaderValue::try_from(format!("https://{}{port}{path}", requested_host.host));
         let location = location.map_err(|e| ErrorResponse::unsendable(&e.into()))?;
         let mut response: Response<ResponseBody> =
             ErrorResponse::new(StatusCode::PERMANENT_REDIRECT, "use HTTPS").into();

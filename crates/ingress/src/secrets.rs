@@ -89,8 +89,8 @@ impl Entry {
         match tls::certificate(secret, provider) {
             Ok(certificate) => self.certificate = Some(Arc::new(certificate)),
             Err(e) => {
-                let has_old = self.certificate.is_some();
-                tracing::warn!(secret = %secret.metadata.key(), has_old, "cannot use the Secret's certificate: {e}");
+                let keeps_previous_certificate = self.certificate.is_some();
+                tracing::warn!(secret = %secret.metadata.key(), keeps_previous_certificate, "cannot use the Secret's certificate: {e}");
             }
         }
     }

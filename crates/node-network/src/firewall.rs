@@ -44,13 +44,13 @@ pub async fn accept_pod_traffic(pods: ClusterCidrs) {
         Err(e) => return tracing::error!("cannot watch the firewalls on this node: {e}"),
     };
     loop {
-        accept_all_pods(&table, pods).await;
+        accept_pod_cidrs(&table, pods).await;
         table.wait_for_change().await;
         tokio::time::sleep(DEBOUNCE_DELAY).await;
     }
 }
 
-async fn accept_all_pods(table: &nft::NftTable, pods: ClusterCidrs) {
+async fn accept_pod_cidrs(table: &nft::NftTable, pods: ClusterCidrs) {
     for range in pods.ranges() {
         let family = IpFamily::of(range.addr());
         let has_chain = table.has_chain(family.table_family(), FORWARD_CHAIN).await.unwrap_or(false);

@@ -212,9 +212,9 @@ fn save_pod_cidr(file: &Path, pods: ClusterCidrs) -> io::Result<()> {
     if let Some(dir) = file.parent() {
         std::fs::create_dir_all(dir)?;
     }
-    let fresh = file.with_extension("new");
-    std::fs::write(&fresh, format!("{pods}\n"))?;
-    std::fs::rename(fresh, file)
+    let temp_file = file.with_extension("new");
+    std::fs::write(&temp_file, format!("{pods}\n"))?;
+    std::fs::rename(temp_file, file)
 }
 
 async fn wait_for_own_node(own_node: &mut OwnNode) -> Option<PeerNode> {
@@ -267,16 +267,16 @@ async fn warn_about_firewalls(check: &NetCheck, nodes: &Informer) -> io::Result<
 /// Maintains the routes to the other nodes' pods. Fails if the overlay's device is lost.
 async fn sync_peers(node: &str, nodes: &Informer, mut overlay: Overlay) -> io::Result<()> {
     let mut deltas = nodes.subscribe();
-    let mut removed_stale = false;
+    let mut removed_stale_routes = false;
     loop {
         let delta = tokio::select! {
             delta = deltas.recv() => delta,
-            () = nodes.wait_for_sync(), if !removed_stale => {
+            () = nodes.wait_for_sync(), if !removed_stale_routes => {
                 let peers: Vec<PeerNode> = nodes.list().iter().filter_map(|i| PeerNode::from_node(&i.object)).collect();
                 if let Err(e) = overlay.remove_stale_routes(&peers).await {
                     tracing::warn!("cannot remove the routes to deleted nodes: {e}");
                 }
-                removed_stale = true;
+                removed_stale_routes = true;
                 continue;
             }
             () = overlay.wait_for_repair() => {

@@ -121,8 +121,8 @@ impl NftTable {
         loop {
             match self.events.get_ref().receive(&mut buffer) {
                 Ok(bytes) => {
-                    let foreign = |m: NetlinkMessage<'_>| Some(m.port) != own_pid && self.is_about_table(m);
-                    self.changed_externally |= messages(bytes).any(foreign);
+                    let is_external_change = |m: NetlinkMessage<'_>| Some(m.port) != own_pid && self.is_about_table(m);
+                    self.changed_externally |= messages(bytes).any(is_external_change);
                 }
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
                 Err(e) if e.raw_os_error() == Some(Errno::ENOBUFS as i32) => overflowed = true,
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_of_other_programs_are_reported() {
+    fn only_changes_by_other_programs_are_reported() {
         let name = format!("kybern-nftw-{}", std::process::id());
         netns::create(&name).unwrap();
         let outcome = netns::run_in_async(&netns::path(&name), || async {

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn results_of_other_networks_stay() {
+    fn cni_results_of_other_networks_are_kept() {
         let home = tempfile::tempdir().unwrap();
         let results = home.path().join("cni/results");
         std::fs::create_dir_all(&results).unwrap();

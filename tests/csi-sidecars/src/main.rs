@@ -40,9 +40,9 @@ async fn run(socket: &str) -> Result<()> {
 async fn main() -> Result<()> {
     let socket = std::env::args().nth(1).context("the first argument is the path of the driver's socket")?;
     // PID 1 in a container ignores SIGTERM unless it installs a handler.
-    let mut terminated = signal(SignalKind::terminate())?;
+    let mut sigterm = signal(SignalKind::terminate())?;
     tokio::select! {
         result = run(&socket) => result,
-        _ = terminated.recv() => Ok(()),
+        _ = sigterm.recv() => Ok(()),
     }
 }

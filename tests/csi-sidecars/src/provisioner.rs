@@ -44,7 +44,7 @@ async fn provision(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<
         ContentSource::NotReady => return Ok(()),
     };
     let fs_type = parameters(&class).find(|(key, _)| *key == FS_TYPE).map_or("", |(_, value)| value);
-    let nodes = node_topology(cluster, driver, node);
+    let selected_topology = node_topology(cluster, driver, node);
     let attributes = tree::text(claim, "spec.volumeAttributesClassName");
     let attributes = cluster.get(Kind::AttributesClass, "", attributes).unwrap_or_default();
     let request = pb::CreateVolumeRequest {
@@ -53,7 +53,7 @@ async fn provision(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<
         volume_capabilities: vec![volume_capability(&claim["spec"], fs_type)?],
         parameters: to_owned_map(parameters(&class).filter(|(key, _)| !key.starts_with(SIDECAR_PARAMETER_PREFIX))),
         volume_content_source: content,
-        accessibility_requirements: nodes
+        accessibility_requirements: selected_topology
             .map(|topology| pb::TopologyRequirement { requisite: vec![topology.clone()], preferred: vec![topology] }),
         mutable_parameters: to_owned_map(parameters(&attributes)),
         ..pb::CreateVolumeRequest::default()

@@ -25,8 +25,8 @@ async fn expand(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<()>
         return Ok(());
     };
     let requested = requested_size(claim)?;
-    let is_on_node = tree::text(claim, "status.allocatedResourceStatuses.storage").starts_with("NodeResize");
-    if Quantity::from_value(current)?.value() >= requested || is_on_node {
+    let is_resizing_on_node = tree::text(claim, "status.allocatedResourceStatuses.storage").starts_with("NodeResize");
+    if Quantity::from_value(current)?.value() >= requested || is_resizing_on_node {
         return Ok(());
     }
     let request = pb::ControllerExpandVolumeRequest {

@@ -36,11 +36,11 @@ where
     let (sender, devices) = watch::channel(names.iter().map(|name| ((*name).to_owned(), true)).collect());
     let control = listen(Path::new(CONTROL_SOCKET))?;
     // The first process of a container only gets the signals that it handles.
-    let mut terminated = signal(SignalKind::terminate())?;
+    let mut sigterm = signal(SignalKind::terminate())?;
     tokio::select! {
         served = serve(devices) => served,
         () = accept_changes(control, &sender) => Ok(()),
-        _ = terminated.recv() => Ok(()),
+        _ = sigterm.recv() => Ok(()),
     }
 }
 
@@ -65,12 +65,12 @@ async fn accept_changes(mut control: UnixListenerStream, devices: &watch::Sender
 async fn handle_request(mut stream: BufStream<UnixStream>, devices: &watch::Sender<Devices>) -> Result<()> {
     let mut request = String::new();
     stream.read_line(&mut request).await?;
-    let response = change(devices, request.trim()).err().map_or_else(|| "done".to_owned(), |e| e.to_string());
+    let response = set_health(devices, request.trim()).err().map_or_else(|| "done".to_owned(), |e| e.to_string());
     stream.write_all(response.as_bytes()).await?;
     Ok(stream.shutdown().await?)
 }
 
-fn change(devices: &watch::Sender<Devices>, request: &str) -> Result<()> {
+fn set_health(devices: &watch::Sender<Devices>, request: &str) -> Result<()> {
     let (is_healthy, name) = match request.split_once(' ') {
         Some(("healthy", name)) => (true, name),
         Some(("unhealthy", name)) => (false, name),

@@ -57,8 +57,8 @@ impl Kubectl {
 
     /// Adds global arguments, which precede the arguments of every call.
     #[must_use]
-    pub fn with_args(mut self, leading: &[&str]) -> Self {
-        self.global_args.extend(leading.iter().map(|a| (*a).to_owned()));
+    pub fn with_args(mut self, args: &[&str]) -> Self {
+        self.global_args.extend(args.iter().map(|a| (*a).to_owned()));
         self
     }
 

@@ -61,11 +61,11 @@ impl Kybern {
 /// # Panics
 /// If there is no program, or if it cannot be copied.
 pub fn changed_program(dir: &TempDir) -> String {
-    let new = dir.path("new-version");
-    std::fs::copy(std::env::var("KYBERN").expect("KYBERN is set"), &new).expect("a copy of the program");
-    let changed = OpenOptions::new().append(true).open(&new).and_then(|mut file| file.write_all(b"\n"));
+    let path = dir.path("new-version");
+    std::fs::copy(std::env::var("KYBERN").expect("KYBERN is set"), &path).expect("a copy of the program");
+    let changed = OpenOptions::new().append(true).open(&path).and_then(|mut file| file.write_all(b"\n"));
     changed.expect("a changed program");
-    new
+    path
 }
 
 /// Runs `kybern ARGS` with the program in `KYBERN`, see [`Kybern::run`].

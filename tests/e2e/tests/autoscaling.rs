@@ -25,16 +25,16 @@ spec:
 fn a_busy_deployment_is_scaled_up() {
     let ns = Namespace::new("autoscaling");
     ns.apply(BUSY);
-    let said = ns.run(&["autoscale", "deployment", "busy", "--min=1", "--max=2", "--cpu-percent=50"]);
-    assert_eq!(said, "horizontalpodautoscaler.autoscaling/busy autoscaled");
+    let output = ns.run(&["autoscale", "deployment", "busy", "--min=1", "--max=2", "--cpu-percent=50"]);
+    assert_eq!(output, "horizontalpodautoscaler.autoscaling/busy autoscaled");
     // Metrics are available ten seconds after the pod became ready. The autoscaler runs every fifteen seconds.
     eventually_within("it grows to its maximum", Duration::from_secs(120), || {
         let size = ns.jsonpath(&["deployment", "busy"], "{.status.readyReplicas}")?;
         ensure(size == "2", || ns.kubectl(&["describe", "hpa", "busy"]).unwrap_or_default())
     });
-    let status =
+    let utilization =
         ns.jsonpath(&["hpa", "busy"], "{.status.currentMetrics[0].resource.current.averageUtilization}").unwrap();
-    assert!(status.parse::<u32>().is_ok_and(|used| used > 50), "utilisation {status}");
+    assert!(utilization.parse::<u32>().is_ok_and(|used| used > 50), "utilisation {utilization}");
     let events = ns.kubectl(&["events", "--for", "hpa/busy"]).unwrap();
     assert!(
         events.contains("New size: 2; reason: cpu resource utilization (percentage of request) above target"),

@@ -153,7 +153,7 @@ fn save_and_restore_on_a_full_disk_leave_nothing_behind() {
 }
 
 #[test]
-fn the_recovery_key_opens_snapshots_without_a_passphrase() {
+fn recovery_key_decrypts_snapshots_without_a_passphrase() {
     let Some(kybern) = Kybern::from_env() else {
         eprintln!("skipped: KYBERN is not set");
         return;

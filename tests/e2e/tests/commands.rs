@@ -84,7 +84,7 @@ fn apply_prunes_removed_objects() {
 }
 
 #[test]
-fn set_changes_one_part_of_an_object() {
+fn set_subcommands_update_objects() {
     let ns = Namespace::new("set");
     ns.apply(&web_deployment("web", 0));
     ns.run(&["create", "serviceaccount", "robot"]);
@@ -103,16 +103,16 @@ fn set_changes_one_part_of_an_object() {
         "rolebinding.rbac.authorization.k8s.io/reader subjects updated",
     );
     assert_prints(&["set", "image", "deployment/web", "web=kybern.local/web:2"], "deployment.apps/web image updated");
-    let path = |object: &str, path: &str| ns.jsonpath(&[object], path).expect("a value");
+    let field = |object: &str, field: &str| ns.jsonpath(&[object], field).expect("a value");
     let container = "{.spec.template.spec.containers[0]";
     assert_eq!(
-        path("deployment/web", &format!("{container}.resources}}")),
+        field("deployment/web", &format!("{container}.resources}}")),
         r#"{"limits":{"cpu":"200m","memory":"64Mi"},"requests":{"cpu":"100m"}}"#
     );
-    assert_eq!(path("deployment/web", "{.spec.template.spec.serviceAccountName}"), "robot");
-    assert_eq!(path("service/web", "{.spec.selector}"), r#"{"app":"web","tier":"front"}"#);
-    assert_eq!(path("rolebinding/reader", "{.subjects[*].name}"), "jane robot");
-    assert_eq!(path("deployment/web", &format!("{container}.image}}")), "kybern.local/web:2");
+    assert_eq!(field("deployment/web", "{.spec.template.spec.serviceAccountName}"), "robot");
+    assert_eq!(field("service/web", "{.spec.selector}"), r#"{"app":"web","tier":"front"}"#);
+    assert_eq!(field("rolebinding/reader", "{.subjects[*].name}"), "jane robot");
+    assert_eq!(field("deployment/web", &format!("{container}.image}}")), "kybern.local/web:2");
 }
 
 #[test]
@@ -154,9 +154,9 @@ fn kubectl_proxy_serves_the_api_and_service_proxies() {
     };
     let version = eventually("the proxy listens", || get("/version"));
     assert!(version.contains("gitVersion"), "{version}");
-    let direct =
+    let page =
         eventually("the pod's page", || get(&format!("/api/v1/namespaces/{}/services/web:80/proxy/", ns.name())));
-    assert!(!direct.is_empty());
+    assert!(!page.is_empty());
     assert!(get("/api/v1/namespaces/none/pods/x").is_err(), "404 stays an error");
     drop(proxy);
     assert!(http_get_ok("127.0.0.1", port).is_err(), "the proxy has stopped");

@@ -57,8 +57,8 @@ fn provision(ns: &Namespace) -> String {
     ns.apply(&claim("data", "1Mi", "null"));
     ns.apply(&pod("writer", "data", "echo old > /data/file; sleep 3600"));
     ns.wait_until_ready("writer");
-    let node = r"{.status.phase} {.metadata.annotations.volume\.kubernetes\.io/selected-node}";
-    assert_eq!(ns.jsonpath(&["pvc", "data"], node).unwrap(), "Bound node-1");
+    let phase_and_node = r"{.status.phase} {.metadata.annotations.volume\.kubernetes\.io/selected-node}";
+    assert_eq!(ns.jsonpath(&["pvc", "data"], phase_and_node).unwrap(), "Bound node-1");
     let volume = ns.jsonpath(&["pvc", "data"], "{.spec.volumeName}").unwrap();
     assert_eq!(attachments(&volume).unwrap(), "node-1=true");
     wait_for_event(ns, "writer", "SuccessfulAttachVolume", &volume);

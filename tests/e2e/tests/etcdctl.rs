@@ -229,7 +229,7 @@ fn start_server(dir: &TempDir, name: &str, join: &[&str]) -> (LocalServer, Strin
 }
 
 #[test]
-fn responses_match_those_of_etcd() {
+fn responses_match_etcd() {
     let Some(programs) = programs() else { return };
     let dir = TempDir::new("etcdctl");
     let etcd = Etcd::start(&programs, &dir.path("etcd"), None);

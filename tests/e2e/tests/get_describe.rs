@@ -46,7 +46,7 @@ fn get_supports_all_output_formats_and_selectors() {
 }
 
 #[test]
-fn the_columns_match_those_of_kubernetes() {
+fn table_columns_match_kubernetes() {
     let ns = Namespace::new("columns");
     ns.apply(&web_deployment("web", 1));
     ns.apply("apiVersion: v1\nkind: Service\nmetadata: { name: web }\nspec: { selector: { app: web }, ports: [{ port: 80, targetPort: http }] }\n");
@@ -122,8 +122,9 @@ fn describe_shows_the_status_and_events_of_a_workload() {
     let ip = ns.jsonpath(&["pod", &pod], "{.status.podIP}").unwrap();
     let assert_has_lines = |text: &str, expected: &[&[&str]]| {
         for words in expected {
-            let line = |l: &str| l.split_whitespace().collect::<Vec<_>>().windows(words.len()).any(|w| w == *words);
-            assert!(text.lines().any(line), "{words:?} in\n{text}");
+            let contains_words =
+                |l: &str| l.split_whitespace().collect::<Vec<_>>().windows(words.len()).any(|w| w == *words);
+            assert!(text.lines().any(contains_words), "{words:?} in\n{text}");
         }
     };
     // Events are written asynchronously: the last one may arrive after the pod is ready.

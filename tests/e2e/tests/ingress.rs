@@ -177,12 +177,14 @@ fn invalid_ingresses_get_events_and_do_not_affect_others() {
 /// other hosts, and starts with an empty cache, because a cached page would need no certificate.
 fn browse(dir: &TempDir, node: &str, url: &str, keys: &[&str]) -> Result<String> {
     let _ = std::fs::remove_dir_all(dir.path("profile"));
-    let (profile, map) =
+    let (profile, resolver_rules) =
         (format!("--user-data-dir={}", dir.path("profile")), format!("--host-resolver-rules=MAP * {node}"));
     let trusted = format!("--ignore-certificate-errors-spki-list={}", keys.join(","));
-    let quiet = ["--headless", "--no-sandbox", "--disable-gpu", "--incognito", "--disable-background-networking"];
-    let out =
-        Command::new("chromium").args(quiet).args([profile.as_str(), &map, &trusted, "--dump-dom", url]).output()?;
+    let flags = ["--headless", "--no-sandbox", "--disable-gpu", "--incognito", "--disable-background-networking"];
+    let out = Command::new("chromium")
+        .args(flags)
+        .args([profile.as_str(), &resolver_rules, &trusted, "--dump-dom", url])
+        .output()?;
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 

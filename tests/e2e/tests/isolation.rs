@@ -23,11 +23,11 @@ fn share_process_namespace_makes_other_containers_visible() {
     let other = "  - name: other\n    image: kybern.local/web:1\n    command: [\"sleep\", \"54321\"]\n";
     ns.apply(&format!("{}{other}", shell_pod("apart", "sleep 600")));
     ns.apply(&format!("{}{other}  shareProcessNamespace: true\n", shell_pod("shared", "sleep 600")));
-    let sees = |pod: &str| {
+    let sees_other_container = |pod: &str| {
         ns.wait_until_ready(pod);
         ns.run(&["exec", pod, "-c", "main", "--", "ps"]).contains("sleep 54321")
     };
-    assert_eq!((sees("apart"), sees("shared")), (false, true));
+    assert_eq!((sees_other_container("apart"), sees_other_container("shared")), (false, true));
 }
 
 #[test]
@@ -42,12 +42,12 @@ fn a_pod_can_use_the_hosts_pid_and_ipc_namespaces() {
     }
     // All pods must run at the same time, because the kernel reuses the inode number of a deleted namespace.
     ["one", "two", "apart"].iter().for_each(|pod| ns.wait_until_ready(pod));
-    let [one, two, apart] = ["one", "two", "apart"].map(|pod| ns.run(&["exec", pod, "--", "sh", "-c", script]));
+    let [one, two, isolated] = ["one", "two", "apart"].map(|pod| ns.run(&["exec", pod, "--", "sh", "-c", script]));
     let parse =
         |text: &str| text.split_once('\n').map(|(pid, ipc)| (pid.to_owned(), ipc.to_owned())).expect("two lines");
-    let ((pid, ipc), (same_pid, own_ipc), (own_pid, other_ipc)) = (parse(&one), parse(&two), parse(&apart));
-    assert!(pid == same_pid && pid != own_pid, "{one} {two} {apart}");
-    assert!(ipc != own_ipc && ipc != other_ipc && own_ipc != other_ipc, "{one} {two} {apart}");
+    let ((pid, ipc), (same_pid, own_ipc), (own_pid, other_ipc)) = (parse(&one), parse(&two), parse(&isolated));
+    assert!(pid == same_pid && pid != own_pid, "{one} {two} {isolated}");
+    assert!(ipc != own_ipc && ipc != other_ipc && own_ipc != other_ipc, "{one} {two} {isolated}");
 }
 
 #[test]
@@ -143,8 +143,8 @@ fn pods_can_use_the_features_that_their_node_reports() {
     if has_feature(r#"runtimeHandlers[?(@.name=="")].features.userNamespaces"#) {
         let logs = logs_after_success(&ns, "users");
         let words: Vec<&str> = logs.split_whitespace().collect();
-        let first_on_node: u32 = words[1].parse().expect("an id");
-        assert!(words[0] == "0" && first_on_node >= 65_536 && words[2..] == ["65536", "0"], "{logs}");
+        let first_host_uid: u32 = words[1].parse().expect("an id");
+        assert!(words[0] == "0" && first_host_uid >= 65_536 && words[2..] == ["65536", "0"], "{logs}");
     } else {
         eventually("the pod waits", || {
             let events = ns.kubectl(&["get", "events", "--field-selector", "involvedObject.name=users"])?;

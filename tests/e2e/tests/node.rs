@@ -89,10 +89,10 @@ fn sidecars_start_before_and_stop_after_the_main_container() {
     );
     ns.apply(&manifest);
     ns.wait_until_ready("p");
-    let times = ns
+    let states = ns
         .jsonpath(&["pod", "p"], "{range .status.initContainerStatuses[*]}{.name} {.ready} {.started},{end}")
         .unwrap();
-    assert_eq!(times, "first true true,second true true,");
+    assert_eq!(states, "first true true,second true true,");
     ns.run(&["delete", "pod", "p"]);
     // Dev clusters use the file system of this machine.
     let path = format!("/tmp/kybern-e2e-{}/ends", ns.name());

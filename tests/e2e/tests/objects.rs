@@ -170,11 +170,11 @@ fn delete_accepts_files_selectors_and_all() {
 #[test]
 fn deeply_nested_json_is_rejected_without_crashing_the_server() {
     let (ns, dir) = (Namespace::new("deep"), TempDir::new("deep"));
-    let (file, maps) = (dir.path("deep.json"), format!("/api/v1/namespaces/{}/configmaps", ns.name()));
+    let (file, config_maps_path) = (dir.path("deep.json"), format!("/api/v1/namespaces/{}/configmaps", ns.name()));
     let data = [r#"{"a":"#.repeat(10_000), "1".into(), "}".repeat(10_000)].concat();
     let body = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"deep"}},"data":{data}}}"#);
     std::fs::write(&file, body).expect("a file");
-    let error = run(&["create", "--raw", &maps, "-f", &file], None).expect_err("too deep").to_string();
+    let error = run(&["create", "--raw", &config_maps_path, "-f", &file], None).expect_err("too deep").to_string();
     assert!(error.contains("BadRequest"), "{error}");
     ns.run(&["get", "configmaps"]);
 }

@@ -148,9 +148,9 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
     eventually("the namespace is complete", || ns.kubectl(&["get", "configmap", "kube-root-ca.crt"]));
     let client = ProtobufClient::new(ns.name());
     let created = client.call("POST", "", Some(&config_map("one", "key", "ü")));
-    let (kind, map) = decode_body(&created);
-    assert_eq!((kind.as_str(), text(map, &[1, 1])), ("ConfigMap", "one".to_owned()));
-    assert_eq!(text(map, &[2, 2]), "ü");
+    let (kind, message) = decode_body(&created);
+    assert_eq!((kind.as_str(), text(message, &[1, 1])), ("ConfigMap", "one".to_owned()));
+    assert_eq!(text(message, &[2, 2]), "ü");
     client.call("POST", "", Some(&config_map("two", "key", "2")));
 
     let listed = client.call("GET", "?fieldSelector=metadata.name!%3Dkube-root-ca.crt", None);
@@ -166,8 +166,8 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
     let mut stream = watch.stdout.take().expect("its output");
     let patch = br#"{"data":{"more":"x"}}"#;
     let patched = client.call_with("PATCH", "/one", "application/merge-patch+json", Some(patch));
-    let (_, map) = decode_body(&patched);
-    assert_eq!(fields(map, 2).len(), 2, "two keys");
+    let (_, message) = decode_body(&patched);
+    assert_eq!(fields(message, 2).len(), 2, "two keys");
     let replaced = client.call("PUT", "/two", Some(&config_map("two", "other", "3")));
     assert_eq!(text(decode_body(&replaced).1, &[2, 1]), "other");
     let deleted = client.call("DELETE", "/one", None);
@@ -178,9 +178,9 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
         let mut frame = vec![0; u32::from_be_bytes(length) as usize];
         stream.read_exact(&mut frame).expect("a frame");
         let object = first_field(&frame, 2);
-        let (kind, map) = decode_body(first_field(object, 1));
+        let (kind, message) = decode_body(first_field(object, 1));
         assert_eq!(
-            (text(&frame, &[1]).as_str(), kind.as_str(), text(map, &[1, 1])),
+            (text(&frame, &[1]).as_str(), kind.as_str(), text(message, &[1, 1])),
             (event_type, "ConfigMap", name.to_owned())
         );
     }

@@ -35,7 +35,7 @@ impl DevCluster {
     }
 
     /// Fails unless exactly this many servers are voters.
-    fn check_votes(&self, expected: usize) -> Result<()> {
+    fn check_voters(&self, expected: usize) -> Result<()> {
         let list = self.kybern.run(&["server", "list", "--kubeconfig", &self.kybern.kubeconfig]);
         let list = list.map_err(|error| anyhow!(error))?;
         let members = list.lines().filter(|line| line.contains(" votes") || line.contains(" leads")).count();
@@ -74,7 +74,7 @@ fn check_local_snapshot(cluster: &DevCluster, dir: &TempDir, passphrase_args: &[
 }
 
 #[test]
-fn a_cluster_without_servers_continues_from_a_snapshot() {
+fn cluster_that_lost_all_servers_continues_from_a_snapshot() {
     let Some(cluster) = DevCluster::from_env() else {
         eprintln!("skipped: KYBERN or KYBERN_NAME is not set");
         return;
@@ -116,7 +116,7 @@ fn a_cluster_without_servers_continues_from_a_snapshot() {
     }
 
     eventually("kubectl works as before", || ns.kubectl(&["get", "configmap", "deleted"]));
-    eventually("three servers vote", || cluster.check_votes(3));
+    eventually("three servers vote", || cluster.check_voters(3));
     assert!(ns.run_expecting_error(&["get", "configmap", "later"]).contains("NotFound"));
     let (object, snapshots) = (["history", "configmap/deleted", "-n", ns.name()], dir.path(""));
     let args = ["--from-snapshots", &snapshots, "--kubeconfig", &kybern.kubeconfig];

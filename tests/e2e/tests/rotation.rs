@@ -57,11 +57,11 @@ impl Cluster {
 
 /// Repeats requests of every kind: reads, writes, and requests through a node.
 fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, succeeded: &AtomicU64, failed: &Mutex<Vec<String>>) {
-    let map = format!("w{worker}");
+    let config_map = format!("w{worker}");
     let calls: [&[&str]; 4] = [
         &["get", "pods"],
-        &["create", "configmap", &map],
-        &["delete", "configmap", &map],
+        &["create", "configmap", &config_map],
+        &["delete", "configmap", &config_map],
         &["exec", "client", "--", "true"],
     ];
     while !stop.load(Ordering::Relaxed) {

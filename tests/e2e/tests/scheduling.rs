@@ -36,7 +36,7 @@ spec:
     )
 }
 
-const SLEEPS: &str = r#"
+const SLEEP_CONTAINER: &str = r#"
   containers:
   - name: main
     image: kybern.local/web:1
@@ -79,7 +79,7 @@ fn an_unschedulable_pod_has_the_reason_in_its_condition_and_an_event() {
 #[test]
 fn a_gated_pod_is_scheduled_when_its_gates_are_lifted() {
     let ns = Namespace::new("gates");
-    ns.apply(&pod("gated", &format!("  schedulingGates: [{{ name: example.com/wait }}]\n{SLEEPS}")));
+    ns.apply(&pod("gated", &format!("  schedulingGates: [{{ name: example.com/wait }}]\n{SLEEP_CONTAINER}")));
     assert_eq!(condition(&ns, "gated", "PodScheduled", "reason"), "SchedulingGated");
     let row = ns.run(&["get", "pod", "gated", "--no-headers"]);
     assert!(row.contains("SchedulingGated"), "{row}");

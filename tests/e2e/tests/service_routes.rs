@@ -35,7 +35,9 @@ fn traffic_stays_on_the_node_if_the_service_requires_or_prefers_it() {
         for service in ["strict", "near"] {
             eventually("the endpoint of the same node answers", || {
                 let responders = responding_pods(pod, service)?;
-                ensure(responders.iter().all(|b| b == pod), || format!("{pod} by {service}: {responders:?}"))
+                ensure(responders.iter().all(|responder| responder == pod), || {
+                    format!("{pod} by {service}: {responders:?}")
+                })
             });
         }
     }
@@ -47,7 +49,7 @@ fn traffic_stays_on_the_node_if_the_service_requires_or_prefers_it() {
     ns.run(&["label", "pod", unselected_pod, "in-"]);
     eventually("a preference falls back to another node", || {
         let responders = responding_pods(unselected_pod, "near")?;
-        ensure(responders.iter().all(|b| b != unselected_pod), || format!("{responders:?}"))
+        ensure(responders.iter().all(|responder| responder != unselected_pod), || format!("{responders:?}"))
     });
     eventually("a strict policy without local endpoints drops the traffic", || {
         let responders = responding_pods(unselected_pod, "strict");

@@ -96,11 +96,11 @@ async fn eventually(description: &str, check: impl AsyncFn() -> bool) {
 
 /// Returns the standard test Ingress with TLS and the class that the proxy serves.
 fn served_ingress() -> Value {
-    let mut tree = ingress(Value::Null, &[("/", "web")]);
-    tree["spec"]["ingressClassName"] = "kybern".into();
-    tree["spec"]["tls"] = json!([{ "hosts": ["a.example.com"], "secretName": "cert" }]);
-    tree["metadata"]["annotations"] = json!({ "kybern.io/ssl-redirect": "false" });
-    tree
+    let mut ingress_json = ingress(Value::Null, &[("/", "web")]);
+    ingress_json["spec"]["ingressClassName"] = "kybern".into();
+    ingress_json["spec"]["tls"] = json!([{ "hosts": ["a.example.com"], "secretName": "cert" }]);
+    ingress_json["metadata"]["annotations"] = json!({ "kybern.io/ssl-redirect": "false" });
+    ingress_json
 }
 
 #[tokio::test]

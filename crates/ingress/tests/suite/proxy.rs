@@ -66,8 +66,8 @@ async fn rejected_requests_receive_an_error_response() {
 
 #[tokio::test]
 async fn encoded_paths_cannot_bypass_their_route() {
-    let (open, guard) = (Echo::start("open").await, Echo::start("guard").await);
-    let services = [("open", &[open.address][..], Http1), ("guard", &[guard.address][..], Http1)];
+    let (public, admin) = (Echo::start("open").await, Echo::start("guard").await);
+    let services = [("open", &[public.address][..], Http1), ("guard", &[admin.address][..], Http1)];
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "open"), ("/admin", "guard")]), &services).await;
     for path in ["/admin/x", "/%61dmin/x", "//admin/x", "/%2Fadmin/x", "/admin%2Fx"] {
         let echoed = send(proxy.http, get(path)).await.echoed();
@@ -76,16 +76,19 @@ async fn encoded_paths_cannot_bypass_their_route() {
     for path in ["/a%2F..%2Fadmin", "/a\\..\\admin", "/a/..;/admin"] {
         assert_eq!(send(proxy.http, get(path)).await.status, 400, "{path}");
     }
-    assert_eq!(open.count(), 0);
+    assert_eq!(public.count(), 0);
 }
 
 #[tokio::test]
 async fn tls_backend_protocols_connect_over_tls() {
-    let (one, two, plain) =
+    let (http1_backend, http2_backend, plain_backend) =
         (Echo::over_tls("one", b"http/1.1").await, Echo::over_tls("two", b"h2").await, Echo::start("plain").await);
-    for (protocol, echo, expected_status) in
-        [("HTTPS", &one, 200), ("GRPCS", &two, 200), ("GRPCS", &one, 502), ("https", &plain, 502)]
-    {
+    for (protocol, echo, expected_status) in [
+        ("HTTPS", &http1_backend, 200),
+        ("GRPCS", &http2_backend, 200),
+        ("GRPCS", &http1_backend, 502),
+        ("https", &plain_backend, 502),
+    ] {
         let annotations = json!({ "nginx.ingress.kubernetes.io/backend-protocol": protocol });
         let proxy = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
         for _ in 0..2 {
@@ -180,7 +183,7 @@ fn chunked_body<const N: usize>(
 
 #[tokio::test]
 async fn unresponsive_backend_times_out() {
-    async fn silence(stream: TcpStream) {
+    async fn never_respond(stream: TcpStream) {
         tokio::time::sleep(Duration::from_secs(60)).await;
         drop(stream);
     }
@@ -344,7 +347,7 @@ async fn grpc_is_forwarded_with_trailers() {
 
 #[tokio::test]
 async fn requests_in_progress_complete_on_shutdown() {
-    async fn slow(mut stream: TcpStream) {
+    async fn respond_slowly(mut stream: TcpStream) {
         _ = stream.read(&mut [0; 1024]).await;
         tokio::time::sleep(Duration::from_millis(300)).await;
         _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\ndone").await;

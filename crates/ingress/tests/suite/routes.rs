@@ -26,8 +26,8 @@ struct Case {
 }
 
 /// Decodes an Ingress as the proxy does. Without a timestamp, its age follows from its position.
-fn ingress(position: usize, tree: &Value) -> Ingress {
-    let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("an object");
+fn ingress(position: usize, ingress_json: &Value) -> Ingress {
+    let object = kybern_client::codec::parse_object(ingress_json.to_string().as_bytes()).expect("an object");
     let mut ingress = Ingress::from_object(&object).expect("an Ingress");
     if ingress.created == 0 {
         ingress.created = i64::try_from(position).expect("small") + 1;
@@ -76,15 +76,16 @@ fn check(case: &Case) {
 }
 
 #[test]
-fn cases() {
+fn requests_are_routed_as_the_case_files_expect() {
     let directory = Path::new("cases");
     let mut count = 0;
     for entry in std::fs::read_dir(directory).expect("the directory of cases") {
         let path = entry.expect("an entry").path();
         let text = std::fs::read_to_string(&path).expect("a file");
-        let cases: Vec<Case> = serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-        cases.iter().for_each(check);
-        count += cases.len();
+        let requests_are_routed_as_the_case_files_expect: Vec<Case> =
+            serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+        requests_are_routed_as_the_case_files_expect.iter().for_each(check);
+        count += requests_are_routed_as_the_case_files_expect.len();
     }
     assert!(count >= 14, "{count} cases were found");
 }

@@ -52,14 +52,14 @@ pub fn ingress(annotations: Value, paths: &[(&str, &str)]) -> Value {
     json!({ "metadata": { "name": "a", "namespace": "n", "annotations": annotations }, "spec": { "rules": [rule] } })
 }
 
-pub fn decode_ingress(tree: &Value) -> Ingress {
-    Ingress::from_object(&kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("object"))
+pub fn decode_ingress(ingress_json: &Value) -> Ingress {
+    Ingress::from_object(&kybern_client::codec::parse_object(ingress_json.to_string().as_bytes()).expect("object"))
         .expect("Ingress")
 }
 
 impl TestProxy {
     /// Serves an Ingress whose Services have these endpoints.
-    pub async fn start(tree: Value, services: &[(&str, &[SocketAddr], Protocol)]) -> Self {
+    pub async fn start(ingress_json: Value, services: &[(&str, &[SocketAddr], Protocol)]) -> Self {
         let backends: HashMap<&str, Arc<Backend>> = services
             .iter()
             .map(|(name, addresses, protocol)| {
@@ -67,7 +67,7 @@ impl TestProxy {
                 (*name, Arc::new(Backend::new(endpoints)))
             })
             .collect();
-        let table = Table::new(&[decode_ingress(&tree)], |_, service_ref| {
+        let table = Table::new(&[decode_ingress(&ingress_json)], |_, service_ref| {
             backends.get(service_ref.service.as_str()).cloned().unwrap_or_default()
         });
         let listen = LOOPBACK.parse().expect("address");

@@ -57,22 +57,22 @@ impl ArchiveDirectory {
     }
 
     async fn watch(&self) -> Result<()> {
-        let failed = || Error::file("watch", &self.dir);
+        let watch_error = || Error::file("watch", &self.dir);
         std::fs::create_dir_all(&self.dir).map_err(Error::file("create", &self.dir))?;
-        let mut events = FileEvents::new().map_err(failed())?;
+        let mut events = FileEvents::new().map_err(watch_error())?;
         // A file is complete once its writer closes it. Deletions matter because the images of a removed archive may be
         // garbage-collected.
         let (added, removed) = (
             AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO,
             AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM,
         );
-        events.watch(&self.dir, added | removed).map_err(failed())?;
+        events.watch(&self.dir, added | removed).map_err(watch_error())?;
         loop {
             if self.import_all().await {
                 // A closed channel means that the agent is stopping.
                 self.container_events.send(ContainerEvent { id: String::new() }).await.ok();
             }
-            events.next().await.map_err(failed())?;
+            events.next().await.map_err(watch_error())?;
         }
     }
 

@@ -55,16 +55,16 @@ fn is_pinned(image: &pb::Image) -> bool {
 /// manually. A pull records a tag and a repository digest, whereas an import records only a tag. An image that has lost
 /// its tag to a newer import is no longer protected.
 fn is_imported(image: &pb::Image) -> bool {
-    let pulled = |repository: &str| {
+    let has_digest = |repository: &str| {
         image.repo_digests.iter().any(|name| name.split_once('@').is_some_and(|(from, _)| from == repository))
     };
-    image.repo_tags.iter().any(|name| name.rsplit_once(':').is_some_and(|(repository, _)| !pulled(repository)))
+    image.repo_tags.iter().any(|name| name.rsplit_once(':').is_some_and(|(repository, _)| !has_digest(repository)))
 }
 
 /// Returns how many bytes must be freed to bring disk usage down to `low` percent, or 0 if usage does not exceed `high`
 /// percent.
 pub fn bytes_to_free(disk: FsStats, (high, low): (u8, u8)) -> i64 {
-    let (used, share) = (disk.size - disk.free, |percent: u8| disk.size / 100 * i64::from(percent));
+    let (used, percent_of_disk) = (disk.size - disk.free, |percent: u8| disk.size / 100 * i64::from(percent));
     if used > share(high) { used - share(low) } else { 0 }
 }
 
@@ -120,8 +120,8 @@ pub fn pod_images(pod: &Pod) -> Vec<String> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let volumes = spec.volumes.iter().flatten().filter_map(|v| v.image.as_ref()?.reference.as_deref());
-    let full = containers.filter_map(|c| c.image.as_deref()).chain(volumes).filter_map(reference::normalise);
-    full.map(|name| reference::listed_name(&name)).collect()
+    let full_names = containers.filter_map(|c| c.image.as_deref()).chain(volumes).filter_map(reference::normalise);
+    full_names.map(|name| reference::listed_name(&name)).collect()
 }
 
 #[cfg(test)]

@@ -38,13 +38,13 @@ impl Registries {
         if let Some(peers) = &self.peer_mirror {
             hosts.push_str(&format!("\n[host.{peers:?}]\ncapabilities = [\"pull\"]\n"));
         }
-        let (entry, mirrors) = self.mirrors(registry).unzip();
+        let (mirror_key, mirrors) = self.mirrors(registry).unzip();
         // containerd tries the registry itself last.
         for endpoint in mirrors.into_iter().flat_map(|m| &m.endpoints).filter(|e| **e != upstream) {
             let rewrite_index =
-                self.rewritten_mirrors().position(|(from, mirror, _)| Some(from) == entry && mirror == endpoint);
+                self.rewritten_mirrors().position(|(from, mirror, _)| Some(from) == mirror_key && mirror == endpoint);
             let (url, is_api_root) = match (&self.rewriter, rewrite_index) {
-                (Some(rewriter), Some(number)) => (format!("{rewriter}/{number}"), false),
+                (Some(rewriter), Some(index)) => (format!("{rewriter}/{index}"), false),
                 _ => (endpoint.url(), endpoint.is_api_root()),
             };
             hosts.push_str(&format!("\n[host.{url:?}]\ncapabilities = [\"pull\", \"resolve\"]\n"));

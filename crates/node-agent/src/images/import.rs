@@ -177,13 +177,13 @@ async fn send_blob(
 /// Waits until CRI lists the image. CRI picks it up from containerd's events shortly after the import, but emits no
 /// event itself, so this function polls with exponential backoff.
 async fn wait_for_image(runtime: &dyn Runtime, name: &str) -> Result<()> {
-    let mut pause = Duration::from_millis(5);
+    let mut delay = Duration::from_millis(5);
     for _ in 0..10 {
         if runtime.image(name).await?.is_some() {
             return Ok(());
         }
-        tokio::time::sleep(pause).await;
-        pause *= 2;
+        tokio::time::sleep(delay).await;
+        delay *= 2;
     }
     Err(Error::Archive { path: name.into(), reason: "the runtime does not list the imported image".into() })
 }

@@ -36,9 +36,9 @@ impl LoopbackServer {
     /// # Errors
     /// When no port is free.
     pub(super) async fn bind() -> Result<Self> {
-        let failed = |source| Error::File { action: "listen on", path: "127.0.0.1".into(), source };
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(failed)?;
-        let port = listener.local_addr().map_err(failed)?.port();
+        let listen_error = |source| Error::File { action: "listen on", path: "127.0.0.1".into(), source };
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(listen_error)?;
+        let port = listener.local_addr().map_err(listen_error)?.port();
         Ok(Self { listener, port })
     }
 

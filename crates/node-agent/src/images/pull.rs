@@ -98,7 +98,7 @@ pub struct PullRequest<'a> {
 }
 
 /// Returns the state of an image that the pod would have to pull, although its policy forbids that.
-fn never_pulled(image: &str) -> ImageReadiness {
+fn pull_forbidden(image: &str) -> ImageReadiness {
     let message = format!("Container image {image:?} is not present with pull policy of Never");
     ImageReadiness::Waiting { reason: "ErrImageNeverPull", message, retry_at: None }
 }
@@ -138,8 +138,13 @@ type PullAttempt = (Option<pb::AuthConfig>, ImageAccess);
 
 impl ImagePuller {
     /// Creates a puller for a runtime, with the node's own credentials and the records of earlier pulls.
-    pub fn new(runtime: Arc<dyn Runtime>, clock: Arc<dyn Clock>, node: Registries, records: Arc<PullRecords>) -> Self {
-        Self { runtime, clock, node_credentials: node, records, pulls: Mutex::default() }
+    pub fn new(
+        runtime: Arc<dyn Runtime>,
+        clock: Arc<dyn Clock>,
+        node_credentials: Registries,
+        records: Arc<PullRecords>,
+    ) -> Self {
+        Self { runtime, clock, node_credentials, records, pulls: Mutex::default() }
     }
 
     /// Returns the state of an image under its pull policy, and starts a pull if one is needed. An image that is
@@ -160,10 +165,10 @@ impl ImagePuller {
                         return ImageReadiness::Ready { image: Some(found), pulled };
                     }
                     if policy == PullPolicy::Never {
-                        return never_pulled(image);
+                        return pull_forbidden(image);
                     }
                 }
-                Ok(None) if policy == PullPolicy::Never => return never_pulled(image),
+                Ok(None) if policy == PullPolicy::Never => return pull_forbidden(image),
                 Ok(None) => {}
                 Err(e) => {
                     return ImageReadiness::Waiting {
@@ -216,9 +221,9 @@ impl ImagePuller {
         let mut pulls = self.pulls.lock();
         let mut last_backoff = None;
         match pulls.get_mut(&key) {
-            Some(PullState::Running { waiters: waiting }) => {
-                if !waiting.iter().any(|w| Arc::ptr_eq(w, notify)) {
-                    waiting.push(notify.clone());
+            Some(PullState::Running { waiters: waiters }) => {
+                if !waiters.iter().any(|w| Arc::ptr_eq(w, notify)) {
+                    waiters.push(notify.clone());
                 }
                 return ImageReadiness::Pulling { started: false };
             }
@@ -317,8 +322,8 @@ impl ImagePuller {
                 None => return,
             }
         };
-        if let PullState::Running { waiters: waiting } = old_state {
-            waiting.iter().for_each(|w| w.notify_one());
+        if let PullState::Running { waiters: waiters } = old_state {
+            waiters.iter().for_each(|w| w.notify_one());
         }
     }
 }
@@ -396,25 +401,37 @@ mod tests {
         let (puller, fake, _, notify, _dir) = puller(&[]);
         fake.state.lock().registry.insert("a.b/c:1".into());
         fake.state.lock().password = Some("right".into());
-        let valid = keyring(r#"{"auths": {"a.b": {"username": "u", "password": "right"}}}"#);
-        let (none, image) = (Keyring::default(), "a.b/c:1");
+        let credentials = keyring(r#"{"auths": {"a.b": {"username": "u", "password": "right"}}}"#);
+        let (no_credentials, image) = (Keyring::default(), "a.b/c:1");
         let request = |pod, policy, keyring| PullRequest { pod, image, policy, notify: &notify, keyring };
-        assert_eq!(reason(&puller.ensure(request("u", PullPolicy::IfNotPresent, &valid)).await), "Pulling");
+        assert_eq!(reason(&puller.ensure(request("u", PullPolicy::IfNotPresent, &credentials)).await), "Pulling");
         notify.notified().await;
         for expected in ["Pulled", "Present"] {
-            assert_eq!(reason(&puller.ensure(request("u", PullPolicy::IfNotPresent, &valid)).await), expected);
+            assert_eq!(reason(&puller.ensure(request("u", PullPolicy::IfNotPresent, &credentials)).await), expected);
             puller.use_pull("u", image);
         }
-        assert_eq!(reason(&puller.ensure(request("same", PullPolicy::Never, &valid)).await), "Present");
-        assert_eq!(reason(&puller.ensure(request("other", PullPolicy::Never, &none)).await), "ErrImageNeverPull");
-        assert_eq!(reason(&puller.ensure(request("other", PullPolicy::IfNotPresent, &none)).await), "Pulling");
+        assert_eq!(reason(&puller.ensure(request("same", PullPolicy::Never, &credentials)).await), "Present");
+        assert_eq!(
+            reason(&puller.ensure(request("other", PullPolicy::Never, &no_credentials)).await),
+            "ErrImageNeverPull"
+        );
+        assert_eq!(
+            reason(&puller.ensure(request("other", PullPolicy::IfNotPresent, &no_credentials)).await),
+            "Pulling"
+        );
         notify.notified().await;
-        assert_eq!(reason(&puller.ensure(request("other", PullPolicy::IfNotPresent, &none)).await), "ErrImagePull");
+        assert_eq!(
+            reason(&puller.ensure(request("other", PullPolicy::IfNotPresent, &no_credentials)).await),
+            "ErrImagePull"
+        );
         // Once the registry requires no credentials, neither does the node.
         fake.state.lock().password = None;
-        assert_eq!(reason(&puller.ensure(request("third", PullPolicy::IfNotPresent, &none)).await), "Pulling");
+        assert_eq!(
+            reason(&puller.ensure(request("third", PullPolicy::IfNotPresent, &no_credentials)).await),
+            "Pulling"
+        );
         notify.notified().await;
-        assert_eq!(reason(&puller.ensure(request("fourth", PullPolicy::Never, &none)).await), "Present");
+        assert_eq!(reason(&puller.ensure(request("fourth", PullPolicy::Never, &no_credentials)).await), "Present");
     }
 
     #[test]
@@ -425,7 +442,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn images_are_not_pulled_against_the_policy() {
+    async fn policy_is_respected_and_invalid_names_are_not_pulled() {
         let (puller, fake, _, notify, _dir) = puller(&["a.b/c:1"]);
         assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), "Present");
         assert_eq!(reason(&ensure_image(&puller, "a.b/d:1", PullPolicy::Never, &notify).await), "ErrImageNeverPull");

@@ -73,12 +73,12 @@ impl PullActivity {
 struct PullProgress {
     last: PullActivity,
     /// The number of checks without progress.
-    idle: u32,
+    idle_checks: u32,
 }
 
 impl PullProgress {
     fn update(&mut self, current: PullActivity) {
-        self.idle = if self.last == current { self.idle + 1 } else { 0 };
+        self.idle_checks = if self.last == current { self.idle_checks + 1 } else { 0 };
         self.last = current;
     }
 }
@@ -115,8 +115,8 @@ impl PullMonitor {
             return std::future::pending().await;
         };
         let last = self.activity(&snapshotter, lease).await.unwrap_or_default();
-        let mut progress = PullProgress { last, idle: 0 };
-        while progress.idle < MAX_IDLE_CHECKS {
+        let mut progress = PullProgress { last, idle_checks: 0 };
+        while progress.idle_checks < MAX_IDLE_CHECKS {
             tokio::time::sleep(CHECK_INTERVAL).await;
             // If the runtime stops, the pull ends as well.
             if let Ok(current) = self.activity(&snapshotter, lease).await {

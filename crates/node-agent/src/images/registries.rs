@@ -175,7 +175,7 @@ impl Registries {
         let mirrors = self.mirrors(upstream.registry()).into_iter().flat_map(|(_, mirrors)| &mirrors.endpoints);
         let mut hosts = BTreeSet::new();
         let endpoints = mirrors.chain([&upstream]).filter(|endpoint| hosts.insert(endpoint.host.clone()));
-        let login = |endpoint: &RegistryEndpoint| {
+        let credential_for = |endpoint: &RegistryEndpoint| {
             let Auth { username, password, auth, identity_token } = self.registry_config(endpoint)?.auth.clone()?;
             Some(pb::AuthConfig {
                 username: username.unwrap_or_default(),
@@ -186,7 +186,7 @@ impl Registries {
                 ..Default::default()
             })
         };
-        endpoints.filter_map(login).collect()
+        endpoints.filter_map(credential_for).collect()
     }
 }
 
@@ -195,9 +195,9 @@ mod tests {
     use super::*;
 
     /// Returns the users and hosts of an image's credentials, in order.
-    fn logins(settings: &str, image: &str) -> Vec<String> {
-        let logins = Registries::parse(settings).unwrap().credentials(image);
-        logins.into_iter().map(|l| format!("{}{} {}", l.username, l.auth, l.server_address)).collect()
+    fn describe_credentials(settings: &str, image: &str) -> Vec<String> {
+        let credentials = Registries::parse(settings).unwrap().credentials(image);
+        credentials.into_iter().map(|l| format!("{}{} {}", l.username, l.auth, l.server_address)).collect()
     }
 
     #[test]
@@ -210,21 +210,25 @@ mod tests {
             ("reg.example/web:1", &["n https://n.example"]),
             ("n.example/web:1", &["n https://n.example"]),
         ] {
-            assert_eq!(logins(&settings, image), expected, "{image}");
+            assert_eq!(describe_credentials(&settings, image), expected, "{image}");
         }
-        let hub = |key: &str| logins(&format!("configs: {{{key:?}: {{auth: {{username: u}}}}}}"), "docker.io/a/b:1");
+        let hub = |key: &str| {
+            describe_credentials(&format!("configs: {{{key:?}: {{auth: {{username: u}}}}}}"), "docker.io/a/b:1")
+        };
         for key in ["docker.io", "registry-1.docker.io", "index.docker.io", "https://index.docker.io/v1/", "*"] {
             assert_eq!(hub(key), ["u https://registry-1.docker.io"], "{key}");
         }
         assert!(hub("other.example").is_empty());
-        assert!(logins("configs: {'*': {auth: {username: u}}, docker.io: }", "docker.io/a/b:1").is_empty());
+        assert!(
+            describe_credentials("configs: {'*': {auth: {username: u}}, docker.io: }", "docker.io/a/b:1").is_empty()
+        );
     }
 
     #[test]
     fn a_runtime_with_its_own_mirrors_gets_the_registrys_credentials() {
         let settings = "mirrors: {'*': {endpoint: [m.example]}}\nconfigs: {'*': {auth: {username: u}}}";
-        let logins = Registries::parse(settings).unwrap().without_mirrors().credentials("reg.example/web:1");
-        let hosts: Vec<&str> = logins.iter().map(|l| l.server_address.as_str()).collect();
+        let credentials = Registries::parse(settings).unwrap().without_mirrors().credentials("reg.example/web:1");
+        let hosts: Vec<&str> = credentials.iter().map(|l| l.server_address.as_str()).collect();
         assert_eq!(hosts, ["https://reg.example"]);
     }
 

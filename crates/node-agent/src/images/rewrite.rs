@@ -94,8 +94,8 @@ fn redirect(location: Option<String>) -> Reply {
 
 /// Returns the mirror's URL for a request to `/NUMBER/v2/REPOSITORY/manifests/TAG`.
 fn location(mirrors: &[(RegistryEndpoint, RewriteRules)], path: &str) -> Option<String> {
-    let (number, rest) = path.strip_prefix('/')?.split_once("/v2/")?;
-    let (endpoint, rewrites) = mirrors.get(number.parse::<usize>().ok()?)?;
+    let (index, rest) = path.strip_prefix('/')?.split_once("/v2/")?;
+    let (endpoint, rewrites) = mirrors.get(index.parse::<usize>().ok()?)?;
     let (rest, query) = rest.split_once('?').map_or((rest, String::new()), |(rest, query)| (rest, format!("?{query}")));
     let mut parts = rest.rsplitn(3, '/');
     let (object, kind, repository) = (parts.next()?, parts.next()?, parts.next()?);

@@ -114,17 +114,17 @@ mod tests {
 
     #[test]
     fn allocatable_excludes_reserved_resources() {
-        let all = Capacity { cpu_milli: 4000, memory: 1 << 30, disk: 100, huge_pages: BTreeMap::new() };
+        let capacity = Capacity { cpu_milli: 4000, memory: 1 << 30, disk: 100, huge_pages: BTreeMap::new() };
         let reserved = BTreeMap::from([("cpu".to_owned(), "500m".parse().unwrap())]);
-        let allocatable = all.allocatable(&reserved, &Thresholds::default());
+        let allocatable = capacity.allocatable(&reserved, &Thresholds::default());
         assert_eq!((allocatable.cpu_milli, allocatable.memory, allocatable.disk), (3500, (1 << 30) - (100 << 20), 90));
         let percentage = Thresholds::parse(&["memory.available<25%".into()]).unwrap();
-        assert_eq!(all.allocatable(&reserved, &percentage).memory, 768 << 20);
+        assert_eq!(capacity.allocatable(&reserved, &percentage).memory, 768 << 20);
         let no_thresholds = Thresholds::parse(&[]).unwrap();
         let overreserved =
-            all.allocatable(&BTreeMap::from([("memory".to_owned(), "2Gi".parse().unwrap())]), &no_thresholds);
+            capacity.allocatable(&BTreeMap::from([("memory".to_owned(), "2Gi".parse().unwrap())]), &no_thresholds);
         assert_eq!(overreserved.memory, 0);
-        let with_huge_pages = Capacity { huge_pages: [(2 << 20, 256 << 20)].into(), ..all };
+        let with_huge_pages = Capacity { huge_pages: [(2 << 20, 256 << 20)].into(), ..capacity };
         let allocatable = with_huge_pages.allocatable(&BTreeMap::new(), &no_thresholds);
         assert_eq!((allocatable.memory, allocatable.resource_list(9)["hugepages-2Mi"]), (768 << 20, 256 << 20));
     }

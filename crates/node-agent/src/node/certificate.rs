@@ -357,11 +357,12 @@ impl CertificateManager {
         mut requests: mpsc::Receiver<RenewalRequest>,
         cancel: CancellationToken,
     ) {
-        let retry = SignedDuration::from_secs(60);
-        let mut due = credential.renew_at();
+        let retry_delay = SignedDuration::from_secs(60);
+        let mut renew_at = credential.renew_at();
         CLIENT_CERTIFICATE.set_expiry(credential.expires_at());
         loop {
-            let remaining = std::time::Duration::try_from(due.duration_since(self.clock.now())).unwrap_or_default();
+            let remaining =
+                std::time::Duration::try_from(renew_at.duration_since(self.clock.now())).unwrap_or_default();
             let request = tokio::select! {
                 () = cancel.cancelled() => return,
                 () = tokio::time::sleep(remaining) => None,
@@ -373,7 +374,7 @@ impl CertificateManager {
             match result.and_then(|c| self.store.save(&c).and_then(|()| on_renewed(&c)).map(|()| c)) {
                 Ok(c) => {
                     credential = c;
-                    due = credential.renew_at();
+                    renew_at = credential.renew_at();
                     CLIENT_CERTIFICATE.set_expiry(credential.expires_at());
                     // The requester may have stopped waiting.
                     request.map(|request| request.send(()).ok());
@@ -381,7 +382,7 @@ impl CertificateManager {
                 Err(e) => {
                     tracing::warn!(error = %e, ?credential, "cannot renew the node's certificate");
                     CLIENT_CERTIFICATE.count_error();
-                    due = due.max(self.clock.now() + retry);
+                    renew_at = renew_at.max(self.clock.now() + retry_delay);
                 }
             }
         }

@@ -241,9 +241,9 @@ impl CgroupFiles<'_> {
     }
 
     /// Returns the seconds in a line such as `some avg10=0.00 avg60=0.00 avg300=0.00 total=123`.
-    fn pressure(&self, file: &str, line: &str) -> Option<f64> {
+    fn pressure(&self, file: &str, line_prefix: &str) -> Option<f64> {
         let text = self.read(file)?;
-        let total = text.lines().find(|text| text.starts_with(line))?.rsplit_once("total=")?.1;
+        let total = text.lines().find(|text| text.starts_with(line_prefix))?.rsplit_once("total=")?.1;
         Some(total.parse::<f64>().ok()? / MICROS)
     }
 }
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_have_the_same_samples() {
+    fn cgroup_v1_and_v2_yield_the_same_samples() {
         let v2 = [
             ("cgroup.controllers", "cpu memory"),
             ("p/c/cgroup.procs", "1\n2\n"),

@@ -72,7 +72,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn changes_that_concern_pods_are_recorded() {
+    fn readiness_and_schedulability_changes_are_recorded() {
         let state = |ready: &str, cordoned: bool| {
             let condition = json!({"type": "Ready", "status": ready});
             let node = json!({"spec": {"unschedulable": cordoned}, "status": {"conditions": [condition]}});

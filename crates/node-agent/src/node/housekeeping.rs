@@ -257,16 +257,16 @@ fn pod_stats<'a>(summary: &'a Value, pod: &Pod) -> Option<&'a Value> {
     summary["pods"].as_array()?.iter().find(|p| p["podRef"]["uid"] == uid)
 }
 
-fn container_stat(summary: &Value, name: &str, pointer: &str) -> i64 {
-    let containers = summary["containers"].as_array().map(Vec::as_slice).unwrap_or_default();
+fn container_stat(pod_summary: &Value, name: &str, pointer: &str) -> i64 {
+    let containers = pod_summary["containers"].as_array().map(Vec::as_slice).unwrap_or_default();
     let found = containers.iter().find(|c| c["name"] == name);
     found.and_then(|c| c.pointer(pointer)?.as_i64()).unwrap_or(0)
 }
 
-/// Returns a pod's usage of the scarce resource. `summary` is the pod's part of the node's statistics.
+/// Returns a pod's usage of the scarce resource. `pod_summary` is the pod's part of the node's statistics.
 fn eviction_candidate(
     pod: &Pod,
-    summary: &Value,
+    pod_summary: &Value,
     signal: Signal,
     paths: &Paths,
     cgroups: &Cgroups,
@@ -277,14 +277,14 @@ fn eviction_candidate(
         found.map_or(0, |q| q.value())
     };
     let measured = |pointer: &str| {
-        let usage_of = |name: &str| (name.to_owned(), container_stat(summary, name, pointer));
+        let usage_of = |name: &str| (name.to_owned(), container_stat(pod_summary, name, pointer));
         spec::declared(&spec).map(|(c, _)| usage_of(&c.name)).collect::<BTreeMap<_, _>>()
     };
     let mut other_usage = 0;
     let (used, resource) = match signal {
         Signal::Memory => (measured("/memory/workingSetBytes"), "memory"),
         Signal::NodeFs | Signal::ImageFs => {
-            let used = disk_usage(paths, pod, summary);
+            let used = disk_usage(paths, pod, pod_summary);
             other_usage = used.volumes.values().sum();
             (used.containers, "ephemeral-storage")
         }
@@ -323,25 +323,25 @@ fn observe_signals(data_dir: &Path) -> BTreeMap<Signal, SignalObservation> {
             observations.extend([(Signal::NodeFsInodes, inodes), (Signal::ImageFsInodes, inodes)]);
         }
     }
-    let number = |path: &str| std::fs::read_to_string(path).ok().and_then(|t| t.trim().parse::<i64>().ok());
-    let running = std::fs::read_to_string("/proc/loadavg").ok().and_then(|t| {
+    let read_number = |path: &str| std::fs::read_to_string(path).ok().and_then(|t| t.trim().parse::<i64>().ok());
+    let task_count = std::fs::read_to_string("/proc/loadavg").ok().and_then(|t| {
         let (_, all) = t.split_whitespace().nth(3)?.split_once('/')?;
         all.parse::<i64>().ok()
     });
-    if let (Some(limit), Some(running)) = (number("/proc/sys/kernel/pid_max"), running) {
-        observations.insert(Signal::Pids, SignalObservation { available: limit - running, capacity: limit });
+    if let (Some(limit), Some(task_count)) = (read_number("/proc/sys/kernel/pid_max"), task_count) {
+        observations.insert(Signal::Pids, SignalObservation { available: limit - task_count, capacity: limit });
     }
     observations
 }
 
 /// Returns a pod's disk usage: writable layers as the runtime reports them, logs and volumes as measured on disk.
-fn disk_usage(paths: &Paths, pod: &Pod, summary: &Value) -> DiskUsage {
+fn disk_usage(paths: &Paths, pod: &Pod, pod_summary: &Value) -> DiskUsage {
     let mut used = DiskUsage::default();
     let (namespace, name, uid) = crate::pods::config::identity(pod);
     let spec = pod.spec.clone().unwrap_or_default();
     for (c, _) in spec::declared(&spec) {
         let logs = directory_size(&paths.pod_logs(namespace, name, uid).join(&c.name));
-        used.containers.insert(c.name.clone(), container_stat(summary, &c.name, "/rootfs/usedBytes") + logs);
+        used.containers.insert(c.name.clone(), container_stat(pod_summary, &c.name, "/rootfs/usedBytes") + logs);
     }
     for volume in spec.volumes.iter().flatten() {
         if volume.empty_dir.as_ref().is_some_and(|e| e.medium.as_deref().unwrap_or_default().is_empty()) {
@@ -366,7 +366,7 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
     /// The unit of `st_blocks`.
     const BLOCK: u64 = 512;
     let Ok(device) = std::fs::metadata(dir).map(|meta| meta.dev()) else { return 0 };
-    let (mut total, mut todo, mut linked) = (0u64, vec![dir.to_path_buf()], HashSet::new());
+    let (mut total, mut todo, mut seen_inodes) = (0u64, vec![dir.to_path_buf()], HashSet::new());
     while let Some(current) = todo.pop() {
         for entry in std::fs::read_dir(&current).into_iter().flatten().flatten() {
             // Skip these before calling `stat`, which blocks on a mount whose file server is unresponsive.
@@ -374,7 +374,7 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
                 continue;
             }
             let Ok(meta) = entry.metadata() else { continue };
-            if meta.dev() != device || !meta.is_dir() && meta.nlink() > 1 && !linked.insert(meta.ino()) {
+            if meta.dev() != device || !meta.is_dir() && meta.nlink() > 1 && !seen_inodes.insert(meta.ino()) {
                 continue;
             }
             total += meta.blocks() * BLOCK;

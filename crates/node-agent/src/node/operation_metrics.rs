@@ -67,9 +67,9 @@ impl Durations {
     pub(crate) fn observe(&self, operation: &'static str, took: Duration, is_ok: bool) {
         let seconds = took.as_secs_f64();
         let bucket = self.buckets.partition_point(|limit| *limit < seconds);
-        let new = || Histogram { counts: vec![0; self.buckets.len() + 1], seconds: 0.0, errors: 0 };
+        let new_histogram = || Histogram { counts: vec![0; self.buckets.len() + 1], seconds: 0.0, errors: 0 };
         let mut operations = self.operations.lock();
-        let histogram = operations.entry(operation).or_insert_with(new);
+        let histogram = operations.entry(operation).or_insert_with(new_histogram);
         histogram.counts[bucket] += 1;
         histogram.seconds += seconds;
         histogram.errors += u64::from(!is_ok);
@@ -134,26 +134,30 @@ impl CertificateState {
     }
 
     /// Writes the remaining lifetime in seconds and the number of errors.
-    fn write(&self, text: &mut String, now: Timestamp, (lifetime, errors): (&str, &str)) {
+    fn write(&self, text: &mut String, now: Timestamp, (lifetime_metric, errors_metric): (&str, &str)) {
         let remaining = match self.expiry.load(Ordering::Relaxed) {
             0 => "+Inf".to_owned(),
             expiry => (expiry - now.as_second()).to_string(),
         };
         let help = "Seconds until the certificate expires. Infinite without a certificate.";
-        write_metric(text, (lifetime, "gauge", help), [(String::new(), remaining)]);
+        write_metric(text, (lifetime_metric, "gauge", help), [(String::new(), remaining)]);
         // The error count is exported as a gauge, because the kubelet's name for it lacks the `_total` suffix that
         // OpenMetrics requires for counters.
         let count = self.errors.load(Ordering::Relaxed).to_string();
-        write_metric(text, (errors, "gauge", "Number of failed certificate renewals."), [(String::new(), count)]);
+        write_metric(
+            text,
+            (errors_metric, "gauge", "Number of failed certificate renewals."),
+            [(String::new(), count)],
+        );
     }
 }
 
 /// Writes all measurements.
 pub(super) fn write_measurements(text: &mut String, now: Timestamp) {
     let runtime = &RUNTIME_OPERATIONS;
-    let all = |histogram: &Histogram| histogram.counts.iter().sum::<u64>();
+    let total_count = |histogram: &Histogram| histogram.counts.iter().sum::<u64>();
     let help = "Number of container runtime operations by type.";
-    runtime.write_counter(text, "kubelet_runtime_operations", help, all);
+    runtime.write_counter(text, "kubelet_runtime_operations", help, total_count);
     let help = "Number of failed container runtime operations by type.";
     runtime.write_counter(text, "kubelet_runtime_operations_errors", help, |histogram| histogram.errors);
     for (durations, name, help) in [

@@ -296,8 +296,8 @@ mod tests {
             "exceeding the request outweighs priority"
         );
         assert_eq!(victim(&[&critical]), None);
-        let filling = EvictionCandidate { other_usage: 500, ..candidate("filling", 0, 30, 20) };
-        assert_eq!(victim(&[&further, &filling]).as_deref(), Some("filling"), "volumes count");
+        let volume_user = EvictionCandidate { other_usage: 500, ..candidate("filling", 0, 30, 20) };
+        assert_eq!(victim(&[&further, &volume_user]).as_deref(), Some("filling"), "volumes count");
     }
 
     #[test]

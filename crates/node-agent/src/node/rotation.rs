@@ -46,8 +46,8 @@ impl PublishedRotation {
     /// Reads the ConfigMap. Returns None if nothing has been published yet.
     fn from_object(object: &Object) -> Option<Self> {
         let mut data = object.deserialize::<ConfigMap>().ok()?.data?;
-        let count = |key: &str| data.get(key)?.parse().ok();
-        let (generation, min_generation) = (count(GENERATION_KEY)?, count(MIN_GENERATION_KEY)?);
+        let parse_number = |key: &str| data.get(key)?.parse().ok();
+        let (generation, min_generation) = (parse_number(GENERATION_KEY)?, parse_number(MIN_GENERATION_KEY)?);
         Some(Self { ca: data.remove(CA_KEY)?, generation, min_generation })
     }
 }
@@ -55,13 +55,13 @@ impl PublishedRotation {
 impl CertificateRotation {
     /// Applies each published state until cancelled.
     pub async fn run(self, cancel: CancellationToken) {
-        let maps = Resource::new("", "v1", "configmaps");
+        let config_maps = Resource::new("", "v1", "configmaps");
         let selection = Selection {
             namespace: NAMESPACE.into(),
             fields: format!("metadata.name={CONFIG_MAP}"),
             ..Selection::default()
         };
-        let informer = Informer::start(self.writer.transport().clone(), maps, selection, None, cancel.clone());
+        let informer = Informer::start(self.writer.transport().clone(), config_maps, selection, None, cancel.clone());
         let mut changes = informer.subscribe();
         let mut pending = None;
         loop {
@@ -175,9 +175,9 @@ mod tests {
                 "apiVersion": "v1", "kind": "ConfigMap", "data": data,
                 "metadata": { "name": CONFIG_MAP, "namespace": NAMESPACE },
             });
-            let maps = Resource::new("", "v1", "configmaps");
-            let path = |name| ObjectPath { resource: &maps, namespace: NAMESPACE, name, subresource: "" };
-            if self.api.tree(&maps, NAMESPACE, CONFIG_MAP).is_none() {
+            let config_maps = Resource::new("", "v1", "configmaps");
+            let path = |name| ObjectPath { resource: &config_maps, namespace: NAMESPACE, name, subresource: "" };
+            if self.api.tree(&config_maps, NAMESPACE, CONFIG_MAP).is_none() {
                 self.writer.create(path(""), &map).await.expect("published");
             } else {
                 self.writer.patch(path(CONFIG_MAP), MERGE_PATCH, &map).await.expect("published");

@@ -60,8 +60,8 @@ impl ShutdownManager {
         tracing::info!("the machine is shutting down; terminating the pods");
         self.shutting_down.send_replace(true);
         for (critical, limit) in [(false, GRACE_PERIOD), (true, GRACE_PERIOD_CRITICAL_PODS)] {
-            let chosen = self.active_pods(|pod| is_critical(pod) == critical);
-            self.terminate_pods(&chosen, limit).await;
+            let pods = self.active_pods(|pod| is_critical(pod) == critical);
+            self.terminate_pods(&pods, limit).await;
         }
     }
 
@@ -171,7 +171,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_shorter_grace_period_of_the_pod_applies() {
+    fn pods_own_grace_period_applies_if_it_is_shorter() {
         let pod = |grace: i64, priority: i32| -> Pod {
             let spec = json!({"containers": [], "terminationGracePeriodSeconds": grace, "priority": priority});
             serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn static_pods_are_terminated_by_their_own_uid() {
+    async fn static_pods_are_terminated_by_their_local_uid() {
         let (api, cancel, pods) = (MemoryApi::default(), CancellationToken::new(), Resource::new("", "v1", "pods"));
         let writer = Writer::new(Arc::new(api.clone()), "kubelet", 0);
         let path = |name, subresource| ObjectPath { resource: &pods, namespace: "ns", name, subresource };

@@ -72,9 +72,15 @@ fn next_sample(previous: Option<CpuSample>, now: Timestamp, used: u64, start: Ti
     };
     match previous {
         // The counter was reset.
-        Some(b) if used < b.usage => CpuSample { time: now, usage: used, rate: rate_since(start, 0) },
-        Some(b) if now.duration_since(b.time).as_nanos() < MIN_WINDOW_NANOS => b,
-        Some(b) => CpuSample { time: now, usage: used, rate: rate_since(b.time, b.usage) },
+        Some(previous_sample) if used < previous_sample.usage => {
+            CpuSample { time: now, usage: used, rate: rate_since(start, 0) }
+        }
+        Some(previous_sample) if now.duration_since(previous_sample.time).as_nanos() < MIN_WINDOW_NANOS => {
+            previous_sample
+        }
+        Some(previous_sample) => {
+            CpuSample { time: now, usage: used, rate: rate_since(previous_sample.time, previous_sample.usage) }
+        }
         None => CpuSample { time: now, usage: used, rate: rate_since(start, 0) },
     }
 }
@@ -231,12 +237,12 @@ fn pod_stats(reference: Value, containers: Vec<Value>, now: Timestamp) -> Value 
     let sum = |pointer: &str| containers.iter().filter_map(|c| c.pointer(pointer)?.as_u64()).sum::<u64>();
     let stamp = time::rfc3339(now);
     let (cpu, used) = (sum("/cpu/usageNanoCores"), sum("/cpu/usageCoreNanoSeconds"));
-    let (usage, working) = (sum("/memory/usageBytes"), sum("/memory/workingSetBytes"));
+    let (usage, working_set) = (sum("/memory/usageBytes"), sum("/memory/workingSetBytes"));
     let disk = sum("/rootfs/usedBytes");
     json!({
         "podRef": reference, "containers": containers,
         "cpu": { "time": stamp, "usageNanoCores": cpu, "usageCoreNanoSeconds": used },
-        "memory": { "time": stamp, "usageBytes": usage, "workingSetBytes": working },
+        "memory": { "time": stamp, "usageBytes": usage, "workingSetBytes": working_set },
         "ephemeral-storage": { "time": stamp, "usedBytes": disk },
     })
 }

@@ -42,7 +42,7 @@ const MAX_NETWORK_WAIT: Duration = Duration::from_millis(500);
 const KUBELET_VERSION: &str = "v1.36.0";
 
 /// The annotation that lets the attach/detach controller attach the node's volumes. Every kubelet sets it.
-const CONTROLLER_ATTACHES: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+const CONTROLLER_MANAGED_ATTACH_ANNOTATION: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 
 /// The feature that allows resizing the CPU of Guaranteed pods. The CPU manager's static policy does not support it.
 const GUARANTEED_CPU_RESIZE: &str = "GuaranteedQoSPodCPUResize";
@@ -143,7 +143,7 @@ impl NodeStatusUpdater {
     }
 
     fn annotations(&self) -> Value {
-        json!({ DIRECTORY_ANNOTATION: self.config.paths().storage(), CONTROLLER_ATTACHES: "true" })
+        json!({ DIRECTORY_ANNOTATION: self.config.paths().storage(), CONTROLLER_MANAGED_ATTACH_ANNOTATION: "true" })
     }
 
     fn node(&self) -> Value {
@@ -163,19 +163,19 @@ impl NodeStatusUpdater {
         loop {
             let health = self.health().await;
             let due = last_write.as_ref().is_none_or(|(h, at)| *h != health || at.elapsed() >= REPORT_INTERVAL);
-            let mut pause = UPDATE_INTERVAL;
+            let mut delay = UPDATE_INTERVAL;
             if due {
                 match self.write_status(&health).await {
                     Ok(()) => last_write = Some((health, tokio::time::Instant::now())),
                     Err(e) => {
                         tracing::warn!(error = %e, "cannot write the node's status");
-                        pause = RETRY_INTERVAL;
+                        delay = RETRY_INTERVAL;
                     }
                 }
             }
             tokio::select! {
                 () = cancel.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
                 Ok(()) = self.network_ready.changed() => {}
                 Ok(()) = self.pressures.changed() => {}
                 Ok(()) = self.shutting_down.changed() => {}
@@ -190,10 +190,10 @@ impl NodeStatusUpdater {
     }
 
     async fn health(&mut self) -> NodeHealth {
-        let network = *self.network_ready.borrow_and_update();
+        let network_ready = *self.network_ready.borrow_and_update();
         let pressures = self.pressures.borrow_and_update().clone();
         let shutting_down = *self.shutting_down.borrow_and_update();
-        let (runtime, runtime_network) = match self.runtime_conditions(network).await {
+        let (runtime_error, runtime_network_error) = match self.runtime_conditions(network_ready).await {
             Err(e) => (Some(format!("container runtime is down: {e}")), None),
             Ok(conditions) => {
                 let unmet = |kind: &str| {
@@ -207,9 +207,9 @@ impl NodeStatusUpdater {
             }
         };
         NodeHealth {
-            runtime_error: runtime,
-            network_ready: network,
-            runtime_network_error: runtime_network,
+            runtime_error,
+            network_ready,
+            runtime_network_error,
             pressures,
             shutting_down,
             warning: self.warning,
@@ -219,15 +219,15 @@ impl NodeStatusUpdater {
     /// Returns the runtime's conditions. If the pod network is ready, first waits briefly for the runtime to notice the
     /// CNI configuration.
     async fn runtime_conditions(&self, network_ready: bool) -> Result<Vec<pb::RuntimeCondition>> {
-        let mut pause = MIN_NETWORK_WAIT;
+        let mut delay = MIN_NETWORK_WAIT;
         loop {
             let conditions = self.runtime.status().await?.status.unwrap_or_default().conditions;
             let is_lagging = network_ready && conditions.iter().any(|c| c.r#type == "NetworkReady" && !c.status);
-            if !is_lagging || pause > MAX_NETWORK_WAIT {
+            if !is_lagging || delay > MAX_NETWORK_WAIT {
                 return Ok(conditions);
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(delay).await;
+            delay *= 2;
         }
     }
 
@@ -464,20 +464,26 @@ mod tests {
             warning: None,
         };
         updater.register().await;
-        assert_eq!(api.tree(&nodes(), "", "n1").unwrap()["metadata"]["annotations"][CONTROLLER_ATTACHES], "true");
+        assert_eq!(
+            api.tree(&nodes(), "", "n1").unwrap()["metadata"]["annotations"][CONTROLLER_MANAGED_ATTACH_ANNOTATION],
+            "true"
+        );
         for (static_cpus, expected) in [(false, &DECLARED_FEATURES[..]), (true, &DECLARED_FEATURES[1..])] {
             updater.config.resource_managers.static_cpus = static_cpus;
             updater.write_status(&NodeHealth::default()).await.unwrap();
             let status = api.tree(&nodes(), "", "n1").unwrap()["status"].clone();
             assert_eq!(status["declaredFeatures"], json!(expected));
         }
-        for (handlers, name, has_users) in [(json!([]), "", false), (json!(["runc"]), "runc", true)] {
-            let features = pb::RuntimeHandlerFeatures { user_namespaces: has_users, ..Default::default() };
+        for (handlers, name, has_user_namespaces) in [(json!([]), "", false), (json!(["runc"]), "runc", true)] {
+            let features = pb::RuntimeHandlerFeatures { user_namespaces: has_user_namespaces, ..Default::default() };
             let names: Vec<String> = serde_json::from_value(handlers).unwrap();
             updater.features.handlers = names.into_iter().map(|name| (name, features)).collect();
             updater.write_status(&NodeHealth::default()).await.unwrap();
             let handler = api.tree(&nodes(), "", "n1").unwrap()["status"]["runtimeHandlers"][0].clone();
-            assert_eq!((&handler["name"], &handler["features"]["userNamespaces"]), (&json!(name), &json!(has_users)));
+            assert_eq!(
+                (&handler["name"], &handler["features"]["userNamespaces"]),
+                (&json!(name), &json!(has_user_namespaces))
+            );
         }
         assert!(DECLARED_FEATURES.is_sorted());
     }
@@ -487,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn beta_labels_have_the_same_values() {
+    fn beta_labels_match_the_stable_labels() {
         let labels = BTreeMap::from(default_labels("n1"));
         assert_eq!((labels["kubernetes.io/hostname"], labels["beta.kubernetes.io/os"]), ("n1", "linux"));
         assert_eq!(labels["beta.kubernetes.io/arch"], labels["kubernetes.io/arch"]);

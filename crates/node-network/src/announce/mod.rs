@@ -172,16 +172,16 @@ impl Announcer {
                         |a| if a == self.address { Some(own_state) } else { neighbours.connectivity(a, now) };
                     let owned =
                         addresses.iter().filter(|a| a.owner(connectivity_of) == Some(self.address)).map(|a| a.ip);
-                    let has_listened = now - started_at >= NODE_TIMEOUT;
+                    let has_listened_long_enough = now - started_at >= NODE_TIMEOUT;
                     let desired: BTreeSet<IpAddr> =
-                        owned.filter(|a| has_listened || already_assigned.contains(a)).collect();
+                        owned.filter(|a| has_listened_long_enough || already_assigned.contains(a)).collect();
                     virtual_ips.set_addresses(&desired).await?;
                     if addresses.is_empty() {
                         return Ok(());
                     }
                     // Send no heartbeats until this node is ready to take addresses, because the other nodes would then
                     // leave addresses to it.
-                    if has_listened || !already_assigned.is_empty() {
+                    if has_listened_long_enough || !already_assigned.is_empty() {
                         let operation = if own_state == Connectivity::Connected {
                             ArpOperation::Request
                         } else {

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_spread_and_only_those_of_a_lost_node_move() {
+    fn addresses_are_spread_and_only_a_lost_nodes_addresses_move() {
         let services: Vec<Object> = (0..40).map(|i| service(&format!("s{i}"), &format!("10.0.1.{i}"), "")).collect();
         let addresses = cluster_state(&services).addresses(&Store::default());
         let (owners_before, owners_after) = (owners(&addresses, &[1, 2, 3, 4, 5]), owners(&addresses, &[1, 2, 4, 5]));
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn only_addresses_with_the_condition_are_announced() {
+    fn only_services_with_the_announced_condition_are_announced() {
         let mut cluster = cluster_state(&[]);
         let without_condition =
             json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}, {"hostname": "x"}]}}});

@@ -90,8 +90,8 @@ fn start(
     api: &MemoryApi,
 ) -> (CancellationToken, JoinHandle<io::Result<()>>) {
     let (path, api, stop) = (netns::path(&network.namespace(name)), api.clone(), CancellationToken::new());
-    let signal = stop.clone();
-    (stop, std::thread::spawn(move || netns::run_in_async(&path, move || run_node(name, api, signal))))
+    let node_stop = stop.clone();
+    (stop, std::thread::spawn(move || netns::run_in_async(&path, move || run_node(name, api, node_stop))))
 }
 
 /// Returns the node that answers at the address, as a client sees it. Waits until a node other than `excluded` answers.

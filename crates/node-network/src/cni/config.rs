@@ -95,8 +95,8 @@ impl NetConf {
     pub fn addresses(&self, address: Ipv4Addr) -> impl Iterator<Item = IpNet> + use<> {
         let (v4, v6) = (IpAddr::V4(address), paired_ipv6(self.pod_cidrs(), address).map(IpAddr::V6));
         let ranges = self.pod_cidrs().ranges();
-        let prefixed = |(range, address): (IpNet, IpAddr)| IpNet::new(address, range.prefix_len()).ok();
-        ranges.zip([Some(v4), v6].into_iter().flatten()).filter_map(prefixed)
+        let with_prefix_len = |(range, address): (IpNet, IpAddr)| IpNet::new(address, range.prefix_len()).ok();
+        ranges.zip([Some(v4), v6].into_iter().flatten()).filter_map(with_prefix_len)
     }
     /// Returns the bridge's address, which is the first one of the podCIDR and every pod's gateway.
     pub fn gateway(&self) -> Ipv4Addr {
@@ -212,8 +212,9 @@ mod tests {
         let text =
             r#"{"cniVersion": "1.0.0", "type": "kybern", "podCIDR": "10.42.7.0/24", "podCIDR6": "fd42:0:0:7::/64"}"#;
         let conf: NetConf = serde_json::from_str(text).unwrap();
-        let all = |c: &NetConf| c.addresses([10, 42, 7, 200].into()).map(|a| a.to_string()).collect::<Vec<_>>();
-        assert_eq!(all(&conf), ["10.42.7.200/24", "fd42:0:0:7::c8/64"]);
-        assert_eq!(all(&NetConf { pod_cidr6: None, ..conf }), ["10.42.7.200/24"]);
+        let addresses_of =
+            |c: &NetConf| c.addresses([10, 42, 7, 200].into()).map(|a| a.to_string()).collect::<Vec<_>>();
+        assert_eq!(addresses_of(&conf), ["10.42.7.200/24", "fd42:0:0:7::c8/64"]);
+        assert_eq!(addresses_of(&NetConf { pod_cidr6: None, ..conf }), ["10.42.7.200/24"]);
     }
 }

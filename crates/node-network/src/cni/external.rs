@@ -16,10 +16,10 @@ const CONFIG_FILE: &str = "00-kybern.conflist";
 /// default directories, where the runtime finds them.
 pub async fn publish_network(agent_dirs: PluginDirs, mut ready: watch::Receiver<bool>) {
     let [conf_dir, bin_dir] = DEFAULT_DIRS.map(Into::into);
-    let runtime = PluginDirs { conf_dir, bin_dir };
+    let runtime_dirs = PluginDirs { conf_dir, bin_dir };
     loop {
         if *ready.borrow_and_update()
-            && let Err(e) = copy_network_config(&agent_dirs, &runtime)
+            && let Err(e) = copy_network_config(&agent_dirs, &runtime_dirs)
         {
             tracing::error!("cannot install the pod network for the container runtime: {e}");
         }
@@ -38,13 +38,13 @@ pub fn unpublish_network(agent_dirs: &PluginDirs) -> io::Result<()> {
     remove_network_config(agent_dirs, &PluginDirs { conf_dir, bin_dir })
 }
 
-fn remove_network_config(agent_dirs: &PluginDirs, runtime: &PluginDirs) -> io::Result<()> {
+fn remove_network_config(agent_dirs: &PluginDirs, runtime_dirs: &PluginDirs) -> io::Result<()> {
     // An agent that never ran has no plugins.
     let plugins = list_dir(&agent_dirs.bin_dir).unwrap_or_default().into_iter().filter_map(|plugin| {
-        let installed = runtime.bin_dir.join(plugin.file_name()?);
+        let installed = runtime_dirs.bin_dir.join(plugin.file_name()?);
         is_copy(&plugin, &installed).then_some(installed)
     });
-    for file in plugins.chain([runtime.conf_dir.join(CONFIG_FILE)]) {
+    for file in plugins.chain([runtime_dirs.conf_dir.join(CONFIG_FILE)]) {
         match std::fs::remove_file(&file) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(file_error("remove", &file)(e)),
             _ => {}
@@ -114,29 +114,31 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dirs =
             |name: &str| PluginDirs { bin_dir: dir.path().join(name).join("bin"), conf_dir: dir.path().join(name) };
-        let (agent_dirs, runtime) = (dirs("own"), dirs("runtime"));
+        let (agent_dirs, runtime_dirs) = (dirs("own"), dirs("runtime"));
         let conf = serde_json::json!({"cniVersion": "1.0.0", "type": "kybern", "dataDir": dir.path().join("data")});
         crate::cni::install(&agent_dirs, Path::new("/bin/true"), &serde_json::from_value(conf).unwrap()).unwrap();
-        fs::create_dir_all(&runtime.bin_dir).unwrap();
-        fs::write(runtime.bin_dir.join("loopback"), "the distribution's").unwrap();
-        fs::write(runtime.conf_dir.join("10-other.conflist"), "{}").unwrap();
+        fs::create_dir_all(&runtime_dirs.bin_dir).unwrap();
+        fs::write(runtime_dirs.bin_dir.join("loopback"), "the distribution's").unwrap();
+        fs::write(runtime_dirs.conf_dir.join("10-other.conflist"), "{}").unwrap();
         // The second iteration simulates an upgrade that has moved the program.
         for program in ["/bin/true", "/bin/false"] {
             fs::remove_file(agent_dirs.bin_dir.join("kybern")).unwrap();
             symlink(program, agent_dirs.bin_dir.join("kybern")).unwrap();
-            copy_network_config(&agent_dirs, &runtime).unwrap();
-            assert_eq!(fs::read_link(runtime.bin_dir.join("kybern")).unwrap(), Path::new(program));
+            copy_network_config(&agent_dirs, &runtime_dirs).unwrap();
+            assert_eq!(fs::read_link(runtime_dirs.bin_dir.join("kybern")).unwrap(), Path::new(program));
         }
-        assert_eq!(fs::read_to_string(runtime.bin_dir.join("loopback")).unwrap(), "the distribution's");
-        let mut found: Vec<_> = list_dir(&runtime.conf_dir).unwrap().into_iter().filter(|p| p.is_file()).collect();
+        assert_eq!(fs::read_to_string(runtime_dirs.bin_dir.join("loopback")).unwrap(), "the distribution's");
+        let mut found: Vec<_> = list_dir(&runtime_dirs.conf_dir).unwrap().into_iter().filter(|p| p.is_file()).collect();
         found.sort();
         let first = fs::read_to_string(&found[0]).unwrap();
         assert!(first.contains("kybern") && found.len() == 2, "runtimes use the first one: {found:?}");
         // The second iteration has nothing left to remove, and must also succeed.
         for _ in 0..2 {
-            remove_network_config(&agent_dirs, &runtime).unwrap();
-            let remaining: Vec<_> =
-                [&runtime.bin_dir, &runtime.conf_dir].into_iter().flat_map(|d| list_dir(d).unwrap()).collect();
+            remove_network_config(&agent_dirs, &runtime_dirs).unwrap();
+            let remaining: Vec<_> = [&runtime_dirs.bin_dir, &runtime_dirs.conf_dir]
+                .into_iter()
+                .flat_map(|d| list_dir(d).unwrap())
+                .collect();
             let remaining: Vec<_> = remaining.iter().filter(|p| p.is_file()).map(|p| p.file_name().unwrap()).collect();
             assert_eq!(remaining, ["loopback", "10-other.conflist"], "other programs' files stay");
         }

@@ -52,7 +52,7 @@ impl AddressStore {
         let start = std::fs::read_to_string(self.dir.join(LAST_ADDRESS_FILE))
             .ok()
             .and_then(|t| t.parse::<Ipv4Addr>().ok())
-            .map_or(first, |store| u32::from(store) + 1);
+            .map_or(first, |last_allocated| u32::from(last_allocated) + 1);
         let candidates = (start.clamp(first, last + 1)..=last).chain(first..=last);
         for candidate in candidates.map(Ipv4Addr::from) {
             match write_allocation(&self.dir, candidate, owner, pod) {
@@ -163,8 +163,8 @@ fn write_allocation(directory: &Path, address: Ipv4Addr, owner: &str, pod: &str)
 
 /// Splits the content of an address file into the owner (the first two lines) and the pod.
 fn parse_allocation(text: &str) -> (&str, &str) {
-    let first = text.find('\n').map_or(text.len(), |at| at + 1);
-    let end = text[first..].find('\n').map_or(text.len(), |at| first + at);
+    let second_line_start = text.find('\n').map_or(text.len(), |at| at + 1);
+    let end = text[second_line_start..].find('\n').map_or(text.len(), |at| second_line_start + at);
     (&text[..end], text[end..].trim_start_matches('\n'))
 }
 
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn allocations_name_the_owners_and_are_restored() {
+    fn allocations_are_listed_with_their_owners_and_can_be_restored() {
         let dir = scratch_dir("held");
         let store = AddressStore::open(&dir, "10.42.3.0/24".parse().unwrap()).unwrap();
         let address = store.allocate("c1\neth1", "d/web").unwrap();

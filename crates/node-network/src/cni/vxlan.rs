@@ -97,7 +97,7 @@ impl PeerNode {
 
     /// Returns the IPv6 gateway to the node's pods, for both backends. It is a link-local address derived from the
     /// node's IPv4 address, so nodes do not need a configured IPv6 address.
-    fn link_address(&self) -> Ipv6Addr {
+    fn link_local_address(&self) -> Ipv6Addr {
         let [a, b, c, d] = self.address.octets().map(u16::from);
         Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0x6b, a << 8 | b, c << 8 | d)
     }
@@ -170,7 +170,7 @@ impl Overlay {
             self.links.add_address(&self.device.name, IpAddr::V4(self.this_node.overlay_address()), 32).await?;
         }
         if self.this_node.pods.v6.is_some() {
-            self.links.add_address(&self.device.name, IpAddr::V6(self.this_node.link_address()), 64).await?;
+            self.links.add_address(&self.device.name, IpAddr::V6(self.this_node.link_local_address()), 64).await?;
         }
         Ok(())
     }
@@ -238,7 +238,7 @@ impl Overlay {
 
     async fn add_routes(&self, new: PeerNode) -> io::Result<()> {
         let device = &self.device.name;
-        let (overlay_ip, link_local_ip) = (IpAddr::V4(new.overlay_address()), IpAddr::V6(new.link_address()));
+        let (overlay_ip, link_local_ip) = (IpAddr::V4(new.overlay_address()), IpAddr::V6(new.link_local_address()));
         let next_hop = match self.backend {
             Backend::HostGw => IpAddr::V4(new.address),
             Backend::Vxlan => {

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ttl_follows_the_records_and_the_soa() {
+    fn ttl_is_taken_from_the_records_and_the_soa() {
         let soa = |ttl, minimum| {
             let soa = SOA::new(name("ns.example."), name("a.example."), 1, 7200, 1800, 86400, minimum);
             vec![Record::from_rdata(name("example."), ttl, RData::SOA(soa))]

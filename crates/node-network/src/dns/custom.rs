@@ -145,9 +145,9 @@ fn normalize_zone(word: &str) -> String {
 }
 
 fn is_name(text: &str) -> bool {
-    let label =
+    let is_label =
         |l: &str| (1..=63).contains(&l.len()) && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
-    text.is_empty() || (text.len() <= 253 && text.split('.').all(label))
+    text.is_empty() || (text.len() <= 253 && text.split('.').all(is_label))
 }
 
 fn parse_server(word: &str) -> Option<SocketAddr> {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn faulty_parts_are_reported_and_ignored() {
+    fn invalid_parts_are_reported_and_ignored() {
         let (custom, problems) = parse_entries(&[
             ("a.server", "corp.example {\n  forward . tls://192.0.2.1\n  rewrite name a b\n}\n"),
             ("b.server", "corp.example { forward . 192.0.2.1 }"),

@@ -63,9 +63,9 @@ impl DnsServer {
     /// # Errors
     /// When the address cannot be bound.
     pub async fn serve(self, address: SocketAddr, cancel: CancellationToken) -> Result<(), DnsError> {
-        let bind = |e| DnsError::Bind(address, e);
-        let udp = UdpSocket::bind(address).await.map_err(bind)?;
-        let tcp = TcpListener::bind(address).await.map_err(bind)?;
+        let bind_error = |e| DnsError::Bind(address, e);
+        let udp = UdpSocket::bind(address).await.map_err(bind_error)?;
+        let tcp = TcpListener::bind(address).await.map_err(bind_error)?;
         self.serve_on(udp, tcp, cancel).await;
         Ok(())
     }

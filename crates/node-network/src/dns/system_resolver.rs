@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_servers_of_a_loopback_resolver_are_found() {
+    fn servers_behind_a_loopback_resolver_are_found() {
         let (stub, real, none) = ("search a\nnameserver 127.0.0.53\n", "nameserver 192.0.2.1\n", "");
         for (files, expected) in [([stub, real], real), ([real, "nameserver 192.0.2.2\n"], real), ([stub, none], stub)]
         {

@@ -381,7 +381,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn deleted_objects_have_no_names() {
+    fn names_of_deleted_objects_do_not_resolve() {
         let mut z = zone();
         z.apply_service(EventType::Deleted, &object("web", &[], &json!({}))).unwrap();
         for slice in ["db-x", "db-y"] {

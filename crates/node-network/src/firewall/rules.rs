@@ -186,12 +186,12 @@ impl Match {
 
 impl Rule {
     /// Returns whether the rule applies to the packet. None if unknown.
-    fn applies_to(&self, packet: &Packet<'_>, unknown: Unknown) -> Option<bool> {
+    fn applies_to(&self, packet: &Packet<'_>, unsupported: Unknown) -> Option<bool> {
         let mut applies = Some(true);
         for condition in &self.matches {
             match condition.as_ref().map(|m| m.matches(packet)) {
                 Some(true) => {}
-                None if unknown == Unknown::Undecided => applies = None,
+                None if unsupported == Unknown::Undecided => applies = None,
                 Some(false) | None => return Some(false),
             }
         }
@@ -201,26 +201,26 @@ impl Rule {
 
 impl Table {
     /// Returns the chain that drops or rejects the packet, if any.
-    pub(crate) fn blocking_chain(&self, packet: &Packet<'_>, unknown: Unknown) -> Option<&str> {
+    pub(crate) fn blocking_chain(&self, packet: &Packet<'_>, unsupported: Unknown) -> Option<&str> {
         if self.family.is_some_and(|family| family != IpFamily::of(packet.source)) {
             return None;
         }
         let hooks = packet.path.hooks().iter();
         let mut chains = hooks.flat_map(|hook| self.chains.iter().filter(move |(_, chain)| chain.hook == *hook));
         chains.find_map(|(name, chain)| {
-            let outcomes = self.evaluate_chain(name, packet, unknown, 0);
+            let outcomes = self.evaluate_chain(name, packet, unsupported, 0);
             let by_policy = Some(name.as_str()).filter(|_| outcomes.passed && chain.policy_drops);
             let accepted = outcomes.accepted || (outcomes.passed && !chain.policy_drops);
             outcomes.dropped.or(by_policy).filter(|_| !accepted)
         })
     }
 
-    fn evaluate_chain(&self, chain: &str, packet: &Packet<'_>, unknown: Unknown, depth: usize) -> Outcomes<'_> {
+    fn evaluate_chain(&self, chain: &str, packet: &Packet<'_>, unsupported: Unknown, depth: usize) -> Outcomes<'_> {
         let mut outcomes = Outcomes::default();
         // A target that is not a chain is an action, such as logging.
         let found = self.chains.get_key_value(chain).filter(|_| depth <= MAX_DEPTH);
         for rule in found.into_iter().flat_map(|(_, chain)| &chain.rules) {
-            let applies = rule.applies_to(packet, unknown);
+            let applies = rule.applies_to(packet, unsupported);
             if applies == Some(false) {
                 continue;
             }
@@ -228,7 +228,7 @@ impl Table {
                 Verdict::Accept => Outcomes { accepted: true, ..Outcomes::default() },
                 Verdict::Drop => Outcomes { dropped: found.map(|(name, _)| name.as_str()), ..Outcomes::default() },
                 Verdict::Return => Outcomes { passed: true, ..Outcomes::default() },
-                Verdict::Jump(to) | Verdict::Goto(to) => self.evaluate_chain(to, packet, unknown, depth + 1),
+                Verdict::Jump(to) | Verdict::Goto(to) => self.evaluate_chain(to, packet, unsupported, depth + 1),
             };
             let returns_here = rule_outcomes.passed && matches!(rule.verdict, Verdict::Jump(_));
             outcomes.accepted |= rule_outcomes.accepted;

@@ -83,62 +83,72 @@ fn blocked_traffic_is_reported_with_cause_and_remedy() {
     let dns = "the cluster's DNS (10.43.0.10)";
     let pods = "pods of the same node and pods of other nodes";
     let (vxlan, api) = ("the pod network of this node (UDP port 8472)", "the API on this node (TCP port 6443)");
-    let ufw = "ufw blocks it; run: ufw";
-    let zone = "firewalld blocks it; run: firewall-cmd --permanent --zone=trusted --add-source=10.42.0.0/16";
-    let rich = |port, protocol| {
+    let ufw_remedy = "ufw blocks it; run: ufw";
+    let zone_remedy = "firewalld blocks it; run: firewall-cmd --permanent --zone=trusted --add-source=10.42.0.0/16";
+    let rich_rule = |port, protocol| {
         format!(
             "firewalld blocks it; run: firewall-cmd --permanent --add-rich-rule='rule family=ipv4 source \
              address=10.0.0.3 port port={port} protocol={protocol} accept' && firewall-cmd --reload"
         )
     };
-    let chain = |chain: &str| format!("iptables blocks it in the chain {chain}; run: iptables -I {chain}");
-    let nft = |chain: &str| {
+    let iptables_remedy = |iptables_remedy: &str| {
+        format!("iptables blocks it in the chain {iptables_remedy}; run: iptables -I {iptables_remedy}")
+    };
+    let nft_remedy = |iptables_remedy: &str| {
         format!(
-            "nftables blocks it in the chain inet filter {chain}; run: nft insert rule inet filter {chain} ip saddr"
+            "nftables blocks it in the chain inet filter {iptables_remedy}; run: nft insert rule inet filter {iptables_remedy} ip saddr"
         )
     };
     let cases = [
         (
             iptables(UFW),
             vec![
-                format!("other nodes cannot reach {api}: {ufw} allow proto tcp from 10.0.0.3 to any port 6443"),
-                format!("other nodes cannot reach {vxlan}: {ufw} allow proto udp from 10.0.0.3 to any port 8472"),
-                format!("pods cannot reach {dns} and the API on this node: {ufw} allow from 10.42.0.0/16"),
-                format!("pods cannot reach {pods}: {ufw} route allow from 10.42.0.0/16"),
+                format!("other nodes cannot reach {api}: {ufw_remedy} allow proto tcp from 10.0.0.3 to any port 6443"),
+                format!(
+                    "other nodes cannot reach {vxlan}: {ufw_remedy} allow proto udp from 10.0.0.3 to any port 8472"
+                ),
+                format!("pods cannot reach {dns} and the API on this node: {ufw_remedy} allow from 10.42.0.0/16"),
+                format!("pods cannot reach {pods}: {ufw_remedy} route allow from 10.42.0.0/16"),
             ],
         ),
         (
             nftables(FIREWALLD),
             vec![
-                format!("other nodes cannot reach {api}: {}", rich(6443, "tcp")),
-                format!("other nodes cannot reach {vxlan}: {}", rich(8472, "udp")),
+                format!("other nodes cannot reach {api}: {}", rich_rule(6443, "tcp")),
+                format!("other nodes cannot reach {vxlan}: {}", rich_rule(8472, "udp")),
                 format!(
-                    "pods cannot reach pods of the same node, pods of other nodes and {dns}: {zone} && firewall-cmd --reload"
+                    "pods cannot reach pods of the same node, pods of other nodes and {dns}: {zone_remedy} && firewall-cmd --reload"
                 ),
             ],
         ),
         (
             iptables(REJECT),
             vec![
-                format!("other nodes cannot reach {api}: {} -s 10.0.0.3 -p tcp --dport 6443 -j ACCEPT", chain("INPUT")),
+                format!(
+                    "other nodes cannot reach {api}: {} -s 10.0.0.3 -p tcp --dport 6443 -j ACCEPT",
+                    iptables_remedy("INPUT")
+                ),
                 format!(
                     "other nodes cannot reach {vxlan}: {} -s 10.0.0.3 -p udp --dport 8472 -j ACCEPT",
-                    chain("INPUT")
+                    iptables_remedy("INPUT")
                 ),
-                format!("pods cannot reach {pods}: {} -s 10.42.0.0/16 -j ACCEPT", chain("FORWARD")),
+                format!("pods cannot reach {pods}: {} -s 10.42.0.0/16 -j ACCEPT", iptables_remedy("FORWARD")),
                 format!(
                     "pods cannot reach {dns} and the API on this node: {} -s 10.42.0.0/16 -j ACCEPT",
-                    chain("INPUT")
+                    iptables_remedy("INPUT")
                 ),
             ],
         ),
         (
             nftables(NFTABLES),
             vec![
-                format!("other nodes cannot reach {api}: {} 10.0.0.3 tcp dport 6443 accept", nft("input")),
-                format!("other nodes cannot reach {vxlan}: {} 10.0.0.3 udp dport 8472 accept", nft("input")),
-                format!("pods cannot reach {pods}: {} 10.42.0.0/16 accept", nft("forward")),
-                format!("pods cannot reach {dns} and the API on this node: {} 10.42.0.0/16 accept", nft("input")),
+                format!("other nodes cannot reach {api}: {} 10.0.0.3 tcp dport 6443 accept", nft_remedy("input")),
+                format!("other nodes cannot reach {vxlan}: {} 10.0.0.3 udp dport 8472 accept", nft_remedy("input")),
+                format!("pods cannot reach {pods}: {} 10.42.0.0/16 accept", nft_remedy("forward")),
+                format!(
+                    "pods cannot reach {dns} and the API on this node: {} 10.42.0.0/16 accept",
+                    nft_remedy("input")
+                ),
             ],
         ),
         (iptables(&(UFW.to_owned() + UFW_OPENED)), vec![]),
@@ -174,12 +184,12 @@ fn only_required_traffic_is_reported() {
 
 #[test]
 fn an_unsupported_condition_does_not_count_as_blocking() {
-    let is_blocked = |table: &Table, unknown| {
+    let is_blocked = |table: &Table, unsupported| {
         let path = PacketPath::Input;
         let (source, destination) = ([10, 42, 1, 2].into(), [10, 43, 0, 10].into());
         let (input, output, protocol) = (BRIDGE, "", "udp");
         let packet = Packet { path, input, output, source, destination, protocol, port: 53, translated: false };
-        table.blocking_chain(&packet, unknown).is_some()
+        table.blocking_chain(&packet, unsupported).is_some()
     };
     for (rules, certainly_blocked, blocked_without_match) in [
         ("-P INPUT DROP\n-A INPUT -m set --match-set friends src -j ACCEPT", false, true),
@@ -262,7 +272,7 @@ esac
 "#;
 
 #[tokio::test]
-async fn pods_are_accepted_only_if_the_firewall_drops_them() {
+async fn accept_rules_are_added_only_if_the_firewall_drops_by_default() {
     let dir = tempfile::tempdir().unwrap();
     let iptables = dir.path().join("iptables");
     // A separate process writes the program, because a file that is open for writing cannot be executed.

@@ -68,8 +68,8 @@ impl RequiredTraffic {
             let Some((table, chain)) = blocked else { continue };
             if reported.insert((required.client, required.target.clone())) {
                 let (cause, command) = remedy(table, chain, required.packet.path, &required.allow);
-                let is_one_of_many = required.allow.port.is_some() && self.peers.len() > 1;
-                let run = if is_one_of_many { "run for each other node" } else { "run" };
+                let is_per_peer = required.allow.port.is_some() && self.peers.len() > 1;
+                let run = if is_per_peer { "run for each other node" } else { "run" };
                 targets_by_cause
                     .entry((required.client, format!("{cause}; {run}: {command}")))
                     .or_default()
@@ -78,7 +78,7 @@ impl RequiredTraffic {
         }
         targets_by_cause
             .into_iter()
-            .map(|((client, reason), target)| format!("{client} cannot reach {}: {reason}", join_list(&target)))
+            .map(|((client, reason), targets)| format!("{client} cannot reach {}: {reason}", join_list(&targets)))
             .collect()
     }
 

@@ -50,10 +50,10 @@ impl Socket {
         Self::open_bound(0, SockFlag::SOCK_CLOEXEC)
     }
 
-    /// Subscribes to a group, given by its bit. `bytes` is the size of the receive buffer. The socket does not block.
-    pub(crate) fn subscribe(group: u32, bytes: usize) -> io::Result<Self> {
+    /// Subscribes to a group, given by its bit. `buffer_size` is the size of the receive buffer. The socket does not block.
+    pub(crate) fn subscribe(group: u32, buffer_size: usize) -> io::Result<Self> {
         let socket = Self::open_bound(group, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK)?;
-        setsockopt(&socket.0, RcvBufForce, &bytes)?;
+        setsockopt(&socket.0, RcvBufForce, &buffer_size)?;
         Ok(socket)
     }
 

@@ -25,14 +25,15 @@ impl Links {
     ///
     /// # Errors
     /// When the kernel has no token bucket filter (module `sch_tbf`), or on a netlink failure.
-    pub async fn set_rate_limit(&self, name: &str, bits: u64) -> io::Result<()> {
-        if bits == 0 {
+    pub async fn set_rate_limit(&self, name: &str, bits_per_second: u64) -> io::Result<()> {
+        if bits_per_second == 0 {
             return Ok(());
         }
         let index = i32::try_from(self.get(name).await?.index).map_err(io::Error::other)?;
         let mut message = TcMessage::with_index(index);
         message.header.parent = TcHandle::ROOT;
-        message.attributes = vec![TcAttribute::Kind("tbf".into()), TcAttribute::Options(tbf_options(bits / 8))];
+        message.attributes =
+            vec![TcAttribute::Kind("tbf".into()), TcAttribute::Options(tbf_options(bits_per_second / 8))];
         let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewQueueDiscipline(message));
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
         let mut responses = self.handle.clone().request(request).map_err(to_io)?;
@@ -74,7 +75,7 @@ mod tests {
 
     /// Compares with the output of `tc`.
     #[test]
-    fn a_link_has_a_rate_limit() {
+    fn rate_limit_installs_a_tbf_qdisc() {
         let test_network = TestNetwork::new("shape", &["one"]);
         test_network.run_ip("one", "link add v0 type veth peer name v1");
         let output = netns::run_in_async(&netns::path(&test_network.namespace("one")), || async {

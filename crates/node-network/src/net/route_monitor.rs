@@ -44,8 +44,8 @@ impl RouteMonitor {
                 Some(_) => {}
                 None => {
                     tokio::time::sleep(RETRY_DELAY).await;
-                    if let Ok(fresh) = Self::open() {
-                        *self = fresh;
+                    if let Ok(monitor) = Self::open() {
+                        *self = monitor;
                         return RouteEvent::Overrun;
                     }
                 }

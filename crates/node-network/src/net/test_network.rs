@@ -13,13 +13,13 @@ static NETWORKS: AtomicU32 = AtomicU32::new(0);
 /// One uniquely named namespace for each simulated host. The namespaces are deleted on drop.
 pub(crate) struct TestNetwork {
     name: String,
-    namespaces: &'static [&'static str],
+    hosts: &'static [&'static str],
 }
 
 impl TestNetwork {
     pub(crate) fn new(name: &str, hosts: &'static [&'static str]) -> Self {
         let number = NETWORKS.fetch_add(1, Ordering::Relaxed);
-        let network = Self { name: format!("kybern-{name}-{}-{number}", std::process::id()), namespaces: hosts };
+        let network = Self { name: format!("kybern-{name}-{}-{number}", std::process::id()), hosts: hosts };
         for host in hosts {
             netns::create(&network.namespace(host)).unwrap();
             network.run_ip(host, "link set lo up");
@@ -77,7 +77,7 @@ impl TestNetwork {
 
 impl Drop for TestNetwork {
     fn drop(&mut self) {
-        for host in self.namespaces {
+        for host in self.hosts {
             netns::delete(&self.namespace(host)).unwrap();
         }
     }

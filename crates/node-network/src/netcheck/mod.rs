@@ -83,10 +83,10 @@ impl NetCheck {
     /// When the request is invalid, or the namespace cannot be created.
     pub async fn handle_request(self: &Arc<Self>, verb: &str, query: &str) -> Result<Value, Status> {
         let NetCheckConfig { node, dns, domain, .. } = &self.config;
-        let failed = |e: io::Error| Status::internal(format!("the node {node}: {e}"));
+        let internal_error = |e: io::Error| Status::internal(format!("the node {node}: {e}"));
         match verb {
             "begin" => {
-                let addresses = self.create_namespace().await.map_err(failed)?;
+                let addresses = self.create_namespace().await.map_err(internal_error)?;
                 let problems = match self.required_traffic(peers(query)).await {
                     Ok(traffic) => host_checks::find_problems(&traffic).await,
                     Err(e) => vec![format!("cannot check the firewalls: {e}")],
@@ -101,7 +101,7 @@ impl NetCheck {
             "end" => {
                 let mut namespace = self.namespace.lock().await;
                 if namespace.take().is_some() {
-                    self.remove_namespace().await.map_err(failed)?;
+                    self.remove_namespace().await.map_err(internal_error)?;
                 }
                 Ok(json!({}))
             }
@@ -115,10 +115,11 @@ impl NetCheck {
 
     /// Returns the traffic that the node's firewalls must accept in a cluster with the nodes `peers`.
     pub(crate) async fn required_traffic(&self, peers: impl Iterator<Item = IpAddr>) -> io::Result<RequiredTraffic> {
-        let NetCheckConfig { address, plugin_dirs: paths, pod_cidrs: pods, backend, dns, servers, .. } = &self.config;
+        let NetCheckConfig { address, plugin_dirs: plugin_dirs, pod_cidrs: pod_cidrs, backend, dns, servers, .. } =
+            &self.config;
         Ok(RequiredTraffic {
-            pod_cidrs: *pods,
-            own_pod_cidrs: cni::read_installed(paths)?.pod_cidrs(),
+            pod_cidrs: *pod_cidrs,
+            own_pod_cidrs: cni::read_installed(plugin_dirs)?.pod_cidrs(),
             dns: dns.clone(),
             address: *address,
             link: Links::open()?.find_by_address(*address).await?.name,

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::Command;
 
 /// Returns the settings of a node with the address 10.0.0.2.
-fn config(node: &str, paths: PluginDirs) -> NetCheckConfig {
+fn config(node: &str, plugin_dirs: PluginDirs) -> NetCheckConfig {
     NetCheckConfig {
         node: node.into(),
         address: [10, 0, 0, 2].into(),
-        plugin_dirs: paths,
+        plugin_dirs,
         pod_cidrs: "10.42.0.0/16,fd42::/56".parse().unwrap(),
         backend: Backend::Vxlan,
         dns: vec![[10, 43, 0, 10].into()],
@@ -90,15 +90,15 @@ fn the_next_agent_removes_the_namespace_of_an_interrupted_check() {
     let (path, name) = (dir.path().to_owned(), node.clone());
     let outcome = netns::run_in_async(&netns::path(&node), || async move {
         install_plugin(&path)?;
-        let [killed, next] = [0, 1].map(|_| NetCheck::new(config(&name, paths(&path))));
-        next.remove_leftovers().await?;
-        killed.handle_request("begin", "").await.map_err(io::Error::other)?;
+        let [killed_agent, next_agent] = [0, 1].map(|_| NetCheck::new(config(&name, paths(&path))));
+        next_agent.remove_leftovers().await?;
+        killed_agent.handle_request("begin", "").await.map_err(io::Error::other)?;
         let allocations = || ipam::allocations(&ipam::store_dir(&path)).map(|allocations| allocations.len());
         let before = allocations()?;
-        killed.remove_leftovers().await?;
+        killed_agent.remove_leftovers().await?;
         let during = allocations()?;
-        next.remove_leftovers().await?;
-        Ok((before, during, allocations()?, netns::exists(&next.netns())))
+        next_agent.remove_leftovers().await?;
+        Ok((before, during, allocations()?, netns::exists(&next_agent.netns())))
     });
     netns::delete(&node).unwrap();
     assert_eq!(outcome.unwrap(), (1, 1, 0, false));

@@ -88,8 +88,8 @@ pub(super) fn default_deny_rules(pod_cidrs: ClusterCidrs, filtered: bool) -> Str
     out + &bridge_table(pod_cidrs.v6.is_some(), filtered)
 }
 
-fn family_table(version_chain: &str, pod_cidrs: IpNet) -> String {
-    let family = IpFamily::of(pod_cidrs.addr());
+fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
+    let family = IpFamily::of(pod_cidr.addr());
     let (t, address_type, client, server) =
         (family.table_family(), family.address_type(), client_address(family), server_address(family));
     let mut out = format!(
@@ -106,18 +106,18 @@ fn family_table(version_chain: &str, pod_cidrs: IpNet) -> String {
         IpFamily::V6 => "    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept\n",
     };
     for (direction, priority) in [(Direction::Egress, -10), (Direction::Ingress, -9)] {
-        let (map, side) = (direction.map_name(), direction.pod_address(family));
+        let (map, pod_address) = (direction.map_name(), direction.pod_address(family));
         // Packets without a tracked connection have no peer that could be checked.
         let _ = write!(
             out,
             "  chain {map}-door {{ type filter hook forward priority {priority};\n\
              {neighbours}\
-             \x20   ct state invalid,untracked {t} saddr {pod_cidrs} drop\n\
-             \x20   ct state invalid,untracked {t} daddr {pod_cidrs} drop\n\
+             \x20   ct state invalid,untracked {t} saddr {pod_cidr} drop\n\
+             \x20   ct state invalid,untracked {t} daddr {pod_cidr} drop\n\
              \x20   ct state invalid,untracked accept\n\
              \x20   ct mark @judged accept\n\
-             \x20   {side} != {pod_cidrs} accept\n\
-             \x20   {side} vmap @{map}\n\
+             \x20   {pod_address} != {pod_cidr} accept\n\
+             \x20   {pod_address} vmap @{map}\n\
              \x20   drop\n  }}\n"
         );
     }
@@ -126,8 +126,8 @@ fn family_table(version_chain: &str, pod_cidrs: IpNet) -> String {
         "  chain behind {{ type filter hook forward priority -8;\n\
          \x20   ct state invalid,untracked accept\n\
          \x20   ct mark @judged accept\n\
-         \x20   {client} {pod_cidrs} goto passed\n\
-         \x20   {server} {pod_cidrs} goto passed\n  }}\n"
+         \x20   {client} {pod_cidr} goto passed\n\
+         \x20   {server} {pod_cidr} goto passed\n  }}\n"
     );
     out + "}\n"
 }

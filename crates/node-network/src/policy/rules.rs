@@ -25,11 +25,11 @@ fn peer_matches(direction: Direction, family: IpFamily, rule: &PolicyRule, sets:
     if rule.anybody || blocks.first().is_some_and(|b| b.prefix_len() == 0) {
         return vec![String::new()];
     }
-    let side = direction.peer_address(family);
+    let peer_address = direction.peer_address(family);
     let set_ids = rule.sets.iter().filter(|id| sets.get(*id).is_some_and(|s| !s.with_ports));
-    let mut peers: Vec<String> = set_ids.map(|id| format!("{side} @s-{id} ")).collect();
+    let mut peers: Vec<String> = set_ids.map(|id| format!("{peer_address} @s-{id} ")).collect();
     if !blocks.is_empty() {
-        peers.push(format!("{side} {} ", nft_set(&blocks)));
+        peers.push(format!("{peer_address} {} ", nft_set(&blocks)));
     }
     peers
 }
@@ -174,13 +174,13 @@ mod tests {
             port_numbers("SCTP", 0, 0),
             port_numbers("SCTP", 7, 7),
         ];
-        let side = "ct original ip saddr { 10.0.0.0/32, 10.0.0.2/31, 192.0.2.0/24 } ct original protocol";
+        let prefix = "ct original ip saddr { 10.0.0.0/32, 10.0.0.2/31, 192.0.2.0/24 } ct original protocol";
         assert_eq!(
             ingress_lines(&PolicyRule { blocks, ports, ..PolicyRule::default() }),
             [
-                format!("{side} sctp accept"),
-                format!("{side} tcp ct reply proto-src {{ 80, 90-110 }} accept"),
-                format!("{side} udp ct reply proto-src 53 accept"),
+                format!("{prefix} sctp accept"),
+                format!("{prefix} tcp ct reply proto-src {{ 80, 90-110 }} accept"),
+                format!("{prefix} udp ct reply proto-src 53 accept"),
             ]
         );
         let everywhere = vec![block("0.0.0.0/1", &[]), block("128.0.0.0/1", &[])];

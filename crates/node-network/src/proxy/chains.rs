@@ -78,7 +78,7 @@ impl PortRules {
             // Only other nodes have endpoints, so the packet is dropped. The client retries, as with kube-proxy.
             0 => "drop".to_owned(),
             1 => "goto pick-0".to_owned(),
-            cidrs => format!("goto of-{cidrs}"),
+            count => format!("goto of-{count}"),
         };
         let map_key = format!("{ip} . {} . {number}", port.protocol);
         for (i, e) in endpoints.iter().enumerate() {
@@ -89,7 +89,7 @@ impl PortRules {
             ));
         }
         self.elements.push(MapElement::new("service-ips", map_key, verdict));
-        self.endpoint_count = Some(endpoints.len()).filter(|cidrs| *cidrs > 0);
+        self.endpoint_count = Some(endpoints.len()).filter(|count| *count > 0);
     }
 
     fn add_internal_chain(&mut self, cidrs: &NetworkCidrs, key: &str, port: &ServicePort) {
@@ -169,7 +169,7 @@ fn dispatch_rules(key: &str, port: &ServicePort, endpoints: &[Endpoint]) -> Vec<
     if endpoints.is_empty() {
         return if port.cluster_endpoints.is_empty() { Vec::new() } else { vec!["drop".to_owned()] };
     }
-    let cidrs = endpoints.len();
+    let count = endpoints.len();
     if let Some(seconds) = port.affinity_seconds {
         let t = port.family.table_family();
         let affinity_rule =
@@ -178,7 +178,7 @@ fn dispatch_rules(key: &str, port: &ServicePort, endpoints: &[Endpoint]) -> Vec<
         let choice = endpoints.iter().enumerate().map(|(i, e)| format!("{i} : goto {}", endpoint_chain(key, e)));
         rules.push(match endpoints {
             [only] => format!("goto {}", endpoint_chain(key, only)),
-            _ => format!("numgen random mod {cidrs} vmap {{ {} }}", join_list(choice)),
+            _ => format!("numgen random mod {count} vmap {{ {} }}", join_list(choice)),
         });
         return rules;
     }
@@ -188,7 +188,7 @@ fn dispatch_rules(key: &str, port: &ServicePort, endpoints: &[Endpoint]) -> Vec<
     let choice = endpoints.iter().enumerate().map(|(i, e)| format!("{i} : {} . {}", e.ip, e.port));
     let t = port.family.table_family();
     vec![format!(
-        "meta l4proto {{ tcp, udp, sctp }} dnat {t} to numgen random mod {cidrs} map {{ {} }}",
+        "meta l4proto {{ tcp, udp, sctp }} dnat {t} to numgen random mod {count} map {{ {} }}",
         join_list(choice)
     )]
 }
@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chain_names_with_a_truncated_part_are_unique() {
+    fn truncated_chain_names_stay_unique() {
         let long = "n/".to_owned() + &"a".repeat(80);
         assert_ne!(chain_name("svc", &format!("{long}1")), chain_name("svc", &format!("{long}2")));
         assert!(chain_name("ext", &long).len() <= 127);

@@ -93,21 +93,21 @@ pub(super) async fn clean_stale_entries(
 
 /// Returns the port of a change if its UDP endpoints have changed.
 fn changed_udp_port(change: &PortChange) -> Option<ChangedPort> {
-    let both = || change.old.iter().chain(&change.new);
+    let old_and_new = || change.old.iter().chain(&change.new);
     let targets = |p: &ServicePort| {
         p.cluster_endpoints.iter().chain(&p.local_endpoints).map(|e| (e.ip, e.port)).collect::<BTreeSet<AddressPort>>()
     };
     let (before, after) = (change.old.as_ref().map(targets), change.new.as_ref().map(targets));
-    if before == after || both().all(|p| p.protocol != "udp") {
+    if before == after || old_and_new().all(|p| p.protocol != "udp") {
         return None;
     }
     let mut port = ChangedPort {
-        family: both().next()?.family,
+        family: old_and_new().next()?.family,
         addresses: BTreeSet::new(),
         node_ports: BTreeSet::new(),
         endpoints: after.unwrap_or_default(),
     };
-    for frontend in both().flat_map(|p| &p.frontends) {
+    for frontend in old_and_new().flat_map(|p| &p.frontends) {
         match *frontend {
             Frontend::ClusterIp(a, p) | Frontend::ExternalIp(a, p) | Frontend::LoadBalancerIp(a, p) => {
                 port.addresses.insert((a, p));
@@ -150,16 +150,21 @@ impl StaleFlows {
     }
 
     fn clean(&self) -> io::Result<()> {
-        let (list, delete, node_ips) = (Socket::open()?, Socket::open()?, self.node_addresses()?);
+        let (list_socket, delete_socket, node_ips) = (Socket::open()?, Socket::open()?, self.node_addresses()?);
         // Requests the entries of one family if all changes belong to it, else of both.
         let only_family = self.ports.first().map(|p| p.family).filter(|f| self.ports.iter().all(|p| p.family == *f));
-        list.send(IPCTNL_MSG_CT_GET, REQUEST | DUMP, only_family.filter(|_| self.new_service_cidrs.is_none()), &[])?;
-        receive(&list, |entry| {
+        list_socket.send(
+            IPCTNL_MSG_CT_GET,
+            REQUEST | DUMP,
+            only_family.filter(|_| self.new_service_cidrs.is_none()),
+            &[],
+        )?;
+        receive(&list_socket, |entry| {
             let Some(flow) = parse_flow(entry).filter(|flow| self.is_stale(flow, &node_ips)) else { return Ok(()) };
             let mut identity = encode_attribute(CTA_TUPLE_ORIG | NESTED, flow.original);
             identity.extend(encode_attribute(CTA_ID, flow.id));
-            delete.send(IPCTNL_MSG_CT_DELETE, REQUEST | ACK, Some(IpFamily::of(flow.to.0)), &identity)?;
-            match receive(&delete, |_| Ok(())) {
+            delete_socket.send(IPCTNL_MSG_CT_DELETE, REQUEST | ACK, Some(IpFamily::of(flow.to.0)), &identity)?;
+            match receive(&delete_socket, |_| Ok(())) {
                 // The entry has expired meanwhile.
                 Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
                 other => other,
@@ -168,15 +173,15 @@ impl StaleFlows {
     }
 }
 
-/// Passes each message's attributes to `each` until the response is complete.
-fn receive(socket: &Socket, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+/// Passes each message's attributes to `on_message` until the response is complete.
+fn receive(socket: &Socket, mut on_message: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
     let mut buffer = vec![0; 64 * 1024];
     loop {
         for message in messages(socket.receive(&mut buffer)?) {
             match message.kind {
                 DONE => return Ok(()),
                 ERROR => return parse_ack(message.body),
-                _ => each(message.attributes())?,
+                _ => on_message(message.attributes())?,
             }
         }
     }

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn health_follows_the_endpoints_the_proxy_and_the_service() {
+    async fn health_check_reflects_local_endpoints_and_proxy_health() {
         // A port in the range of node ports, which the kernel never assigns by itself.
         let port = 31_799;
         let clock = Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap()));

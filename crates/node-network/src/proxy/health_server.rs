@@ -22,7 +22,7 @@ const MAX_CONNECTIONS: usize = 64;
 /// The delay before binding a port is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a failed accept, which usually means that the process is out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A response.
 pub(super) type Reply = Response<Full<Bytes>>;
@@ -63,7 +63,7 @@ where
             }
             Err(e) => {
                 tracing::debug!("cannot accept a health check: {e}");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }

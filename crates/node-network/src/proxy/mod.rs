@@ -47,17 +47,17 @@ pub struct Proxy {
 
 impl Proxy {
     /// Creates a proxy for the node `node` with this network. Its table is [`TABLE`].
-    pub fn new(node: &str, network: NetworkCidrs, nft: NftTable) -> Self {
+    pub fn new(node: &str, network: NetworkCidrs, table: NftTable) -> Self {
         let model = Model::new(node, network.pod_cidrs.v6.is_some(), &network.dns);
-        let (committed, port_owners, shared) = (BTreeMap::new(), PortOwners::default(), SharedRules::default());
+        let (committed, port_owners, shared_rules) = (BTreeMap::new(), PortOwners::default(), SharedRules::default());
         Self {
             model,
             network,
             committed,
             port_owners,
-            shared_rules: shared,
+            shared_rules,
             dirty: BTreeSet::new(),
-            table: nft,
+            table,
             has_base_rules: false,
         }
     }

@@ -93,7 +93,7 @@ const API_SERVICE: &str = "default/kubernetes";
 /// The label with a node's zone.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The default timeout of the session affinity in seconds.
-const AFFINITY_SECONDS: u32 = 10_800;
+const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 /// The DNS port.
 const DNS_PORT: u16 = 53;
 /// The prefix that distinguishes the keys of pods from those of Services.
@@ -250,11 +250,11 @@ impl Model {
         let (internal_local, external_local) =
             (spec.internal_traffic_policy == "Local", spec.external_traffic_policy == "Local");
         let ranges = &spec.load_balancer_source_ranges;
-        let seconds = spec.session_affinity_config.client_ip.timeout_seconds.unwrap_or(AFFINITY_SECONDS);
+        let seconds = spec.session_affinity_config.client_ip.timeout_seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS);
         let mut endpoints = candidates.cluster();
-        let is_lost = |e: &Endpoint| self.unreachable_servers.contains(&e.ip);
-        if key == API_SERVICE && !endpoints.iter().all(is_lost) {
-            endpoints.retain(|e| !is_lost(e));
+        let is_unreachable = |e: &Endpoint| self.unreachable_servers.contains(&e.ip);
+        if key == API_SERVICE && !endpoints.iter().all(is_unreachable) {
+            endpoints.retain(|e| !is_unreachable(e));
         }
         let is_same_family = |r: &IpNet| IpFamily::of(r.addr()) == family;
         ServicePort {

@@ -37,8 +37,8 @@ pub(super) struct PortOwners {
 
 /// Returns the Service or pod of a port's key: `namespace/name:port` without the part after the name.
 pub(super) fn owner(key: &str) -> &str {
-    let name = key.find('/').map_or(0, |i| i + 1);
-    key[name..].find(':').map_or(key, |i| &key[..name + i])
+    let name_start = key.find('/').map_or(0, |i| i + 1);
+    key[name_start..].find(':').map_or(key, |i| &key[..name_start + i])
 }
 
 impl PortOwners {

@@ -88,20 +88,20 @@ impl ProxyHealth {
             "/livez" => None,
             _ => return not_found(),
         };
-        let is_updated = self.is_healthy();
+        let is_up_to_date = self.is_healthy();
         let (now, updates) = (self.clock.now().to_string(), self.updates.lock());
-        let healthy = is_updated && is_eligible != Some(false);
+        let healthy = is_up_to_date && is_eligible != Some(false);
         let finished = updates.finished.as_deref();
         let mut body = json!({
             "lastUpdated": if healthy { now.as_str() } else { finished.unwrap_or(ZERO_TIME) },
             "currentTime": now,
-            "healthy": is_updated,
+            "healthy": is_up_to_date,
         });
         if let Some(is_eligible) = is_eligible {
             body["nodeEligible"] = is_eligible.into();
         }
         if let Some(finished) = finished {
-            let status = json!({ "lastUpdated": finished, "healthy": is_updated });
+            let status = json!({ "lastUpdated": finished, "healthy": is_up_to_date });
             body["status"] = self.families.iter().map(|family| (family.as_str(), status.clone())).collect::<Value>();
         }
         health_server::json_reply(healthy, body.to_string())
@@ -200,8 +200,8 @@ mod tests {
         for (node, code) in
             [(Some(taint("other")), 200), (Some(taint(TO_BE_DELETED)), 503), (Some(deleted), 503), (None, 503)]
         {
-            let (found, body) = get_health(&health, "/healthz", node.as_ref()).await;
-            assert_eq!((found, &body["nodeEligible"]), (code, &json!(code == 200)));
+            let (actual_code, body) = get_health(&health, "/healthz", node.as_ref()).await;
+            assert_eq!((actual_code, &body["nodeEligible"]), (code, &json!(code == 200)));
             assert_eq!(get_health(&health, "/livez", node.as_ref()).await.0, 200);
         }
     }

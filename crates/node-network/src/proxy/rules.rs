@@ -55,10 +55,10 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
     let not_dns: String = dns().map(|a| format!("{t} daddr != {a} ")).collect();
     // The DNS addresses are on the node's loopback link, but node ports and host ports do not apply to them.
     let dns: String = dns().map(|a| format!("    {t} daddr {a} return\n")).collect();
-    let node_cidr =
-        cidrs.own_pod_cidrs.and_then(|node_cidr| node_cidr.range(family)).filter(|node_cidr| is_private(*node_cidr));
-    let outgoing = node_cidr
-        .map_or_else(String::new, |node_cidr| format!("    {t} saddr {node_cidr} {t} daddr != {pods} masquerade\n"));
+    let own_cidr =
+        cidrs.own_pod_cidrs.and_then(|own_cidr| own_cidr.range(family)).filter(|own_cidr| is_private(*own_cidr));
+    let masquerade_outgoing = own_cidr
+        .map_or_else(String::new, |own_cidr| format!("    {t} saddr {own_cidr} {t} daddr != {pods} masquerade\n"));
     Some(format!(
         "table {t} kybern\n\
          delete table {t} kybern\n\
@@ -82,7 +82,7 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          \x20 chain postrouting {{ type nat hook postrouting priority srcnat;\n\
          \x20   meta mark & {MASQUERADE_MARK:#x} == {MASQUERADE_MARK:#x} meta mark set meta mark & {clear:#x} masquerade fully-random\n\
          \x20   ct status dnat {t} saddr . {t} daddr @own-endpoints masquerade\n\
-         {outgoing}\
+         {masquerade_outgoing}\
          \x20 }}\n\
          \x20 chain refuse {{ {REJECT_RULE} }}\n\
          \x20 chain reject-unknown {{\n\
@@ -236,7 +236,7 @@ pub(super) mod tests {
 
     /// CVE-2020-8558: neighbouring hosts could reach services on a node's loopback address.
     #[test]
-    fn the_loopback_is_closed_to_other_hosts() {
+    fn loopback_addresses_are_unreachable_from_other_hosts() {
         let text = base_tables(&network());
         let chain = text.split("chain martians").nth(1).and_then(|c| c.split('}').next()).expect("a chain");
         assert!(chain.contains("hook prerouting priority raw"), "before anything is translated");

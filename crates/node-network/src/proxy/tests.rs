@@ -189,7 +189,7 @@ fn packets_to_an_external_ip_reach_the_pod() {
 /// The connection's first packet was sent while there were no rules. Without the conntrack cleanup, its retransmissions
 /// would not be translated either.
 #[test]
-fn a_connection_that_started_without_rules_is_established() {
+fn connection_opened_before_the_rules_existed_is_established() {
     let (test_network, _listener) = three_hosts("gap");
     // As on a real node, other rules track connections, and there is a default route.
     let other_rules = "add table ip others; add chain ip others c { type filter hook forward priority 0; }; \

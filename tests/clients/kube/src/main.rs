@@ -17,7 +17,7 @@ struct Test {
     client: Client,
     namespace: String,
     pod: String,
-    maps: Api<ConfigMap>,
+    config_maps: Api<ConfigMap>,
 }
 
 fn map(name: &str, value: &str) -> ConfigMap {
@@ -26,7 +26,7 @@ fn map(name: &str, value: &str) -> ConfigMap {
 }
 
 /// Returns the HTTP status code of a rejected request, or 0 for any other result.
-fn code<T>(result: kube::Result<T>) -> u16 {
+fn error_code<T>(result: kube::Result<T>) -> u16 {
     match result {
         Err(kube::Error::Api(status)) => status.code,
         _ => 0,
@@ -36,20 +36,21 @@ fn code<T>(result: kube::Result<T>) -> u16 {
 impl Test {
     async fn list(&self) -> Result<()> {
         for name in ["a", "b", "c"] {
-            self.maps.create(&PostParams::default(), &map(name, name)).await?;
+            self.config_maps.create(&PostParams::default(), &map(name, name)).await?;
         }
-        let all = self.maps.list(&ListParams::default().labels("app=kube")).await?;
+        let all = self.config_maps.list(&ListParams::default().labels("app=kube")).await?;
         ensure!(all.iter().map(ResourceExt::name_any).collect::<Vec<_>>() == ["a", "b", "c"]);
-        let page = self.maps.list(&ListParams::default().labels("app=kube").limit(2)).await?;
+        let page = self.config_maps.list(&ListParams::default().labels("app=kube").limit(2)).await?;
         let next = page.metadata.continue_.clone().context("a second page")?;
-        let rest = self.maps.list(&ListParams::default().labels("app=kube").limit(2).continue_token(&next)).await?;
+        let rest =
+            self.config_maps.list(&ListParams::default().labels("app=kube").limit(2).continue_token(&next)).await?;
         ensure!(page.items.len() == 2 && rest.items.len() == 1);
         ensure!(page.metadata.resource_version == rest.metadata.resource_version);
-        let metadata = self.maps.list_metadata(&ListParams::default().labels("app=kube")).await?;
+        let metadata = self.config_maps.list_metadata(&ListParams::default().labels("app=kube")).await?;
         ensure!(metadata.items.len() == 3, "as PartialObjectMetadata");
-        ensure!(code(self.maps.get("missing").await) == 404);
-        ensure!(code(self.maps.create(&PostParams::default(), &map("a", "x")).await) == 409);
-        ensure!(code(self.maps.create(&PostParams::default(), &map("A", "x")).await) == 422);
+        ensure!(error_code(self.config_maps.get("missing").await) == 404);
+        ensure!(error_code(self.config_maps.create(&PostParams::default(), &map("a", "x")).await) == 409);
+        ensure!(error_code(self.config_maps.create(&PostParams::default(), &map("A", "x")).await) == 422);
         let found = discovery::group(&self.client, "apps").await?;
         ensure!(found.recommended_kind("Deployment").is_some());
         Ok(())
@@ -57,11 +58,11 @@ impl Test {
 
     async fn watch(&self) -> Result<()> {
         let resource_version =
-            self.maps.list(&ListParams::default()).await?.metadata.resource_version.context("a revision")?;
-        let mut events = self.maps.watch(&WatchParams::default().timeout(30), &resource_version).await?.boxed();
-        self.maps.create(&PostParams::default(), &map("seen", "1")).await?;
-        self.maps.patch("seen", &PatchParams::default(), &Patch::Merge(json!({"data": {"key": "2"}}))).await?;
-        self.maps.delete("seen", &DeleteParams::default()).await?;
+            self.config_maps.list(&ListParams::default()).await?.metadata.resource_version.context("a revision")?;
+        let mut events = self.config_maps.watch(&WatchParams::default().timeout(30), &resource_version).await?.boxed();
+        self.config_maps.create(&PostParams::default(), &map("seen", "1")).await?;
+        self.config_maps.patch("seen", &PatchParams::default(), &Patch::Merge(json!({"data": {"key": "2"}}))).await?;
+        self.config_maps.delete("seen", &DeleteParams::default()).await?;
         for expected in ["added", "modified", "deleted"] {
             let event = match events.try_next().await?.context("the stream ended")? {
                 WatchEvent::Added(o) => ("added", o.name_any()),
@@ -73,7 +74,7 @@ impl Test {
         }
         // The runtime's watcher must receive all objects, both with a paged list and with a streaming list.
         for config in [watcher::Config::default(), watcher::Config::default().streaming_lists()] {
-            let mut objects = watcher(self.maps.clone(), config.labels("app=kube")).applied_objects().boxed();
+            let mut objects = watcher(self.config_maps.clone(), config.labels("app=kube")).applied_objects().boxed();
             let mut names = Vec::new();
             for _ in 0..3 {
                 names.push(objects.try_next().await?.context("an object")?.name_any());
@@ -86,10 +87,10 @@ impl Test {
 
     async fn patch(&self) -> Result<()> {
         let params = PatchParams::default();
-        let merged = self.maps.patch("a", &params, &Patch::Merge(json!({"data": {"more": "x"}}))).await?;
+        let merged = self.config_maps.patch("a", &params, &Patch::Merge(json!({"data": {"more": "x"}}))).await?;
         ensure!(merged.data.context("data")?.len() == 2);
         let remove: json_patch::Patch = serde_json::from_value(json!([{"op": "remove", "path": "/data/more"}]))?;
-        let removed = self.maps.patch("a", &params, &Patch::Json::<()>(remove)).await?;
+        let removed = self.config_maps.patch("a", &params, &Patch::Json::<()>(remove)).await?;
         ensure!(removed.data.context("data")?.len() == 1);
         let deployments: Api<Deployment> = Api::namespaced(self.client.clone(), &self.namespace);
         let deployment: Deployment = serde_json::from_value(json!({
@@ -120,14 +121,14 @@ impl Test {
             let tree = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "applied"}, "data": {"key": value}});
             Patch::Apply(tree)
         };
-        self.maps.patch("applied", &PatchParams::apply("first"), &body("1")).await?;
-        match self.maps.patch("applied", &PatchParams::apply("second"), &body("2")).await {
+        self.config_maps.patch("applied", &PatchParams::apply("first"), &body("1")).await?;
+        match self.config_maps.patch("applied", &PatchParams::apply("second"), &body("2")).await {
             Err(kube::Error::Api(status)) => {
                 ensure!(status.code == 409 && status.message.contains("conflict with \"first\""), "{status:?}");
             }
             other => bail!("no conflict: {other:?}"),
         }
-        self.maps.patch("applied", &PatchParams::apply("second").force(), &body("2")).await?;
+        self.config_maps.patch("applied", &PatchParams::apply("second").force(), &body("2")).await?;
         let (resource, _) =
             discovery::pinned_kind(&self.client, &kube::core::GroupVersionKind::gvk("", "v1", "ConfigMap")).await?;
         let dynamic: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &self.namespace, &resource);
@@ -157,8 +158,8 @@ async fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
     let (namespace, pod) = (arguments.next().context("a namespace")?, arguments.next().context("a pod")?);
     let client = Client::try_default().await?;
-    let maps = Api::namespaced(client.clone(), &namespace);
-    let test = Test { client, namespace, pod, maps };
+    let config_maps = Api::namespaced(client.clone(), &namespace);
+    let test = Test { client, namespace, pod, config_maps };
     test.list().await.context("list")?;
     println!("ok list");
     test.watch().await.context("watch")?;

@@ -24,13 +24,13 @@ use tonic::{Request, Response, Status};
 /// The name of the driver.
 const DRIVER: &str = "devices.example.com";
 /// The directory in which drivers register.
-const REGISTRY: &str = "/var/lib/kubelet/plugins_registry";
+const REGISTRY_DIR: &str = "/var/lib/kubelet/plugins_registry";
 /// The driver's own directory.
 const DIR: &str = "/var/lib/kubelet/plugins/devices.example.com";
 /// The directory in which container runtimes look for devices.
 const CDI_DIR: &str = "/var/run/cdi";
 /// The files of the pod's service account.
-const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The interval between health reports. On the node, a report expires after 30 seconds.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay before publishing the devices is retried.
@@ -50,10 +50,10 @@ fn connect() -> Result<HttpTransport> {
     let [host, port] = ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"].map(variable);
     let (host, port) = (host?, port?);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let ca = std::fs::read(format!("{ACCOUNT}/ca.crt")).context("cannot read the cluster's CA")?;
+    let ca = std::fs::read(format!("{ACCOUNT_DIR}/ca.crt")).context("cannot read the cluster's CA")?;
     let mut config = HttpConfig::new(vec![format!("https://{host}:{port}")], tls_config(&ca, None)?);
     // The token is replaced before it expires.
-    config.token = Some(Arc::new(|| std::fs::read_to_string(format!("{ACCOUNT}/token")).ok()));
+    config.token = Some(Arc::new(|| std::fs::read_to_string(format!("{ACCOUNT_DIR}/token")).ok()));
     Ok(HttpTransport::new(config)?)
 }
 
@@ -126,13 +126,13 @@ fn cdi_file(claim: &str) -> PathBuf {
 }
 
 fn cdi_specification(devices: &[pb::Device]) -> Value {
-    let described = devices.iter().map(|device| {
+    let cdi_devices = devices.iter().map(|device| {
         let (id, name) = (&device.cdi_device_ids[0], &device.device_name);
         let id = id.split_once('=').map_or("", |(_, id)| id);
         let file = json!({"path": format!("/dev/{name}"), "hostPath": "/dev/null", "permissions": "rw"});
         json!({"name": id, "containerEdits": {"env": [format!("EXAMPLE_CLAIMED={name}")], "deviceNodes": [file]}})
     });
-    json!({"cdiVersion": "0.5.0", "kind": "example.com/claimed", "devices": described.collect::<Vec<_>>()})
+    json!({"cdiVersion": "0.5.0", "kind": "example.com/claimed", "devices": cdi_devices.collect::<Vec<_>>()})
 }
 
 #[tonic::async_trait]
@@ -217,10 +217,10 @@ async fn serve(devices: watch::Receiver<Devices>) -> Result<()> {
         endpoint: socket.display().to_string(),
         supported_versions: ["v1.DRAPlugin", "v1alpha1.DRAResourceHealth"].map(str::to_owned).into(),
     };
-    let registry = Path::new(REGISTRY).join(format!("{DRIVER}.sock"));
+    let registration_socket = Path::new(REGISTRY_DIR).join(format!("{DRIVER}.sock"));
     tokio::select! {
         served = services => Ok(served?),
-        registered = register(&registry, info, driver.registered.clone()) => registered,
+        registered = register(&registration_socket, info, driver.registered.clone()) => registered,
         () = driver.keep_published() => Ok(()),
     }
 }

@@ -20,7 +20,7 @@ fn create_with_invalid_sub_path(ns: &Namespace, env_var: &Value) {
 
 /// "VolumeSubpathEnvExpansion, subpath test writes"
 #[test]
-fn path_whose_annotation_is_removed() {
+fn pod_is_deleted_after_its_sub_path_annotation_is_removed() {
     let ns = namespace();
     let mut pod = pod("echo here > /part/file; sleep 3600", &[json!({"emptyDir": {}})]);
     let annotation = json!({"fieldRef": {"fieldPath": "metadata.annotations['builder']"}});
@@ -39,19 +39,19 @@ fn path_whose_annotation_is_removed() {
 
 /// "VolumeSubpathEnvExpansion, subpath with absolute path"
 #[test]
-fn absolute_path() {
+fn absolute_sub_path_is_rejected() {
     create_with_invalid_sub_path(&namespace(), &json!({"name": "PART", "value": "/tmp"}));
 }
 
 /// "VolumeSubpathEnvExpansion, subpath with backticks"
 #[test]
-fn path_out_of_the_volume() {
+fn sub_path_outside_the_volume_is_rejected() {
     create_with_invalid_sub_path(&namespace(), &json!({"name": "PART", "value": ".."}));
 }
 
 /// "VolumeSubpathEnvExpansion, subpath ready from failed state"
 #[test]
-fn path_that_is_corrected() {
+fn container_starts_once_its_sub_path_is_corrected() {
     let ns = namespace();
     let annotation = json!({"fieldRef": {"fieldPath": "metadata.annotations['part']"}});
     create_with_invalid_sub_path(&ns, &json!({"name": "PART", "valueFrom": annotation}));

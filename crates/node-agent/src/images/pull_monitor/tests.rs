@@ -80,7 +80,7 @@ async fn pull_fails_if_the_registry_never_responds() {
 
 /// A large layer may take longer than ten minutes to unpack, and nothing is downloaded during that time.
 #[tokio::test(start_paused = true)]
-async fn unpacking_is_progress() {
+async fn unpacking_counts_as_progress() {
     const GROWING_CHECKS: i64 = 100;
     let checks = Arc::new(AtomicI64::new(0));
     let count = checks.clone();
@@ -142,7 +142,7 @@ fn the_work_of_other_pulls_counts_only_if_it_is_shared() {
 }
 
 #[test]
-fn any_change_is_progress() {
+fn any_change_counts_as_progress() {
     let sizes = |all: &[(&str, i64)]| all.iter().map(|(name, size)| ((*name).to_owned(), *size)).collect();
     let mut progress = PullProgress { last: PullActivity::default(), idle: 0 };
     for (downloads, layers, idle) in [

@@ -132,10 +132,10 @@ impl Message {
     /// Decodes the first message in `bytes`, and returns it with its length. None if the message is incomplete.
     pub(super) fn decode(bytes: &[u8]) -> io::Result<Option<(Self, usize)>> {
         let mut reader = Reader { bytes, offset: 4 };
-        let (Ok(body), Ok(serial), Ok(header)) = (reader.number(), reader.number(), reader.number()) else {
+        let (Ok(body), Ok(serial), Ok(header_len)) = (reader.number(), reader.number(), reader.number()) else {
             return Ok(None);
         };
-        let end = FIXED_HEADER_LEN + header as usize;
+        let end = FIXED_HEADER_LEN + header_len as usize;
         let total_len = end.next_multiple_of(8) + body as usize;
         if total_len > MAX_MESSAGE_LEN {
             return Err(protocol_error("an oversized message"));
@@ -207,7 +207,7 @@ mod tests {
     /// The expected bytes are the first message that libdbus sends.
     #[cfg(target_endian = "little")]
     #[test]
-    fn a_call_is_encoded_as_by_libdbus() {
+    fn call_encoding_matches_libdbus() {
         let text = |kind, text: &str| Value::Text(kind, text.to_owned());
         let hello = Message {
             kind: METHOD_CALL,

@@ -44,11 +44,15 @@ impl PendingShutdown {
 ///
 /// # Errors
 /// When logind does not respond, or the connection to the bus is lost. Returns `NotFound` if there is no system bus.
-pub(super) async fn wait_for_shutdown(socket: &Path, settings: &Path, delay: Duration) -> io::Result<PendingShutdown> {
+pub(super) async fn wait_for_shutdown(
+    socket: &Path,
+    config_file: &Path,
+    delay: Duration,
+) -> io::Result<PendingShutdown> {
     let mut bus = Bus::connect(socket).await?;
     bus.add_match(SHUTDOWN_MATCH_RULE).await?;
     let lock = inhibit(&mut bus).await?;
-    if let Err(e) = extend_inhibit_delay(&mut bus, settings, delay).await {
+    if let Err(e) = extend_inhibit_delay(&mut bus, config_file, delay).await {
         let seconds = delay.as_secs();
         tracing::warn!(
             "cannot extend logind's shutdown delay, so pods may be killed on shutdown: {e}; set InhibitDelayMaxSec={seconds} in logind.conf"
@@ -75,17 +79,17 @@ async fn inhibit(bus: &mut Bus) -> io::Result<Descriptor> {
 }
 
 /// Sets logind's `InhibitDelayMaxSec`, which is five seconds by default.
-async fn extend_inhibit_delay(bus: &mut Bus, settings: &Path, delay: Duration) -> io::Result<()> {
+async fn extend_inhibit_delay(bus: &mut Bus, config_file: &Path, delay: Duration) -> io::Result<()> {
     let text = format!("[Login]\nInhibitDelayMaxSec={}\n", delay.as_secs());
-    if std::fs::read_to_string(settings).is_ok_and(|current| current == text) {
+    if std::fs::read_to_string(config_file).is_ok_and(|current| current == text) {
         return Ok(());
     }
-    if let Some(dir) = settings.parent() {
+    if let Some(dir) = config_file.parent() {
         std::fs::create_dir_all(dir)?;
     }
-    std::fs::write(settings, text)?;
-    let unit = [Value::text("systemd-logind.service"), Value::text("main"), Value::Number('i', SIGHUP)];
-    bus.call(SYSTEMD, "org.freedesktop.systemd1.Manager", "KillUnit", &unit).await.map(drop)
+    std::fs::write(config_file, text)?;
+    let arguments = [Value::text("systemd-logind.service"), Value::text("main"), Value::Number('i', SIGHUP)];
+    bus.call(SYSTEMD, "org.freedesktop.systemd1.Manager", "KillUnit", &arguments).await.map(drop)
 }
 
 #[cfg(test)]

@@ -23,8 +23,8 @@ fn read_call(stream: &mut UnixStream, received: &mut Vec<u8>) -> (u32, String, S
     loop {
         if let Some((call, length)) = Message::decode(received).unwrap() {
             received.drain(..length);
-            let first = call.first_text().unwrap_or_default();
-            return (call.serial, call.field_text(MEMBER).to_owned(), first);
+            let first_argument = call.first_text().unwrap_or_default();
+            return (call.serial, call.field_text(MEMBER).to_owned(), first_argument);
         }
         let mut buffer = [0; 512];
         let n = stream.read(&mut buffer).unwrap();
@@ -50,7 +50,7 @@ fn serve_client(listener: &UnixListener, lock: UnixStream) -> (UnixStream, Vec<(
     assert_eq!(read_line(&mut client), "BEGIN\r\n");
     let (mut received, mut calls) = (Vec::new(), Vec::new());
     while calls.len() < 4 {
-        let (serial, method, first) = read_call(&mut client, &mut received);
+        let (serial, method, first_argument) = read_call(&mut client, &mut received);
         let mut fields = vec![(REPLY_SERIAL, Value::Number('u', serial))];
         let descriptor = [lock.as_raw_fd()];
         let mut control_messages = Vec::new();
@@ -60,7 +60,7 @@ fn serve_client(listener: &UnixListener, lock: UnixStream) -> (UnixStream, Vec<(
         }
         let reply = Message { kind: METHOD_RETURN, serial: 1, fields, body: Vec::new() }.encode(&[]);
         sendmsg::<()>(client.as_raw_fd(), &[IoSlice::new(&reply)], &control_messages, MsgFlags::empty(), None).unwrap();
-        calls.push((method, first));
+        calls.push((method, first_argument));
     }
     // A cancellation, followed by a shutdown signal that is split across two writes.
     let (cancellation, shutdown) = (shutdown_signal(0), shutdown_signal(1));
@@ -73,11 +73,11 @@ fn serve_client(listener: &UnixListener, lock: UnixStream) -> (UnixStream, Vec<(
 #[tokio::test]
 async fn logind_announces_a_shutdown_and_waits_for_the_lock() {
     let dir = tempfile::tempdir().unwrap();
-    let (socket, settings) = (dir.path().join("bus"), dir.path().join("conf.d/kybern.conf"));
+    let (socket, config_file) = (dir.path().join("bus"), dir.path().join("conf.d/kybern.conf"));
     let listener = UnixListener::bind(&socket).unwrap();
     let (lock, mut lock_peer) = UnixStream::pair().unwrap();
     let logind = std::thread::spawn(move || serve_client(&listener, lock));
-    let shutdown = wait_for_shutdown(&socket, &settings, Duration::from_secs(35)).await.unwrap();
+    let shutdown = wait_for_shutdown(&socket, &config_file, Duration::from_secs(35)).await.unwrap();
     let (mut logind, calls) = logind.join().unwrap();
     let calls: Vec<(&str, &str)> = calls.iter().map(|(m, a)| (m.as_str(), a.as_str())).collect();
     let expected = [
@@ -87,7 +87,7 @@ async fn logind_announces_a_shutdown_and_waits_for_the_lock() {
         ("KillUnit", "systemd-logind.service"),
     ];
     assert_eq!(calls, expected);
-    assert_eq!(std::fs::read_to_string(&settings).unwrap(), "[Login]\nInhibitDelayMaxSec=35\n");
+    assert_eq!(std::fs::read_to_string(&config_file).unwrap(), "[Login]\nInhibitDelayMaxSec=35\n");
     lock_peer.set_nonblocking(true).unwrap();
     assert_eq!(lock_peer.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock, "the lock is held");
     let release = tokio::spawn(shutdown.release_lock());
@@ -100,7 +100,7 @@ async fn logind_announces_a_shutdown_and_waits_for_the_lock() {
 }
 
 #[tokio::test]
-async fn a_machine_without_a_bus_has_no_logind() {
+async fn missing_bus_socket_is_not_found() {
     let result = wait_for_shutdown(Path::new("/no/such/bus"), Path::new("/no/such/file"), Duration::ZERO).await;
     assert_eq!(result.unwrap_err().kind(), io::ErrorKind::NotFound);
 }

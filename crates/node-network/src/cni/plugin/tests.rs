@@ -139,7 +139,7 @@ fn the_pod_is_read_from_cni_args() {
 }
 
 #[test]
-fn host_links_fit_and_differ_by_container_and_interface() {
+fn host_link_names_fit_15_bytes_and_differ_by_interface() {
     let a = cmd_args("0123456789abcdef0123456789abcdef", "x");
     let mut b = cmd_args("0123456789abcdef0123456789abcdef", "x");
     b.interface = "eth1".into();

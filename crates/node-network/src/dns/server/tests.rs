@@ -132,20 +132,20 @@ async fn an_external_name_includes_its_targets_addresses() {
     ];
     let servers =
         TestServers::start(&services, &[("www", json!({ "clusterIPs": ["192.0.2.7", "2001:db8::7"] }))]).await;
-    let far = "www.d.svc.example.org.";
+    let outside_target = "www.d.svc.example.org.";
     for (name, kind, expected, code) in [
-        ("far", RecordType::A, vec![far, "192.0.2.7"], ResponseCode::NoError),
-        ("far", RecordType::AAAA, vec![far, "2001:db8::7"], ResponseCode::NoError),
-        ("far", RecordType::CNAME, vec![far], ResponseCode::NoError),
+        ("far", RecordType::A, vec![outside_target, "192.0.2.7"], ResponseCode::NoError),
+        ("far", RecordType::AAAA, vec![outside_target, "2001:db8::7"], ResponseCode::NoError),
+        ("far", RecordType::CNAME, vec![outside_target], ResponseCode::NoError),
         ("near", RecordType::A, vec!["web.d.svc.cluster.local.", "10.43.0.7"], ResponseCode::NoError),
-        ("via", RecordType::A, vec!["far.d.svc.cluster.local.", far, "192.0.2.7"], ResponseCode::NoError),
+        ("via", RecordType::A, vec!["far.d.svc.cluster.local.", outside_target, "192.0.2.7"], ResponseCode::NoError),
         ("lost", RecordType::A, vec!["nowhere.example.org."], ResponseCode::NXDomain),
     ] {
         let found = servers.query_data(&format!("{name}.d.svc.cluster.local."), kind).await;
         assert_eq!(found, (expected.into_iter().map(str::to_owned).collect(), code), "{name} {kind}");
     }
-    let (ring, _) = servers.query_data("ring.d.svc.cluster.local.", RecordType::A).await;
-    assert!(ring.iter().all(|to| to == "ring.d.svc.cluster.local."), "a loop ends: {ring:?}");
+    let (targets, _) = servers.query_data("ring.d.svc.cluster.local.", RecordType::A).await;
+    assert!(targets.iter().all(|to| to == "ring.d.svc.cluster.local."), "a loop ends: {targets:?}");
 }
 
 #[tokio::test]

@@ -67,7 +67,7 @@ async fn lead(client: &Client) -> Result<()> {
 async fn main() -> Result<()> {
     let mode = std::env::args().nth(1).context("the first argument selects what to do")?;
     // PID 1 in a container ignores SIGTERM unless it installs a handler.
-    let mut terminated = signal(SignalKind::terminate())?;
+    let mut sigterm = signal(SignalKind::terminate())?;
     let client = Client::try_default().await?;
     let work = async {
         match mode.as_str() {
@@ -80,6 +80,6 @@ async fn main() -> Result<()> {
     };
     tokio::select! {
         result = work => result,
-        _ = terminated.recv() => Ok(()),
+        _ = sigterm.recv() => Ok(()),
     }
 }

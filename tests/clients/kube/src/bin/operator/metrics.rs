@@ -17,8 +17,8 @@ const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 /// Serves the API forever. Only the API servers can connect, because the front-proxy client certificate is required.
 pub async fn run(client: &Client) -> Result<()> {
     let certificate = Certificate::ensure(client, &variable("SERVICE")?).await?;
-    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
-    let authentication = maps.get("extension-apiserver-authentication").await?.data.unwrap_or_default();
+    let config_maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
+    let authentication = config_maps.get("extension-apiserver-authentication").await?.data.unwrap_or_default();
     let client_ca = authentication.get("requestheader-client-ca-file").context("the API servers have no CA")?;
     tokio::try_join!(
         server::serve(PORT, certificate.server_config(Some(client_ca))?, handle_request),
@@ -28,11 +28,11 @@ pub async fn run(client: &Client) -> Result<()> {
 }
 
 fn handle_request(path: &str, _: &[u8]) -> (StatusCode, Value) {
-    let name = |variable_name: &str| variable(variable_name).unwrap_or_default();
+    let env = |variable_name: &str| variable(variable_name).unwrap_or_default();
     match path.strip_prefix("/apis/metrics.k8s.io/v1beta1") {
         Some("") => (StatusCode::OK, resources()),
         Some(list) if list.ends_with("/pods") => {
-            (StatusCode::OK, pod_metrics(&name("POD_ID"), &name("NAMESPACE"), Timestamp::now()))
+            (StatusCode::OK, pod_metrics(&env("POD_ID"), &env("NAMESPACE"), Timestamp::now()))
         }
         _ => (StatusCode::NOT_FOUND, json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 404})),
     }
