@@ -1,4 +1,4 @@
-//! The endpoints that receive the requests to a Service's port, taken from EndpointSlices.
+//! Tracks the endpoints behind each Service port, from EndpointSlices.
 
 use arc_swap::ArcSwap;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
@@ -66,7 +66,7 @@ pub fn cookie_value(endpoint: &SocketAddr) -> String {
 /// The namespace, and the Service's name and port.
 type Key = (SmolStr, ServiceRef);
 
-/// The backends in use. A routing table keeps its backends alive; the others are dropped.
+/// The backends in use. They are held weakly, so a backend is dropped once no routing table refers to it.
 #[derive(Debug, Default)]
 pub struct Backends {
     entries: HashMap<Key, Weak<Backend>>,

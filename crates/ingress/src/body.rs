@@ -22,7 +22,7 @@ pub(crate) enum Error {
 
 struct Shared {
     body: Incoming,
-    /// Number of bytes that may still follow. `None`: no limit.
+    /// The number of bytes left before the size limit is reached, or `None` if there is no limit.
     remaining: Option<u64>,
     too_large: bool,
     started: bool,

@@ -110,7 +110,7 @@ struct Controller {
     tls: Arc<ServerConfig>,
     secrets: SecretWatches,
     backends: Backends,
-    /// Hosts and the Secrets with their certificates.
+    /// Pairs of a host and the Secret that contains its certificate.
     tls_secrets: Vec<(SmolStr, NamespacedName)>,
     /// Present while there is an Ingress to serve.
     active: Option<Active>,

@@ -200,7 +200,7 @@ struct Failure {
     error_response: ErrorResponse,
     /// True if nothing reached the backend.
     unsent: bool,
-    /// True if another endpoint would fail too.
+    /// True if another endpoint would fail too, so that a retry is pointless.
     is_final: bool,
 }
 
@@ -215,7 +215,8 @@ impl Failure {
     }
 }
 
-/// Awaits `sending`, or returns `None` if no part of the body was sent for `idle_timeout`.
+/// Awaits `sending`. Returns `None` if `idle_timeout` passes without a response and without progress in sending the
+/// body.
 async fn with_idle_timeout<T>(
     sending: impl Future<Output = T>,
     idle_timeout: Duration,

@@ -40,13 +40,13 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The addresses on which the proxy listens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Config {
-    /// Plain HTTP.
+    /// The address for plain HTTP.
     pub http: SocketAddr,
-    /// TLS.
+    /// The address for HTTPS.
     pub https: SocketAddr,
 }
 
-/// Bound sockets.
+/// The bound HTTP and HTTPS sockets.
 #[derive(Debug)]
 pub struct Listeners {
     http: TcpListener,
@@ -126,7 +126,7 @@ impl Shared {
         _permit: OwnedSemaphorePermit,
     ) {
         if let Err(e) = stream.set_nodelay(true) {
-            tracing::debug!(client = %from.client, "{e}");
+            tracing::debug!(client = %from.client, "cannot set TCP_NODELAY: {e}");
         }
         let Some(tls) = tls else { return self.http1(stream, from).await };
         let handshake =

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A path of an Ingress host. All fields are empty for requests without a route.
+/// The metric labels of a route: one path of an Ingress host. All fields are empty for requests without a route.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Route {
     /// `namespace/name` of the Ingress.

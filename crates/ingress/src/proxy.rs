@@ -71,9 +71,9 @@ pub struct Proxy {
 
 /// The host that a request asks for.
 struct RequestHost {
-    /// As the client sent it, with its port. Empty for an HTTP/1.0 request without a host.
+    /// The host and port as the client sent them. Empty for an HTTP/1.0 request without a host.
     raw: String,
-    /// In lower case and without the port.
+    /// The host in lower case, without the port.
     host: String,
 }
 

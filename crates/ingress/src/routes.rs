@@ -32,7 +32,7 @@ pub struct Target {
 #[derive(Debug)]
 pub struct Route {
     kind: PathType,
-    /// Decoded, and without a trailing slash except for Exact.
+    /// The decoded path. A trailing slash is removed unless the type is Exact.
     path: String,
     expression: Option<Regex>,
     target: Option<Arc<Target>>,
@@ -58,12 +58,12 @@ struct Host {
 /// All routes.
 #[derive(Debug, Default)]
 pub struct Table {
-    /// By host name. Wildcards include their `*.`.
+    /// The rules by host name. Wildcard names include their `*.`.
     hosts: HashMap<SmolStr, Host>,
     /// Rules without a host.
     catch_all: Host,
     default: Option<Arc<Target>>,
-    /// Hosts and the Secrets with their certificates: `(host, namespace, secret)`.
+    /// The Secret that contains each host's certificate, as `(host, namespace, secret)`.
     pub certificates: Vec<(SmolStr, SmolStr, SmolStr)>,
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct SecretWatches {
 
 struct Entry {
     informer: Arc<Informer>,
-    /// The revision that was last decoded, and the newest valid certificate.
+    /// The revision of the Secret that was last decoded.
     decoded_revision: u64,
     certificate: Option<Arc<CertifiedKey>>,
     /// Ends the watch when the entry is dropped.

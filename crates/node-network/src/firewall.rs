@@ -56,7 +56,7 @@ async fn accept_pod_cidrs(table: &nft::NftTable, pods: ClusterCidrs) {
         let has_chain = table.has_chain(family.table_family(), FORWARD_CHAIN).await.unwrap_or(false);
         for program in iptables_programs(family, has_chain) {
             match accept_range(program.as_ref(), range).await {
-                Ok(true) => tracing::info!(%range, program, "added rules to the chain FORWARD that accept pod traffic"),
+                Ok(true) => tracing::info!(%range, program, "added rules to the FORWARD chain to accept pod traffic"),
                 Ok(false) => {}
                 Err(e) => tracing::warn!(%range, program, "cannot accept pod traffic in the node's firewall: {e}"),
             }

@@ -130,8 +130,8 @@ pub fn prepare(dual_stack: bool) {
     }
 }
 
-/// A machine that forwards packets ignores router advertisements by default, and would lose its own IPv6 default
-/// route. Links that accept them now keep doing so.
+/// Keeps router advertisements enabled on the links that currently accept them. A machine that forwards packets ignores
+/// them by default, and would lose its own IPv6 default route.
 fn keep_router_advertisements() {
     for link in std::fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten() {
         let path = link.path().join("accept_ra");

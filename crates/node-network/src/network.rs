@@ -69,7 +69,7 @@ pub struct NetworkConfig {
     pub external_runtime: bool,
     /// DNS servers for names outside the cluster. If None, the machine's DNS servers are used.
     pub upstream: Option<Upstream>,
-    /// Determines the traffic that firewalls must accept.
+    /// The network check, which determines the traffic that firewalls must accept.
     pub check: Arc<NetCheck>,
     /// The health of the service proxy.
     pub proxy_health: Arc<ProxyHealth>,
@@ -151,7 +151,7 @@ impl NodeNetwork {
         Self { ready: ready_rx }
     }
 
-    /// Returns whether pods can get a network. Becomes true when the node has its podCIDR and the overlay is up.
+    /// Returns a receiver that becomes true when pods can be networked: the node has its podCIDR and the overlay is up.
     pub fn ready(&self) -> watch::Receiver<bool> {
         self.ready.clone()
     }
@@ -160,7 +160,7 @@ impl NodeNetwork {
 /// This node's podCIDRs and address, once they are known.
 type OwnNode = watch::Receiver<Option<PeerNode>>;
 
-/// The context that every task gets a copy of when it starts.
+/// The context that each task receives a copy of when it starts.
 type TaskContext = (NetworkConfig, NetworkInformers, OwnNode);
 
 struct NetworkTasks<'a> {
@@ -193,7 +193,7 @@ async fn watch_pod_cidr(nodes: Arc<Informer>, config: NetworkConfig, own_node_tx
     }
     let Some(own_node) = peer(&name) else { return };
     if let Err(e) = save_pod_cidr(&config.pod_cidr_file, own_node.pods) {
-        tracing::warn!("cannot store the pod network for a start without the API: {e}");
+        tracing::warn!("cannot store the podCIDR, which is needed to start while the API is down: {e}");
     }
     let update_own_node =
         |assigned: &mut Option<PeerNode>| assigned.replace(own_node).is_none_or(|k| k.pods != own_node.pods);
@@ -233,7 +233,7 @@ async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own_node: 
         };
         ready.send_replace(true);
         tracing::info!(pods = %this_node.pods, "the pod network is up");
-        // Routes do not wait for these steps.
+        // These steps run concurrently with the route updates, so that they do not delay them.
         let check = async {
             if let Err(e) = config.check.remove_leftovers().await {
                 tracing::warn!("cannot clean up after an interrupted network check: {e}");
@@ -302,7 +302,7 @@ async fn run_policies(config: NetworkConfig, mut network_ready: watch::Receiver<
     while let Some(this_node) = wait_for_own_node(&mut own_node).await {
         tokio::select! {
             () = policy::run(&*config.api, this_node.pods, &directory) => return,
-            // Each pod network has its own table.
+            // The tables depend on the podCIDRs, so start again when these change.
             Ok(()) = own_node.changed() => {}
         }
     }
@@ -325,7 +325,8 @@ async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Resu
     // The bridge needs its address before the first pod starts.
     let links = Links::open()?;
     cni::ensure_bridge(&links, &conf).await?;
-    // A machine may have no IPv6 default route. Without any route, packets to Services never reach the proxy's rules.
+    // A machine may have no IPv6 default route, and packets to Services only reach the proxy's rules if there is a
+    // route for them.
     if let Some(services) = config.service_cidr.v6 {
         links.add_route(services.into(), None, cni::BRIDGE, false).await?;
     }

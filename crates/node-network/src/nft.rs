@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::io::unix::AsyncFd;
 use tokio::process::Command;
 
-/// Netlink's nftables notifications: the bit of their group, and the subsystem in a message's type.
+/// The multicast group bit of nftables notifications, and the nftables subsystem number in a message's type.
 const NFTABLES_GROUP: u32 = 1 << 6;
 const NFTABLES_SUBSYSTEM: u16 = 10;
 /// The attribute with the table's name, the same in messages about tables, chains, rules, sets and elements.
@@ -181,7 +181,8 @@ mod tests {
             apply(&mut table, "add element ip kybern-t s { 10.0.0.1 }").await?;
             run_nft("add table ip other").await?;
             run_nft("add chain ip other kybern-t").await?;
-            let mut seen_by_step = vec![("own", change_is_reported(&mut table, short_timeout).await)];
+            let mut seen_by_step =
+                vec![("our own changes and other tables", change_is_reported(&mut table, short_timeout).await)];
             let lines =
                 ["flush chain ip kybern-t c", "flush set ip kybern-t s", "delete table ip kybern-t", "flush ruleset"];
             for line in lines {
@@ -192,7 +193,8 @@ mod tests {
             }
             run_nft("delete table ip kybern-t").await?;
             let _ = apply(&mut table, "add element ip kybern-t s { 10.0.0.2 }").await;
-            seen_by_step.push(("just before our own", change_is_reported(&mut table, long_timeout).await));
+            seen_by_step
+                .push(("an external change just before our own", change_is_reported(&mut table, long_timeout).await));
             Ok(seen_by_step)
         });
         netns::delete(&name).unwrap();

@@ -47,7 +47,7 @@ pub async fn find_blocked_traffic(machine: &PlannedMachine) -> io::Result<Vec<St
         peers: peer.into_iter().collect(),
     };
     let mut tables = firewall::list_tables().await?;
-    // The agent accepts pods' traffic in this chain when it starts.
+    // Ignore this chain, because the agent adds rules to it that accept pod traffic when it starts.
     tables.iter_mut().for_each(|table| drop(table.chains.remove(firewall::FORWARD_CHAIN)));
     let blocked = match machine.pod_cidrs {
         Some(_) => traffic.report_blocked(&tables),
@@ -66,7 +66,7 @@ fn explain_example(line: String, known_peer: Option<IpAddr>, used_peer: Option<I
     }
 }
 
-/// Returns another address in the network of this machine, as an example of the other machines.
+/// Returns another address in this machine's subnet, to stand in for the other machines.
 fn find_neighbour(machine_ip: IpAddr, networks: &[IpNet]) -> Option<IpAddr> {
     let network = networks.iter().find(|network| network.addr() == machine_ip)?;
     let candidates = [1, 2].map(|offset| address_at(*network, offset));

@@ -19,7 +19,7 @@ use driver::Driver;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Pause after a failure.
+/// The delay before a failed step is retried.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
 /// Runs all sidecars forever.

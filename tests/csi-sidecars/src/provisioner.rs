@@ -15,7 +15,7 @@ const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// Prefix of the parameters of a StorageClass that are for the sidecars.
+/// The prefix of StorageClass parameters that are meant for the sidecars rather than the driver.
 const SIDECAR_PARAMETER_PREFIX: &str = "csi.storage.k8s.io/";
 const FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 
@@ -59,7 +59,7 @@ async fn provision(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<
         ..pb::CreateVolumeRequest::default()
     };
     let response = driver.controller().create_volume(request).await.with_context(|| format!("cannot create {name}"))?;
-    let volume = response.into_inner().volume.context("the driver has returned no volume")?;
+    let volume = response.into_inner().volume.context("the driver returned no volume")?;
     println!("created the volume {}", volume.volume_id);
     cluster.create(Kind::Volume, &persistent_volume(driver, claim, &class, (&name, fs_type), volume)?).await
 }

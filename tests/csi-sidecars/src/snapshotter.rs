@@ -100,7 +100,7 @@ async fn sync_content(cluster: &Cluster, driver: &Driver, content: &Value) -> Re
         ..Default::default()
     };
     let response = driver.controller().create_snapshot(request).await.context("cannot create the snapshot")?;
-    let snapshot = response.into_inner().snapshot.context("the driver has returned no snapshot")?;
+    let snapshot = response.into_inner().snapshot.context("the driver returned no snapshot")?;
     println!("created the snapshot {}", snapshot.snapshot_id);
     let status = json!({"snapshotHandle": snapshot.snapshot_id, "restoreSize": snapshot.size_bytes,
         "readyToUse": snapshot.ready_to_use});

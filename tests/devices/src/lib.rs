@@ -35,7 +35,7 @@ where
     }
     let (sender, devices) = watch::channel(names.iter().map(|name| ((*name).to_owned(), true)).collect());
     let control = listen(Path::new(CONTROL_SOCKET))?;
-    // The first process of a container only gets the signals that it handles.
+    // PID 1 in a container ignores SIGTERM unless it installs a handler.
     let mut sigterm = signal(SignalKind::terminate())?;
     tokio::select! {
         served = serve(devices) => served,
@@ -44,7 +44,7 @@ where
     }
 }
 
-/// Listens on a Unix socket, and replaces a socket file that an earlier process has left.
+/// Listens on a Unix socket, replacing any socket file that an earlier process left behind.
 ///
 /// # Errors
 /// When the socket cannot be created.
@@ -57,7 +57,7 @@ async fn accept_changes(mut control: UnixListenerStream, devices: &watch::Sender
     while let Some(stream) = control.next().await {
         let handled = async { handle_request(BufStream::new(stream?), devices).await };
         if let Err(error) = handled.await {
-            eprintln!("cannot answer a request: {error:#}");
+            eprintln!("cannot handle a request: {error:#}");
         }
     }
 }

@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 /// The URL path at which the pods return the client's address and their own name.
 pub const CLIENT_IP_PATH: &str = "/cgi-bin/who";
 
-/// Returns a Deployment of such pods.
+/// Returns a Deployment of pods that report the client's address.
 pub fn client_ip_deployment(replicas: u32) -> String {
     workload("Deployment", json!({"replicas": replicas}))
 }
 
-/// Returns a DaemonSet of such pods.
+/// Returns a DaemonSet of pods that report the client's address.
 pub fn client_ip_daemon_set() -> String {
     workload("DaemonSet", json!({}))
 }
@@ -30,7 +30,7 @@ fn workload(kind: &str, mut spec: Value) -> String {
     json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": "who"}, "spec": spec}).to_string()
 }
 
-/// Returns a Service for these pods, unless `spec` has its own selector.
+/// Returns a Service that selects the pods that report the client's address, unless `spec` has its own selector.
 pub fn client_ip_service(name: &str, port: u16, mut spec: Value) -> String {
     if spec["selector"].is_null() {
         spec["selector"] = json!({"app": "who"});
@@ -44,7 +44,7 @@ pub fn unmap_ipv4(text: &str) -> String {
     text.replace("[::ffff:", "").replace(']', "")
 }
 
-/// Calls such a Service eight times from a pod. Returns the responding pod and the client address for each call.
+/// Calls a `client_ip_service` eight times from a pod. Returns the responding pod and the client address for each call.
 ///
 /// # Errors
 /// If a call gets no response within three seconds.

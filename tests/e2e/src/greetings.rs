@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 pub fn operators_image() -> Option<String> {
     let image = std::env::var("KYBERN_OPERATORS").ok();
     if image.is_none() {
-        eprintln!("skipped: KYBERN_OPERATORS names no image with the operators");
+        eprintln!("skipped: KYBERN_OPERATORS is not set to the operator image");
     }
     image
 }
@@ -108,7 +108,7 @@ impl Greetings {
         })
     }
 
-    /// Deletes the objects that a failed test has left. Also removes their finalizers, because the operator may no
+    /// Deletes the objects that a failed test left behind. Also removes their finalizers, because the operator may no
     /// longer be running.
     fn delete_all(&self) -> Result<()> {
         let (plural, registration) = (self.plural(), self.registration());
@@ -131,7 +131,7 @@ impl Greetings {
 impl Drop for Greetings {
     fn drop(&mut self) {
         if let Err(error) = self.delete_all() {
-            eprintln!("{} is not cleaned up: {error:#}", self.group);
+            eprintln!("cannot clean up {}: {error:#}", self.group);
         }
     }
 }

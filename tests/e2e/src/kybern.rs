@@ -43,7 +43,7 @@ impl Kybern {
             return Ok(text(&out.stdout));
         }
         let stderr = text(&out.stderr);
-        assert_eq!(stderr.lines().filter(|line| line.starts_with("error: ")).count(), 1, "one line: {stderr}");
+        assert_eq!(stderr.lines().filter(|line| line.starts_with("error: ")).count(), 1, "one error line: {stderr}");
         Err(stderr)
     }
 

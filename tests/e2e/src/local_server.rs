@@ -1,4 +1,4 @@
-//! Servers of additional clusters, which tests start on the loopback address and kill again.
+//! Servers for additional clusters, which tests start on the loopback address and kill afterwards.
 
 use crate::{Kubectl, Process, TempDir, eventually, free_port, run_kybern};
 use std::process::Command;

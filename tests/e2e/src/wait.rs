@@ -23,7 +23,9 @@ pub fn eventually_within<T>(description: &str, timeout: Duration, mut check: imp
     loop {
         match check() {
             Ok(v) => return v,
-            Err(e) if start.elapsed() > timeout => panic!("{description}: not within {} s: {e:#}", timeout.as_secs()),
+            Err(e) if start.elapsed() > timeout => {
+                panic!("{description}: timed out after {} s: {e:#}", timeout.as_secs())
+            }
             Err(_) => std::thread::sleep(Duration::from_millis(100)),
         }
     }

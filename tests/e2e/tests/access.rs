@@ -124,5 +124,5 @@ fn a_user_is_created_authorized_and_revoked() {
         Ok(_) => ensure(false, || "still accepted".into()),
     });
     let (_, output) = create_user(&[&group]);
-    eventually(&format!("a new certificate of the same user works {output}"), list);
+    eventually(&format!("a new certificate of the same user works: {output}"), list);
 }

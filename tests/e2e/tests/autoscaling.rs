@@ -28,7 +28,7 @@ fn a_busy_deployment_is_scaled_up() {
     let output = ns.run(&["autoscale", "deployment", "busy", "--min=1", "--max=2", "--cpu-percent=50"]);
     assert_eq!(output, "horizontalpodautoscaler.autoscaling/busy autoscaled");
     // Metrics are available ten seconds after the pod became ready. The autoscaler runs every fifteen seconds.
-    eventually_within("it grows to its maximum", Duration::from_secs(120), || {
+    eventually_within("the Deployment scales up to its maximum", Duration::from_secs(120), || {
         let size = ns.jsonpath(&["deployment", "busy"], "{.status.readyReplicas}")?;
         ensure(size == "2", || ns.kubectl(&["describe", "hpa", "busy"]).unwrap_or_default())
     });

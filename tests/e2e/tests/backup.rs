@@ -83,7 +83,7 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     let first = start("first", &[]);
     let join = first.join_flags();
     let others = ["second", "third"].map(|name| start(name, &join.each_ref().map(String::as_str)));
-    eventually("three servers vote", || {
+    eventually("all three servers are voters", || {
         let list = kybern.run(&["server", "list", "--kubeconfig", first.kubeconfig()]).unwrap_or_else(|error| error);
         let members = list.lines().filter(|line| line.contains(" votes") || line.contains(" leads")).count();
         ensure(members == 3, || list)

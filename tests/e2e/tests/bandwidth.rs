@@ -24,19 +24,19 @@ fn bandwidth_annotations_limit_ingress_and_egress() {
     }
     let ns = Namespace::new("bandwidth");
     for (pod, annotation) in [
-        ("free", "example.com/limit"),
-        ("gets", "kubernetes.io/ingress-bandwidth"),
-        ("sends", "kubernetes.io/egress-bandwidth"),
+        ("unlimited", "example.com/limit"),
+        ("receiver", "kubernetes.io/ingress-bandwidth"),
+        ("sender", "kubernetes.io/egress-bandwidth"),
     ] {
         let annotation = format!("--annotations={annotation}={BANDWIDTH}");
         let image = "--image=kybern.local/web:1";
         ns.run(&["run", pod, image, &annotation, "--restart=Never", "--command", "--", "sh", "-c", SERVE_FILE]);
     }
-    for pod in ["free", "gets", "sends"] {
+    for pod in ["unlimited", "receiver", "sender"] {
         ns.wait_until_ready(pod);
-        eventually("its file is there", || ns.kubectl(&["exec", pod, "--", "test", "-f", "/tmp/zeros"]));
+        eventually("the pod's file exists", || ns.kubectl(&["exec", pod, "--", "test", "-f", "/tmp/zeros"]));
     }
-    for (from, to) in [("free", "gets"), ("sends", "free")] {
+    for (from, to) in [("unlimited", "receiver"), ("sender", "unlimited")] {
         let elapsed = fetch_duration(&ns, from, to);
         assert!(elapsed > Duration::from_millis(1500), "from {from} to {to}: {elapsed:?}");
     }

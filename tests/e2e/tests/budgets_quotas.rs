@@ -57,7 +57,7 @@ fn taints_are_added_and_removed() {
 fn a_quota_limits_a_namespace() {
     let ns = Namespace::new("quota");
     ns.run(&["create", "quota", "q", "--hard=pods=1,count/configmaps=3"]);
-    eventually("its usage is reported", || {
+    eventually("the quota's usage is reported", || {
         let used = ns.jsonpath(&["quota", "q"], "{.status.used.pods} {.status.used.count/configmaps}")?;
         // The root CA's config map counts too.
         ensure(used == "0 1", || used.clone())
@@ -86,7 +86,7 @@ fn an_autoscaler_enforces_its_minimum_and_reports_its_status() {
     ns.apply(&web_deployment("web", 1));
     let output = ns.run(&["autoscale", "deployment", "web", "--min=2", "--max=4", "--cpu-percent=50"]);
     assert_eq!(output, "horizontalpodautoscaler.autoscaling/web autoscaled");
-    eventually("the minimum is kept", || {
+    eventually("the Deployment is scaled up to the minimum", || {
         let size = ns.jsonpath(&["deployment", "web"], "{.spec.replicas}")?;
         ensure(size == "2", || size.clone())
     });
@@ -94,7 +94,7 @@ fn an_autoscaler_enforces_its_minimum_and_reports_its_status() {
         let path = format!("{{range .status.conditions[?(@.type==\"{kind}\")]}}{{.status}} {{.reason}}{{end}}");
         ns.jsonpath(&["hpa", "web"], &path)
     };
-    eventually("it reads its target's scale", || {
+    eventually("the autoscaler reads its target's scale", || {
         let able_to_scale = condition("AbleToScale")?;
         ensure(able_to_scale.starts_with("True "), || able_to_scale.clone())
     });
@@ -135,12 +135,12 @@ subsets: [{ addresses: [{ ip: 192.0.2.7 }], ports: [{ port: 5432 }] }]
 "#,
     );
     let slice = ["endpointslices", "-l", "kubernetes.io/service-name=db"];
-    eventually("they are mirrored", || {
+    eventually("the Endpoints are mirrored", || {
         let mirrored = ns.jsonpath(&slice, "{.items[*].endpoints[*].addresses[0]} {.items[*].ports[*].port}")?;
         ensure(mirrored == "192.0.2.7 5432", || mirrored.clone())
     });
     ns.run(&["delete", "endpoints", "db"]);
-    eventually("their slices are deleted too", || {
+    eventually("the mirrored slices are deleted too", || {
         let remaining = ns.jsonpath(&slice, "{.items[*].metadata.name}")?;
         ensure(remaining.is_empty(), || remaining.clone())
     });

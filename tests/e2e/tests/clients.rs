@@ -18,7 +18,7 @@ fn run_client(program: &str, leading_args: &[&str], prefix: &str) -> Vec<String>
 #[test]
 fn the_python_client_works() {
     let Ok(python) = std::env::var("KYBERN_PYTHON") else {
-        eprintln!("skipped: KYBERN_PYTHON names no Python with the client");
+        eprintln!("skipped: KYBERN_PYTHON is not set to a Python with the client");
         return;
     };
     let program = "../clients/python/client.py";
@@ -31,7 +31,7 @@ fn the_python_client_works() {
 #[test]
 fn the_kube_crate_works() {
     let Ok(program) = std::env::var("KYBERN_KUBE_CLIENT") else {
-        eprintln!("skipped: KYBERN_KUBE_CLIENT names no program");
+        eprintln!("skipped: KYBERN_KUBE_CLIENT is not set");
         return;
     };
     assert_eq!(run_client(&program, &[], "kube"), ["ok list", "ok watch", "ok patch", "ok apply", "ok exec"]);

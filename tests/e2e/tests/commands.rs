@@ -121,8 +121,8 @@ fn a_pod_is_run_from_the_command_line() {
     let image = "--image=kybern.local/web:1";
     // The container echoes its input, because output before kubectl has attached would be lost.
     let args = ["run", "once", image, "--restart=Never", "--rm", "--stdin", "--quiet", "--", "cat"];
-    let output = ns.kubectl_with(&args, "said\n").expect("run");
-    assert!(output.contains("said"), "{output}");
+    let output = ns.kubectl_with(&args, "hello\n").expect("run");
+    assert!(output.contains("hello"), "{output}");
     assert_eq!(
         ns.run(&["run", "stays", image, "--port=8080", "--labels=app=stays", "--expose"]),
         "service/stays created\npod/stays created"
@@ -154,8 +154,9 @@ fn kubectl_proxy_serves_the_api_and_service_proxies() {
     };
     let version = eventually("the proxy listens", || get("/version"));
     assert!(version.contains("gitVersion"), "{version}");
-    let page =
-        eventually("the pod's page", || get(&format!("/api/v1/namespaces/{}/services/web:80/proxy/", ns.name())));
+    let page = eventually("the Service proxy returns the pod's page", || {
+        get(&format!("/api/v1/namespaces/{}/services/web:80/proxy/", ns.name()))
+    });
     assert!(!page.is_empty());
     assert!(get("/api/v1/namespaces/none/pods/x").is_err(), "404 stays an error");
     drop(proxy);
@@ -238,16 +239,16 @@ fn wait_supports_conditions_jsonpath_creation_and_deletion() {
 #[test]
 fn the_cluster_is_dumped_and_nodes_are_cordoned() {
     let ns = Namespace::new("dump");
-    ns.apply(&shell_pod("talks", "echo heard; sleep 600"));
-    ns.wait_until_ready("talks");
+    ns.apply(&shell_pod("logger", "echo hello; sleep 600"));
+    ns.wait_until_ready("logger");
     let dir = TempDir::new("dump");
     let dump_dir = dir.path("all");
     run(&["cluster-info", "dump", "--namespaces", ns.name(), "--output-directory", &dump_dir], None).expect("a dump");
     let read =
         |name: &str| std::fs::read_to_string(format!("{dump_dir}/{name}")).unwrap_or_else(|e| panic!("{name}: {e}"));
     assert!(read("nodes.json").contains("\"NodeList\"") || read("nodes.json").contains("\"kind\": \"Node\""));
-    assert!(read(&format!("{}/pods.json", ns.name())).contains("talks"));
-    assert!(read(&format!("{}/talks/logs.txt", ns.name())).contains("heard"));
+    assert!(read(&format!("{}/pods.json", ns.name())).contains("logger"));
+    assert!(read(&format!("{}/logger/logs.txt", ns.name())).contains("hello"));
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).expect("a node");
     assert_eq!(run(&["cordon", &node], None).expect("cordon").trim(), format!("node/{node} cordoned"));
     let row = run(&["get", "node", &node, "--no-headers"], None).expect("a row");

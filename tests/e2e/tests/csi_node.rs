@@ -40,7 +40,7 @@ impl<'a> DriverPod<'a> {
         self.exec(&["busybox", "sh", "-c", &script]).unwrap();
     }
 
-    /// Returns the number of mounts on the node whose source contains a text.
+    /// Returns the number of mounts on the node whose mountinfo line contains `text`.
     fn mounts(&self, text: &str) -> Result<usize> {
         let table = self.exec(&["busybox", "cat", "/proc/self/mountinfo"])?;
         Ok(table.lines().filter(|line| line.contains(text)).count())
@@ -61,7 +61,7 @@ fn pod(name: &str, command: &str, source: &str) -> String {
     format!("{pod}{mount}  volumes: [{{ name: data, {source} }}]\n")
 }
 
-/// Returns a claim `data` with a volume of the driver. The volume has the namespace's name.
+/// Returns a claim named `data` and its PersistentVolume, which is named after the namespace.
 fn claim(namespace: &str, handle: &str) -> String {
     format!(
         r#"
@@ -128,7 +128,7 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, 
         driver.wait_for_mounts(handle, 0);
     }
     let volumes = format!("/var/lib/kubelet/plugins/kubernetes.io/csi/{DRIVER}");
-    eventually("the node has no directory of the volume", || {
+    eventually("the volume's directory is removed from the node", || {
         let remaining = driver.exec(&["busybox", "ls", &volumes])?;
         ensure(remaining.trim().is_empty(), || remaining.clone())
     });
@@ -137,7 +137,7 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, 
 #[test]
 fn volumes_survive_a_crash_of_the_driver_and_of_the_agent() {
     let (Ok(image), Ok(program)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
-        return eprintln!("skipped: needs a dev cluster with the image that KYBERN_CSI_DRIVER names");
+        return eprintln!("skipped: needs a dev cluster with the image in KYBERN_CSI_DRIVER");
     };
     let ns = Namespace::new("csi");
     let driver = DriverPod::install(&ns, &image);
@@ -174,7 +174,7 @@ fn volumes_survive_a_crash_of_the_driver_and_of_the_agent() {
     assert_eq!(
         driver.exec(&["busybox", "ls", "/csi/data/volumes"]).unwrap().trim(),
         handle,
-        "only the claim's is left"
+        "only the claim's volume is left"
     );
 
     ns.run(&["delete", "pvc", "data"]);

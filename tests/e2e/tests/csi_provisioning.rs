@@ -128,7 +128,7 @@ fn delete(ns: &Namespace, data: &TempDir) {
 #[test]
 fn a_volume_is_provisioned_expanded_copied_moved_and_deleted() {
     let (Ok(image), Ok(_)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
-        return eprintln!("skipped: needs a dev cluster with the image that KYBERN_CSI_DRIVER names");
+        return eprintln!("skipped: needs a dev cluster with the image in KYBERN_CSI_DRIVER");
     };
     // The nodes of a dev cluster share the host's file system.
     let data = TempDir::new("csi");

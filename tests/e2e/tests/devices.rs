@@ -53,7 +53,7 @@ spec:
     )
 }
 
-/// Returns the devices that a pod's container really has.
+/// Returns the devices that actually exist in a pod's container.
 fn devices(ns: &Namespace, pod: &str) -> Vec<String> {
     let script = "for d in $EXAMPLE_DEVICES $EXAMPLE_CLAIMED; do : >/dev/$d && test -c /dev/$d && echo $d; done";
     ns.run(&["exec", pod, "--", "sh", "-c", script]).lines().map(str::to_owned).collect()
@@ -87,7 +87,8 @@ fn wait_for_allocatable(ns: &Namespace, node: &str, expected: &str) {
     });
 }
 
-/// Kills the agent of a node, and waits until the next one has registered the plugin and the driver.
+/// Kills the agent of a node, and waits until the plugin and the driver have registered with the new agent. Returns
+/// false if this is not a dev cluster.
 fn restart_agent(ns: &Namespace, node: &str, programs: [&str; 2]) -> bool {
     let (Ok(kybern), Ok(cluster)) = (std::env::var("KYBERN"), std::env::var("KYBERN_NAME")) else { return false };
     // The logs cannot be read while there is no agent.
@@ -108,7 +109,7 @@ fn restart_agent(ns: &Namespace, node: &str, programs: [&str; 2]) -> bool {
 #[test]
 fn pods_keep_their_devices_when_they_become_unhealthy_or_the_agent_restarts() {
     if std::env::var_os("KYBERN_DEVICES").is_none() {
-        return eprintln!("skipped: KYBERN_DEVICES names no image with the device plugin and the driver");
+        return eprintln!("skipped: KYBERN_DEVICES is not set to the image with the example drivers");
     }
     let ns = Namespace::new("devices");
     let _objects = ClusterObjects;

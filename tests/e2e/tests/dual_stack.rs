@@ -51,7 +51,9 @@ fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
         "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, \
          spec: {podSelector: {matchLabels: {app: web}}, policyTypes: [Ingress]}}",
     );
-    eventually("the policy blocks the service", || ensure(get(&format!("[{service}]")).is_err(), || "open".into()));
+    eventually("the policy blocks the service", || {
+        ensure(get(&format!("[{service}]")).is_err(), || "still reachable".into())
+    });
     ns.run(&["delete", "networkpolicy", "closed"]);
     eventually("the policy is gone", || get(&format!("[{service}]")));
 }

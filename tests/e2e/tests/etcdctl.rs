@@ -270,7 +270,7 @@ fn roles_grant_access() {
     run_kybern(&[&create[..], &["--kubeconfig", server.kubeconfig()]].concat()).expect("a certificate");
     let anna = etcdctl_as(&programs, &config, &url);
     wait_until_healthy(&anna);
-    anna.run(&["put", "key/a", "1"], None).expect("her role allows it");
+    anna.run(&["put", "key/a", "1"], None).expect("the role allows it");
     let file = dir.path("refused.db");
     let save = ["snapshot", "save", &file];
     for denied_args in [&["get", "/registry/pods/", "--prefix"][..], &["member", "list"], &save] {

@@ -35,10 +35,10 @@ fn pods_stay_on_a_tainted_node_as_long_as_they_tolerate_it() {
         let node_selector = format!("  nodeSelector: {{ kubernetes.io/hostname: {node} }}\n");
         ns.apply(&(shell_pod(name, "sleep 600") + &node_selector + &toleration.unwrap_or_default()));
     };
-    pod("brittle", None);
-    pod("brief", Some(", tolerationSeconds: 5"));
-    pod("patient", Some(""));
-    ["brittle", "brief", "patient"].iter().for_each(|name| ns.wait_until_ready(name));
+    pod("intolerant", None);
+    pod("timed", Some(", tolerationSeconds: 5"));
+    pod("unlimited", Some(""));
+    ["intolerant", "timed", "unlimited"].iter().for_each(|name| ns.wait_until_ready(name));
 
     let start = Instant::now();
     let _taint = Taint::add(&node, &key);
@@ -49,12 +49,12 @@ fn pods_stay_on_a_tainted_node_as_long_as_they_tolerate_it() {
         });
         start.elapsed()
     };
-    wait_until_evicted("brittle");
+    wait_until_evicted("intolerant");
     // The remaining time is counted in whole seconds.
-    assert!(wait_until_evicted("brief") > Duration::from_secs(4));
-    assert_eq!(ns.jsonpath(&["pod", "patient"], "{.status.phase}{.metadata.deletionTimestamp}").unwrap(), "Running");
-    eventually("an event reports it", || {
+    assert!(wait_until_evicted("timed") > Duration::from_secs(4));
+    assert_eq!(ns.jsonpath(&["pod", "unlimited"], "{.status.phase}{.metadata.deletionTimestamp}").unwrap(), "Running");
+    eventually("an event reports the eviction", || {
         let events = ns.kubectl(&["get", "events", "--field-selector", "reason=TaintManagerEviction"])?;
-        ensure(events.contains("pod/brittle") && !events.contains("pod/patient"), || events.clone())
+        ensure(events.contains("pod/intolerant") && !events.contains("pod/unlimited"), || events.clone())
     });
 }

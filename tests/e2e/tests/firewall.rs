@@ -30,7 +30,7 @@ impl Drop for Firewall {
         let flush = "iptables -F INPUT; iptables -F FORWARD";
         let status = Command::new("nsenter").args([&format!("--net={}", self.netns), "sh", "-c", flush]).status();
         if !status.is_ok_and(|status| status.success()) {
-            eprintln!("the firewall's rules are left in {}", self.netns);
+            eprintln!("cannot remove the firewall's rules from {}", self.netns);
         }
     }
 }
@@ -41,7 +41,7 @@ fn net_check_reports_a_rejecting_firewall_with_a_working_remedy() {
         return eprintln!("skipped: this is not a dev cluster");
     };
     if Command::new("iptables").arg("-V").output().is_err() {
-        return eprintln!("skipped: there is no iptables");
+        return eprintln!("skipped: iptables is not installed");
     }
     let check = || {
         let output = Command::new(&kybern).args(["net", "check", "--kubeconfig", &kubeconfig]).output()?;

@@ -128,7 +128,7 @@ fn describe_shows_the_status_and_events_of_a_workload() {
         }
     };
     // Events are written asynchronously: the last one may arrive after the pod is ready.
-    let described = eventually("the events of scheduler and agent", || {
+    let described = eventually("the scheduler and the agent have recorded their events", || {
         let text = ns.kubectl(&["describe", "pod", &pod])?;
         let reasons: Vec<_> =
             text.lines().map(table_cells).filter(|c| c.first() == Some(&"Normal")).map(|c| c[1]).collect();

@@ -32,7 +32,7 @@ impl Release<'_> {
 fn copy_chart(directory: &TempDir, group: &str) -> String {
     let copy = directory.path("greetings");
     let copied = Command::new("cp").args(["-r", "charts/greetings", &copy]).status().expect("cp");
-    assert!(copied.success(), "the chart is not copied");
+    assert!(copied.success(), "cannot copy the chart");
     for file in ["values.yaml", "crds/greetings.yaml"] {
         let path = Path::new(&copy).join(file);
         let text = std::fs::read_to_string(&path).expect(file);
@@ -64,11 +64,7 @@ fn test_helm(variable: &str, prefix: &str) {
     greetings.wait_until_rejected("eggs", "the text must not contain \"eggs\"");
     eventually("the old word is allowed", || greetings.try_create("spam"));
     let revision = r"{.metadata.annotations.e2e\.example\.com/revision}";
-    assert_eq!(
-        ns.jsonpath(&[&plural, "first"], revision).unwrap(),
-        "2",
-        "the hook after the upgrade writes all objects"
-    );
+    assert_eq!(ns.jsonpath(&[&plural, "first"], revision).unwrap(), "2", "the post-upgrade hook rewrites all objects");
     assert_eq!(ns.jsonpath(&["deployment", "operator"], "{.status.readyReplicas}").unwrap(), "2");
 
     release.run("rollback", &["1"]).unwrap();

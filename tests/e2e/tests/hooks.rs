@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 /// Starts a pod that prints a message when it receives SIGTERM, with a shell command as its preStop hook.
 fn start_pod_with_hook(ns: &Namespace, grace: u32, hook: &str) {
-    let script = "trap 'echo asked; exit 0' TERM; echo up; while :; do sleep 0.1; done";
+    let script = "trap 'echo terminated; exit 0' TERM; echo up; while :; do sleep 0.1; done";
     let pod = shell_pod("p", script).replace("PeriodSeconds: 1", &format!("PeriodSeconds: {grace}"));
     let command = serde_json::Value::from(hook);
     ns.apply(&format!(
         "{pod}    lifecycle: {{ preStop: {{ exec: {{ command: [\"/bin/sh\", \"-c\", {command}] }} }} }}\n"
     ));
-    eventually("it listens", || ensure(ns.kubectl(&["logs", "p"])?.contains("up"), String::new));
+    eventually("the trap is set", || ensure(ns.kubectl(&["logs", "p"])?.contains("up"), String::new));
 }
 
 #[test]
@@ -23,9 +23,9 @@ fn a_container_gets_sigterm_after_its_pre_stop_hook() {
     eventually("the log is followed", || ensure(follow.output_so_far().contains("up"), || follow.output_so_far()));
     ns.run(&["delete", "pod", "p"]);
     eventually("the log has its last line", || {
-        ensure(follow.output_so_far().contains("asked"), || follow.output_so_far())
+        ensure(follow.output_so_far().contains("terminated"), || follow.output_so_far())
     });
-    assert_eq!(follow.finish().lines().collect::<Vec<_>>(), ["up", "first", "then", "asked"]);
+    assert_eq!(follow.finish().lines().collect::<Vec<_>>(), ["up", "first", "then", "terminated"]);
 }
 
 #[test]

@@ -98,7 +98,7 @@ EOF"#
     );
     let approved = shell("kubectl certificate approve myuser");
     assert_eq!(approved.trim(), "certificatesigningrequest.certificates.k8s.io/myuser approved");
-    eventually("it is signed", || {
+    eventually("the request is signed", || {
         run_script(&dir, &config, "kubectl get csr/myuser -o yaml | grep '^  certificate: '")
     });
     assert!(shell("kubectl get csr myuser").contains("Approved,Issued"));
@@ -107,7 +107,7 @@ EOF"#
     assert!(certificate.contains("myuser") && certificate.contains("will not expire"), "{certificate}");
     assert!(
         run_script(&dir, &config, "openssl x509 -in myuser.crt -noout -checkend 90000").is_err(),
-        "for one day only"
+        "the certificate is valid for one day only"
     );
 
     shell(
@@ -337,7 +337,7 @@ type: kubernetes.io/service-account-token
         std::fs::write(dir.path("b64"), ns.run(&["get", "secret", "build-robot-secret", "-o", &path])).unwrap();
         openssl(&["base64", "-d", "-A", "-in", &dir.path("b64")])
     };
-    let token = eventually("the token is there", || {
+    let token = eventually("the token is populated", || {
         let token = data("token");
         ensure(!token.is_empty(), || "not yet".into()).map(|()| token)
     });
@@ -351,7 +351,7 @@ type: kubernetes.io/service-account-token
     eventually("the token is invalid after the deletion of its account", || {
         ensure(whoami().is_err(), || "still accepted".into())
     });
-    eventually("and the Secret is gone", || {
+    eventually("the Secret is deleted", || {
         ensure(ns.kubectl(&["get", "secret", "build-robot-secret"]).is_err(), || "still there".into())
     });
 }

@@ -135,7 +135,7 @@ fn certificates_come_from_secrets_and_change_live() {
     let new = create_certificate(&ns, &dir, "new", &host);
     for node in &nodes {
         eventually_within("the new certificate is served", Duration::from_secs(10), || fetch_with_ca(node, &new));
-        assert!(fetch_with_ca(node, &old).is_err(), "the old one is no longer used");
+        assert!(fetch_with_ca(node, &old).is_err(), "the old certificate is no longer used");
     }
     // An invalid certificate causes an event, and the last valid one stays in use.
     ns.run(&["patch", "secret", "cert", "-p", r#"{"data":{"tls.crt":"eA=="}}"#]);
@@ -155,7 +155,7 @@ fn invalid_ingresses_get_events_and_do_not_affect_others() {
     ns.apply(&ingress("web", &host, "web", ""));
     ns.apply(&ingress("lost", &format!("lost.{}.test", ns.name()), "gone", ""));
     let node = &node_addresses()[0];
-    eventually("the good one is served", || fetch_page(node, &host, "/", &[]));
+    eventually("the valid Ingress is served", || fetch_page(node, &host, "/", &[]));
     // Creation times have a resolution of one second.
     std::thread::sleep(Duration::from_millis(1100));
     other_ns.apply(&ingress("web", &host, "web", ""));
@@ -264,6 +264,6 @@ fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
     assert!(failures.is_empty(), "{failures:?}");
     for node in &nodes {
         eventually("the new certificate is served", || load_page(node, &two, &[&new]));
-        assert!(load_page(node, &two, &[&old]).is_err(), "the old one is no longer used");
+        assert!(load_page(node, &two, &[&old]).is_err(), "the old certificate is no longer used");
     }
 }

@@ -21,13 +21,13 @@ fn logs_after_success(ns: &Namespace, pod: &str) -> String {
 fn share_process_namespace_makes_other_containers_visible() {
     let ns = Namespace::new("shared");
     let other = "  - name: other\n    image: kybern.local/web:1\n    command: [\"sleep\", \"54321\"]\n";
-    ns.apply(&format!("{}{other}", shell_pod("apart", "sleep 600")));
+    ns.apply(&format!("{}{other}", shell_pod("isolated", "sleep 600")));
     ns.apply(&format!("{}{other}  shareProcessNamespace: true\n", shell_pod("shared", "sleep 600")));
     let sees_other_container = |pod: &str| {
         ns.wait_until_ready(pod);
         ns.run(&["exec", pod, "-c", "main", "--", "ps"]).contains("sleep 54321")
     };
-    assert_eq!((sees_other_container("apart"), sees_other_container("shared")), (false, true));
+    assert_eq!((sees_other_container("isolated"), sees_other_container("shared")), (false, true));
 }
 
 #[test]
@@ -36,13 +36,13 @@ fn a_pod_can_use_the_hosts_pid_and_ipc_namespaces() {
     let node = first_node();
     let script = "readlink /proc/self/ns/pid; readlink /proc/self/ns/ipc";
     for (name, extra_spec) in
-        [("one", "  hostPID: true\n  hostIPC: true\n"), ("two", "  hostPID: true\n"), ("apart", "")]
+        [("one", "  hostPID: true\n  hostIPC: true\n"), ("two", "  hostPID: true\n"), ("isolated", "")]
     {
         ns.apply(&pin_to_node(&node, &(shell_pod(name, "sleep 600") + extra_spec)));
     }
     // All pods must run at the same time, because the kernel reuses the inode number of a deleted namespace.
-    ["one", "two", "apart"].iter().for_each(|pod| ns.wait_until_ready(pod));
-    let [one, two, isolated] = ["one", "two", "apart"].map(|pod| ns.run(&["exec", pod, "--", "sh", "-c", script]));
+    ["one", "two", "isolated"].iter().for_each(|pod| ns.wait_until_ready(pod));
+    let [one, two, isolated] = ["one", "two", "isolated"].map(|pod| ns.run(&["exec", pod, "--", "sh", "-c", script]));
     let parse =
         |text: &str| text.split_once('\n').map(|(pid, ipc)| (pid.to_owned(), ipc.to_owned())).expect("two lines");
     let ((pid, ipc), (same_pid, own_ipc), (own_pid, other_ipc)) = (parse(&one), parse(&two), parse(&isolated));
@@ -63,14 +63,14 @@ fn a_localhost_seccomp_profile_restricts_system_calls() {
     let probe_and_volume = "    readinessProbe: { exec: { command: [test, -f, /tmp/up] }, periodSeconds: 1 }\n    \
                  volumeMounts: [{ name: p, mountPath: /p }]\n  \
                  volumes: [{ name: p, hostPath: { path: /var/lib/kubelet/seccomp, type: DirectoryOrCreate } }]\n";
-    ns.apply(&pin_to_node(&node, &(shell_pod("keeper", &install_profile) + probe_and_volume)));
-    ns.wait_until_ready("keeper");
+    ns.apply(&pin_to_node(&node, &(shell_pod("installer", &install_profile) + probe_and_volume)));
+    ns.wait_until_ready("installer");
     let confined =
         format!("    securityContext: {{ seccompProfile: {{ type: Localhost, localhostProfile: {name} }} }}\n");
     let script = "touch /tmp/file && echo touched; mkdir /tmp/dir 2>/dev/null || echo refused";
     ns.apply(&pin_to_node(&node, &(shell_pod("p", script) + &confined)));
     assert_eq!(logs_after_success(&ns, "p"), "touched\nrefused");
-    ns.run(&["delete", "pod", "keeper"]);
+    ns.run(&["delete", "pod", "installer"]);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_container_over_its_memory_limit_is_oom_killed() {
     // containerd watches a container's memory only after the container has started, so it misses an OOM kill in the
     // first milliseconds.
     ns.apply(&(shell_pod("p", "sleep 2; exec dd if=/dev/zero of=/dev/null bs=200M count=1") + limit));
-    eventually("it is killed", || {
+    eventually("the container is OOM-killed", || {
         let state = "{.status.phase} {.status.containerStatuses[0].state.terminated.reason} \
                    {.status.containerStatuses[0].state.terminated.exitCode}";
         let state = ns.jsonpath(&["pod", "p"], state)?;

@@ -43,7 +43,7 @@ fn a_job_stops_at_its_completion_count() {
     let pods = pods["items"].as_array().unwrap();
     assert_eq!(pods.len(), 4, "as many pods as completions");
     assert!(pods.iter().all(|p| p["metadata"]["finalizers"].is_null()), "all pods are counted and have no finalizer");
-    eventually("its events", || {
+    eventually("the Job's events are recorded", || {
         let events = ns.kubectl(&["get", "events", "--field-selector", "involvedObject.name=count"])?;
         ensure(events.contains("SuccessfulCreate") && events.contains("Job completed"), || events.clone())
     });
@@ -138,7 +138,7 @@ fn a_cron_job_runs_on_schedule_and_on_demand() {
         let last = ns.jsonpath(&["cronjob", "tick"], "{.status.lastScheduleTime}")?;
         ensure(!last.is_empty() && !stamps.is_empty(), || format!("{stamps} {last}"))
     });
-    eventually("and succeeds", || {
+    eventually("a job succeeds", || {
         let last = ns.jsonpath(&["cronjob", "tick"], "{.status.lastSuccessfulTime}")?;
         ensure(!last.is_empty(), || ns.kubectl(&["get", "jobs,pods"]).unwrap_or_default())
     });

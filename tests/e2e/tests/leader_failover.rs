@@ -82,7 +82,7 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     }
     let ns = Namespace::new("survival");
     // kube-root-ca.crt is created automatically, so the watch starts after it.
-    eventually("the namespace is complete", || ns.kubectl(&["get", "configmap", "kube-root-ca.crt"]));
+    eventually("the root CA's ConfigMap exists", || ns.kubectl(&["get", "configmap", "kube-root-ca.crt"]));
     let list = ns.kubectl(&["get", "--raw", &format!("/api/v1/namespaces/{}/configmaps", ns.name())]).unwrap();
     let list: Value = serde_json::from_str(&list).unwrap();
     let start_revision: u64 = list["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();

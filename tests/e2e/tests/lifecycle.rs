@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 #[test]
 fn a_pod_that_exits_on_sigterm_is_deleted_before_its_grace_period_ends() {
     let ns = Namespace::new("graceful");
-    let manifest = shell_pod("polite", "trap 'echo asked; exit 0' TERM; echo up; while :; do sleep 0.1; done");
+    let manifest = shell_pod("polite", "trap 'echo terminated; exit 0' TERM; echo up; while :; do sleep 0.1; done");
     ns.apply(&manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 30"));
     eventually("the trap is set", || ensure(ns.kubectl(&["logs", "polite"])?.contains("up"), String::new));
     let follow = ns.background(&["logs", "-f", "polite"]);
@@ -19,7 +19,7 @@ fn a_pod_that_exits_on_sigterm_is_deleted_before_its_grace_period_ends() {
         "it ended after SIGTERM, before the end of the grace period: {elapsed:?}"
     );
     eventually("the log has its last line", || {
-        ensure(follow.output_so_far().contains("asked"), || follow.output_so_far())
+        ensure(follow.output_so_far().contains("terminated"), || follow.output_so_far())
     });
 }
 
@@ -33,7 +33,7 @@ fn a_pod_that_ignores_sigterm_is_killed_after_its_grace_period() {
     ns.run(&["delete", "pod", "deaf", "--wait=false"]);
     let grace = ns.jsonpath(&["pod", "deaf"], "{.metadata.deletionGracePeriodSeconds}").unwrap();
     assert_eq!(grace, "3");
-    eventually("it is gone", || {
+    eventually("the pod is deleted", || {
         ensure(ns.kubectl(&["get", "pods", "-o", "name"])?.is_empty(), || "still there".into())
     });
     let elapsed = start.elapsed();
@@ -73,7 +73,7 @@ fn pod_events_are_recorded_and_can_be_selected() {
         ensure(phase == "Succeeded", || phase.clone())
     });
     let reasons = |selector: &str| ns.jsonpath(&["events", "--field-selector", selector], "{.items[*].reason}");
-    eventually("scheduler and agent report events", || {
+    eventually("the scheduler and the agent report events", || {
         let found = reasons("involvedObject.name=p")?;
         ensure(["Scheduled", "Pulled", "Created", "Started"].iter().all(|r| found.contains(r)), || found.clone())
     });

@@ -73,7 +73,7 @@ fn a_service_gets_a_pool_address_that_a_node_announces() {
     });
     ns.run(&["delete", "service", "any"]);
     assert_eq!(eventually("the waiting Service gets the released address", || address("late")), first.to_string());
-    eventually("and is served there", || http_get_ok(&first.to_string(), 80));
+    eventually("the Service is served on the released address", || http_get_ok(&first.to_string(), 80));
 }
 
 #[test]

@@ -55,7 +55,7 @@ impl Drop for LostNode {
         // Later tests need the node.
         let ready = run(&["wait", &format!("node/{NODE}"), "--for=condition=Ready", "--timeout=90s"], None);
         if let Err(error) = started.and(ready) {
-            eprintln!("{NODE} is not back: {error:#}");
+            eprintln!("cannot bring {NODE} back: {error:#}");
         }
     }
 }
@@ -85,7 +85,7 @@ fn wait_for_starts(ns: &Namespace, nodes: &str) {
 #[test]
 fn a_stateful_set_moves_with_its_volume_when_its_node_is_lost() {
     let (Ok(image), Ok(_)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
-        return eprintln!("skipped: needs a dev cluster with the image that KYBERN_CSI_DRIVER names");
+        return eprintln!("skipped: needs a dev cluster with the image in KYBERN_CSI_DRIVER");
     };
     // The nodes of a dev cluster share the host's file system.
     let data = TempDir::new("lost-node");

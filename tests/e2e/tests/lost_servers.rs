@@ -87,11 +87,11 @@ fn the_data_of_one_server_becomes_a_new_cluster() {
 
     let data_dir = survivor.data_dir().to_owned();
     let recover = ["server", "recover", "--data-dir", &data_dir];
-    let running = run_kybern(&recover).expect_err("it still runs").to_string();
+    let running = run_kybern(&recover).expect_err("the server is still running").to_string();
     assert!(running.contains("stop this server first"), "{running}");
     lost.kill();
     survivor.kill();
-    let unconfirmed = run_kybern(&recover).expect_err("it is not confirmed").to_string();
+    let unconfirmed = run_kybern(&recover).expect_err("the recovery is not confirmed").to_string();
     assert!(unconfirmed.contains("confirm the recovery with --yes"), "{unconfirmed}");
     let output = run_kybern(&[&recover[..], &["--yes"]].concat()).expect("a new cluster");
     assert!(output.contains("Last log entry") && output.contains("Other servers: lost"), "{output}");

@@ -70,7 +70,7 @@ fn kubectl_top_uses_an_installed_metrics_server() {
         let described = run(&["describe", "apiservice", API_SERVICE], None).unwrap_or_default();
         panic!("{error:#}\n{described}\n{}", ns.kubectl(&["logs", "metrics"]).unwrap_or_default());
     }
-    eventually("kubectl top shows the server's figures", || {
+    eventually("kubectl top shows the server's fixed values", || {
         let table = ns.kubectl(&["top", "pods", "--no-headers"])?;
         ensure(table_cells(&table) == ["metrics", "1234m", "567Mi"], || table.clone())
     });

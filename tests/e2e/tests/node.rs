@@ -56,10 +56,10 @@ fn a_running_pod_is_debugged_with_an_ephemeral_container() {
         ensure(code == "0", || code.clone())
     });
     let logs = ns.run(&["logs", "p", "-c", "look"]);
-    assert!(logs.contains("in /bin/sh -c trap exit"), "it sees the processes of the target: {logs}");
+    assert!(logs.contains("in /bin/sh -c trap exit"), "the debug container sees the target's processes: {logs}");
     let second_debug = [&debug[..2], &["-c", "again"], &debug[4..], &["/bin/sh", "-c", "exit 3"]].concat();
     ns.run(&second_debug);
-    eventually("both are listed", || {
+    eventually("both ephemeral containers are listed", || {
         let codes = ns.jsonpath(&["pod", "p"], "{.status.ephemeralContainerStatuses[*].state.terminated.exitCode}")?;
         ensure(codes == "0 3", || codes.clone())
     });
@@ -114,7 +114,7 @@ fn failing_probes_restart_a_container_or_keep_it_unready() {
         1,
     ));
     ns.apply(&pod("grpc", "", "readinessProbe: { grpc: { port: 9 }, periodSeconds: 1 }"));
-    eventually("the failing probe restarts it", || {
+    eventually("the failing probe restarts the container", || {
         let count = ns.jsonpath(&["pod", "live"], "{.status.containerStatuses[0].restartCount}")?;
         ensure(count.parse::<u32>().is_ok_and(|c| c > 0), || count.clone())
     });
@@ -181,7 +181,7 @@ fn unavailable_images_report_the_reason() {
     wait_for_reason(&ns, "bad", "InvalidImageName");
     let backoff = wait_for_reason(&ns, "gone", "ImagePullBackOff");
     assert!(backoff.starts_with("Back-off pulling image \"127.0.0.1:1/none:1\": ErrImagePull: "), "{backoff}");
-    assert!(backoff.contains("connection refused"), "the cause: {backoff}");
+    assert!(backoff.contains("connection refused"), "the message has the cause: {backoff}");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn a_running_container_is_resized_in_place() {
         )
     };
     ns.run(&["patch", "pod", "p", "--subresource", "resize", "-p", &patch("150m")]);
-    eventually("it is applied", || {
+    eventually("the resize is applied", || {
         let path = "{.status.containerStatuses[0].resources.requests.cpu} {.status.containerStatuses[0].allocatedResources.cpu}";
         let current = ns.jsonpath(&["pod", "p"], path)?;
         ensure(current == "150m 150m", || current.clone())
@@ -273,7 +273,7 @@ fn a_pod_is_evicted_when_its_empty_dir_exceeds_the_size_limit() {
     ns.apply(&pod("p", spec, "volumeMounts: [{ name: v, mountPath: /v }]"));
     ns.wait_until_ready("p");
     exec(&ns, "p", "dd if=/dev/zero of=/v/f bs=1M count=3");
-    eventually_within("it is evicted", DEFAULT_TIMEOUT, || {
+    eventually_within("the pod is evicted", DEFAULT_TIMEOUT, || {
         let status = ns.jsonpath(&["pod", "p"], "{.status.phase} {.status.reason}: {.status.message}")?;
         let expected = "Failed Evicted: Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\".";
         ensure(status.trim_end() == expected, || status.clone())
@@ -286,7 +286,7 @@ fn a_pod_is_evicted_when_its_empty_dir_exceeds_the_size_limit() {
 fn a_pod_fails_after_its_active_deadline() {
     let ns = Namespace::new("deadline");
     ns.apply(&pod("p", "restartPolicy: Never\nactiveDeadlineSeconds: 2", ""));
-    eventually_within("its deadline", Duration::from_secs(30), || {
+    eventually_within("the pod exceeds its deadline", Duration::from_secs(30), || {
         let status = ns.jsonpath(&["pod", "p"], "{.status.phase} {.status.reason}")?;
         ensure(status == "Failed DeadlineExceeded", || status.clone())
     });
@@ -302,7 +302,7 @@ fn a_post_start_hook_delays_the_following_containers() {
     let started =
         ns.jsonpath(&["pod", "p"], "{range .status.containerStatuses[*]}{.state.running.startedAt} {end}").unwrap();
     let times: Vec<&str> = started.split_whitespace().collect();
-    assert!(times.len() == 2 && times[0] < times[1], "the second began after the first one's hook: {started}");
+    assert!(times.len() == 2 && times[0] < times[1], "the second container starts after the hook: {started}");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use kybern_e2e::{Kubectl, Namespace, shell_pod, table_cells, web_deployment};
 fn old_kubectl() -> Option<String> {
     let program = std::env::var("KUBECTL_OLD").ok().filter(|p| std::path::Path::new(p).exists());
     if program.is_none() {
-        eprintln!("skipped: no kubectl 1.20 here (KUBECTL_OLD names it; tests/e2e/run.sh fetches Debian's)");
+        eprintln!("skipped: KUBECTL_OLD is not the path of kubectl 1.20 (tests/e2e/run.sh downloads it)");
     }
     program
 }

@@ -55,7 +55,7 @@ spec:
     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
 "#;
 
-/// Deletes this definition when the test ends, even if it fails.
+/// Deletes the KopfPeering definition when the test ends, even if it fails.
 struct Peerings;
 
 impl Drop for Peerings {
@@ -215,7 +215,7 @@ fn test_operator(framework: Framework) {
     greetings.create("first", "hello");
     let leader = greetings.wait_for_answer("first", "hello");
     let pods = ns.jsonpath(&["pods", "--selector=app=operator"], "{.items[*].metadata.name}").unwrap();
-    assert!(pods.split(' ').any(|pod| pod == leader), "{leader:?} answered, which is none of the pods {pods}");
+    assert!(pods.split(' ').any(|pod| pod == leader), "{leader:?} answered, but is not one of the pods {pods}");
     ns.run(&["patch", &plural, "first", "--type=merge", "-p", r#"{"spec":{"text":"good morning"}}"#]);
     greetings.wait_for_answer("first", "good morning");
     let finalizers = ns.jsonpath(&[&plural, "first"], "{.metadata.finalizers}").unwrap();
@@ -236,7 +236,7 @@ fn test_operator(framework: Framework) {
         ensure(pods.is_empty(), || pods.clone())
     });
     ns.run(&["delete", &plural, "first", "--wait=false"]);
-    let deleted = ns.jsonpath(&[&plural, "first"], "{.metadata.deletionTimestamp}").expect("it is still there");
+    let deleted = ns.jsonpath(&[&plural, "first"], "{.metadata.deletionTimestamp}").expect("the Greeting still exists");
     assert!(!deleted.is_empty(), "the Greeting is not being deleted");
     ns.run(&["scale", "deployment/operator", "--replicas=1"]);
     eventually_within("the operator removes the finalizer", Duration::from_secs(90), || {

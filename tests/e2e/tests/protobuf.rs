@@ -145,7 +145,7 @@ fn run_base64(encoded: &str) -> Vec<u8> {
 #[test]
 fn a_protobuf_only_client_lists_watches_creates_and_patches() {
     let ns = Namespace::new("protobuf");
-    eventually("the namespace is complete", || ns.kubectl(&["get", "configmap", "kube-root-ca.crt"]));
+    eventually("the root CA's ConfigMap exists", || ns.kubectl(&["get", "configmap", "kube-root-ca.crt"]));
     let client = ProtobufClient::new(ns.name());
     let created = client.call("POST", "", Some(&config_map("one", "key", "ü")));
     let (kind, message) = decode_body(&created);
@@ -184,7 +184,7 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
             (event_type, "ConfigMap", name.to_owned())
         );
     }
-    watch.kill().expect("it runs");
+    watch.kill().expect("curl is running");
     watch.wait().expect("curl exits");
 
     let missing = client.call("GET", "/one", None);

@@ -102,7 +102,7 @@ fn a_database_survives_a_power_cut_of_its_node_with_its_data() {
     assert_eq!(read("/cache/starts").unwrap().lines().count(), 1, "the memory volume is empty again");
     let mounts = read("/proc/mounts").unwrap();
     let is_cache = |line: &str| line.split(' ').skip(1).take(2).eq(["/cache", "tmpfs"]);
-    assert!(mounts.lines().any(is_cache), "it is in memory again: {mounts}");
+    assert!(mounts.lines().any(is_cache), "the cache volume is a tmpfs again: {mounts}");
     assert_eq!(read("/cache/word").unwrap().trim(), "durable", "the configuration is there again");
     assert_eq!(phase().unwrap(), "Succeeded", "the completed pod does not run again");
     let restarts = ns.jsonpath(&["pod", "db-0"], "{.status.containerStatuses[0].restartCount}").unwrap();

@@ -126,7 +126,8 @@ fn a_private_registry_needs_the_password_and_nodes_share_layers() {
     };
     let scratch = TempDir::new("registry");
     create_credentials(&scratch);
-    let (complete, without_layer) = (PathBuf::from(scratch.path("storage")), PathBuf::from(scratch.path("robbed")));
+    let (complete, without_layer) =
+        (PathBuf::from(scratch.path("storage")), PathBuf::from(scratch.path("without-layer")));
     let layer = create_storage(&scratch, &complete);
     run("cp", &["-a", complete.to_str().expect("UTF-8"), without_layer.to_str().expect("UTF-8")]);
     std::fs::remove_dir_all(without_layer.join(layer)).expect("a registry without the layer");
@@ -149,7 +150,7 @@ fn a_private_registry_needs_the_password_and_nodes_share_layers() {
             ensure(phase == "Succeeded", || phase.clone())
         });
     };
-    wait_for_success("right", "the right password pulls");
+    wait_for_success("right", "the pull with the right password succeeds");
     let wait_for_pull_error = |pod: &str| {
         let state = eventually("the wrong password is rejected", || {
             let waiting = ns.jsonpath(&["pod", pod], "{.status.containerStatuses[0].state.waiting}")?;
@@ -171,7 +172,7 @@ fn a_private_registry_needs_the_password_and_nodes_share_layers() {
         ensure(images.contains(&format!("{REGISTRY}/private/tool:1")), || images.clone())
     });
     create_pulling_pod(&ns, "other", "right", "node-2");
-    create_pulling_pod(&ns, "stranger", "wrong", "node-2");
-    wait_for_success("other", "the second node has the layer from the first: its own registry has none");
-    wait_for_pull_error("stranger");
+    create_pulling_pod(&ns, "unauthorized", "wrong", "node-2");
+    wait_for_success("other", "node-2 gets the layer that its registry lacks from node-1");
+    wait_for_pull_error("unauthorized");
 }

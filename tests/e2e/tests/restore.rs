@@ -116,7 +116,7 @@ fn cluster_that_lost_all_servers_continues_from_a_snapshot() {
     }
 
     eventually("kubectl works as before", || ns.kubectl(&["get", "configmap", "deleted"]));
-    eventually("three servers vote", || cluster.check_voters(3));
+    eventually("all three servers are voters", || cluster.check_voters(3));
     assert!(ns.run_expecting_error(&["get", "configmap", "later"]).contains("NotFound"));
     let (object, snapshots) = (["history", "configmap/deleted", "-n", ns.name()], dir.path(""));
     let args = ["--from-snapshots", &snapshots, "--kubeconfig", &kybern.kubeconfig];

@@ -65,7 +65,7 @@ fn no_request_fails_while_the_servers_are_restarted() {
     assert_eq!(summary["failures"], serde_json::json!([]));
     let requests = summary["requests"].as_u64().expect("a number");
     assert!(requests > 100, "{requests} requests are too few");
-    let remaining = eventually("the namespace is as before", || ns.kubectl(&["get", "configmaps", "-o", "name"]));
+    let remaining = eventually("the ConfigMaps can be listed", || ns.kubectl(&["get", "configmaps", "-o", "name"]));
     assert!(!remaining.contains("load-"), "{remaining}");
     eprintln!("{requests} requests, none failed; restarts took (s) {times:.2?}");
 }

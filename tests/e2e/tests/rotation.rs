@@ -118,7 +118,7 @@ fn all_certificates_and_cas_are_rotated_under_load() {
     under_load(&ns, "rotate-ca", || assert!(cluster.certificate(&["rotate-ca", "--pause", "3s"]).contains("done")));
     for domain in ["client", "server", "peer"] {
         let current = cluster.ca("server-1", domain);
-        assert_eq!(current.matches("BEGIN CERTIFICATE").count(), 1, "{domain}: the old one is gone");
+        assert_eq!(current.matches("BEGIN CERTIFICATE").count(), 1, "{domain}: the old CA is gone");
         let others = ["server-2", "server-3"].map(|s| std::path::Path::new(&cluster.data(s)).exists().then_some(s));
         for host in others.into_iter().flatten() {
             assert_eq!(cluster.ca(host, domain), current, "{domain} on {host}");

@@ -122,7 +122,7 @@ fn a_higher_priority_pod_preempts_unless_its_policy_is_never() {
     ns.apply(&pod("greater", &with_port(&format!("priorityClassName: {}", high.0), &same_node)));
     ns.wait_until_ready("greater");
     assert!(ns.run_expecting_error(&["get", "pod", "lesser"]).contains("NotFound"));
-    eventually("the victim's event", || {
+    eventually("the victim has a Preempted event", || {
         let events = ns.kubectl(&["get", "events", "--field-selector", "reason=Preempted"])?;
         ensure(events.contains("pod/lesser") && events.contains("Preempted by pod "), || events.clone())
     });

@@ -43,14 +43,14 @@ fn the_local_traffic_policy_keeps_the_source_and_uses_only_nodes_with_pods() {
     ns.apply(&client_ip_service("who", 8123, json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"})));
     let (near, far) = near_and_far(&ns);
     let ingress = || ns.jsonpath(&["service", "who"], "{.status.loadBalancer.ingress[*].ip}");
-    eventually("the node with the pod is the balancer", || {
+    eventually("the node with the pod is the load balancer", || {
         let ips = ingress()?;
         ensure(ips == near, || ips)
     });
     eventually("the pod sees the client", || sees_client(&http_get(&near, 8123, CLIENT_IP_PATH)?));
     let port = node_port(&ns, "who", "{.spec.ports[0].nodePort}");
-    eventually("also at the node port", || sees_client(&http_get(&near, port, CLIENT_IP_PATH)?));
-    http_get(&far, port, CLIENT_IP_PATH).expect_err("no pod here");
+    eventually("the node port keeps the client too", || sees_client(&http_get(&near, port, CLIENT_IP_PATH)?));
+    http_get(&far, port, CLIENT_IP_PATH).expect_err("this node has no pod");
 
     let health = node_port(&ns, "who", "{.spec.healthCheckNodePort}");
     let wait_for_health = |node: &str, line: &str, count: u32| {
@@ -64,7 +64,7 @@ fn the_local_traffic_policy_keeps_the_source_and_uses_only_nodes_with_pods() {
     wait_for_health(&far, "503 Service Unavailable", 0);
 
     ns.run(&["patch", "service", "who", "-p", r#"{"spec":{"externalTrafficPolicy":"Cluster"}}"#]);
-    eventually("every node is a balancer", || {
+    eventually("every node is a load balancer", || {
         let ips = ingress()?;
         ensure(ips.split(' ').count() == node_addresses(&ns).len(), || ips)
     });
@@ -79,7 +79,7 @@ fn a_load_balancer_enforces_source_ranges_and_owns_its_port() {
     ns.wait_for_rollout("who");
     ns.apply(&client_ip_service("who", 8124, json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"})));
     let (near, _) = near_and_far(&ns);
-    let source = eventually("it answers", || http_get(&near, 8124, CLIENT_IP_PATH)).source;
+    let source = eventually("the load balancer responds", || http_get(&near, 8124, CLIENT_IP_PATH)).source;
 
     let set_source_range = |range: &str| {
         let patch = json!({"spec": {"loadBalancerSourceRanges": [range]}}).to_string();
@@ -97,7 +97,7 @@ fn a_load_balancer_enforces_source_ranges_and_owns_its_port() {
 
     ns.apply(&client_ip_service("rival", 8124, json!({"type": "LoadBalancer"})));
     ns.apply(&client_ip_service("other", 8124, json!({"type": "LoadBalancer", "loadBalancerClass": "example.com/lb"})));
-    eventually("there is an event for the second one", || {
+    eventually("the second Service has an event about the conflict", || {
         let description = ns.kubectl(&["describe", "service", "rival"])?;
         ensure(description.contains("port 8124/TCP of the nodes belongs to Service"), || description)
     });

@@ -32,7 +32,7 @@ fn pods_are_spread_evenly() {
     let ns = Namespace::new("spread");
     let rule = "      topologySpreadConstraints:\n      - { maxSkew: 1, topologyKey: kubernetes.io/hostname, \
                 whenUnsatisfiable: DoNotSchedule, labelSelector: { matchLabels: { app: even } } }\n";
-    let Some(manifest) = on_two_nodes("even", 4, rule) else { return eprintln!("skipped: there is one node only") };
+    let Some(manifest) = on_two_nodes("even", 4, rule) else { return eprintln!("skipped: the cluster has one node") };
     ns.apply(&manifest);
     ns.wait_for_rollout("even");
     let count = pods_by_node(&ns).unwrap();
@@ -44,7 +44,7 @@ fn pods_with_anti_affinity_wait_for_a_separate_node() {
     let ns = Namespace::new("apart");
     let rule = "        podAntiAffinity:\n          requiredDuringSchedulingIgnoredDuringExecution:\n          \
                 - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: lone } } }\n";
-    let Some(manifest) = on_two_nodes("lone", 3, rule) else { return eprintln!("skipped: there is one node only") };
+    let Some(manifest) = on_two_nodes("lone", 3, rule) else { return eprintln!("skipped: the cluster has one node") };
     ns.apply(&manifest);
     eventually("two pods have a node each, and the third has none", || {
         let count = pods_by_node(&ns)?;

@@ -20,7 +20,7 @@ fn error_line(out: &Output) -> String {
     let stderr = String::from_utf8_lossy(&out.stderr).into_owned();
     assert!(!out.status.success(), "it should have failed: {stderr}");
     let errors: Vec<&str> = stderr.lines().filter(|l| l.starts_with("error: ")).collect();
-    assert_eq!(errors.len(), 1, "one line: {stderr}");
+    assert_eq!(errors.len(), 1, "one error line: {stderr}");
     errors[0].to_owned()
 }
 
@@ -74,7 +74,9 @@ impl Server {
     fn start_and_wait(&self) -> KillOnDrop {
         let child = self.command().stderr(Stdio::null()).stdout(Stdio::null()).spawn().expect("kybern");
         let running = KillOnDrop(child);
-        eventually("it is ready", || run(&["--kubeconfig", &self.kubeconfig(), "get", "--raw", "/readyz"], None));
+        eventually("the server is ready", || {
+            run(&["--kubeconfig", &self.kubeconfig(), "get", "--raw", "/readyz"], None)
+        });
         running
     }
 }

@@ -119,7 +119,7 @@ fn a_daemon_set_runs_on_every_matching_node_and_rolls_out_updates() {
     let label = format!("{}/agent", ns.name());
     let patch = format!(r#"{{"spec":{{"template":{{"spec":{{"nodeSelector":{{"{label}":"yes"}}}}}}}}}}"#);
     ns.run(&["patch", "daemonset", "agent", "-p", &patch]);
-    eventually("no node fits", || {
+    eventually("no node matches", || {
         pod_nodes().and_then(|pod_nodes| ensure(pod_nodes.is_empty(), || pod_nodes.join(" ")))
     });
     run(&["label", "node", &nodes[0], &format!("{label}=yes")], None).unwrap();
@@ -127,7 +127,9 @@ fn a_daemon_set_runs_on_every_matching_node_and_rolls_out_updates() {
         pod_nodes().and_then(|pod_nodes| ensure(pod_nodes == nodes[..1], || pod_nodes.join(" ")))
     });
     run(&["label", "node", &nodes[0], &format!("{label}-")], None).unwrap();
-    eventually("none again", || pod_nodes().and_then(|pod_nodes| ensure(pod_nodes.is_empty(), || pod_nodes.join(" "))));
+    eventually("no node matches again", || {
+        pod_nodes().and_then(|pod_nodes| ensure(pod_nodes.is_empty(), || pod_nodes.join(" ")))
+    });
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn a_claim_keeps_data_across_pods_and_is_deleted_with_its_volume() {
     let error = ns.run_expecting_error(&["patch", "pvc", "data", "-p", shrink]);
     assert!(error.contains("field can not be less than status.capacity"), "{error}");
     ns.run(&["patch", "pvc", "data", "-p", r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#]);
-    eventually("it grows", || {
+    eventually("the volume grows", || {
         let size = ns.jsonpath(&["pvc", "data"], "{.status.capacity.storage}")?;
         ensure(size == "2Mi", || size.clone())
     });
@@ -129,7 +129,7 @@ fn a_generic_ephemeral_volume_gets_a_claim_that_the_pod_owns() {
     // An existing claim with that name is not used.
     ns.apply(&claim("q-data"));
     ns.apply(&(shell_pod("q", "sleep 600") + mount + &format!("  volumes: [{{ name: data, {template} }}]\n")));
-    eventually("an event reports it", || {
+    eventually("an event reports the foreign claim", || {
         let events =
             ns.kubectl(&["get", "events", "--field-selector", "involvedObject.name=q,reason=FailedBinding"])?;
         ensure(events.contains("was not created for pod"), || events.clone())

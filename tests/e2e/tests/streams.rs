@@ -20,9 +20,11 @@ fn logs_support_limits_timestamps_follow_and_previous() {
         ns.run(&all)
     };
     assert_eq!(
-        eventually("all lines", || ns
-            .kubectl(&["logs", "p"])
-            .and_then(|t| ensure(t.lines().count() == 5, || t.clone()).map(|()| t))),
+        eventually("all lines are logged", || ns.kubectl(&["logs", "p"]).and_then(|t| ensure(
+            t.lines().count() == 5,
+            || t.clone()
+        )
+        .map(|()| t))),
         "line 1\nline 2\nline 3\nline 4\nline 5\n"
     );
     assert_eq!(logs(&["--tail=2"]), "line 4\nline 5");
@@ -36,9 +38,11 @@ fn logs_support_limits_timestamps_follow_and_previous() {
     assert_eq!(ns.run(&["logs", "-l", "app=p", "--tail=1"]), "line 5");
 
     let follow = ns.background(&["logs", "-f", "p", "--tail=1"]);
-    eventually("the existing lines", || ensure(follow.output_so_far() == "line 5\n", || follow.output_so_far()));
+    eventually("the existing lines arrive", || ensure(follow.output_so_far() == "line 5\n", || follow.output_so_far()));
     ns.run(&["exec", "p", "--", "touch", "/tmp/go"]);
-    eventually("the new lines", || ensure(follow.output_so_far() == "line 5\nlast\n", || follow.output_so_far()));
+    eventually("the new lines arrive", || {
+        ensure(follow.output_so_far() == "line 5\nlast\n", || follow.output_so_far())
+    });
     drop(follow);
     eventually("the container is started again", || {
         let restarts = ns.jsonpath(&["pod", "p"], "{.status.containerStatuses[0].restartCount}")?;
@@ -57,7 +61,7 @@ fn exec_carries_input_output_and_exit_code() {
     assert_eq!(ns.run(&["exec", "p", "--", "hostname"]), "p");
     assert_eq!(ns.kubectl_with(&["exec", "-i", "p", "--", "cat"], "through stdin").unwrap(), "through stdin");
     let big: String = (0..200_000).map(|i| format!("{i}\n")).collect();
-    assert!(ns.kubectl_with(&["exec", "-i", "p", "--", "cat"], &big).unwrap() == big, "a megabyte there and back");
+    assert!(ns.kubectl_with(&["exec", "-i", "p", "--", "cat"], &big).unwrap() == big, "a megabyte is echoed intact");
     let output = ns.client().output(&["exec", "p", "--", "sh", "-c", "echo out; echo err >&2; exit 7"], None).unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert_eq!((text(&output.stdout).as_str(), output.status.code()), ("out\n", Some(7)));
@@ -91,7 +95,7 @@ fn exec_on_a_terminal_has_its_size_and_its_exit_code() {
     let ns = Namespace::new("terminal");
     ns.apply(&shell_pod("p", "sleep 3600"));
     ns.wait_until_ready("p");
-    // The terminal's echo of the input does not contain the products, only the shell's output does.
+    // The products only appear in the shell's output, not in the terminal's echo of the input.
     let typed = "stty size; echo $((6*7))-$((6*9)); tty; exit 5\n";
     let (output, code) = ns.client().on_terminal((123, 45), &["exec", "-it", "p", "--", "sh"], typed).unwrap();
     assert_eq!(code, 5, "{output}");

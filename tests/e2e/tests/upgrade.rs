@@ -10,8 +10,8 @@ fn upgraded_hosts(output: &str) -> Vec<&str> {
     lines.filter_map(|line| line.split(" to ").next()).collect()
 }
 
-/// Reads and writes a ConfigMap until `stop` is set. Returns the number of requests, and the errors. The only retries
-/// are those of client-go in kubectl.
+/// Reads and writes a ConfigMap until `stop` is set. Returns the number of requests, and the errors. Requests are only
+/// retried by kubectl's own client-go.
 fn send_requests(ns: &Namespace, stop: &AtomicBool) -> (usize, Vec<String>) {
     let (mut requests, mut errors) = (0, Vec::new());
     while requests == 0 || !stop.load(Ordering::Relaxed) {

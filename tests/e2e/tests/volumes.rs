@@ -98,11 +98,11 @@ fn mounts_are_visible_to_containers_with_mount_propagation() {
          hostPath: {{ path: {}, type: DirectoryOrCreate }} }}]\n  containers:\n{}{}{}",
         shared.0,
         container("mounts", mount_script, "Bidirectional", "    securityContext: { privileged: true }\n"),
-        container("looks", read_script, "HostToContainer", ""),
-        container("apart", isolated_script, "None", "")
+        container("reader", read_script, "HostToContainer", ""),
+        container("isolated", isolated_script, "None", "")
     ));
-    wait_for_logs(&ns, "p", "looks", "seen");
-    wait_for_logs(&ns, "p", "apart", "nothing");
+    wait_for_logs(&ns, "p", "reader", "seen");
+    wait_for_logs(&ns, "p", "isolated", "nothing");
     ns.run(&["delete", "pod", "p"]);
 }
 

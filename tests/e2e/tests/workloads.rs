@@ -68,7 +68,7 @@ fn a_restart_replaces_every_pod_and_a_pause_delays_changes() {
         ensure(generations.split(' ').next() == generations.split(' ').nth(1), || generations.clone())
     };
     eventually("the controller has seen the change", observed);
-    assert_eq!(ns.run(&["get", "replicasets", "-o", "name"]).lines().count(), 2, "no third one while paused");
+    assert_eq!(ns.run(&["get", "replicasets", "-o", "name"]).lines().count(), 2, "no new ReplicaSet while paused");
     assert_eq!(ns.run(&["rollout", "resume", "deployment/web"]), "deployment.apps/web resumed");
     ns.wait_for_rollout("web");
     let colours = "{.items[*].spec.containers[0].env[?(@.name==\"COLOUR\")].value}";
@@ -102,7 +102,7 @@ spec:
 "#,
         ns.name()
     ));
-    eventually("it fails with its exit code", || {
+    eventually("the pod fails with its exit code", || {
         let code =
             ns.jsonpath(&["pod", "once"], "{.status.phase}/{.status.containerStatuses[0].state.terminated.exitCode}")?;
         ensure(code == "Failed/3", || code.clone())
@@ -111,7 +111,7 @@ spec:
     assert_eq!(ns.kubectl(&["logs", "once", "-c", "first"]).unwrap().trim(), "init done");
 
     ns.apply(&shell_pod("loop", "echo up; exit 1").replace("restartPolicy: Never", "restartPolicy: Always"));
-    eventually("it is restarted and backs off", || {
+    eventually("the container is restarted and backs off", || {
         let row = ns.kubectl(&["get", "pod", "loop", "--no-headers"])?;
         ensure(row.contains("CrashLoopBackOff"), || row.clone())
     });

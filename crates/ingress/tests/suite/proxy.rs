@@ -40,7 +40,7 @@ async fn request_is_forwarded_with_proxy_headers() {
     assert_eq!(headers["x-forwarded-host"], "A.example.com:8080");
     assert_eq!(headers["x-forwarded-proto"], "http");
     assert_eq!(headers["x-forwarded-port"], proxy.http.port().to_string());
-    assert!(headers["x-mine"].is_null() && response.headers.get("x-hop").is_none(), "hop by hop");
+    assert!(headers["x-mine"].is_null() && response.headers.get("x-hop").is_none(), "hop-by-hop headers are removed");
 }
 
 #[tokio::test]
@@ -66,12 +66,12 @@ async fn rejected_requests_receive_an_error_response() {
 
 #[tokio::test]
 async fn encoded_paths_cannot_bypass_their_route() {
-    let (public, admin) = (Echo::start("open").await, Echo::start("guard").await);
-    let services = [("open", &[public.address][..], Http1), ("guard", &[admin.address][..], Http1)];
-    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "open"), ("/admin", "guard")]), &services).await;
+    let (public, admin) = (Echo::start("public").await, Echo::start("admin").await);
+    let services = [("public", &[public.address][..], Http1), ("admin", &[admin.address][..], Http1)];
+    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "public"), ("/admin", "admin")]), &services).await;
     for path in ["/admin/x", "/%61dmin/x", "//admin/x", "/%2Fadmin/x", "/admin%2Fx"] {
         let echoed = send(proxy.http, get(path)).await.echoed();
-        assert_eq!((&echoed["name"], &echoed["uri"]), (&json!("guard"), &json!(path)), "the path is unchanged");
+        assert_eq!((&echoed["name"], &echoed["uri"]), (&json!("admin"), &json!(path)), "the path is unchanged");
     }
     for path in ["/a%2F..%2Fadmin", "/a\\..\\admin", "/a/..;/admin"] {
         assert_eq!(send(proxy.http, get(path)).await.status, 400, "{path}");
@@ -284,7 +284,10 @@ async fn certificates_are_selected_by_sni_and_replaced_without_restart() {
         "https"
     );
     assert!(connect_tls(proxy.https, "b.example.org", &wild_der, b"http/1.1").await.is_ok());
-    assert!(connect_tls(proxy.https, "x.b.example.org", &wild_der, b"http/1.1").await.is_err(), "one label");
+    assert!(
+        connect_tls(proxy.https, "x.b.example.org", &wild_der, b"http/1.1").await.is_err(),
+        "a wildcard matches one label"
+    );
     assert!(connect_tls(proxy.https, "b.example.com", &old_der, b"http/1.1").await.is_err(), "no certificate");
     proxy.certificates.set(certificates_with(&new));
     assert!(connect_tls(proxy.https, "a.example.com", &new_der, b"h2").await.is_ok());
@@ -314,7 +317,7 @@ async fn http_is_redirected_if_the_host_has_a_certificate() {
     assert_eq!(send(proxy.http, get("/")).await.status, 200);
 }
 
-/// Serves a gRPC-like backend: HTTP/2 without TLS, and a response with trailers.
+/// Acts as a gRPC-like backend: speaks HTTP/2 without TLS and responds with trailers.
 async fn grpc(stream: TcpStream) {
     let service = service_fn(|request: Request<Incoming>| async move {
         assert_eq!(request.headers()["te"], "trailers");

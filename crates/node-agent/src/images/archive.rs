@@ -1,4 +1,5 @@
-//! Image archives: OCI layouts (directories or tar files) and `docker save` archives, as blobs and image names.
+//! Reads image archives, which are OCI layouts (directories or tar files) or `docker save` archives, into blobs and
+//! image names.
 
 use super::reference;
 use crate::error::{Error, Result};
@@ -223,7 +224,7 @@ pub fn sha256_digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
-/// Creates a layer with these files: path, mode, content.
+/// Creates a layer from files given as `(path, mode, content)`.
 pub fn build_layer(files: &[(&str, u32, &[u8])]) -> Vec<u8> {
     let mut tar = tar::Builder::new(Vec::new());
     for (path, mode, content) in files {

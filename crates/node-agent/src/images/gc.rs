@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(chosen(1000), ["older", "old"], "images in use and new images stay");
         assert!(chosen(0).is_empty());
         let unused = select_images(&images, &BTreeSet::new(), &last, 1000, at(501));
-        assert_eq!(unused.last().map(|i| i.id.as_str()), Some("used"), "the minimum age counts from first sight");
+        assert_eq!(unused.last().map(|i| i.id.as_str()), Some("used"), "the minimum age counts from first detection");
     }
 
     #[test]

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// The time limit for a request's header.
+/// The timeout for reading a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An HTTP response with a streaming body.

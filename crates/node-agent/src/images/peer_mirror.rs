@@ -28,9 +28,9 @@ use tokio_util::sync::CancellationToken;
 
 /// The maximum number of nodes that are tried for one blob.
 const MAX_NODES: usize = 3;
-/// The time limit for a node's first response.
+/// The timeout for a node's first response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time limit between two chunks of a blob.
+/// The timeout between two chunks of a blob.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a node is skipped after a failure.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
@@ -45,7 +45,7 @@ pub struct PeerMirror {
     endpoint: String,
 }
 
-/// The connections to the other nodes.
+/// Everything that the mirror needs to find and reach other nodes.
 pub struct Peers {
     /// This node's name.
     pub node: String,

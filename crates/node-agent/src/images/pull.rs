@@ -87,7 +87,7 @@ pub struct PulledImage {
 pub struct PullRequest<'a> {
     /// The pod's uid.
     pub pod: &'a str,
-    /// The image as in the pod's spec.
+    /// The image reference as written in the pod's spec.
     pub image: &'a str,
     /// The pull policy.
     pub policy: PullPolicy,
@@ -97,7 +97,7 @@ pub struct PullRequest<'a> {
     pub keyring: &'a Keyring,
 }
 
-/// Returns the state of an image that the pod would have to pull, although its policy forbids that.
+/// Returns the `ErrImageNeverPull` state, for an image that would have to be pulled although the policy is `Never`.
 fn pull_forbidden(image: &str) -> ImageReadiness {
     let message = format!("Container image {image:?} is not present with pull policy of Never");
     ImageReadiness::Waiting { reason: "ErrImageNeverPull", message, retry_at: None }
@@ -121,8 +121,8 @@ enum PullState {
     },
 }
 
-/// Pulls images and records failures. The keys are pod uid and image, because one pod must not learn the state of a
-/// private image through another pod's credentials.
+/// Pulls images and records failures. Pulls are tracked per pod uid and image, because one pod must not learn the state
+/// of a private image through another pod's credentials.
 pub struct ImagePuller {
     runtime: Arc<dyn Runtime>,
     clock: Arc<dyn Clock>,
@@ -216,7 +216,7 @@ impl ImagePuller {
         let PullRequest { pod, image, policy, notify, .. } = request;
         let key = (pod.to_owned(), image.to_owned());
         let now = self.clock.now();
-        // With the other policies, a finished pull is only seen here if the image has been removed since.
+        // With the other policies, a finished pull only reaches this point if the image has since been removed.
         let valid_for = if policy == PullPolicy::Always { FRESH_PULL } else { MIN_BACKOFF };
         let mut pulls = self.pulls.lock();
         let mut last_backoff = None;

@@ -40,11 +40,11 @@ const LEASE_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
 #[derive(Debug, Clone)]
 pub struct PullMonitor {
     channel: Channel,
-    /// True once a lease has had content. Until then, the runtime may not support leases for pulls.
+    /// True once any lease has held a resource. Until then, it is unknown whether the runtime uses leases for pulls.
     uses_leases: Arc<AtomicBool>,
 }
 
-/// A snapshot of the work in progress for one pull, or for all pulls.
+/// The current work in progress of one pull, or of all pulls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct PullActivity {
     /// The resources in the pull's lease.
@@ -214,7 +214,7 @@ impl PullMonitor {
         content::content_client::ContentClient::new(self.channel.clone())
     }
 
-    /// Returns true if a download is active, which shows in containerd rejecting a second writer.
+    /// Returns true if a download is active, which is the case if containerd rejects a second writer.
     async fn has_writer(&self, name: &str) -> bool {
         let action = content::WriteAction::Stat.into();
         let request = content::WriteContentRequest { action, r#ref: name.into(), ..Default::default() };

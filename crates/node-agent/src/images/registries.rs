@@ -96,7 +96,7 @@ impl Registries {
         let options = serde_saphyr::options! { with_snippet: false };
         let file: RegistriesFile = serde_saphyr::from_str_with_options(text, options).map_err(|e| e.to_string())?;
         let mut this = Self::default();
-        // Several keys may mean the same registry. The first one takes effect.
+        // Several keys may refer to the same registry. The first one takes effect.
         for (key, entry) in file.configs.unwrap_or_default() {
             let (config, entry) = (this.configs.entry(registry_name(&key)).or_default(), entry.unwrap_or_default());
             config.auth = config.auth.take().or(entry.auth);

@@ -92,7 +92,7 @@ fn redirect(location: Option<String>) -> Reply {
     reply
 }
 
-/// Returns the mirror's URL for a request to `/NUMBER/v2/REPOSITORY/manifests/TAG`.
+/// Returns the mirror's URL for a request to `/INDEX/v2/REPOSITORY/manifests/TAG`.
 fn location(mirrors: &[(RegistryEndpoint, RewriteRules)], path: &str) -> Option<String> {
     let (index, rest) = path.strip_prefix('/')?.split_once("/v2/")?;
     let (endpoint, rewrites) = mirrors.get(index.parse::<usize>().ok()?)?;

@@ -13,7 +13,7 @@ const NANOS: f64 = 1e9;
 /// that converts the value to the metric's unit.
 type Source = (&'static str, &'static str, f64);
 
-/// Metrics with their sources in version 2 and in version 1.
+/// Metrics with their sources in cgroup v2 and in cgroup v1.
 static VALUES: [(Metric, Source, Source); 9] = [
     (
         ("container_cpu_user_seconds_total", "counter", "Cumulative user cpu time consumed in seconds."),
@@ -92,7 +92,7 @@ const CPU_QUOTA: Metric = ("container_spec_cpu_quota", "gauge", "CPU quota of th
 const CPU_PERIOD_LENGTH: Metric = ("container_spec_cpu_period", "gauge", "CPU period of the container.");
 const MEMORY_LIMIT: Metric = ("container_spec_memory_limit_bytes", "gauge", "Memory limit for the container.");
 
-/// The disk metrics, with their keys in version 2, and their files and keys in version 1.
+/// The disk metrics, each with its key in `io.stat` (cgroup v2), and its file and key in cgroup v1.
 static DISK: [(Metric, &str, (&str, &str)); 4] = [
     (
         ("container_fs_reads_bytes_total", "counter", "Cumulative count of bytes read"),
@@ -116,7 +116,7 @@ static DISK: [(Metric, &str, (&str, &str)); 4] = [
     ),
 ];
 
-/// The metrics of pressure stall information (version 2 only), with the file and the beginning of the line.
+/// The pressure stall metrics (cgroup v2 only), each with its file and the first word of its line.
 static PRESSURE: [(Metric, &str, &str); 6] = [
     (
         (

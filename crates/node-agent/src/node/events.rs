@@ -1,11 +1,11 @@
-//! Events about the node: the start of its agent, and changes that concern pods.
+//! Records events about the node: the start of its agent, and changes of its readiness and schedulability.
 
 use crate::events::{EventRecorder, InvolvedObject};
 use k8s_openapi::api::core::v1::Node;
 use kybern_client::informer::Informer;
 use std::sync::Arc;
 
-/// The parts of a node's state that concern pods.
+/// The readiness and schedulability of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct NodeState {
     /// None if the status is unknown.

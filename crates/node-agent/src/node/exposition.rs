@@ -1,4 +1,4 @@
-//! The kubelet's resource metrics and cAdvisor's metrics in the text format of Prometheus.
+//! Renders the kubelet's resource metrics and cAdvisor's metrics in the Prometheus text format.
 
 use super::sandboxes::SandboxUsage;
 use super::stats::NodeUsage;
@@ -274,7 +274,7 @@ fn names(container: &pb::Container) -> [&str; 3] {
         .map(|key| container.labels.get(key).map(String::as_str).unwrap_or_default())
 }
 
-/// Returns the labels that all of cAdvisor's metrics have.
+/// Returns the labels that are common to all cAdvisor metrics.
 fn cadvisor_labels<'a>(
     cgroup: &'a str,
     image: &'a str,

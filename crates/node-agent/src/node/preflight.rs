@@ -21,7 +21,7 @@ pub fn check_runtime() -> Result<String, String> {
     }
     let [containerd, runc] = found.map(|(_, version)| version.unwrap_or_default());
     if parse_version(&containerd) < MIN_CONTAINERD_VERSION {
-        return Err(format!("containerd {containerd} is older than 1.6: install a newer package containerd"));
+        return Err(format!("containerd {containerd} is older than 1.6: install a newer containerd package"));
     }
     Ok(format!("containerd {containerd}, runc {runc}"))
 }

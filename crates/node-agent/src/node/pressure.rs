@@ -241,8 +241,8 @@ fn format_kibibytes(bytes: Quantity) -> String {
     format!("{}Ki", bytes.value() / 1024)
 }
 
-/// Returns true if a pod may start on a node with these pressures. Critical pods always may. Other pods are only
-/// admitted under memory pressure, and BestEffort pods must tolerate it.
+/// Returns true if a pod may start on a node with these pressures. Critical pods always may. Other pods may start if
+/// there is no pressure, or only memory pressure, which BestEffort pods must tolerate.
 pub fn admits_pod(pressures: &[Pressure], qos: QosClass, critical: bool, tolerates_memory: bool) -> bool {
     critical
         || pressures.is_empty()
@@ -296,8 +296,8 @@ mod tests {
             "exceeding the request outweighs priority"
         );
         assert_eq!(victim(&[&critical]), None);
-        let volume_user = EvictionCandidate { other_usage: 500, ..candidate("filling", 0, 30, 20) };
-        assert_eq!(victim(&[&further, &volume_user]).as_deref(), Some("filling"), "volumes count");
+        let volume_user = EvictionCandidate { other_usage: 500, ..candidate("volume-user", 0, 30, 20) };
+        assert_eq!(victim(&[&further, &volume_user]).as_deref(), Some("volume-user"), "volumes count");
     }
 
     #[test]

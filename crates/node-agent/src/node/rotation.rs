@@ -204,7 +204,7 @@ mod tests {
         assert!(!Arc::ptr_eq(&before, &fixture.node_tls.client_config()), "both CAs are trusted");
         fixture.publish(&format!("{old}{new}"), 2, 2).await;
         let request = fixture.renewals.recv().await.expect("a renewal request");
-        assert_eq!(fixture.node_annotation().await, "1", "not before the new certificate is in use");
+        assert_eq!(fixture.node_annotation().await, "1", "the new certificate is not in use yet");
         drop(request);
         let request = fixture.renewals.recv().await.expect("a second request, because the first one failed");
         request.send(()).expect("the receiver is open");

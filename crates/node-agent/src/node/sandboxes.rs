@@ -92,7 +92,7 @@ mod tests {
         assert_eq!(find_cgroup("0::/\n", "s1"), "");
     }
 
-    /// The test's own network namespace represents the pod's.
+    /// The test's own network namespace stands in for the pod's.
     #[tokio::test]
     async fn the_traffic_of_running_sandboxes_is_read() {
         let fake = FakeRuntime::default();

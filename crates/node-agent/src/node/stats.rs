@@ -297,7 +297,7 @@ mod tests {
         assert_eq!(
             next_sample(Some(first), at(101), 51_000_000_000, at(0)).rate,
             500_000_000,
-            "too soon, so the old rate"
+            "the window is too short, so the old rate is kept"
         );
         let later = next_sample(Some(first), at(110), 60_000_000_000, at(0));
         assert_eq!((later.rate, later.time), (1_000_000_000, at(110)));

@@ -34,9 +34,9 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait after an image change, so that several changes result in one write.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(200);
-/// The first pause between checks whether the runtime has noticed the pod network. It doubles each time.
+/// The initial delay between checks of whether the runtime has picked up the pod network. It doubles each time.
 const MIN_NETWORK_WAIT: Duration = Duration::from_millis(10);
-/// Polling stops once the pause exceeds this length. The next regular check then picks up the change.
+/// Polling stops once the delay exceeds this value. The next regular check then picks up the change.
 const MAX_NETWORK_WAIT: Duration = Duration::from_millis(500);
 /// The Kubernetes version that the agent implements.
 const KUBELET_VERSION: &str = "v1.36.0";

@@ -101,16 +101,16 @@ mod tests {
         let tls = NodeTls::new(&old, &file, None).expect("TLS settings");
         let before = tls.client_config();
         tls.set_ca(&old).expect("the same CA");
-        assert!(Arc::ptr_eq(&before, &tls.client_config()) && !file.exists(), "nothing to do");
+        assert!(Arc::ptr_eq(&before, &tls.client_config()) && !file.exists(), "the same CA changes nothing");
         assert!(tls.set_ca(&new).is_err(), "unrelated CAs");
         assert!(tls.set_ca("rubbish").is_err() && tls.set_ca("").is_err());
         assert!(Arc::ptr_eq(&before, &tls.client_config()) && !file.exists(), "rejected CAs change nothing");
         let both = format!("{old}{new}");
         tls.set_ca(&both).expect("both");
-        assert_eq!(std::fs::read_to_string(&file).expect("kept"), both);
+        assert_eq!(std::fs::read_to_string(&file).expect("the CA file"), both);
         assert!(!Arc::ptr_eq(&before, &tls.client_config()));
         tls.set_ca(&new).expect("only the new CA");
-        assert_eq!(std::fs::read_to_string(&file).expect("kept"), new);
+        assert_eq!(std::fs::read_to_string(&file).expect("the CA file"), new);
         assert!(tls.set_ca(&old).is_err(), "the old CA is no longer trusted");
     }
 }

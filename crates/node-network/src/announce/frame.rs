@@ -1,8 +1,8 @@
 //! Ethernet frames that announce which machine has an address: gratuitous ARP (RFC 5227) and unsolicited neighbour
 //! advertisements (RFC 4861).
 //!
-//! Nodes also use these frames as heartbeats. Any network that lets an address move between machines must let these
-//! frames pass, whatever else it filters.
+//! Nodes also use these frames as heartbeats, because any network on which an address can move between machines has to
+//! let them through, whatever else it filters.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

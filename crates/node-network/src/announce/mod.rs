@@ -47,7 +47,7 @@ pub(crate) struct Announcer {
     deltas: [UnboundedReceiver<Delta>; 3],
 }
 
-/// The other nodes on the link.
+/// The other nodes on the link, each with the time of its last heartbeat and its connectivity.
 #[derive(Debug, Default)]
 struct Neighbours(HashMap<Ipv4Addr, (Instant, Connectivity)>);
 

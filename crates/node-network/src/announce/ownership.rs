@@ -284,7 +284,7 @@ mod tests {
             owners_before.iter().zip(&owners_after).all(|(a, w)| (a == w) == (*a != lost)),
             "{owners_before:?}\n{owners_after:?}"
         );
-        assert!(owners(&addresses, &[5]).iter().all(Option::is_some), "unless it is the only one");
+        assert!(owners(&addresses, &[5]).iter().all(Option::is_some), "an unready node is the last resort");
         assert!(owners(&addresses, &[]).iter().all(Option::is_none));
     }
 

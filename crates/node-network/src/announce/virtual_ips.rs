@@ -12,12 +12,13 @@ use std::time::Duration;
 
 /// How often [`VirtualIps::set_addresses`] must be called.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
-/// The lifetime of an address in seconds. The kernel counts whole seconds, so it may end up to one second earlier.
+/// The lifetime of an address in seconds. The kernel counts whole seconds, so an address may expire up to one second
+/// early.
 const VALID_LIFETIME: u32 = 3;
 /// A new address is announced on this many consecutive refreshes, because frames can get lost before switches and
 /// neighbours have learned the address.
 const INITIAL_ANNOUNCEMENTS: u32 = 6;
-/// After that, an address is announced once in this many refreshes.
+/// After the initial announcements, an address is announced once in this many refreshes.
 const ANNOUNCEMENT_PERIOD: u32 = 10;
 
 /// The additional addresses on the link that has the machine's own address.

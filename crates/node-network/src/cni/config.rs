@@ -15,8 +15,8 @@ pub const BRIDGE: &str = "kybern0";
 /// The prefix of the host ends of pods' veth pairs.
 pub const HOST_LINK_PREFIX: &str = "ky";
 
-/// Returns the name of the host end of an owner's veth pair. It is derived from the owner's ID, so that DEL can find
-/// the link.
+/// Returns the name of the host end of an attachment's veth pair. It is derived from `owner` (the container ID and
+/// interface name), so that DEL can find the link.
 pub(super) fn host_link(owner: &str) -> String {
     format!("{HOST_LINK_PREFIX}{}", hex::encode(&Sha256::digest(owner.as_bytes())[..5]))
 }
@@ -79,8 +79,8 @@ fn unset_cidr() -> Ipv4Net {
     Ipv4Net::default()
 }
 
-/// Returns the IPv6 address that belongs to a pod's IPv4 address. It has the same offset in its range, so only the
-/// IPv4 address is recorded. None if the node has no IPv6 podCIDR.
+/// Returns the IPv6 address that is paired with a pod's IPv4 address. Both have the same offset in their podCIDRs, so
+/// only the IPv4 address is recorded. None if the node has no IPv6 podCIDR.
 pub fn paired_ipv6(pods: ClusterCidrs, address: Ipv4Addr) -> Option<Ipv6Addr> {
     let offset = u32::from(address).checked_sub(u32::from(pods.v4.network()))?;
     pods.v6.map(|v6| Ipv6Addr::from(u128::from(v6.network()) + u128::from(offset)))
@@ -150,7 +150,7 @@ pub fn install(paths: &PluginDirs, program: &Path, conf: &NetConf) -> io::Result
     write_atomically(&paths.conf_dir.join(CONFIG_FILE), &serde_json::to_vec_pretty(&list)?, 0o644)
 }
 
-/// Replaces a file atomically, so nobody reads or executes a partial one.
+/// Replaces a file atomically, so that a partly written file is never read or executed.
 fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let partial = path.with_extension("partial");
     // The file may be a link to this program.

@@ -53,7 +53,7 @@ fn remove_network_config(agent_dirs: &PluginDirs, runtime_dirs: &PluginDirs) -> 
     Ok(())
 }
 
-/// Returns true if both are links to the same file, or files with the same content.
+/// Returns true if both paths are links to the same file, or files with the same content.
 fn is_copy(first: &Path, second: &Path) -> bool {
     match (std::fs::read_link(first), std::fs::read_link(second)) {
         (Ok(first), Ok(second)) => first == second,
@@ -94,7 +94,7 @@ fn list_dir(dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// Creates a file beside the target and renames it, so that no runtime reads a partial file.
 fn write_atomically(target: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let partial = target.with_extension("partial");
-    // An interrupted start may have left this file.
+    // An interrupted write may have left this file behind.
     let _ = std::fs::remove_file(&partial);
     create(&partial).and_then(|()| std::fs::rename(&partial, target)).map_err(file_error("write", target))
 }
@@ -131,7 +131,7 @@ mod tests {
         let mut found: Vec<_> = list_dir(&runtime_dirs.conf_dir).unwrap().into_iter().filter(|p| p.is_file()).collect();
         found.sort();
         let first = fs::read_to_string(&found[0]).unwrap();
-        assert!(first.contains("kybern") && found.len() == 2, "runtimes use the first one: {found:?}");
+        assert!(first.contains("kybern") && found.len() == 2, "runtimes use the first file: {found:?}");
         // The second iteration has nothing left to remove, and must also succeed.
         for _ in 0..2 {
             remove_network_config(&agent_dirs, &runtime_dirs).unwrap();

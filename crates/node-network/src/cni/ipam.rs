@@ -69,7 +69,7 @@ impl AddressStore {
     }
 
     /// Releases the owner's address, if it has one. With an empty owner, releases all addresses whose files are empty,
-    /// which a power failure may leave.
+    /// which can happen after a power failure.
     ///
     /// # Errors
     /// When the store cannot be read or written.
@@ -111,7 +111,7 @@ pub struct Allocation {
 }
 
 impl Allocation {
-    /// Returns the name of the host end of its veth pair.
+    /// Returns the name of the host end of the owner's veth pair.
     pub fn host_link(&self) -> String {
         host_link(&self.owner)
     }

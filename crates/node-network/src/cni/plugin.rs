@@ -90,7 +90,7 @@ fn owner(container: &str, interface: &str) -> String {
     format!("{container}\n{interface}")
 }
 
-/// Returns the pod in `K8S_POD_NAMESPACE=a;K8S_POD_NAME=b`, or an empty string.
+/// Returns `a/b` for `K8S_POD_NAMESPACE=a;K8S_POD_NAME=b`, or an empty string if a key is missing.
 fn parse_pod(args: &str) -> String {
     let arg = |key: &str| args.split(';').find_map(|a| a.strip_prefix(key)?.strip_prefix('='));
     match (arg("K8S_POD_NAMESPACE"), arg("K8S_POD_NAME")) {
@@ -295,7 +295,7 @@ fn setup_veth_in(
         ensure_bridge(&links, &node_conf).await?;
         links.delete(&host).await?;
         links.add_bridge_port(&host, BRIDGE, &pod_link, &target, mtu).await?;
-        // A rate limit applies to the traffic that an end of the pair sends.
+        // A rate limit applies to the traffic that a link sends, so the pod's ingress is limited on the host end.
         links.set_rate_limit(&host, limits.ingress_rate).await?;
         links.set_hairpin(&host).await
     })?;

@@ -16,9 +16,9 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 /// The name of the overlay's device.
 pub const DEVICE: &str = "kybern.vx";
-/// The VXLAN network identifier of all nodes.
+/// The VXLAN network identifier, which is the same on all nodes.
 const VNI: u32 = 1;
-/// The UDP port of all nodes.
+/// The overlay's UDP port, which is the same on all nodes.
 pub const PORT: u16 = 8472;
 /// The size of the outer headers (IPv4, UDP, VXLAN, Ethernet) in bytes.
 const OVERHEAD: u32 = 50;
@@ -180,8 +180,8 @@ impl Overlay {
         if backend == Backend::Vxlan { underlay_mtu.saturating_sub(OVERHEAD) } else { underlay_mtu }
     }
 
-    /// Updates or removes a node. [`Overlay::repair`] retries failed changes. A node whose podCIDR overlaps that of
-    /// another node is rejected as long as the other node exists.
+    /// Updates or removes a node. [`Overlay::repair`] retries failed changes. A node whose podCIDR overlaps another
+    /// node's podCIDR is rejected for as long as the other node exists.
     ///
     /// # Errors
     /// Returns `InvalidInput` for an overlap (the node stays unreachable), or a netlink failure.

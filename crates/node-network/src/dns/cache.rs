@@ -13,8 +13,8 @@ const MAX_TTL: Duration = Duration::from_secs(30);
 /// The maximum number of answers in each of the cache's two generations.
 const GENERATION_SIZE: usize = 4096;
 
-/// The upstream servers and the question. If the servers of a stub domain change, answers from the old servers
-/// therefore no longer match.
+/// The upstream servers and the question. The servers are part of the key, so that cached answers no longer match once
+/// a stub domain's servers change.
 pub(super) type CacheKey = (Upstream, Question);
 
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// The time limit for a server's answer. After that, the next server is tried.
+/// The timeout for a server's answer. After that, the next server is tried.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parts of a query that determine the answer. Clients with equal questions get the same answer.
@@ -54,7 +54,7 @@ pub(super) struct DnsReply {
 }
 
 impl DnsReply {
-    /// Returns an answer that has only a code.
+    /// Returns an answer with a response code and no records.
     pub(super) fn with_code(code: ResponseCode) -> Self {
         Self { code, ..Self::default() }
     }

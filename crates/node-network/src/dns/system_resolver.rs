@@ -5,8 +5,8 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The files that list DNS servers. With systemd-resolved, the first one only has its loopback address, and the
-/// second one has the actual servers.
+/// The files that list DNS servers. With systemd-resolved, the first file only has the resolver's loopback address, and
+/// the second has the actual servers.
 const RESOLV_CONF_FILES: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 /// The interval for reading the files. A network may appear or change after the agent has started.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -17,7 +17,8 @@ pub fn resolv_conf() -> String {
     choose_resolv_conf(RESOLV_CONF_FILES.map(|file| std::fs::read_to_string(file).unwrap_or_default()))
 }
 
-/// Returns the first content that names a server outside the machine. If there is none, returns the first content.
+/// Given the contents of both files, returns the first that names a server outside the machine. If neither does,
+/// returns `first`.
 fn choose_resolv_conf([first, second]: [String; 2]) -> String {
     let has_servers = |text: &str| !Upstream::from_resolv_conf(text).is_empty();
     if !has_servers(&first) && has_servers(&second) { second } else { first }

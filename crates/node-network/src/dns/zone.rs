@@ -183,7 +183,7 @@ impl Zone {
         if spec.kind == "ExternalName" {
             return Answer::Cname(spec.external_name.trim_end_matches('.').to_owned());
         }
-        // Section 2.4.1 of the specification: a headless Service without ready endpoints has no name.
+        // Section 2.4.1 of the specification: a headless Service without ready endpoints is answered with NXDOMAIN.
         if spec.is_headless() && self.endpoints(key, spec).next().is_none() {
             return Answer::NxDomain;
         }

@@ -14,7 +14,7 @@ const NEUTRAL_STATEMENTS: [&str; 8] =
 /// The elements of the table's named sets and maps.
 type Sets<'a> = BTreeMap<&'a str, &'a Value>;
 
-/// The conditions of a rule. None stands for an unsupported one.
+/// The conditions of a rule. None stands for an unsupported condition.
 type Matches = Vec<Option<Match>>;
 
 /// Parses a table. Returns None if its family does not filter routed IP packets.
@@ -150,7 +150,7 @@ fn parse_field(left: &Value) -> (Option<Field>, Option<(Field, &str)>) {
     (field, None)
 }
 
-/// Returns the values on the right side of a condition. None if one is unsupported.
+/// Returns the values on the right side of a condition. None if any of them is unsupported.
 fn parse_patterns(right: &Value, sets: &Sets<'_>) -> Option<Vec<Pattern>> {
     let pattern = match right {
         // A named set without elements.

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 /// The source port of all simulated packets: an ephemeral port that no rule matches.
 const SOURCE_PORT: u16 = 40_000;
-/// The kernel rejects rules with deeper jumps.
+/// The maximum depth of nested jumps. The kernel rejects rules that go deeper.
 const MAX_DEPTH: usize = 16;
 
 /// An nftables or iptables table.
@@ -83,7 +83,7 @@ pub(crate) enum Pattern {
     Word(String),
 }
 
-/// The hooks that a packet passes on the node.
+/// The path of a packet through the node, which determines the hooks that it passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PacketPath {
     Input,
@@ -114,7 +114,7 @@ enum Value<'a> {
     Words([&'a str; 2]),
 }
 
-/// The possible outcomes for a packet in a chain. Unsupported conditions may cause several.
+/// The possible outcomes for a packet in a chain. Unsupported conditions can make several outcomes possible.
 #[derive(Debug, Default)]
 struct Outcomes<'a> {
     accepted: bool,
@@ -124,12 +124,12 @@ struct Outcomes<'a> {
     passed: bool,
 }
 
-/// How unsupported conditions are evaluated.
+/// How an unsupported condition is evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unknown {
-    /// They may or may not match. A packet counts as blocked only if it is dropped either way.
+    /// The condition may or may not match. A packet counts as blocked only if it is dropped either way.
     Undecided,
-    /// They do not match.
+    /// The condition is assumed not to match.
     False,
 }
 

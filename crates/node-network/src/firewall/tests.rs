@@ -255,7 +255,7 @@ fn rules_of_iptables_legacy_are_supported() {
         let accepted = async |program: &str| accept_range(program.as_ref(), pods).await.map(|changed| !changed);
         Ok((before, accepted("iptables").await?, accepted("iptables-legacy").await?))
     });
-    // The rules of iptables, those of iptables-legacy, and nft's view of them.
+    // The three tables are the rules of iptables, the rules of iptables-legacy, and nft's view of the iptables rules.
     assert_eq!(outcome.unwrap(), (vec![true, true, true], true, true));
 }
 

@@ -118,7 +118,7 @@ impl Links {
         Ok(all.iter().map(to_link).collect())
     }
 
-    /// Returns the link that has an address.
+    /// Returns the link that has this address.
     ///
     /// # Errors
     /// Returns `NotFound` if no link has it, or a netlink failure.

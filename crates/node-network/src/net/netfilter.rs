@@ -50,7 +50,8 @@ impl Socket {
         Self::open_bound(0, SockFlag::SOCK_CLOEXEC)
     }
 
-    /// Subscribes to a group, given by its bit. `buffer_size` is the size of the receive buffer. The socket does not block.
+    /// Subscribes to a multicast group, given by its bit. `buffer_size` is the size of the receive buffer in bytes. The
+    /// socket does not block.
     pub(crate) fn subscribe(group: u32, buffer_size: usize) -> io::Result<Self> {
         let socket = Self::open_bound(group, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK)?;
         setsockopt(&socket.0, RcvBufForce, &buffer_size)?;

@@ -1,4 +1,4 @@
-//! Network namespaces: create, run a thread inside, delete.
+//! Creates and deletes network namespaces, and runs threads inside them.
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};

@@ -8,7 +8,7 @@ pub(crate) trait NftFamily {
     fn table_family(self) -> &'static str;
     /// Returns the type of an address in a set.
     fn address_type(self) -> &'static str;
-    /// Returns the loopback addresses. Packets from other machines never have them.
+    /// Returns the loopback addresses, which never occur in packets from other machines.
     fn loopback(self) -> &'static str;
 }
 

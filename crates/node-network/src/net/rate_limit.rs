@@ -73,7 +73,7 @@ mod tests {
     use crate::net::test_network::TestNetwork;
     use std::process::Command;
 
-    /// Compares with the output of `tc`.
+    /// Checks the result with `tc qdisc show`.
     #[test]
     fn rate_limit_installs_a_tbf_qdisc() {
         let test_network = TestNetwork::new("shape", &["one"]);

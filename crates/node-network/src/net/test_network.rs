@@ -19,7 +19,7 @@ pub(crate) struct TestNetwork {
 impl TestNetwork {
     pub(crate) fn new(name: &str, hosts: &'static [&'static str]) -> Self {
         let number = NETWORKS.fetch_add(1, Ordering::Relaxed);
-        let network = Self { name: format!("kybern-{name}-{}-{number}", std::process::id()), hosts: hosts };
+        let network = Self { name: format!("kybern-{name}-{}-{number}", std::process::id()), hosts };
         for host in hosts {
             netns::create(&network.namespace(host)).unwrap();
             network.run_ip(host, "link set lo up");

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The time limit for a response.
+/// The timeout for a response.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ATTEMPTS: usize = 3;
 /// The number of bytes sent over TCP. It is too large for a single packet, whatever the MTU.

@@ -25,9 +25,9 @@ use tokio_util::task::AbortOnDropHandle;
 pub const PORT: u16 = 10_999;
 /// The path prefix of the servers' requests.
 pub const PATH: &str = "/netcheck/";
-/// The time after which a namespace is removed if nobody ends the check.
+/// The time after which a namespace is removed if no `end` request arrives.
 const LIFETIME: Duration = Duration::from_secs(60);
-/// The limits for simultaneous checks and for checks in one request.
+/// The maximum number of concurrent checks, and of checks in one request.
 const MAX_CONCURRENT: usize = 32;
 const MAX_CHECKS: usize = 4096;
 const CONTAINER: &str = "net-check";

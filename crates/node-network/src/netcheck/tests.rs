@@ -45,7 +45,8 @@ fn install_plugin(dir: &Path) -> io::Result<()> {
     cni::install(&paths(dir), Path::new("/nonexistent"), &conf)
 }
 
-/// Runs in a namespace that represents the node.
+/// Begins a check, runs it and ends it, in a namespace that represents the node. Returns the results, the results of a
+/// call after the end, and whether anything was left behind.
 async fn scenario(dir: PathBuf, node: String) -> io::Result<(Vec<Value>, Vec<Value>, bool)> {
     install_plugin(&dir)?;
     let check = NetCheck::new(config(&node, paths(&dir)));

@@ -46,7 +46,7 @@ impl NetworkTasks<'_> {
                     let servers = join_all(node.pods.addresses_at(1).map(serve));
                     tokio::select! {
                         _ = servers => return,
-                        // The addresses are in the node's podCIDRs.
+                        // The addresses are in the node's podCIDRs, so the servers restart when these change.
                         Ok(()) = own_node.changed() => {}
                     }
                 }

@@ -6,7 +6,8 @@
 //! verdict for each pod address. Traffic of an address without an entry is dropped.
 //!
 //! An accepted connection is marked with a number derived from the rules, and is not checked again until the rules
-//! change. Only its first packet is evaluated against the rules, however many rules there are.
+//! change. Only its first packet is evaluated against the rules, however many rules there are. The chain `passed` sets
+//! the mark, and the set `judged` contains its current value.
 
 use crate::cni::HOST_LINK_PREFIX;
 use crate::net::nft_family::NftFamily;
@@ -33,14 +34,14 @@ impl Direction {
             Self::Egress => "egress",
         }
     }
-    /// Returns the address of the selected pod's peer.
+    /// Returns the nftables expression for the address of the selected pod's peer.
     pub(super) fn peer_address(self, family: IpFamily) -> &'static str {
         match self {
             Self::Ingress => client_address(family),
             Self::Egress => server_address(family),
         }
     }
-    /// Returns the address of the selected pod.
+    /// Returns the nftables expression for the address of the selected pod.
     fn pod_address(self, family: IpFamily) -> &'static str {
         match self {
             Self::Ingress => server_address(family),

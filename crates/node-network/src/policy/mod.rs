@@ -107,7 +107,7 @@ struct Enforcer<'a> {
     links: Links,
     /// The last known owners of addresses.
     allocations: BTreeMap<Ipv4Addr, Allocation>,
-    /// True while the rules of an earlier agent apply, because no server has sent updates yet.
+    /// True while the rules of an earlier agent still apply, because no server has sent an update yet.
     has_old_rules: bool,
     /// The rules in the kernel, one `Ruleset` per family. None if unknown.
     committed: Option<Vec<Ruleset>>,
@@ -157,8 +157,8 @@ impl<'a> Enforcer<'a> {
         }
     }
 
-    /// Reads the owners of all addresses. If the file of an address was lost but its link still exists, the file is
-    /// written again. Otherwise the address could be allocated twice.
+    /// Reads the owners of all addresses. If an address file was lost but its link still exists, the file is written
+    /// again, because the address could otherwise be allocated twice.
     async fn read_allocations(&mut self) -> io::Result<()> {
         let mut allocations = ipam::allocations(self.address_dir)?;
         for (address, allocation) in &self.allocations {
@@ -166,7 +166,7 @@ impl<'a> Enforcer<'a> {
                 continue;
             }
             if ipam::restore(self.address_dir, *address, allocation)? {
-                tracing::warn!(%address, pod = allocation.pod, "restored the lost file of an address in use");
+                tracing::warn!(%address, pod = allocation.pod, "restored the missing allocation file of an address in use");
                 allocations.insert(*address, allocation.clone());
             }
         }

@@ -34,7 +34,7 @@ fn peer_matches(direction: Direction, family: IpFamily, rule: &PolicyRule, sets:
     peers
 }
 
-/// Returns the addresses of a family in all blocks, without overlaps.
+/// Returns the CIDRs of a family that the blocks cover, minus their exceptions and without overlaps.
 fn effective_blocks(family: IpFamily, blocks: &[PolicyBlock]) -> Vec<IpNet> {
     let parse_cidr =
         |text: &String| text.parse().ok().map(|net: IpNet| net.trunc()).filter(|n| IpFamily::of(n.addr()) == family);

@@ -1,9 +1,9 @@
 //! The rules of a Service port that are not shared with others: chains, sets and map elements.
 //!
-//! Traffic to the cluster IP only needs the chain `svc-` if the port has session affinity. Traffic from outside
-//! enters `ext-`, or `lb-` first if the load balancer restricts the source ranges. If `ext-` selects only local
-//! endpoints, `all-` selects among all of them. `ep-` leads to one endpoint, and the set `aff-` contains the clients
-//! with affinity to that endpoint.
+//! The chains are named by prefix. Traffic to the cluster IP only needs the chain `svc-` if the port has session
+//! affinity. Traffic from outside enters `ext-`, or `lb-` first if the load balancer restricts the source ranges. If
+//! `ext-` selects only local endpoints, `all-` selects among all endpoints. `ep-` leads to one endpoint, and the set
+//! `aff-` contains the clients with affinity to that endpoint.
 
 use super::endpoints::Endpoint;
 use super::model::{ExternalTraffic, Frontend, ServicePort};
@@ -224,7 +224,7 @@ fn frontend_element(key: &str, port: &ServicePort, frontend: Frontend) -> MapEle
 }
 
 /// Returns the element that rejects traffic to a cluster IP without endpoints. It is only needed outside the primary
-/// Service CIDRs, which have a rule for that.
+/// Service CIDRs, because those already have a reject rule.
 fn reject_element(cidrs: &NetworkCidrs, port: &ServicePort, frontend: Frontend) -> Option<MapElement> {
     let Frontend::ClusterIp(ip, p) = frontend else { return None };
     let in_primary_cidr = cidrs.service_cidrs.range(port.family).is_some_and(|range| range.contains(&ip));
@@ -243,7 +243,8 @@ fn endpoint_chain(key: &str, e: &Endpoint) -> String {
     format!("ep-{}-{}-{}", digest(key), e.ip, e.port).replace(['.', ':'], "-")
 }
 
-/// The name contains the timeout, because the kernel cannot change a set's timeout.
+/// Returns the name of an endpoint's affinity set. It contains the timeout, because the kernel cannot change a set's
+/// timeout.
 fn affinity_set(key: &str, e: &Endpoint, seconds: u32) -> String {
     format!("aff-{}-{}-{}-{seconds}", digest(key), e.ip, e.port).replace(['.', ':'], "-")
 }

@@ -65,7 +65,7 @@ struct StaleFlows {
     ports: Vec<ChangedPort>,
     /// The cluster's DNS addresses. They are assigned to the node, but node ports do not apply to them.
     dns: Vec<IpAddr>,
-    /// The Service CIDRs, if there were no rules until now.
+    /// The Service CIDRs, if they had no rules until now.
     new_service_cidrs: Option<ClusterCidrs>,
 }
 

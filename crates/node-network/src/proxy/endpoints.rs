@@ -56,7 +56,8 @@ impl<'a> Candidates<'a> {
         Self { topology, all }
     }
 
-    /// Returns the endpoints in the whole cluster, or only those with hints for this node if the hints are complete.
+    /// Returns the endpoints in the whole cluster. If topology hints apply, returns only the endpoints hinted for this
+    /// node or its zone.
     pub(super) fn cluster(&self) -> Vec<Endpoint> {
         let matches_hints = self.matching_hints();
         prefer_ready(

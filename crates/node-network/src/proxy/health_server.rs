@@ -15,13 +15,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// The time limit for a request's header.
+/// The timeout for reading a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of simultaneous connections per server. Any host that reaches the node can connect.
 const MAX_CONNECTIONS: usize = 64;
 /// The delay before binding a port is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a failed accept, which usually means that the process is out of file descriptors.
+/// The delay after a failed accept, which usually means that the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A response.

@@ -88,7 +88,7 @@ pub struct Model {
     unreachable_servers: BTreeSet<IpAddr>,
 }
 
-/// The API's Service.
+/// The key of the `kubernetes` Service, whose endpoints are the API servers.
 const API_SERVICE: &str = "default/kubernetes";
 /// The label with a node's zone.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
@@ -96,7 +96,7 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 /// The DNS port.
 const DNS_PORT: u16 = 53;
-/// The prefix that distinguishes the keys of pods from those of Services.
+/// The prefix that distinguishes pod keys from Service keys.
 const POD_KEY_PREFIX: &str = "pod:";
 
 impl Model {
@@ -177,8 +177,8 @@ impl Model {
         Ok(())
     }
 
-    /// Excludes these servers from the API's Service, unless that leaves none. The cluster itself removes a dead
-    /// server's address only after its lease has expired.
+    /// Excludes these servers from the endpoints of the `kubernetes` Service, unless that would leave none. The cluster
+    /// itself removes a dead server's address only after its lease has expired.
     pub fn set_unreachable_servers(&mut self, servers: BTreeSet<IpAddr>) {
         if self.unreachable_servers != servers {
             self.unreachable_servers = servers;

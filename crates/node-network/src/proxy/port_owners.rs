@@ -35,7 +35,7 @@ pub(super) struct PortOwners {
     waiting: BTreeMap<MapKey, BTreeSet<String>>,
 }
 
-/// Returns the Service or pod of a port's key: `namespace/name:port` without the part after the name.
+/// Returns the key of the Service or pod that a port's key belongs to: `namespace/name` for `namespace/name:port`.
 pub(super) fn owner(key: &str) -> &str {
     let name_start = key.find('/').map_or(0, |i| i + 1);
     key[name_start..].find(':').map_or(key, |i| &key[..name_start + i])

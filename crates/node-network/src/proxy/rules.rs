@@ -33,7 +33,7 @@ pub struct NetworkCidrs {
 pub struct PortChange {
     /// The port's key.
     pub key: String,
-    /// The port in the kernel.
+    /// The port as it is currently in the kernel.
     pub old: Option<ServicePort>,
     /// The desired port.
     pub new: Option<ServicePort>,
@@ -239,7 +239,7 @@ pub(super) mod tests {
     fn loopback_addresses_are_unreachable_from_other_hosts() {
         let text = base_tables(&network());
         let chain = text.split("chain martians").nth(1).and_then(|c| c.split('}').next()).expect("a chain");
-        assert!(chain.contains("hook prerouting priority raw"), "before anything is translated");
+        assert!(chain.contains("hook prerouting priority raw"), "the chain runs before NAT");
         for end in ["daddr", "saddr"] {
             assert!(chain.contains(&format!("iifname != \"lo\" ip {end} 127.0.0.0/8 drop")), "{chain}");
         }
@@ -248,7 +248,7 @@ pub(super) mod tests {
     #[test]
     fn a_change_only_affects_its_own_chains_and_elements() {
         let text = change(Some(port(&[])), Some(port(&TWO_ENDPOINTS)));
-        assert!(!text.contains("delete chain") && !text.contains("node-ports"), "the node's port stays: {text}");
+        assert!(!text.contains("delete chain") && !text.contains("node-ports"), "the node port stays: {text}");
         assert!(text.contains("numgen random mod 2 map { 0 : 10.42.1.2 . 8080, 1 : 10.42.2.2 . 8080 }"), "{text}");
         assert!(text.contains("own-endpoints { 10.42.1.2 . 10.42.1.2 }"), "a local endpoint reaches itself: {text}");
         assert_eq!(change(Some(port(&TWO_ENDPOINTS)), Some(port(&TWO_ENDPOINTS))), "");
@@ -293,7 +293,7 @@ pub(super) mod tests {
         assert_eq!(
             text.lines().filter(|l| l.starts_with("delete set")).count(),
             2,
-            "another timeout needs another set: {text}"
+            "a new timeout needs new sets: {text}"
         );
     }
 
@@ -308,7 +308,7 @@ pub(super) mod tests {
         let text = change(None, Some(local(&TWO_ENDPOINTS[1..])));
         assert!(text.lines().any(|l| l.starts_with("add rule ip kybern ext-") && l.ends_with(" drop")), "{text}");
         let text = change(None, Some(local(&[])));
-        assert!(!text.contains(" drop"), "without any endpoint, the packet is rejected: {text}");
+        assert!(!text.contains(" drop"), "with no endpoints, the packet is rejected: {text}");
     }
 
     #[test]

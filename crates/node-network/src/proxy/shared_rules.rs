@@ -24,14 +24,14 @@ impl<K> Default for RefCounts<K> {
 }
 
 impl<K: Ord> RefCounts<K> {
-    /// Adds a reference. Returns true for the first one.
+    /// Adds a reference. Returns true if it is the first one.
     fn acquire(&mut self, key: K) -> bool {
         let users = self.0.entry(key).or_default();
         *users += 1;
         *users == 1
     }
 
-    /// Removes a reference. Returns true for the last one.
+    /// Removes a reference. Returns true if it was the last one.
     fn release(&mut self, key: &K) -> bool {
         let Some(users) = self.0.get_mut(key) else { return false };
         *users -= 1;

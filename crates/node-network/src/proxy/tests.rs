@@ -136,7 +136,7 @@ fn affinity_source_ranges_host_ports_and_conflicts_are_handled() {
     assert!(listings[1].contains("192.0.2.1 . tcp . 80 : goto lb-"), "the owner keeps the address: {}", listings[1]);
     assert!(
         listings[2].contains("192.0.2.1 . tcp . 80 : goto ext-"),
-        "a released address gets its next owner: {}",
+        "a released address goes to the waiting Service: {}",
         listings[2]
     );
     assert!(!listings[2].contains("10.43.0.7") && !listings[2].contains("udp . 53"), "{}", listings[2]);

@@ -20,7 +20,7 @@ struct Test {
     config_maps: Api<ConfigMap>,
 }
 
-fn map(name: &str, value: &str) -> ConfigMap {
+fn config_map(name: &str, value: &str) -> ConfigMap {
     let tree = json!({"metadata": {"name": name, "labels": {"app": "kube"}}, "data": {"key": value}});
     serde_json::from_value(tree).expect("a config map")
 }
@@ -36,7 +36,7 @@ fn error_code<T>(result: kube::Result<T>) -> u16 {
 impl Test {
     async fn list(&self) -> Result<()> {
         for name in ["a", "b", "c"] {
-            self.config_maps.create(&PostParams::default(), &map(name, name)).await?;
+            self.config_maps.create(&PostParams::default(), &config_map(name, name)).await?;
         }
         let all = self.config_maps.list(&ListParams::default().labels("app=kube")).await?;
         ensure!(all.iter().map(ResourceExt::name_any).collect::<Vec<_>>() == ["a", "b", "c"]);
@@ -49,8 +49,8 @@ impl Test {
         let metadata = self.config_maps.list_metadata(&ListParams::default().labels("app=kube")).await?;
         ensure!(metadata.items.len() == 3, "as PartialObjectMetadata");
         ensure!(error_code(self.config_maps.get("missing").await) == 404);
-        ensure!(error_code(self.config_maps.create(&PostParams::default(), &map("a", "x")).await) == 409);
-        ensure!(error_code(self.config_maps.create(&PostParams::default(), &map("A", "x")).await) == 422);
+        ensure!(error_code(self.config_maps.create(&PostParams::default(), &config_map("a", "x")).await) == 409);
+        ensure!(error_code(self.config_maps.create(&PostParams::default(), &config_map("A", "x")).await) == 422);
         let found = discovery::group(&self.client, "apps").await?;
         ensure!(found.recommended_kind("Deployment").is_some());
         Ok(())
@@ -60,7 +60,7 @@ impl Test {
         let resource_version =
             self.config_maps.list(&ListParams::default()).await?.metadata.resource_version.context("a revision")?;
         let mut events = self.config_maps.watch(&WatchParams::default().timeout(30), &resource_version).await?.boxed();
-        self.config_maps.create(&PostParams::default(), &map("seen", "1")).await?;
+        self.config_maps.create(&PostParams::default(), &config_map("seen", "1")).await?;
         self.config_maps.patch("seen", &PatchParams::default(), &Patch::Merge(json!({"data": {"key": "2"}}))).await?;
         self.config_maps.delete("seen", &DeleteParams::default()).await?;
         for expected in ["added", "modified", "deleted"] {

@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 const RESOURCE: &str = "example.com/device";
 /// The directory in which the node and its plugins listen.
 const DIR: &str = "/var/lib/kubelet/device-plugins";
-/// The socket of the node.
+/// The kubelet's registration socket.
 const NODE_SOCKET: &str = "kubelet.sock";
 /// The socket of this plugin.
 const SOCKET: &str = "example.sock";

@@ -29,7 +29,7 @@ const REGISTRY_DIR: &str = "/var/lib/kubelet/plugins_registry";
 const DIR: &str = "/var/lib/kubelet/plugins/devices.example.com";
 /// The directory in which container runtimes look for devices.
 const CDI_DIR: &str = "/var/run/cdi";
-/// The files of the pod's service account.
+/// The directory with the token and CA of the pod's service account.
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The interval between health reports. On the node, a report expires after 30 seconds.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);

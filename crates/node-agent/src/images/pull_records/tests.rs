@@ -81,7 +81,10 @@ fn image_from_an_interrupted_pull_is_not_preloaded() {
     let both = pb::Image { repo_digests: vec!["r.x/both@sha256:00".into()], ..image("both", "r.x/both:2") };
     records.reconcile(&[image("id", IMAGE), both], at(1));
     assert!(files(&records.pulling).is_empty());
-    assert!(!records.allows("r.x/team/app@sha256:00", "id", &[secret("a", "1")], at(2)), "by another name");
+    assert!(
+        !records.allows("r.x/team/app@sha256:00", "id", &[secret("a", "1")], at(2)),
+        "the record also covers other names of the image"
+    );
     assert!(!records.allows("r.x/both:1@sha256:00", "both", &[], at(2)), "the runtime lists it without the tag");
     assert!(records.allows("r.x/none:1", "other", &[], at(2)), "this image was added after the agent restarted");
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
-/// The time limit of a call.
+/// The timeout of a method call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The destination of a call.

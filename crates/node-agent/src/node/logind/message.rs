@@ -204,7 +204,7 @@ impl<'a> Reader<'a> {
 mod tests {
     use super::*;
 
-    /// The expected bytes are the first message that libdbus sends.
+    /// The expected bytes are the first message that libdbus sends on a connection.
     #[cfg(target_endian = "little")]
     #[test]
     fn call_encoding_matches_libdbus() {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The socket of the system bus.
 pub(super) const SOCKET: &str = "/run/dbus/system_bus_socket";
-/// Settings for logind that last until the next reboot.
+/// A configuration file for logind. It is under /run, so it only lasts until the next reboot.
 pub(super) const CONFIG_FILE: &str = "/run/systemd/logind.conf.d/kybern.conf";
 
 const LOGIND: BusObject = BusObject { name: "org.freedesktop.login1", path: "/org/freedesktop/login1" };
@@ -34,7 +34,7 @@ impl PendingShutdown {
         let Self { mut bus, inhibitor_lock: lock } = self;
         drop(lock);
         if let Err(e) = wait_for_signal(&mut bus, false).await {
-            tracing::debug!(error = %e, "the system bus has stopped before the machine");
+            tracing::debug!(error = %e, "lost the connection to the system bus during the shutdown");
             std::future::pending().await
         }
     }

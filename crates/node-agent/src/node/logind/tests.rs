@@ -28,7 +28,7 @@ fn read_call(stream: &mut UnixStream, received: &mut Vec<u8>) -> (u32, String, S
         }
         let mut buffer = [0; 512];
         let n = stream.read(&mut buffer).unwrap();
-        assert!(n > 0, "the agent has disconnected");
+        assert!(n > 0, "the agent disconnected unexpectedly");
         received.extend(&buffer[..n]);
     }
 }

@@ -31,7 +31,7 @@ fn attached_pods_reach_each_other() {
         netns::create(n).unwrap();
     }
     let (conf, pods) = (conf(&dir), [cmd_args("a", &names[1]), cmd_args("b", &names[2])]);
-    // The plugin works in the caller's namespace, so it runs on a thread inside the node's.
+    // The plugin works in the caller's namespace, so it runs on a thread inside the node's namespace.
     let outcome = netns::run_in(&netns::path(&names[0]), move || {
         let a = setup_veth_here(&conf, &pods[0])?;
         let b = setup_veth_here(&conf, &pods[1])?;
@@ -117,7 +117,7 @@ fn unused_attachments_are_collected() {
         outcome.unwrap()
     };
     assert_eq!(run("STATUS", &conf), Ok(Value::Null));
-    // A power failure may leave such a file.
+    // A power failure may leave an empty address file behind.
     std::fs::write(ipam::store_dir(dir.path()).join("10.42.7.99"), "").unwrap();
     assert_eq!((run("GC", &conf), addresses().count()), (Ok(Value::Null), 4), "without a list, nothing is removed");
     conf["cni.dev/valid-attachments"] = json!([{"containerID": "b", "ifname": "eth0"}]);

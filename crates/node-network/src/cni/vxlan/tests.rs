@@ -1,4 +1,4 @@
-//! Two nodes as network namespaces, with real packets between their pods.
+//! Tests with two network namespaces as nodes, and real packets between their pods.
 
 use super::*;
 use crate::net::netns;
@@ -137,7 +137,7 @@ fn pods_reach_other_nodes_while_the_agent_restarts() {
     assert!(start_results.iter().all(io::Result::is_ok), "{start_results:?}");
     assert_eq!((during, after), (vec![true; 2], vec![false; 2]), "a deleted node has no routes");
     let [first, second, moved] = [first, second, moved].map(io::Result::unwrap);
-    assert!(first == second && moved != first, "another podCIDR replaces the device");
+    assert!(first == second && moved != first, "the device is replaced only if the podCIDR changes");
 }
 
 fn run_ip(line: &str) -> io::Result<()> {

@@ -7,7 +7,7 @@ use kybern_api::object::EventType;
 use serde_json::{Value, json};
 use tokio_util::sync::DropGuard;
 
-/// A cluster's DNS server and its upstream, which serves `example.org` with Services like a cluster's.
+/// A cluster's DNS server and its upstream. The upstream is another cluster DNS server, for the domain `example.org`.
 struct TestServers {
     address: SocketAddr,
     upstream: SocketAddr,
@@ -124,28 +124,33 @@ async fn a_config_map_overrides_all_names_except_cluster_names() {
 #[tokio::test]
 async fn an_external_name_includes_its_targets_addresses() {
     let services = [
-        ("far", external("www.d.svc.example.org")),
-        ("near", external("web.d.svc.cluster.local.")),
-        ("via", external("far.d.svc.cluster.local")),
-        ("lost", external("nowhere.example.org")),
-        ("ring", external("ring.d.svc.cluster.local")),
+        ("outside", external("www.d.svc.example.org")),
+        ("inside", external("web.d.svc.cluster.local.")),
+        ("chained", external("outside.d.svc.cluster.local")),
+        ("dangling", external("nowhere.example.org")),
+        ("loop", external("loop.d.svc.cluster.local")),
     ];
     let servers =
         TestServers::start(&services, &[("www", json!({ "clusterIPs": ["192.0.2.7", "2001:db8::7"] }))]).await;
     let outside_target = "www.d.svc.example.org.";
     for (name, kind, expected, code) in [
-        ("far", RecordType::A, vec![outside_target, "192.0.2.7"], ResponseCode::NoError),
-        ("far", RecordType::AAAA, vec![outside_target, "2001:db8::7"], ResponseCode::NoError),
-        ("far", RecordType::CNAME, vec![outside_target], ResponseCode::NoError),
-        ("near", RecordType::A, vec!["web.d.svc.cluster.local.", "10.43.0.7"], ResponseCode::NoError),
-        ("via", RecordType::A, vec!["far.d.svc.cluster.local.", outside_target, "192.0.2.7"], ResponseCode::NoError),
-        ("lost", RecordType::A, vec!["nowhere.example.org."], ResponseCode::NXDomain),
+        ("outside", RecordType::A, vec![outside_target, "192.0.2.7"], ResponseCode::NoError),
+        ("outside", RecordType::AAAA, vec![outside_target, "2001:db8::7"], ResponseCode::NoError),
+        ("outside", RecordType::CNAME, vec![outside_target], ResponseCode::NoError),
+        ("inside", RecordType::A, vec!["web.d.svc.cluster.local.", "10.43.0.7"], ResponseCode::NoError),
+        (
+            "chained",
+            RecordType::A,
+            vec!["outside.d.svc.cluster.local.", outside_target, "192.0.2.7"],
+            ResponseCode::NoError,
+        ),
+        ("dangling", RecordType::A, vec!["nowhere.example.org."], ResponseCode::NXDomain),
     ] {
         let found = servers.query_data(&format!("{name}.d.svc.cluster.local."), kind).await;
         assert_eq!(found, (expected.into_iter().map(str::to_owned).collect(), code), "{name} {kind}");
     }
-    let (targets, _) = servers.query_data("ring.d.svc.cluster.local.", RecordType::A).await;
-    assert!(targets.iter().all(|to| to == "ring.d.svc.cluster.local."), "a loop ends: {targets:?}");
+    let (targets, _) = servers.query_data("loop.d.svc.cluster.local.", RecordType::A).await;
+    assert!(targets.iter().all(|to| to == "loop.d.svc.cluster.local."), "a CNAME loop terminates: {targets:?}");
 }
 
 #[tokio::test]
@@ -170,5 +175,5 @@ async fn an_upstream_answer_is_cached() {
     assert_eq!(first.0, ["192.0.2.7"]);
     servers.upstream_zone.write().apply_service(EventType::Deleted, &object("www", &[], &json!({}))).unwrap();
     assert_eq!(servers.query_data(name, RecordType::A).await, first);
-    assert_eq!(servers.query_data(name, RecordType::AAAA).await.1, ResponseCode::NXDomain, "another question");
+    assert_eq!(servers.query_data(name, RecordType::AAAA).await.1, ResponseCode::NXDomain, "AAAA is not cached yet");
 }

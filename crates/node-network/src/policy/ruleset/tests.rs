@@ -77,7 +77,7 @@ fn unknown_pods_and_unknown_policies_deny_all_traffic() {
     let rules = rules_of(&state, &allocations());
     assert_eq!(rules.verdicts.keys().map(|(_, a)| *a).collect::<Vec<_>>(), [A, A]);
     let node_check = BTreeMap::from([(B, Allocation { owner: "b".into(), pod: NODE_PSEUDO_POD.into() })]);
-    assert!(rules_of(&state, &node_check).verdicts.values().eq(["accept", "accept"]), "the node's own check");
+    assert!(rules_of(&state, &node_check).verdicts.values().eq(["accept", "accept"]), "the network check is allowed");
     assert_eq!(rules.chains["ingress-10-42-1-2"], ["ct original ip saddr 10.42.1.2 accept", "drop"]);
 }
 
@@ -145,7 +145,7 @@ fn rules_apply_to_new_and_existing_connections() {
 
     let open = PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() };
     sync(&state_with_rule(Some(open), Vec::new()), &allocations());
-    assert!(node.reaches("a", direct) && node.reaches("a", service), "open to everybody");
+    assert!(node.reaches("a", direct) && node.reaches("a", service), "all peers are allowed");
     let mut client = node.run("a", move || TcpStream::connect(service)).unwrap();
     client.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     let mut accepted = listener.accept().unwrap().0;
@@ -168,11 +168,11 @@ fn rules_apply_to_new_and_existing_connections() {
         &state_with_rule(Some(targets), vec![set("aa", false, &[(A, 0)]), set("bb", true, &[(B, 8080)])]),
         &allocations(),
     );
-    assert!(node.reaches("a", direct) && node.reaches("a", service), "by selector and a port's name");
+    assert!(node.reaches("a", direct) && node.reaches("a", service), "allowed by a selector and a named port");
     let except = PolicyBlock { cidr: "10.0.0.0/8".into(), except: vec!["10.42.1.2/32".into()] };
     let blocked = PolicyRule { blocks: vec![except], any_port: true, ..PolicyRule::default() };
     sync(&state_with_rule(Some(blocked), Vec::new()), &allocations());
-    assert!(!node.reaches("a", direct), "an exception of a block");
+    assert!(!node.reaches("a", direct), "an address in the block's `except` is denied");
     let ranged = PolicyRule { anybody: true, ports: vec![port_numbers("TCP", 8000, 8079)], ..PolicyRule::default() };
     sync(&state_with_rule(Some(ranged.clone()), Vec::new()), &allocations());
     assert!(!node.reaches("a", direct), "a port outside the range");
@@ -184,11 +184,11 @@ fn rules_apply_to_new_and_existing_connections() {
     let b = node.run("b", || UdpSocket::bind((B, 5000))).unwrap();
     [&a, &b].iter().for_each(|s| s.set_read_timeout(Some(Duration::from_millis(300))).unwrap());
     a.send_to(b"x", (B, 5000)).unwrap();
-    assert!(b.recv_from(&mut byte).is_err(), "another protocol");
+    assert!(b.recv_from(&mut byte).is_err(), "another protocol is denied");
     let from_b = b.send_to(b"x", (A, 5000)).and_then(|_| a.recv_from(&mut byte));
     assert!(from_b.is_ok(), "the selected pod may open connections");
     a.send_to(b"y", (B, 5000)).unwrap();
-    assert!(b.recv_from(&mut byte).is_ok(), "and receives the replies");
+    assert!(b.recv_from(&mut byte).is_ok(), "the selected pod receives replies");
 
     let (_other, a_address) = (node.run("a", || TcpListener::bind((A, 9000))).unwrap(), SocketAddr::from((A, 9000)));
     assert!(node.reaches("b", a_address), "the other pod accepts connections");
@@ -206,10 +206,11 @@ fn rules_apply_to_new_and_existing_connections() {
     node.run_ip("a", &format!("addr add {other}/24 dev eth0"));
     let forged = node.run("a", move || UdpSocket::bind((other, 5000))).unwrap();
     forged.send_to(b"2", (B, 5000)).unwrap();
-    assert!(b.recv_from(&mut byte).is_err(), "packets with a forged source address");
+    assert!(b.recv_from(&mut byte).is_err(), "packets with a forged source address are dropped");
 }
 
-/// The same node with IPv6. Also checks that forged packets and neighbour advertisements are dropped.
+/// Uses the same node as the test above, with IPv6. Also checks that forged packets and neighbour advertisements are
+/// dropped.
 #[test]
 fn packets_over_ipv6_follow_the_same_rules() {
     let node = node();
@@ -235,7 +236,7 @@ fn packets_over_ipv6_follow_the_same_rules() {
     assert!(!node.reaches("a", to), "denied before the first update");
     assert!(node.reaches("n", to), "the node itself always reaches its pods");
     sync(&state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
-    assert!(node.reaches("a", to), "open to everybody");
+    assert!(node.reaches("a", to), "all peers are allowed");
     sync(&state_with_rule(None, Vec::new()));
     assert!(!node.reaches("a", to), "denied");
     let member = |address: IpAddr| match address {
@@ -244,13 +245,13 @@ fn packets_over_ipv6_follow_the_same_rules() {
     };
     let peers = PolicyRule { sets: vec!["aa".into()], any_port: true, ..PolicyRule::default() };
     sync(&state_with_rule(Some(peers), vec![AddressSet { add: vec![member(a)], ..set("aa", false, &[]) }]));
-    assert!(node.reaches("a", to), "by selector");
+    assert!(node.reaches("a", to), "allowed by a selector");
     let except = PolicyBlock { cidr: "fd42::/16".into(), except: vec![format!("{a}/128")] };
     sync(&state_with_rule(
         Some(PolicyRule { blocks: vec![except], any_port: true, ..PolicyRule::default() }),
         Vec::new(),
     ));
-    assert!(!node.reaches("a", to), "an exception of a block");
+    assert!(!node.reaches("a", to), "an address in the block's `except` is denied");
 
     sync(&state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
     node.run_ip("a", &format!("addr add {other}/64 dev eth0 nodad"));
@@ -261,7 +262,7 @@ fn packets_over_ipv6_follow_the_same_rules() {
         sender.send_to(b"x", (b, 5000)).ok();
         receiver.recv_from(&mut [0]).is_ok()
     };
-    assert!(is_received(a) && !is_received(other), "packets with a forged source address");
+    assert!(is_received(a) && !is_received(other), "packets with a forged source address are dropped");
     let forged_address = SocketAddr::from((other, 8081));
     let _forged = node.run("a", move || TcpListener::bind(forged_address)).unwrap();
     assert!(!node.reaches("n", forged_address), "forged neighbour advertisements are dropped");

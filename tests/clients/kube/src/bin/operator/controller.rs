@@ -1,4 +1,5 @@
-//! The controller of Greetings. It answers each in its status, and uses a finalizer to record an event on deletion.
+//! The controller for Greetings. It answers each Greeting by copying its text to its status, and uses a finalizer to
+//! record an event on deletion.
 
 use anyhow::Result;
 use futures::StreamExt;

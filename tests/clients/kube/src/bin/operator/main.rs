@@ -7,7 +7,7 @@
 //! | `rewrite` | writes each Greeting once, as after a change of the storage version |
 //! | `metrics` | serves the metrics API with fixed values, as an extension API server |
 //!
-//! The pod's environment variables are its configuration, see [`variable`].
+//! The operator is configured through environment variables; see [`variable`].
 
 mod authority;
 mod certificate;
@@ -65,7 +65,7 @@ async fn lead(client: &Client) -> Result<()> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let mode = std::env::args().nth(1).context("the first argument selects what to do")?;
+    let mode = std::env::args().nth(1).context("the mode argument is missing")?;
     // PID 1 in a container ignores SIGTERM unless it installs a handler.
     let mut sigterm = signal(SignalKind::terminate())?;
     let client = Client::try_default().await?;
