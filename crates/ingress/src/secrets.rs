@@ -25,6 +25,7 @@ struct Entry {
     informer: Arc<Informer>,
     /// The revision of the Secret that was last decoded.
     decoded_revision: u64,
+    /// The newest valid certificate.
     certificate: Option<Arc<CertifiedKey>>,
     /// Ends the watch when the entry is dropped.
     _watch: DropGuard,
@@ -89,8 +90,12 @@ impl Entry {
         match tls::certificate(secret, provider) {
             Ok(certificate) => self.certificate = Some(Arc::new(certificate)),
             Err(e) => {
-                let keeps_previous_certificate = self.certificate.is_some();
-                tracing::warn!(secret = %secret.metadata.key(), keeps_previous_certificate, "cannot use the Secret's certificate: {e}");
+                let keeps_previous = self.certificate.is_some();
+                tracing::warn!(
+                    secret = %secret.metadata.key(),
+                    keeps_previous,
+                    "cannot use the Secret's certificate: {e}"
+                );
             }
         }
     }

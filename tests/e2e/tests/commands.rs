@@ -103,7 +103,7 @@ fn set_subcommands_update_objects() {
         "rolebinding.rbac.authorization.k8s.io/reader subjects updated",
     );
     assert_prints(&["set", "image", "deployment/web", "web=kybern.local/web:2"], "deployment.apps/web image updated");
-    let field = |object: &str, field: &str| ns.jsonpath(&[object], field).expect("a value");
+    let field = |object: &str, path: &str| ns.jsonpath(&[object], path).expect("a value");
     let container = "{.spec.template.spec.containers[0]";
     assert_eq!(
         field("deployment/web", &format!("{container}.resources}}")),

@@ -62,7 +62,8 @@ fn dns_serves_names_from_the_custom_config_map() {
     ns.wait_until_ready("client");
     let name = format!("{}.test", ns.name());
     let client = ns.jsonpath(&["pod", "client"], "{.status.podIP}").unwrap();
-    let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
+    let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap",
+    "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
     "data": {
         "e2e.override": format!("hosts {{\n  192.0.2.7 {name}\n}}\n"),
         "e2e.server": format!("stub.{name} {{\n  forward . {client}:1\n}}\n"),

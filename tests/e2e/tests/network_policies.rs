@@ -1,6 +1,6 @@
 //! Tests network policies with every kind of peer and port in both directions. After each change, `near` (on
-//! the same node as `own`), `far` (on another node) and `alien` (in another namespace) connect to `own` over
-//! TCP and UDP, by address and by Service, or `own` connects to them.
+//! the same node as `subject`), `far` (on another node) and `foreign` (in another namespace) connect to `subject` over
+//! TCP and UDP, by address and by Service, or `subject` connects to them.
 
 use anyhow::{Result, ensure};
 use kybern_e2e::{Namespace, eventually_within, run};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Time within which a change must take effect.
 const TIMEOUT: Duration = Duration::from_secs(15);
-const PEERS: [&str; 3] = ["near", "far", "alien"];
+const PEERS: [&str; 3] = ["near", "far", "foreign"];
 const ALL_PORTS: &str = "alt dns http svc";
 const NO_PORTS: &str = "";
 
@@ -99,7 +99,7 @@ struct PolicyMatrix {
     ns: Namespace,
     other: Namespace,
     direction: &'static str,
-    own: Target,
+    subject: Target,
     others: [Target; 3],
 }
 
@@ -109,12 +109,12 @@ impl PolicyMatrix {
         let other = Namespace::new(&format!("netpol-{direction}-other"));
         run(&["label", "namespace", other.name(), "team=blue"], None).expect("a label");
         let (first, last) = first_and_last_node(&ns);
-        for (name, node) in [("own", &first), ("near", &first), ("far", &last)] {
+        for (name, node) in [("subject", &first), ("near", &first), ("far", &last)] {
             ns.apply(&server(name, node));
         }
-        other.apply(&server("alien", &last));
-        let others = PEERS.map(|name| Target::from_pod(if name == "alien" { &other } else { &ns }, name));
-        Self { own: Target::from_pod(&ns, "own"), ns, other, direction, others }
+        other.apply(&server("foreign", &last));
+        let others = PEERS.map(|name| Target::from_pod(if name == "foreign" { &other } else { &ns }, name));
+        Self { subject: Target::from_pod(&ns, "subject"), ns, other, direction, others }
     }
 
     fn is_ingress(&self) -> bool {
@@ -122,41 +122,41 @@ impl PolicyMatrix {
     }
 
     fn namespace_of(&self, pod: &str) -> &Namespace {
-        if pod == "alien" { &self.other } else { &self.ns }
+        if pod == "foreign" { &self.other } else { &self.ns }
     }
 
-    /// Returns the ports of `own` that `near`, `far` and `alien` can reach, or those that `own` can reach on
+    /// Returns the ports of `subject` that `near`, `far` and `foreign` can reach, or those that `subject` can reach on
     /// them.
     fn probe(&self) -> Result<[String; 3]> {
         if !self.is_ingress() {
             let probes = PEERS.iter().zip(&self.others).map(|(name, t)| t.probe(&format!("{name}:")));
-            let reached = run_probe(&self.ns, "own", &probes.fold(Probe::default(), Probe::merge))?;
+            let reached = run_probe(&self.ns, "subject", &probes.fold(Probe::default(), Probe::merge))?;
             return Ok(PEERS.map(|name| {
                 let ports = reached.iter().filter_map(|word| word.strip_prefix(name)?.strip_prefix(':'));
                 ports.collect::<Vec<_>>().join(" ")
             }));
         }
-        let probes = self.own.probe("");
+        let probes = self.subject.probe("");
         let reached = std::thread::scope(|scope| {
             let threads = PEERS.map(|pod| scope.spawn(|| run_probe(self.namespace_of(pod), pod, &probes)));
             threads.map(|t| t.join().expect("a probe"))
         });
-        let [near, far, alien] = reached;
-        Ok([near?.join(" "), far?.join(" "), alien?.join(" ")])
+        let [near, far, foreign] = reached;
+        Ok([near?.join(" "), far?.join(" "), foreign?.join(" ")])
     }
 
     fn expect(&self, case: &str, expected: [&str; 3]) {
         eventually_within(&format!("{}: {case}", self.direction), TIMEOUT, || {
             let actual = self.probe()?;
-            ensure!(actual == expected, "near, far and alien: {actual:?}, not {expected:?}");
+            ensure!(actual == expected, "near, far and foreign: {actual:?}, not {expected:?}");
             Ok(())
         });
     }
 
-    /// Applies a policy for `own` in this direction with these rules.
+    /// Applies a policy for `subject` in this direction with these rules.
     fn policy(&self, name: &str, rules: Value) {
         let kind = if self.is_ingress() { "Ingress" } else { "Egress" };
-        let mut spec = json!({"podSelector": {"matchLabels": {"app": "own"}}, "policyTypes": [kind]});
+        let mut spec = json!({"podSelector": {"matchLabels": {"app": "subject"}}, "policyTypes": [kind]});
         spec[self.direction] = rules;
         let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
             "metadata": {"name": name}, "spec": spec});
@@ -176,7 +176,7 @@ impl PolicyMatrix {
     }
 
     fn test_peers(&self) {
-        let [_, far, alien] = self.others.clone().map(|t| format!("{}/32", t.address));
+        let [_, far, foreign] = self.others.clone().map(|t| format!("{}/32", t.address));
         let app = |name: &str| json!({"matchLabels": {"app": name}});
         let app_expression =
             |op: &str, names: &[&str]| json!({"matchExpressions": [{"key": "app", "operator": op, "values": names}]});
@@ -194,11 +194,11 @@ impl PolicyMatrix {
             ("all namespaces", json!([{"namespaceSelector": {}}]), [ALL_PORTS, ALL_PORTS, ALL_PORTS]),
             (
                 "pods of namespaces",
-                json!([{"namespaceSelector": {}, "podSelector": app_expression("In", &["far", "alien"])}]),
+                json!([{"namespaceSelector": {}, "podSelector": app_expression("In", &["far", "foreign"])}]),
                 [NO_PORTS, ALL_PORTS, ALL_PORTS],
             ),
             ("either of two", json!([{"podSelector": app("near")}, blue]), [ALL_PORTS, NO_PORTS, ALL_PORTS]),
-            ("a block", json!([{"ipBlock": {"cidr": alien}}]), [NO_PORTS, NO_PORTS, ALL_PORTS]),
+            ("a block", json!([{"ipBlock": {"cidr": foreign}}]), [NO_PORTS, NO_PORTS, ALL_PORTS]),
             (
                 "a block with an exception",
                 json!([{"ipBlock": {"cidr": "0.0.0.0/0", "except": [far]}}]),
@@ -236,11 +236,11 @@ impl PolicyMatrix {
         self.expect("two policies add up", ["alt", NO_PORTS, ALL_PORTS]);
         run(&["label", "namespace", self.other.name(), "team=red", "--overwrite"], None).expect("a label");
         self.expect("the namespace's label changes", ["alt", NO_PORTS, NO_PORTS]);
-        self.ns.run(&["label", "pod", "own", "app=free", "--overwrite"]);
+        self.ns.run(&["label", "pod", "subject", "app=free", "--overwrite"]);
         // Its Service no longer selects it.
         let all = if self.is_ingress() { "alt dns http" } else { ALL_PORTS };
         self.expect("no policy selects the pod any more", [all; 3]);
-        self.ns.run(&["label", "pod", "own", "app=own", "--overwrite"]);
+        self.ns.run(&["label", "pod", "subject", "app=subject", "--overwrite"]);
         self.ns.run(&["delete", "networkpolicy", "p"]);
         self.expect("one policy is deleted", [NO_PORTS; 3]);
         self.ns.run(&["delete", "networkpolicy", "q"]);
@@ -279,19 +279,19 @@ fn egress_policies() {
 fn policies_apply_from_a_new_pods_first_connection() {
     let ns = Namespace::new("netpol-first");
     let deny = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"},
-        "spec": {"podSelector": {"matchLabels": {"app": "mute"}}, "policyTypes": ["Egress", "Ingress"]}});
+        "spec": {"podSelector": {"matchLabels": {"app": "isolated"}}, "policyTypes": ["Egress", "Ingress"]}});
     ns.apply(&deny.to_string());
     let (node, _) = first_and_last_node(&ns);
-    ns.apply(&server("own", &node));
-    ns.apply(&server("mute", &node));
-    let (own, mute) = (Target::from_pod(&ns, "own"), Target::from_pod(&ns, "mute"));
+    ns.apply(&server("subject", &node));
+    ns.apply(&server("isolated", &node));
+    let (subject, isolated) = (Target::from_pod(&ns, "subject"), Target::from_pod(&ns, "isolated"));
     let call = format!(
         "for i in 1 2 3 4 5 6; do timeout 0.3 wget -q -O /dev/null http://{}:8080/ && echo reached; done 2>/dev/null; echo end",
-        own.address
+        subject.address
     );
-    let probes = mute.probe("").script();
+    let probes = isolated.probe("").script();
     for (name, label, command, host) in
-        [("silent", "mute", &call, false), ("free", "free", &call, false), ("host", "host", &probes, true)]
+        [("blocked", "isolated", &call, false), ("free", "free", &call, false), ("host", "host", &probes, true)]
     {
         let container = json!({"name": "main", "image": "kybern.local/web:1", "command": ["/bin/sh", "-c", command]});
         let pod = json!({
@@ -307,7 +307,7 @@ fn policies_apply_from_a_new_pods_first_connection() {
             ns.kubectl(&["logs", pod])
         })
     };
-    assert_eq!(log("silent"), "end\n");
+    assert_eq!(log("blocked"), "end\n");
     assert!(log("free").contains("reached"));
     let host_log = log("host");
     assert!(["alt", "dns", "http"].iter().all(|p| host_log.contains(p)), "the node reaches its pods: {host_log}");

@@ -19,14 +19,10 @@ fn logs_support_limits_timestamps_follow_and_previous() {
         all.extend_from_slice(args);
         ns.run(&all)
     };
-    assert_eq!(
-        eventually("all lines are logged", || ns.kubectl(&["logs", "p"]).and_then(|t| ensure(
-            t.lines().count() == 5,
-            || t.clone()
-        )
-        .map(|()| t))),
-        "line 1\nline 2\nline 3\nline 4\nline 5\n"
-    );
+    let output = eventually("all lines are logged", || {
+        ns.kubectl(&["logs", "p"]).and_then(|t| ensure(t.lines().count() == 5, || t.clone()).map(|()| t))
+    });
+    assert_eq!(output, "line 1\nline 2\nline 3\nline 4\nline 5\n");
     assert_eq!(logs(&["--tail=2"]), "line 4\nline 5");
     assert_eq!(logs(&["--limit-bytes=6"]), "line 1");
     assert_eq!(logs(&["--since=1h"]).lines().count(), 5);

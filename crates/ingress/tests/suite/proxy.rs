@@ -189,7 +189,8 @@ async fn unresponsive_backend_times_out() {
     }
     let annotations = json!({ "kybern.io/proxy-timeout": "1s" });
     let proxy =
-        TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[raw_backend(silence).await], Http1)]).await;
+        TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[raw_backend(never_respond).await], Http1)])
+            .await;
     assert_eq!(send(proxy.http, get("/")).await.status, 504);
 }
 
@@ -355,8 +356,11 @@ async fn requests_in_progress_complete_on_shutdown() {
         tokio::time::sleep(Duration::from_millis(300)).await;
         _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\ndone").await;
     }
-    let proxy =
-        TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[raw_backend(slow).await], Http1)]).await;
+    let proxy = TestProxy::start(
+        ingress(Value::Null, &[("/", "web")]),
+        &[("web", &[raw_backend(respond_slowly).await], Http1)],
+    )
+    .await;
     let request = tokio::spawn(send(proxy.http, get("/")));
     tokio::time::sleep(Duration::from_millis(100)).await;
     proxy.cancel.cancel();

@@ -82,10 +82,9 @@ fn requests_are_routed_as_the_case_files_expect() {
     for entry in std::fs::read_dir(directory).expect("the directory of cases") {
         let path = entry.expect("an entry").path();
         let text = std::fs::read_to_string(&path).expect("a file");
-        let requests_are_routed_as_the_case_files_expect: Vec<Case> =
-            serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-        requests_are_routed_as_the_case_files_expect.iter().for_each(check);
-        count += requests_are_routed_as_the_case_files_expect.len();
+        let cases: Vec<Case> = serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+        cases.iter().for_each(check);
+        count += cases.len();
     }
     assert!(count >= 14, "{count} cases were found");
 }

@@ -65,7 +65,7 @@ fn is_imported(image: &pb::Image) -> bool {
 /// percent.
 pub fn bytes_to_free(disk: FsStats, (high, low): (u8, u8)) -> i64 {
     let (used, percent_of_disk) = (disk.size - disk.free, |percent: u8| disk.size / 100 * i64::from(percent));
-    if used > share(high) { used - share(low) } else { 0 }
+    if used > percent_of_disk(high) { used - percent_of_disk(low) } else { 0 }
 }
 
 /// Returns the images to remove, in order, to free `needed` bytes. If that is not possible, returns all unused

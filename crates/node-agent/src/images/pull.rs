@@ -221,7 +221,7 @@ impl ImagePuller {
         let mut pulls = self.pulls.lock();
         let mut last_backoff = None;
         match pulls.get_mut(&key) {
-            Some(PullState::Running { waiters: waiters }) => {
+            Some(PullState::Running { waiters }) => {
                 if !waiters.iter().any(|w| Arc::ptr_eq(w, notify)) {
                     waiters.push(notify.clone());
                 }
@@ -322,7 +322,7 @@ impl ImagePuller {
                 None => return,
             }
         };
-        if let PullState::Running { waiters: waiters } = old_state {
+        if let PullState::Running { waiters } = old_state {
             waiters.iter().for_each(|w| w.notify_one());
         }
     }

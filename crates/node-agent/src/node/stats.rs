@@ -72,15 +72,9 @@ fn next_sample(previous: Option<CpuSample>, now: Timestamp, used: u64, start: Ti
     };
     match previous {
         // The counter was reset.
-        Some(previous_sample) if used < previous_sample.usage => {
-            CpuSample { time: now, usage: used, rate: rate_since(start, 0) }
-        }
-        Some(previous_sample) if now.duration_since(previous_sample.time).as_nanos() < MIN_WINDOW_NANOS => {
-            previous_sample
-        }
-        Some(previous_sample) => {
-            CpuSample { time: now, usage: used, rate: rate_since(previous_sample.time, previous_sample.usage) }
-        }
+        Some(last) if used < last.usage => CpuSample { time: now, usage: used, rate: rate_since(start, 0) },
+        Some(last) if now.duration_since(last.time).as_nanos() < MIN_WINDOW_NANOS => last,
+        Some(last) => CpuSample { time: now, usage: used, rate: rate_since(last.time, last.usage) },
         None => CpuSample { time: now, usage: used, rate: rate_since(start, 0) },
     }
 }

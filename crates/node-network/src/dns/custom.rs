@@ -212,7 +212,7 @@ mod tests {
         let (custom, problems) = parse_entries(&[
             (
                 "corp.server",
-                "Corp.Example:53 b.example {\n  errors # a comment\n  cache 30\n  forward . 192.0.2.1 dns://192.0.2.2:5353\n}\n\
+                "Corp.Example:53 b.example {\n  errors # note\n  cache 30\n  forward . 192.0.2.1 dns://192.0.2.2:5353\n}\n\
                  deep.corp.example {\n  forward . 192.0.2.3\n}\n",
             ),
             (

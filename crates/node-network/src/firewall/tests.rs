@@ -83,7 +83,7 @@ fn blocked_traffic_is_reported_with_cause_and_remedy() {
     let dns = "the cluster's DNS (10.43.0.10)";
     let pods = "pods of the same node and pods of other nodes";
     let (vxlan, api) = ("the pod network of this node (UDP port 8472)", "the API on this node (TCP port 6443)");
-    let ufw_remedy = "ufw blocks it; run: ufw";
+    let ufw = "ufw blocks it; run: ufw";
     let zone_remedy = "firewalld blocks it; run: firewall-cmd --permanent --zone=trusted --add-source=10.42.0.0/16";
     let rich_rule = |port, protocol| {
         format!(
@@ -91,24 +91,20 @@ fn blocked_traffic_is_reported_with_cause_and_remedy() {
              address=10.0.0.3 port port={port} protocol={protocol} accept' && firewall-cmd --reload"
         )
     };
-    let iptables_remedy = |iptables_remedy: &str| {
-        format!("iptables blocks it in the chain {iptables_remedy}; run: iptables -I {iptables_remedy}")
-    };
-    let nft_remedy = |iptables_remedy: &str| {
+    let iptables_remedy = |chain: &str| format!("iptables blocks it in the chain {chain}; run: iptables -I {chain}");
+    let nft_remedy = |chain: &str| {
         format!(
-            "nftables blocks it in the chain inet filter {iptables_remedy}; run: nft insert rule inet filter {iptables_remedy} ip saddr"
+            "nftables blocks it in the chain inet filter {chain}; run: nft insert rule inet filter {chain} ip saddr"
         )
     };
     let cases = [
         (
             iptables(UFW),
             vec![
-                format!("other nodes cannot reach {api}: {ufw_remedy} allow proto tcp from 10.0.0.3 to any port 6443"),
-                format!(
-                    "other nodes cannot reach {vxlan}: {ufw_remedy} allow proto udp from 10.0.0.3 to any port 8472"
-                ),
-                format!("pods cannot reach {dns} and the API on this node: {ufw_remedy} allow from 10.42.0.0/16"),
-                format!("pods cannot reach {pods}: {ufw_remedy} route allow from 10.42.0.0/16"),
+                format!("other nodes cannot reach {api}: {ufw} allow proto tcp from 10.0.0.3 to any port 6443"),
+                format!("other nodes cannot reach {vxlan}: {ufw} allow proto udp from 10.0.0.3 to any port 8472"),
+                format!("pods cannot reach {dns} and the API on this node: {ufw} allow from 10.42.0.0/16"),
+                format!("pods cannot reach {pods}: {ufw} route allow from 10.42.0.0/16"),
             ],
         ),
         (
@@ -117,7 +113,8 @@ fn blocked_traffic_is_reported_with_cause_and_remedy() {
                 format!("other nodes cannot reach {api}: {}", rich_rule(6443, "tcp")),
                 format!("other nodes cannot reach {vxlan}: {}", rich_rule(8472, "udp")),
                 format!(
-                    "pods cannot reach pods of the same node, pods of other nodes and {dns}: {zone_remedy} && firewall-cmd --reload"
+                    "pods cannot reach pods of the same node, pods of other nodes and {dns}: {zone_remedy} \
+                     && firewall-cmd --reload"
                 ),
             ],
         ),

@@ -115,8 +115,7 @@ impl NetCheck {
 
     /// Returns the traffic that the node's firewalls must accept in a cluster with the nodes `peers`.
     pub(crate) async fn required_traffic(&self, peers: impl Iterator<Item = IpAddr>) -> io::Result<RequiredTraffic> {
-        let NetCheckConfig { address, plugin_dirs: plugin_dirs, pod_cidrs: pod_cidrs, backend, dns, servers, .. } =
-            &self.config;
+        let NetCheckConfig { address, plugin_dirs, pod_cidrs, backend, dns, servers, .. } = &self.config;
         Ok(RequiredTraffic {
             pod_cidrs: *pod_cidrs,
             own_pod_cidrs: cni::read_installed(plugin_dirs)?.pod_cidrs(),

@@ -166,7 +166,7 @@ impl<'a> Enforcer<'a> {
                 continue;
             }
             if ipam::restore(self.address_dir, *address, allocation)? {
-                tracing::warn!(%address, pod = allocation.pod, "restored the missing allocation file of an address in use");
+                tracing::warn!(%address, pod = allocation.pod, "restored a missing address allocation file");
                 allocations.insert(*address, allocation.clone());
             }
         }

@@ -236,7 +236,7 @@ pub(super) mod tests {
 
     /// CVE-2020-8558: neighbouring hosts could reach services on a node's loopback address.
     #[test]
-    fn loopback_addresses_are_unreachable_from_other_hosts() {
+    fn the_loopback_is_closed_to_other_hosts() {
         let text = base_tables(&network());
         let chain = text.split("chain martians").nth(1).and_then(|c| c.split('}').next()).expect("a chain");
         assert!(chain.contains("hook prerouting priority raw"), "the chain runs before NAT");

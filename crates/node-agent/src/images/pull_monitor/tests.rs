@@ -144,8 +144,8 @@ fn the_work_of_other_pulls_counts_only_if_it_is_shared() {
 #[test]
 fn any_change_counts_as_progress() {
     let sizes = |all: &[(&str, i64)]| all.iter().map(|(name, size)| ((*name).to_owned(), *size)).collect();
-    let mut progress = PullProgress { last: PullActivity::default(), idle: 0 };
-    for (downloads, layers, idle) in [
+    let mut progress = PullProgress { last: PullActivity::default(), idle_checks: 0 };
+    for (downloads, layers, idle_checks) in [
         // The registry has not responded yet.
         (&[][..], &[][..], 1),
         (&[], &[], 2),
@@ -160,6 +160,6 @@ fn any_change_counts_as_progress() {
         (&[("b", 0)], &[], 0),
     ] {
         progress.update(PullActivity { downloads: sizes(downloads), layers: sizes(layers), ..Default::default() });
-        assert_eq!(progress.idle, idle, "{downloads:?} {layers:?}");
+        assert_eq!(progress.idle_checks, idle_checks, "{downloads:?} {layers:?}");
     }
 }
