@@ -397,7 +397,7 @@ pub struct AllocationRequest {
 }
 
 /// The metadata fields that clients write.
-pub const WRITTEN_METADATA: [&str; 4] = ["annotations", "finalizers", "labels", "ownerReferences"];
+pub const CLIENT_WRITABLE_METADATA: [&str; 4] = ["annotations", "finalizers", "labels", "ownerReferences"];
 
 /// A kind's behaviour. The defaults of all methods suit a plain kind.
 ///

@@ -13,6 +13,7 @@
 pub mod attributes;
 pub mod certificates;
 pub mod codec;
+pub mod completion_indexes;
 pub mod cron;
 pub mod csi_migration;
 pub mod custom;
@@ -22,7 +23,6 @@ pub mod environment;
 pub mod error;
 pub mod etcd_keys;
 pub mod external;
-pub mod indexes;
 pub mod ingress;
 pub mod json;
 pub mod kind;

@@ -26,7 +26,7 @@ const JSON: &str = "application/json";
 
 /// Returns the OpenAPI documents of the served kinds.
 fn openapi(server: &ServerState, services: &ApiServices) -> OpenApi {
-    let served = |kind: Arc<Kind>| ServedKind { def: kind.def.clone(), declared: kind.declared.clone() };
+    let served = |kind: Arc<Kind>| ServedKind { def: kind.def.clone(), crd_identity: kind.crd_identity.clone() };
     let kinds = local_kinds(&server.storage.kinds, services).map(served).collect();
     OpenApi::new(kinds, server.documents.clone()).with_remote(server.connections.aggregator.specs(services))
 }
@@ -258,7 +258,7 @@ mod tests {
 
     #[tokio::test]
     async fn matching_etag_gets_304_and_stale_hash_is_redirected() {
-        let served = |def: &KindDef| ServedKind { def: Arc::new(def.clone()), declared: Default::default() };
+        let served = |def: &KindDef| ServedKind { def: Arc::new(def.clone()), crd_identity: Default::default() };
         let (kinds, cache) = (kinds().into_iter().map(served).collect::<Vec<_>>(), Arc::<DocumentCache>::default());
         let openapi = || OpenApi::new(kinds.clone(), cache.clone());
         let request = |uri: &str, etag: &str| {

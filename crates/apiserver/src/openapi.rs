@@ -75,7 +75,7 @@ pub struct ServedKind {
     /// The kind.
     pub def: Arc<KindDef>,
     /// UID and generation of the CustomResourceDefinition that declares the kind; empty for a built-in kind.
-    pub declared: SmolStr,
+    pub crd_identity: SmolStr,
 }
 
 impl ServedKind {
@@ -86,7 +86,7 @@ impl ServedKind {
         let version = &def.served[0].version;
         format!(
             "{}/{}/{version}/{}/{}/{subresources:?}/{:?}/{};",
-            def.group, def.plural, def.kind, def.list_kind, def.support, self.declared
+            def.group, def.plural, def.kind, def.list_kind, def.support, self.crd_identity
         )
     }
 

@@ -9,7 +9,7 @@ mod merge;
 mod order;
 mod strategic;
 
-pub use json::patch_if_tests_hold;
+pub use json::patch_if_tests_pass;
 use kybern_api::codec::{self, Parsed};
 use kybern_api::error::{Reason, Status};
 use kybern_api::schema::SchemaNode;

@@ -17,7 +17,7 @@ pub(crate) enum Cost {
     /// Two passes over the first argument.
     ScanTwice,
     /// One pass over the first argument; the result has the same length.
-    Change,
+    Transform,
     /// `startsWith`, `endsWith`
     Affix,
     Contains,
@@ -41,7 +41,7 @@ pub(crate) enum Cost {
     Range,
     Flatten,
     /// Creates a list of the same length as the first argument.
-    Build,
+    Reverse,
     /// `sort`, `distinct`: compares every pair of items.
     SelfCompare,
     /// Compares every item of one list with every item of the other. The cost is multiplied by this factor.
@@ -72,7 +72,7 @@ const FORMAT_PATTERN: f64 = 128.0;
 impl Cost {
     /// Returns true if the cost depends on the result, not only on the arguments.
     pub fn needs_result(self) -> bool {
-        matches!(self, Self::Join | Self::Slice | Self::Range | Self::Build)
+        matches!(self, Self::Join | Self::Slice | Self::Range | Self::Reverse)
     }
 }
 
@@ -83,7 +83,7 @@ pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>)
     let build = |items: u64, factor: f64| scaled(items, factor).saturating_add(1 + LIST);
     match cost {
         Cost::Fixed(cost) => cost,
-        Cost::Scan | Cost::Change | Cost::TextToBytes | Cost::BytesToText => scan(0),
+        Cost::Scan | Cost::Transform | Cost::TextToBytes | Cost::BytesToText => scan(0),
         Cost::Affix => scan(1),
         Cost::Quote | Cost::FormatText => scan(0),
         Cost::ScanTwice | Cost::Replace | Cost::Split => scaled(size(0), 2.0 * TRAVERSAL),
@@ -98,7 +98,7 @@ pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>)
         Cost::Membership => size(1),
         Cost::AddText => scaled(size(0) + size(1), TRAVERSAL),
         Cost::AddList | Cost::Logic | Cost::Conditional => 1,
-        Cost::Slice | Cost::Range | Cost::Build => build(result.cost_size(), 1.0),
+        Cost::Slice | Cost::Range | Cost::Reverse => build(result.cost_size(), 1.0),
         Cost::Flatten => {
             let depth =
                 if let Some(Value::Int(depth)) = arguments.get(1) { u64::try_from(*depth).unwrap_or(0) } else { 1 };
@@ -184,7 +184,7 @@ pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Esti
         Cost::Fixed(cost) => (Bounds::exactly(cost), None),
         Cost::Scan => (scan(0), None),
         Cost::ScanTwice => (size(0).scaled(2.0 * TRAVERSAL), None),
-        Cost::Change => (scan(0), Some(size(0))),
+        Cost::Transform => (scan(0), Some(size(0))),
         Cost::Affix => (scan(1), None),
         Cost::Contains => (scan(0) * scan(1), None),
         Cost::Replace => (size(0).scaled(2.0 * TRAVERSAL), Some(replace_length(size(0), size(1), size(2)))),
@@ -214,7 +214,7 @@ pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Esti
             Bounds::exactly(arguments.first().and_then(Argument::literal).unwrap_or(u64::MAX)),
             1.0,
         ),
-        Cost::Build => estimate_list_creation(size(0), 1.0),
+        Cost::Reverse => estimate_list_creation(size(0), 1.0),
         Cost::Flatten => {
             let depth = if arguments.len() > 1 { arguments[1].literal().unwrap_or(u64::MAX) } else { 1 };
             (size(0) * Bounds::exactly(depth) + Bounds::exactly(1 + LIST), Some(size(0)))

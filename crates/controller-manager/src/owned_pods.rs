@@ -4,7 +4,7 @@ use crate::extracts::{Phase, PodExtract};
 use jiff::Timestamp;
 use kybern_api::object::Object;
 use kybern_client::store::Item;
-use kybern_reconcile::plan::later;
+use kybern_reconcile::plan::time_after;
 use std::time::Duration;
 
 /// A pod and its extract.
@@ -36,7 +36,7 @@ impl<'a> OwnedPod<'a> {
     /// Returns when the pod becomes available, which may be in the past or the future. Returns None if it is not ready.
     pub(crate) fn available_time(&self, min_ready: i32) -> Option<Timestamp> {
         let since = Timestamp::from_second(self.extract.ready_since).ok()?;
-        self.extract.ready.then(|| later(since, Duration::from_secs(min_ready.max(0).unsigned_abs().into())))
+        self.extract.ready.then(|| time_after(since, Duration::from_secs(min_ready.max(0).unsigned_abs().into())))
     }
     /// Returns true if the pod is available. If `min_ready` is 0, every ready pod is available, regardless of the
     /// node's clock.

@@ -134,7 +134,11 @@ impl Api {
     ///
     /// # Errors
     /// `Unauthenticated` or `PermissionDenied`.
-    pub(crate) async fn check_again(&self, client: &ClientCertificates, needed: Permissions) -> Result<(), Status> {
+    pub(crate) async fn recheck_permissions(
+        &self,
+        client: &ClientCertificates,
+        needed: Permissions,
+    ) -> Result<(), Status> {
         match self.check_client(client, needed).await {
             Err(status) if status.code() == Code::Unavailable => Ok(()),
             result => result,
@@ -148,7 +152,7 @@ impl Keyspace {
         let needed = [
             (Permission::ReadObjects, range.has_objects()),
             (Permission::ReadSecrets, self.has_confidential_objects(range)),
-            (Permission::ReadKeys, range.has_own_keys()),
+            (Permission::ReadKeys, range.has_non_object_keys()),
         ];
         needed.into_iter().filter(|(_, is_needed)| *is_needed).map(|(permission, _)| permission).collect()
     }

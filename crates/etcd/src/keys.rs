@@ -108,7 +108,7 @@ impl KeyRange {
     }
 
     /// Returns true if the range can contain keys outside `/registry/`.
-    pub(crate) fn has_own_keys(&self) -> bool {
+    pub(crate) fn has_non_object_keys(&self) -> bool {
         let objects = Self::objects();
         let is_inside = self.start >= objects.start && !self.end.is_empty() && self.end <= objects.end;
         !self.is_empty() && !is_inside
@@ -213,7 +213,7 @@ impl Keyspace {
     }
 
     /// Returns the store key for a client key outside `/registry/`.
-    pub(crate) fn own_key(key: &[u8]) -> Bytes {
+    pub(crate) fn non_object_key(key: &[u8]) -> Bytes {
         join(KEYS, key)
     }
 
@@ -409,8 +409,9 @@ mod tests {
     #[test]
     fn ranges_are_classified_for_permissions() {
         let keyspace = keyspace();
-        let kinds =
-            |range: KeyRange| (range.has_own_keys(), range.has_objects(), keyspace.has_confidential_objects(&range));
+        let kinds = |range: KeyRange| {
+            (range.has_non_object_keys(), range.has_objects(), keyspace.has_confidential_objects(&range))
+        };
         assert_eq!(kinds(range(b"\0", b"\0")), (true, true, true));
         assert_eq!(kinds(range(b"/registry/", b"/registry0")), (false, true, true));
         assert_eq!(kinds(range(b"/registry/secrets/default/a", b"")), (false, true, true));

@@ -5,7 +5,7 @@ use crate::version::Version;
 use crate::{embedded, validation};
 use kybern_api::custom::CustomVersion;
 use kybern_api::json::{Json, JsonObject};
-use kybern_api::kind::{Causes, Context, KindDef, Strategy, WRITTEN_METADATA};
+use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
 use kybern_api::tree::{list, text};
 use serde_json::{Map, Value};
 use std::sync::Arc;
@@ -73,7 +73,7 @@ impl CustomResource {
 
 impl Strategy for CustomResource {
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
-        &WRITTEN_METADATA
+        &CLIENT_WRITABLE_METADATA
     }
 
     fn set_defaults(&self, obj: &mut Value) {

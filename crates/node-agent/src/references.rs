@@ -24,7 +24,7 @@ pub struct ClaimRef<'a> {
     /// The claim's name.
     pub name: &'a str,
     /// True if the claim must have been created for the pod (a generic ephemeral volume).
-    pub made_for_pod: bool,
+    pub created_for_pod: bool,
 }
 
 /// Looks up objects that pods refer to. ConfigMaps and Secrets come from memory.
@@ -178,7 +178,7 @@ impl ReferenceManager {
         };
         let object = get("persistentvolumeclaims", namespace, name).await?;
         let owner = object.metadata.controller().map(|owner| owner.uid.as_str());
-        if claim.made_for_pod && owner != pod.metadata.uid.as_deref() {
+        if claim.created_for_pod && owner != pod.metadata.uid.as_deref() {
             let pod = pod.metadata.name.as_deref().unwrap_or_default();
             let message =
                 format!("PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)");

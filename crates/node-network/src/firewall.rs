@@ -18,7 +18,7 @@ use crate::net::nft_family::NftFamily;
 use crate::nft;
 use ipnet::IpNet;
 use kybern_api::net::{ClusterCidrs, IpFamily};
-use rules::{Packet, PacketPath, Table, Unknown};
+use rules::{Packet, PacketPath, Table, UnsupportedCondition};
 use serde_json::Value;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -179,7 +179,7 @@ fn drops_by_default(table: &Table) -> bool {
         let path = PacketPath::Forward;
         let packet =
             Packet { path, input, output, source, destination, protocol: "tcp", port: 8080, translated: false };
-        table.blocking_chain(&packet, Unknown::False).is_some()
+        table.blocking_chain(&packet, UnsupportedCondition::NeverMatches).is_some()
     })
 }
 

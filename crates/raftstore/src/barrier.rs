@@ -61,7 +61,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, mut callers: mpsc::Unbounde
         while let Ok(caller) = callers.try_recv() {
             waiting.push(caller);
         }
-        context.metrics.barrier();
+        context.metrics.record_read_barrier();
         let result = run_round(&context, &mut stream).await;
         while is_on(KnownBug::ReadIndexReused)
             && let Ok(late_caller) = callers.try_recv()

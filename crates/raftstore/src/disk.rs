@@ -182,7 +182,7 @@ impl Database {
     }
 
     /// Reads a small record from the SST files, so the result survives a crash.
-    pub(crate) fn read_table(&self, key: &[u8]) -> std::io::Result<Option<Vec<u8>>> {
+    pub(crate) fn read_persisted(&self, key: &[u8]) -> std::io::Result<Option<Vec<u8>>> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
         self.db.get_opt(key, &options).map_err(std::io::Error::other)
@@ -235,7 +235,7 @@ impl Writer {
             options.set_sync(sync);
             write(&self.db, logged, &options);
             if sync {
-                self.metrics.synced(started.elapsed());
+                self.metrics.record_sync(started.elapsed());
                 self.pending_drops.drop_tables(&self.db);
             }
         }

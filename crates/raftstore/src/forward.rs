@@ -82,7 +82,7 @@ impl Forwarder {
         // the queue they would be grouped with new data again, and refused with it.
         for _ in 0..2 {
             group = group.claim(&context.pending, leader.term)?;
-            context.metrics.forwarded();
+            context.metrics.record_forward();
             let request = wire::ProposeRequest { term: leader.term, batch: group.batch() };
             match client.propose(request).await {
                 Ok(response) if response.get_ref().proposed => return None,

@@ -60,14 +60,14 @@ impl KnownBug {
 
 /// The environment variable that selects the bug of a test process.
 #[cfg(test)]
-pub(crate) const VARIABLE: &str = "KYBERN_TEST_KNOWN_BUG";
+pub(crate) const KNOWN_BUG_ENV: &str = "KYBERN_TEST_KNOWN_BUG";
 
 /// Returns true if the bug is switched on in this process.
 #[cfg(test)]
 pub(crate) fn is_on(bug: KnownBug) -> bool {
     static SELECTED: std::sync::OnceLock<Option<KnownBug>> = std::sync::OnceLock::new();
     let selected = SELECTED.get_or_init(|| {
-        let name = std::env::var(VARIABLE).ok()?;
+        let name = std::env::var(KNOWN_BUG_ENV).ok()?;
         KnownBug::ALL.into_iter().find(|bug| format!("{bug:?}") == name)
     });
     *selected == Some(bug)

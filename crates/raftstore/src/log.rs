@@ -62,7 +62,7 @@ impl Log {
     }
 
     /// Waits until the log has grown by a quarter of its limit, or by `MAX_GROWTH_BYTES`.
-    pub(crate) async fn grown(&self) {
+    pub(crate) async fn wait_for_growth(&self) {
         self.grown.notified().await;
     }
 

@@ -65,23 +65,23 @@ impl Metrics {
         metrics
     }
 
-    pub(crate) fn synced(&self, duration: Duration) {
+    pub(crate) fn record_sync(&self, duration: Duration) {
         self.fsync.observe(duration.as_secs_f64());
     }
 
-    pub(crate) fn proposed(&self, transactions: usize) {
+    pub(crate) fn record_batch(&self, transactions: usize) {
         self.batch.observe(transactions as f64);
     }
 
-    pub(crate) fn proposal(&self) {
+    pub(crate) fn record_proposal(&self) {
         self.proposals.inc();
     }
 
-    pub(crate) fn forwarded(&self) {
+    pub(crate) fn record_forward(&self) {
         self.forwards.inc();
     }
 
-    pub(crate) fn barrier(&self) {
+    pub(crate) fn record_read_barrier(&self) {
         self.barriers.inc();
     }
 }

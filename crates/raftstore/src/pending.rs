@@ -63,7 +63,7 @@ impl Pending {
     }
 
     /// Returns true if this member issued the ID in this run.
-    pub(crate) fn is_ours(&self, id: ProposalId) -> bool {
+    pub(crate) fn is_from_this_run(&self, id: ProposalId) -> bool {
         id.run == self.run
     }
 

@@ -9,7 +9,7 @@ use crate::context::{LEADER_TIMEOUT, MemberContext, Route};
 use crate::forward::{Forwarder, Slots};
 use crate::known_bugs::{KnownBug, is_on};
 use crate::model::{MAX_TXN_BYTES, Txn, TxnOutcome};
-use crate::net::codec::leader_of;
+use crate::net::codec::committed_leader;
 use crate::pending::Pending;
 use crate::store::Error;
 use bytes::{Bytes, BytesMut};
@@ -108,7 +108,7 @@ pub(crate) async fn propose(context: &MemberContext, txn: &Txn) -> Result<TxnOut
     if is_refused && !is_on(KnownBug::RefusedWriteApplied) {
         return Err(Error::NoSpace);
     }
-    context.metrics.proposal();
+    context.metrics.record_proposal();
     let (id, receiver) = context.pending.register();
     let guard = CancelOnDrop { pending: &context.pending, id };
     let queued_at = Instant::now();
@@ -305,9 +305,9 @@ async fn propose_group(
 /// Proposes a group in this leader's log. Returns the group if it was definitely not proposed.
 async fn propose_locally(context: &MemberContext, group: ProposalGroup, term: u64) -> Option<ProposalGroup> {
     let group = group.claim(&context.pending, term)?;
-    context.metrics.proposed(group.len());
+    context.metrics.record_batch(group.len());
     let (responder, result) = ProgressResponder::complete_only();
-    let write = context.raft.write(Batch(group.batch())).with_leader(leader_of(term)).responder(responder);
+    let write = context.raft.write(Batch(group.batch())).with_leader(committed_leader(term)).responder(responder);
     if let Err(fatal) = write.await {
         tracing::error!(%fatal, "Raft has stopped");
         return None;

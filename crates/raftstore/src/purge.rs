@@ -35,11 +35,11 @@ pub(crate) async fn run(context: Arc<MemberContext>, log: Log) {
 /// Waits until the log has grown or, on a witness, until the servers have received entries that it kept for them.
 async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
     if !context.is_witness {
-        return log.grown().await;
+        return log.wait_for_growth().await;
     }
     let target_index = context.reports.replicated().unwrap_or_default() + REPLICATED_STEP;
     let is_reached = || context.reports.replicated() >= Some(target_index);
-    while tokio::time::timeout(REPLICATED_INTERVAL, log.grown()).await.is_err() && !is_reached() {}
+    while tokio::time::timeout(REPLICATED_INTERVAL, log.wait_for_growth()).await.is_err() && !is_reached() {}
 }
 
 async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
@@ -73,7 +73,7 @@ pub(crate) fn last_purgeable_index(disk: &Database, limit: u64, replicated: Opti
     let first_kept = first_kept_index(tables_of(Family::Log), limit.max(state_bytes))?;
     let Some(upto) = first_kept.and_then(|first| first.checked_sub(1)).max(replicated) else { return Ok(None) };
     // State changes after the last flush are only in the log.
-    let Some(row) = disk.read_table(meta::APPLIED)? else { return Ok(None) };
+    let Some(row) = disk.read_persisted(meta::APPLIED)? else { return Ok(None) };
     let applied = decode::<Applied>(&row, "meta")?.last.index();
     Ok(Some(upto).min(applied))
 }

@@ -28,7 +28,7 @@ const WITNESS_KEY: &str = "witness";
 const FEATURES_KEY: &str = "features";
 
 /// The name of the feature that indicates support for witnesses.
-pub(crate) const WITNESSES: &str = "witnesses";
+pub(crate) const WITNESS_FEATURE: &str = "witnesses";
 
 impl Member {
     /// Makes this member a witness: it votes and keeps the log, but no keys.
@@ -45,7 +45,7 @@ impl Member {
 
     /// Adds the features of this version.
     pub(crate) fn with_features(mut self) -> Self {
-        self.meta.insert(FEATURES_KEY.to_owned(), WITNESSES.to_owned());
+        self.meta.insert(FEATURES_KEY.to_owned(), WITNESS_FEATURE.to_owned());
         self
     }
 

@@ -10,7 +10,7 @@
 //! the size limit.
 
 use crate::context::MemberContext;
-use crate::types::{Member, MemberId, MemberInfo, Types, WITNESSES};
+use crate::types::{Member, MemberId, MemberInfo, Types, WITNESS_FEATURE};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{LogIdOptionExt, RaftMetrics};
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ pub(crate) fn check_join(others: &[MemberInfo], joining: &Member) -> Result<(), 
     let witness = others.iter().find(|m| m.member.is_witness());
     if !joining.is_witness() {
         return match witness {
-            Some(_) if !joining.supports(WITNESSES) => Err(
+            Some(_) if !joining.supports(WITNESS_FEATURE) => Err(
                 "this version does not support the cluster's witness; install the version that the other servers run"
                     .into(),
             ),
@@ -46,7 +46,7 @@ pub(crate) fn check_join(others: &[MemberInfo], joining: &Member) -> Result<(), 
     if let Some(witness) = witness.filter(|m| m.member.peer != joining.peer) {
         return Err(format!("the cluster already has a witness, {}; remove it first", witness.member.name()));
     }
-    if let Some(outdated_member) = others.iter().find(|m| !m.member.supports(WITNESSES)) {
+    if let Some(outdated_member) = others.iter().find(|m| !m.member.supports(WITNESS_FEATURE)) {
         return Err(format!(
             "the version of {} does not support witnesses; upgrade it first",
             outdated_member.member.name()

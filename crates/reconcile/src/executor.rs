@@ -53,7 +53,7 @@ pub enum PlanFailure {
     Stale(String),
     /// The server rejected a request or could not be reached.
     #[error("{0}")]
-    Refused(Status),
+    Rejected(Status),
 }
 
 /// The result of executing a plan.
@@ -213,7 +213,7 @@ impl Executor {
         match result {
             Ok(revision) => Ok(revision.map(|r| Expectation::Revision(to.resource.clone(), r))),
             Err(status) if status.reason == Reason::AlreadyExists => Err(PlanFailure::Stale(status.message)),
-            Err(status) => Err(PlanFailure::Refused(status)),
+            Err(status) => Err(PlanFailure::Rejected(status)),
         }
     }
 
@@ -235,7 +235,7 @@ impl Executor {
             Err(status) if status.reason == Reason::Conflict => Err(PlanFailure::Stale(status.message)),
             Err(status) => {
                 self.record_outcome(events, &to.name, Some(&status));
-                Err(PlanFailure::Refused(status))
+                Err(PlanFailure::Rejected(status))
             }
         }
     }
@@ -264,7 +264,7 @@ impl Executor {
             Precondition::Absent { object, uid } => {
                 match self.writer.transport().get(&object.resource, &object.namespace, &object.name).await {
                     Err(status) if status.reason == Reason::NotFound => Ok(()),
-                    Err(status) => Err(PlanFailure::Refused(status)),
+                    Err(status) => Err(PlanFailure::Rejected(status)),
                     Ok(found) if !uid.is_empty() && found.metadata.uid != *uid => Ok(()),
                     Ok(_) => Err(PlanFailure::Stale(format!("{object} exists"))),
                 }
@@ -272,7 +272,7 @@ impl Executor {
             Precondition::Alive { object, uid } => {
                 match self.writer.transport().get(&object.resource, &object.namespace, &object.name).await {
                     Ok(found) if found.metadata.uid == *uid && found.metadata.deletion_timestamp.is_none() => Ok(()),
-                    Err(status) if status.reason != Reason::NotFound => Err(PlanFailure::Refused(status)),
+                    Err(status) if status.reason != Reason::NotFound => Err(PlanFailure::Rejected(status)),
                     _ => Err(PlanFailure::Stale(format!("{object} does not exist or is being deleted"))),
                 }
             }
@@ -280,7 +280,7 @@ impl Executor {
                 let selection = Selection { namespace: namespace.to_string(), ..Selection::default() };
                 for resource in resources {
                     let list =
-                        self.writer.transport().list(resource, &selection).await.map_err(PlanFailure::Refused)?;
+                        self.writer.transport().list(resource, &selection).await.map_err(PlanFailure::Rejected)?;
                     if !list.items.is_empty() {
                         return Err(PlanFailure::Stale(format!(
                             "{} {} left in {namespace}",
@@ -293,7 +293,7 @@ impl Executor {
             }
             Precondition::Unchanged { resource, namespace, revision } => {
                 let selection = Selection { namespace: namespace.to_string(), ..Selection::default() };
-                let list = self.writer.transport().list(resource, &selection).await.map_err(PlanFailure::Refused)?;
+                let list = self.writer.transport().list(resource, &selection).await.map_err(PlanFailure::Rejected)?;
                 match list.items.iter().find(|object| object.revision > *revision) {
                     Some(object) => Err(PlanFailure::Stale(format!("{} has changed", object.metadata.key()))),
                     None => Ok(()),
@@ -336,7 +336,7 @@ fn revision_expectation(
         Err(status) if matches!(status.reason, Reason::Conflict | Reason::NotFound) => {
             Err(PlanFailure::Stale(status.message))
         }
-        Err(status) => Err(PlanFailure::Refused(status)),
+        Err(status) => Err(PlanFailure::Rejected(status)),
     }
 }
 

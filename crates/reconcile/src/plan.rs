@@ -347,7 +347,7 @@ pub fn controller_reference<K: k8s_openapi::Resource>(
 }
 
 /// Returns `now`, truncated to whole seconds (the precision of stored times), plus `delay`.
-pub fn later(now: jiff::Timestamp, delay: Duration) -> jiff::Timestamp {
+pub fn time_after(now: jiff::Timestamp, delay: Duration) -> jiff::Timestamp {
     let delay = jiff::SignedDuration::try_from(delay).unwrap_or(jiff::SignedDuration::MAX);
     whole_seconds(now).saturating_add(delay).unwrap_or(jiff::Timestamp::MAX)
 }

@@ -256,7 +256,7 @@ impl Controller {
                 tracing::debug!(%key, reason, "the view was outdated; retrying");
                 WorkResult::Stale(revisions)
             }
-            Some(PlanFailure::Refused(status)) => {
+            Some(PlanFailure::Rejected(status)) => {
                 if lacks_permission(&status) {
                     tracing::warn!(%key, error = %status, "the controller is not authorized to make a request");
                 } else {

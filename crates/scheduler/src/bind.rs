@@ -80,9 +80,7 @@ impl Binder {
                 .bind_pod(pod, node)
                 .await
                 .map_err(|s| ("binding rejected: running Bind plugin \"DefaultBinder\"", s)),
-            Err(status) => {
-                Err(("running PreBind plugin \"VolumeBinding\": binding volumes", needed_object_error(status)))
-            }
+            Err(status) => Err(("running PreBind plugin \"VolumeBinding\": binding volumes", dependency_error(status))),
         };
         match result {
             Ok(()) => {
@@ -183,7 +181,7 @@ impl Binder {
             "resourceVersion": claim.revision.to_string(),
         });
         let mut metadata = json!({"resourceVersion": volume.revision.to_string()});
-        if !volume.is_for(claim) {
+        if !volume.is_reserved_for(claim) {
             metadata["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
         }
         let patch = json!({"metadata": metadata, "spec": {"claimRef": reference}});
@@ -290,7 +288,7 @@ impl Binder {
 
 /// Converts NotFound for an object that a pod depends on to Conflict, so that the pod is retried. NotFound is reserved
 /// for the pod itself, and ends the retries.
-fn needed_object_error(status: Status) -> Status {
+fn dependency_error(status: Status) -> Status {
     match status.reason {
         Reason::NotFound => Status::new(Reason::Conflict, status.message),
         _ => status,

@@ -441,12 +441,12 @@ impl Comparison {
     }
     /// Makes a random change: removes a pod, or replaces a node.
     fn mutate(&mut self) {
-        if self.random.once_in(3) && !self.reference.pods.is_empty() {
+        if self.random.one_in(3) && !self.reference.pods.is_empty() {
             let index = self.random.below(self.reference.pods.len());
             let (pod, _) = self.reference.pods.swap_remove(index);
             self.snapshot.remove_pod(text(&pod["metadata"]["uid"]));
         }
-        if self.random.once_in(10) {
+        if self.random.one_in(10) {
             let i = self.random.below(self.reference.nodes.len());
             let node = self.random.node(i);
             self.snapshot.set_node(testing::node(&node));

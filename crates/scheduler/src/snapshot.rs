@@ -150,7 +150,7 @@ impl Snapshot {
         self.placed.get(uid).map(|p| &p.node)
     }
     /// Returns the number of nodes that have an image.
-    pub(crate) fn image_spread(&self, image: &str) -> u32 {
+    pub(crate) fn nodes_with_image(&self, image: &str) -> u32 {
         self.images.get(image).copied().unwrap_or(0)
     }
     /// Returns the number of placed pods that use a claim.

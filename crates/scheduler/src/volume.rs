@@ -142,7 +142,7 @@ impl Volume {
         self.affinity.as_ref().is_none_or(|s| s.node_selector_terms.iter().any(|t| term_matches(t, node)))
     }
     /// Returns true if the volume is reserved for a claim.
-    pub(crate) fn is_for(&self, claim: &Claim) -> bool {
+    pub(crate) fn is_reserved_for(&self, claim: &Claim) -> bool {
         self.claim.as_ref().is_some_and(|(name, uid)| *name == claim.name && (uid.is_empty() || *uid == claim.uid))
     }
     /// Returns true if the volume could be bound to an unbound claim.
@@ -151,7 +151,7 @@ impl Volume {
         let is_compatible = self.block == claim.block && self.attributes_class == claim.attributes_class;
         let fits = self.size >= claim.size && is_compatible && has_modes;
         let is_eligible = match &self.claim {
-            Some(_) => self.is_for(claim),
+            Some(_) => self.is_reserved_for(claim),
             None => {
                 let selected = claim.selector.as_ref().is_none_or(|s| s.matches(self.labels.as_slice()));
                 self.available && self.class == claim.class && selected
@@ -422,13 +422,14 @@ impl StorageObjects {
             names.filter_map(move |n| self.volumes.get(n)).filter(move |v| v.fits_claim(claim))
         };
         // If a volume is reserved for the claim, the claim will be bound to it, so no other volume can be used.
-        let has_reserved = volumes().any(|v| v.is_for(claim));
+        let has_reserved = volumes().any(|v| v.is_reserved_for(claim));
         let is_free = |v: &&Arc<Volume>| {
             let is_taken = plan.bind.iter().any(|(other, _)| other.name == v.name);
             !is_taken && self.assumed_bindings.get(&v.name).is_none_or(|c| *c == claim.name)
         };
-        let candidates =
-            volumes().filter(|v| v.is_for(claim) == has_reserved && v.is_accessible_from(node)).filter(is_free);
+        let candidates = volumes()
+            .filter(|v| v.is_reserved_for(claim) == has_reserved && v.is_accessible_from(node))
+            .filter(is_free);
         candidates.min_by(|a, b| (a.size, &a.name).cmp(&(b.size, &b.name)))
     }
     fn has_capacity(&self, claim: &Claim, class: &Class, node: &NodeInfo) -> bool {

@@ -38,7 +38,7 @@ pub(super) fn read_changed(
             Some(old_value) => read_changed(&field.node, old_value, value.take(), findings),
             None => Seed { node: &field.node, findings }.deserialize(value.take()),
         };
-        *value = findings.located(first_problem, definition, field, result)?;
+        *value = findings.add_location(first_problem, definition, field, result)?;
         if !findings.keeps(definition, field, value) {
             dropped_keys.push(key.clone());
         }
@@ -138,7 +138,7 @@ impl Seed<'_> {
             }
             let first_problem = self.findings.problems.len();
             let result = access.next_value_seed(Seed { node: &field.node, findings: self.findings });
-            let value = self.findings.located(first_problem, definition, field, result)?;
+            let value = self.findings.add_location(first_problem, definition, field, result)?;
             if self.findings.keeps(definition, field, &value) {
                 map.insert(field.name.as_str().to_owned(), value);
             } else {

@@ -1,7 +1,7 @@
 //! Decodes request bodies, patched trees and stored bytes into trees.
 
 use super::check::{Seed, read_changed};
-use super::findings::{FieldValidation, Findings, Mismatch, Problem, texts};
+use super::findings::{FieldValidation, Findings, Mismatch, Problem, problem_messages};
 use super::paths::Paths;
 use super::untyped;
 use super::{protobuf, zeros};
@@ -345,7 +345,7 @@ pub(super) fn finish(
     }
     let warnings: Vec<String> = match validation {
         FieldValidation::Ignore => Vec::new(),
-        _ => texts(&problems),
+        _ => problem_messages(&problems),
     };
     if validation == FieldValidation::Strict && !warnings.is_empty() {
         return Err(reject(format!("strict decoding error: {}", warnings.join(", "))));

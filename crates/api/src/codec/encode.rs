@@ -2,7 +2,7 @@
 
 use super::managed_fields::{expand_managed_fields, packed_list};
 use super::object_meta::object_meta;
-use super::{write, zeros};
+use super::{json_writer, zeros};
 use crate::error::Status;
 use crate::kind::{KindDef, ServedVersion};
 use crate::object::{Object, ObjectMeta};
@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 /// The start of every stored object; the revision follows immediately.
-pub(super) const OPENING: &str = "{\"metadata\":{\"resourceVersion\":\"";
+pub(super) const STORED_PREFIX: &str = "{\"metadata\":{\"resourceVersion\":\"";
 
 /// A serialised object, ready for the store.
 #[derive(Debug, Clone)]
@@ -28,7 +28,7 @@ pub struct Encoded {
 /// Serialises a tree.
 pub fn encode(def: &KindDef, tree: &Value) -> Encoded {
     let head = object_meta(def, tree);
-    Encoded { bytes: stored_bytes(tree, ""), stamp: OPENING.len() as u32, head }
+    Encoded { bytes: stored_bytes(tree, ""), stamp: STORED_PREFIX.len() as u32, head }
 }
 
 /// Returns the bytes with the revision inserted.
@@ -44,20 +44,20 @@ fn stored_bytes(tree: &Value, revision: &str) -> Bytes {
     let metadata = object.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
     // A pod with its managed fields takes about 4 KB.
     let mut out = Vec::with_capacity(4096);
-    out.extend_from_slice(OPENING.as_bytes());
+    out.extend_from_slice(STORED_PREFIX.as_bytes());
     out.extend_from_slice(revision.as_bytes());
     out.push(b'"');
     for (key, value) in metadata.iter().filter(|(k, _)| *k != "resourceVersion") {
         write_key(&mut out, key);
         match packed_list(key, value) {
             Some(list) => out.extend_from_slice(list.as_bytes()),
-            None => write::value(&mut out, value),
+            None => json_writer::value(&mut out, value),
         }
     }
     out.push(b'}');
     for (key, value) in object.iter().filter(|(k, _)| !matches!(k.as_str(), "metadata" | "kind" | "apiVersion")) {
         write_key(&mut out, key);
-        write::value(&mut out, value);
+        json_writer::value(&mut out, value);
     }
     out.push(b'}');
     Bytes::from(out)
@@ -66,7 +66,7 @@ fn stored_bytes(tree: &Value, revision: &str) -> Bytes {
 /// Appends `,"key":`.
 fn write_key(out: &mut Vec<u8>, key: &str) {
     out.push(b',');
-    write::string(out, key);
+    json_writer::string(out, key);
     out.push(b':');
 }
 

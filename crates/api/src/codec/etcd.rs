@@ -1,7 +1,7 @@
 //! Converts stored objects to the form in which kube-apiserver stores them in etcd, and back.
 
 use super::decode::{BodyType, ExpectedType, decode_definition, to_stored};
-use super::encode::OPENING;
+use super::encode::STORED_PREFIX;
 use super::findings::FieldValidation;
 use super::protobuf::{self, Envelope};
 use crate::error::{Reason, Status};
@@ -61,9 +61,9 @@ pub fn etcd_value(api_version: &str, kind: &str, stored: &[u8]) -> Result<Vec<u8
 
 /// Removes the digits of the revision.
 fn without_revision(stored: &[u8]) -> Vec<u8> {
-    let Some(rest) = stored.strip_prefix(OPENING.as_bytes()) else { return stored.to_vec() };
+    let Some(rest) = stored.strip_prefix(STORED_PREFIX.as_bytes()) else { return stored.to_vec() };
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    [OPENING.as_bytes(), &rest[digits..]].concat()
+    [STORED_PREFIX.as_bytes(), &rest[digits..]].concat()
 }
 
 /// Decodes the etcd value (JSON or protobuf) of a built-in object into the tree that this server stores.

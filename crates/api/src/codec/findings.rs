@@ -95,7 +95,7 @@ fn truncate_path(path: &str) -> &str {
 }
 
 /// Returns the messages of the problems, without duplicates.
-pub(super) fn texts(problems: &[Problem]) -> Vec<String> {
+pub(super) fn problem_messages(problems: &[Problem]) -> Vec<String> {
     let mut seen = HashSet::with_capacity(problems.len());
     problems.iter().filter(|problem| seen.insert(*problem)).map(ToString::to_string).collect()
 }
@@ -148,7 +148,7 @@ impl Findings {
 impl Findings {
     /// Adds the field's location to the problems from index `from` onwards, and to the error that aborted decoding, if
     /// any.
-    pub(super) fn located<T, E>(
+    pub(super) fn add_location<T, E>(
         &mut self,
         from: usize,
         definition: &Definition,

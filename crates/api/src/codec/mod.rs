@@ -16,6 +16,7 @@ mod encode;
 mod etcd;
 mod findings;
 mod json_reader;
+mod json_writer;
 mod list_keys;
 mod managed_fields;
 mod object_meta;
@@ -25,7 +26,6 @@ mod protobuf;
 mod tests;
 mod typed;
 mod untyped;
-mod write;
 mod zeros;
 
 pub use apply_configuration::{check_config, decode_config};

@@ -1,6 +1,6 @@
 //! Decodes values without a schema: everything is kept. Duplicate fields are recorded, and the last one wins.
 
-use super::findings::{Findings, texts};
+use super::findings::{Findings, problem_messages};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 use std::borrow::Cow;
@@ -25,7 +25,7 @@ pub fn parse(bytes: &[u8]) -> Result<Parsed, serde_json::Error> {
     let mut parser = serde_json::Deserializer::from_str(&text);
     let value = Untyped(&mut findings).deserialize(&mut parser)?;
     parser.end()?;
-    Ok(Parsed { value, duplicates: texts(&findings.problems) })
+    Ok(Parsed { value, duplicates: problem_messages(&findings.problems) })
 }
 
 /// Returns a JSON body as text. Like Kubernetes, it replaces invalid UTF-8 with U+FFFD.

@@ -56,7 +56,7 @@ impl Event {
     }
 
     /// Returns the object, or empty bytes if it is too large.
-    pub(super) fn truncate_object(bytes: Bytes) -> Bytes {
+    pub(super) fn empty_if_too_large(bytes: Bytes) -> Bytes {
         if bytes.len() <= MAX_OBJECT { bytes } else { Bytes::new() }
     }
 

@@ -189,12 +189,12 @@ impl AuditRecord {
 
     /// Sets the request's object.
     pub(crate) fn set_request_object(&mut self, json: Bytes) {
-        self.event.request_object = Some(Event::truncate_object(json));
+        self.event.request_object = Some(Event::empty_if_too_large(json));
     }
 
     /// Sets the response's object.
     pub(crate) fn set_response_object(&mut self, json: Bytes) {
-        self.event.response_object = Some(Event::truncate_object(json));
+        self.event.response_object = Some(Event::empty_if_too_large(json));
     }
 
     /// Sets the name of the object that the request has created.

@@ -83,12 +83,12 @@ pub(super) fn custom_resource(def: &KindDef, spec_version: SpecVersion) -> Map<S
     let schema = schema.unwrap_or_else(|| json!({"type": "object"}));
     Map::from_iter([
         (served.schema.to_string(), with_kind(schema, &def.kind)),
-        (list_of(def, served), with_kind(list, &def.list_kind)),
+        (list_definition_name(def, served), with_kind(list, &def.list_kind)),
     ])
 }
 
 /// Returns the name of the definition of a kind's list.
-pub(super) fn list_of(def: &KindDef, served: &ServedVersion) -> String {
+pub(super) fn list_definition_name(def: &KindDef, served: &ServedVersion) -> String {
     match served.schema.strip_suffix(def.kind.as_str()) {
         Some(package) => format!("{package}{}", def.list_kind),
         None => format!("{}List", served.schema),

@@ -2,7 +2,7 @@
 //! function names from them.
 
 use super::common::{SpecVersion, capitalize, group_version_path};
-use super::definitions::list_of;
+use super::definitions::list_definition_name;
 use super::parameters::{DELETE, DELETE_COLLECTION, LIST, PATCH, Parameter, WRITE, subresource_parameters};
 use super::path::{Operation, path_item};
 use crate::discovery::kinds_in_version;
@@ -166,7 +166,7 @@ impl KindVersion<'_> {
             "patch" => (meta_definition("Patch"), schema()),
             "delete" if self.def.strategy.returns_deleted_object() => (meta_definition("DeleteOptions"), schema()),
             "delete" | "deletecollection" => (meta_definition("DeleteOptions"), meta_definition("Status")),
-            "list" => (None, Some(list_of(self.def, self.served))),
+            "list" => (None, Some(list_definition_name(self.def, self.served))),
             _ => (None, schema()),
         };
         let collection = if action.verb == "deletecollection" { "Collection" } else { "" };

@@ -1,7 +1,7 @@
 use super::*;
 
 fn served(def: KindDef) -> ServedKind {
-    ServedKind { def: Arc::new(def), declared: SmolStr::default() }
+    ServedKind { def: Arc::new(def), crd_identity: SmolStr::default() }
 }
 
 fn built_in() -> impl Iterator<Item = ServedKind> {
@@ -13,7 +13,7 @@ fn openapi() -> OpenApi {
 }
 
 /// Returns the kind that a CustomResourceDefinition declares.
-fn custom(plural: &str, declared: &str) -> ServedKind {
+fn custom(plural: &str, crd_identity: &str) -> ServedKind {
     let kind = plural.trim_end_matches('s');
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
         "size": {"type": "integer", "description": format!("The size of a {kind}.")}}}}});
@@ -22,7 +22,7 @@ fn custom(plural: &str, declared: &str) -> ServedKind {
             "schema": {"openAPIV3Schema": schema}}]},
         "status": {"conditions": [{"type": "Established", "status": "True"}]}});
     let kind = kybern_extensions::kind::custom_kind(&definition.to_string().into()).unwrap().unwrap();
-    ServedKind { declared: declared.into(), def: kind.defs[0].clone() }
+    ServedKind { crd_identity: crd_identity.into(), def: kind.defs[0].clone() }
 }
 
 fn json_of(document: &Document) -> Value {

@@ -70,7 +70,7 @@ pub(super) fn patch(mut tree: Value, patch: &[u8]) -> Result<Patched, Status> {
 ///
 /// # Errors
 /// A message that names the operation that cannot be applied.
-pub fn patch_if_tests_hold(mut tree: Value, patch: &Value) -> Result<Option<Value>, String> {
+pub fn patch_if_tests_pass(mut tree: Value, patch: &Value) -> Result<Option<Value>, String> {
     let (operations, _) = parse_operations(patch.to_string().as_bytes()).map_err(|status| status.message)?;
     match apply_all(&mut tree, operations) {
         Ok(()) => Ok(Some(tree)),

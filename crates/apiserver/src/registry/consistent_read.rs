@@ -20,7 +20,7 @@ impl ObjectWriter<'_> {
             self.server.storage.cache_barrier().await?;
             entry = self.server.storage.store.get(&key);
         }
-        entry.map(|e| self.stored(&e)).transpose()
+        entry.map(|e| self.decode_entry(&e)).transpose()
     }
 
     /// Returns the stored object, or 404.

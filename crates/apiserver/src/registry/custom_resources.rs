@@ -154,8 +154,8 @@ impl DefinitionWatcher {
                 || (deleting && !served.deleting && served.generation + 1 == metadata.generation)
         });
         let outline = Arc::new(outline(storage_def));
-        let declared = format_smolstr!("{}/{}", metadata.uid, metadata.generation);
-        self.kinds.replace(kind, &declared, objects_unaffected, self.store.as_ref());
+        let crd_identity = format_smolstr!("{}/{}", metadata.uid, metadata.generation);
+        self.kinds.replace(kind, &crd_identity, objects_unaffected, self.store.as_ref());
         let served = ServedDefinition {
             revision: object.revision,
             uid: metadata.uid.clone(),

@@ -41,7 +41,7 @@ impl ObjectWriter<'_> {
             let checked_object = stored.object.clone();
             match self.delete_once(name, stored, options).await {
                 Ok(WriteAttempt::Done(written)) => return Ok(*written),
-                Ok(WriteAttempt::Conflict(current)) => stored = self.stored(&current.ok_or_else(not_found)?)?,
+                Ok(WriteAttempt::Conflict(current)) => stored = self.decode_entry(&current.ok_or_else(not_found)?)?,
                 Err(e) if may_be_outdated(&e) && !has_reread => {
                     has_reread = true;
                     stored = self.read_if_changed(&checked_object, e).await?.ok_or_else(not_found)?;

@@ -31,7 +31,7 @@ pub struct Kind {
     /// A unique number that distinguishes the encoded watch frames of kinds that share a cache.
     pub number: u32,
     /// The UID and generation of the CustomResourceDefinition that declares the kind; empty for a built-in kind.
-    pub declared: SmolStr,
+    pub crd_identity: SmolStr,
 }
 
 impl std::fmt::Debug for Kind {
@@ -146,7 +146,7 @@ impl Kinds {
         self.table.rcu(|table| {
             let mut table = Table::clone(table);
             let (def, cache, decoder) = (def.clone(), cache.clone(), decoder.clone());
-            table.add(Kind { def, cache, decoder, conversion: None, number, declared: SmolStr::default() });
+            table.add(Kind { def, cache, decoder, conversion: None, number, crd_identity: SmolStr::default() });
             table
         });
     }
@@ -155,10 +155,16 @@ impl Kinds {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Replaces the served versions of a custom resource with the versions of `kind`, preferred first. `declared` is
-    /// [`Kind::declared`]. If `objects_unaffected` is true, the change to the definition does not affect stored
+    /// Replaces the served versions of a custom resource with the versions of `kind`, preferred first. `crd_identity` is
+    /// [`Kind::crd_identity`]. If `objects_unaffected` is true, the change to the definition does not affect stored
     /// objects: they are decoded as before, and watches continue.
-    pub(crate) fn replace(&self, kind: CustomKind, declared: &SmolStr, objects_unaffected: bool, store: &dyn Store) {
+    pub(crate) fn replace(
+        &self,
+        kind: CustomKind,
+        crd_identity: &SmolStr,
+        objects_unaffected: bool,
+        store: &dyn Store,
+    ) {
         let CustomKind { defs, storage, conversion } = kind;
         let Some(first) = defs.first() else { return };
         let previous = self.resource(&first.group, &first.plural);
@@ -187,8 +193,8 @@ impl Kinds {
             table.remove(&first.group, &first.plural);
             for (def, number) in &numbered {
                 let (def, cache, decoder) = (Arc::clone(def), cache.clone(), decoder.clone());
-                let (conversion, number, declared) = (conversion.clone(), *number, declared.clone());
-                table.add(Kind { def, cache, decoder, conversion, number, declared });
+                let (conversion, number, crd_identity) = (conversion.clone(), *number, crd_identity.clone());
+                table.add(Kind { def, cache, decoder, conversion, number, crd_identity });
             }
             table
         });

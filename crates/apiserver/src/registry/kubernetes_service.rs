@@ -8,7 +8,7 @@
 use crate::error::Error;
 use crate::registry::bootstrap::{self, bootstrap_error, ensure};
 use crate::registry::commit::{self, SERVER_LEASES};
-use crate::registry::flow_control;
+use crate::registry::flow_control_defaults;
 use crate::registry::system_objects::{SystemObjects, next_change};
 use crate::state::ServerState;
 use kybern_api::error::{Reason, Status};
@@ -86,7 +86,7 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
     update_service_cidr(server, client).await?;
     let mut last_live = BTreeMap::new();
     let mut repair_at: Option<Instant> = None;
-    let mut flow_control = tokio::time::interval(flow_control::CHECK_INTERVAL);
+    let mut flow_control = tokio::time::interval(flow_control_defaults::CHECK_INTERVAL);
     loop {
         let live = live_servers(store.as_ref());
         if last_live != live && !live.is_empty() {
@@ -108,7 +108,7 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
             }
             _ = flow_control.tick() => {
                 // A failure must not stop the loop: a webhook may reject these writes.
-                if let Err(error) = flow_control::restore(&server.storage.kinds, client).await {
+                if let Err(error) = flow_control_defaults::restore(&server.storage.kinds, client).await {
                     tracing::warn!(error = ?error, "cannot restore the default objects of API Priority and Fairness");
                 }
             }

@@ -13,7 +13,7 @@ use crate::registry::commit::{CommitOutcome, Expect, Mutation, Proposal, commit}
 use crate::registry::consistent_read::may_be_outdated;
 use crate::registry::kinds::Resource;
 use crate::registry::writable_fields::reset_fields;
-use crate::registry::{allocator, metadata, names, ownership, quota};
+use crate::registry::{allocator, field_ownership, metadata, names, quota};
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::info::Verb;
 use crate::request::write_options::WriteOptions;
@@ -249,7 +249,7 @@ impl ObjectWriter<'_> {
             };
             match attempt {
                 Ok(WriteAttempt::Done(written)) => return Ok(*written),
-                Ok(WriteAttempt::Conflict(current)) => stored = current.map(|e| self.stored(&e)).transpose()?,
+                Ok(WriteAttempt::Conflict(current)) => stored = current.map(|e| self.decode_entry(&e)).transpose()?,
                 Err(e) if may_be_outdated(&e) && !has_reread => {
                     has_reread = true;
                     stored = self.read_if_changed(&checked_object, e).await?;
@@ -283,7 +283,7 @@ impl ObjectWriter<'_> {
             let generation = metadata::number(&old.tree, "generation").unwrap_or_default() + 1;
             metadata::fields_mut(&mut obj).insert("generation".into(), generation.into());
         }
-        if ownership::is_unchanged(&obj, &old.tree) && !self.is_stale(name) {
+        if field_ownership::is_unchanged(&obj, &old.tree) && !self.is_stale(name) {
             return self.confirm_unchanged(&old.object, has_revision_precondition).await;
         }
         if self.completes_deletion(&obj) {
@@ -530,7 +530,7 @@ impl ObjectWriter<'_> {
         if self.options.applied {
             return Ok(());
         }
-        ownership::update_managed_fields(
+        field_ownership::update_managed_fields(
             self.resource,
             (&self.options.field_manager, self.subresource, self.auth.now),
             obj,
@@ -553,7 +553,7 @@ impl ObjectWriter<'_> {
         self.resource.kind.cache.keys().object(self.namespace, name)
     }
 
-    pub(super) fn stored(&self, entry: &KeyValue) -> Result<StoredObject, Status> {
+    pub(super) fn decode_entry(&self, entry: &KeyValue) -> Result<StoredObject, Status> {
         let object = self.resource.decode(entry)?;
         let tree = self.stored_tree(&object)?;
         Ok(StoredObject { object, tree })

@@ -15,7 +15,7 @@ pub struct WriteOptions {
     /// The manager that owns the written fields.
     pub field_manager: String,
     /// True if the client set the `fieldManager` parameter.
-    pub manager_given: bool,
+    pub has_explicit_manager: bool,
     /// Takes fields over from other managers (apply only).
     pub force: Option<bool>,
     /// True when a server-side apply has already resolved field ownership.
@@ -46,7 +46,7 @@ impl WriteOptions {
             dry_run: dry_run(query.values("dryRun"), kind)?,
             field_validation: validation,
             field_manager: manager,
-            manager_given: requested_manager.is_some(),
+            has_explicit_manager: requested_manager.is_some(),
             force: query.optional_flag("force"),
             applied: false,
         })

@@ -25,7 +25,7 @@ pub(super) fn read(auth: &AuthorizedRequest) -> Result<Value, Status> {
             }
         }
         "portforward" => {
-            let ports = portforward::named_ports(query)?;
+            let ports = portforward::requested_ports(query)?;
             if !ports.is_empty() {
                 options.insert("ports".into(), ports.into());
             }

@@ -61,7 +61,7 @@ pub(crate) async fn run(
 }
 
 /// Parses the parameter `ports`, which may occur several times and contain lists.
-pub(super) fn named_ports(query: &Query) -> Result<Vec<u16>, Status> {
+pub(super) fn requested_ports(query: &Query) -> Result<Vec<u16>, Status> {
     let port = |text: &str| {
         let port = text.parse().ok().filter(|port| *port > 0);
         port.ok_or_else(|| Status::bad_request(format!("unable to parse \"{text}\" as a port")))
@@ -72,7 +72,7 @@ pub(super) fn named_ports(query: &Query) -> Result<Vec<u16>, Status> {
 /// Returns the requested ports, validated for the framing. With WebSocket channels, at least one port is required, and
 /// each port uses two channels.
 fn ports(query: &Query, framing: Framing) -> Result<Vec<u16>, Status> {
-    let ports = named_ports(query)?;
+    let ports = requested_ports(query)?;
     let Framing::Channels(protocol) = framing else { return Ok(ports) };
     if ports.is_empty() {
         return Err(Status::bad_request("query parameter \"ports\" is required"));

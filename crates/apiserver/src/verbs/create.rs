@@ -36,12 +36,12 @@ pub(crate) fn decode(
     let decoded = codec::decode_body(media, &payload.bytes, def, resource.served(), options.field_validation)?;
     auth.warn(decoded.warnings);
     auth.add_audit_object(&decoded.tree);
-    warn_if_inert(resource, auth);
+    warn_if_stored_only(resource, auth);
     Ok(decoded.tree)
 }
 
 /// Warns clients that write objects of kinds without a controller.
-pub(crate) fn warn_if_inert(resource: &Resource, auth: &AuthorizedRequest) {
+pub(crate) fn warn_if_stored_only(resource: &Resource, auth: &AuthorizedRequest) {
     let def = resource.def();
     if def.support == Support::StoredOnly {
         auth.warn([format!("no controller acts on {} yet: the objects are only stored and served", def.plural)]);

@@ -2,11 +2,11 @@
 
 use crate::managed_fields::Writer;
 use crate::patch::{self, PatchType, Patched};
+use crate::registry::field_ownership::preserve_managed_fields_reset;
 use crate::registry::kinds::Resource;
 use crate::registry::metadata;
-use crate::registry::ownership::preserve_reset;
 use crate::registry::schemas::served_schema;
-use crate::registry::writable_fields::remove_kept_metadata;
+use crate::registry::writable_fields::remove_read_only_metadata;
 use crate::registry::writer::StoredObject;
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::body::RequestBody;
@@ -14,7 +14,7 @@ use crate::request::query::invalid_option;
 use crate::request::write_options::WriteOptions;
 use crate::response::VerbOutput;
 use crate::state::ServerState;
-use crate::verbs::create::{object_writer, warn_if_inert};
+use crate::verbs::create::{object_writer, warn_if_stored_only};
 use crate::verbs::update;
 use kybern_api::codec::{self, FieldValidation};
 use kybern_api::error::{Cause, Status};
@@ -59,7 +59,7 @@ fn clear_stored_revision(mut tree: Value, stored: Option<&StoredObject>) -> Valu
 pub(crate) fn options(kind: PatchType, auth: &AuthorizedRequest) -> Result<WriteOptions, Status> {
     let is_apply = kind == PatchType::Apply;
     let options = WriteOptions { applied: is_apply, ..WriteOptions::parse(&auth.query, &auth.user_agent, KIND)? };
-    if is_apply && !options.manager_given {
+    if is_apply && !options.has_explicit_manager {
         let text = "Required value: is required for apply patch".to_owned();
         return Err(invalid_option(KIND, "fieldManager", "FieldValueRequired", text));
     }
@@ -88,7 +88,7 @@ fn patch_object(
     let current = codec::served_tree(def, served, current);
     let node = served_schema(resource)?;
     let Patched { mut tree, strict_errors } = patch::apply_patch(kind, current, &payload.bytes, &node)?;
-    preserve_reset(&mut tree);
+    preserve_managed_fields_reset(&mut tree);
     let stored_tree = resource.is_stored_form().then_some(&stored.tree);
     // Errors in the patch and in its result are reported together, so decoding must not fail on them.
     let decoded = codec::decode_tree(tree, stored_tree, def, served, options.field_validation.lenient())?;
@@ -136,9 +136,9 @@ fn apply(
     let (def, served) = (resource.def(), resource.served());
     let decoded = codec::decode_config(&payload.bytes, def, served, options.field_validation)?;
     auth.warn(decoded.warnings);
-    warn_if_inert(resource, auth);
+    warn_if_stored_only(resource, auth);
     let mut config = decoded.tree;
-    remove_kept_metadata(def, &auth.attributes.subresource, &mut config);
+    remove_read_only_metadata(def, &auth.attributes.subresource, &mut config);
     let api_version = def.api_version(served);
     if stored.is_none() {
         check_new(&mut config, resource, auth)?;

@@ -2,7 +2,7 @@
 
 use crate::registry::kinds::Resource;
 use crate::registry::writer::{StoredObject, WriteOutcome, WrittenObject};
-use crate::registry::{metadata, ownership};
+use crate::registry::{field_ownership, metadata};
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::body::RequestBody;
 use crate::request::write_options::WriteOptions;
@@ -46,7 +46,7 @@ pub async fn run(
 
 /// Checks a decoded body against the URL, and restores an empty list of managed fields that the codec has dropped.
 fn complete_body(mut obj: Value, auth: &AuthorizedRequest, payload: &RequestBody) -> Result<Value, Status> {
-    if ownership::is_reset(&payload.bytes) {
+    if field_ownership::resets_managed_fields(&payload.bytes) {
         metadata::fields_mut(&mut obj).insert("managedFields".into(), json!([{}]));
     }
     metadata::match_object(&mut obj, auth.namespace(), auth.name())?;

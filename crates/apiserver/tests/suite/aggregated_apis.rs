@@ -417,7 +417,7 @@ async fn local_apis_are_registered_as_api_services() {
     }
 
     let definition = crate::custom_resources::definition();
-    crate::custom_resources::declare(&server, &definition).await;
+    crate::custom_resources::create_crd(&server, &definition).await;
     let name = "v1.stable.example.com";
     wait_for_label(name, json!("true")).await;
     let path = format!("{API_SERVICES}/{name}");

@@ -129,7 +129,7 @@ fn definition(versions: &[&str], storage_version: &str, client: &Value) -> Value
 }
 
 /// Returns the status that the leader's controller writes when it accepts a CRD.
-pub fn accepted() -> Value {
+pub fn accepted_status() -> Value {
     let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
     let names = json!({"plural": "backends", "singular": "backend", "kind": "Backend", "listKind": "BackendList"});
     json!({"status": {"acceptedNames": names, "conditions": [condition("NamesAccepted"), condition("Established")]}})
@@ -165,7 +165,7 @@ impl Fixture {
         let fixture = Self { server, listener, webhook };
         let created = fixture.call("POST", DEFINITIONS, definition).await;
         assert_eq!((created.code, created.headers.get("warning")), (201, None), "{}", created.text());
-        let established = fixture.call("PATCH", &format!("{DEFINITION}/status"), &accepted()).await;
+        let established = fixture.call("PATCH", &format!("{DEFINITION}/status"), &accepted_status()).await;
         assert_eq!(established.code, 200, "{}", established.text());
         fixture
     }

@@ -40,7 +40,7 @@ pub fn definition() -> Value {
 }
 
 /// Creates the CRD and accepts its names, as the leader's controller does.
-pub async fn declare(server: &TestServer, definition: &Value) {
+pub async fn create_crd(server: &TestServer, definition: &Value) {
     let created = server.call("POST", DEFINITIONS, definition).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let name = definition["metadata"]["name"].as_str().expect("a name");
@@ -55,12 +55,12 @@ pub async fn declare(server: &TestServer, definition: &Value) {
 /// Starts a server with the custom resource `crontabs`.
 pub async fn server_with_crontabs() -> TestServer {
     let server = TestServer::start().await;
-    declare(&server, &definition()).await;
+    create_crd(&server, &definition()).await;
     server
 }
 
 /// Returns a CronTab object.
-pub fn tab(name: &str, spec: Value) -> Value {
+pub fn crontab(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "stable.example.com/v1", "kind": "CronTab", "metadata": {"name": name}, "spec": spec})
 }
 
@@ -75,7 +75,7 @@ fn causes(response: &TestResponse) -> Vec<String> {
 #[tokio::test]
 async fn custom_resource_is_validated_defaulted_and_stored() {
     let server = server_with_crontabs().await;
-    let created = server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*", "unknown": 1}))).await;
+    let created = server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "*", "unknown": 1}))).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let object = created.json();
     assert_eq!(object["spec"], json!({"cronSpec": "*", "replicas": 1}));
@@ -89,7 +89,7 @@ async fn custom_resource_is_validated_defaulted_and_stored() {
         ),
         (json!({"cronSpec": "*", "replicas": 11}), "spec: Invalid value: too many replicas"),
     ] {
-        let rejected = server.call("POST", CRONTABS, &tab("b", spec)).await;
+        let rejected = server.call("POST", CRONTABS, &crontab("b", spec)).await;
         assert_eq!((rejected.code, causes(&rejected)[0].as_str()), (422, expected), "{}", rejected.text());
     }
     let list = server.call("GET", CRONTABS, &no_body()).await.json();
@@ -99,8 +99,8 @@ async fn custom_resource_is_validated_defaulted_and_stored() {
 #[tokio::test]
 async fn status_scale_columns_and_selectors_work() {
     let server = server_with_crontabs().await;
-    server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*", "image": "x"}))).await;
-    server.call("POST", CRONTABS, &tab("b", json!({"cronSpec": "*", "image": "y"}))).await;
+    server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "*", "image": "x"}))).await;
+    server.call("POST", CRONTABS, &crontab("b", json!({"cronSpec": "*", "image": "y"}))).await;
     let item = format!("{CRONTABS}/a");
     let status = json!({"spec": {"cronSpec": "no"}, "status": {"replicas": 3, "selector": "app=a"}});
     let patched = server.call("PATCH", &format!("{item}/status"), &status).await.json();
@@ -121,7 +121,7 @@ async fn status_scale_columns_and_selectors_work() {
 #[tokio::test]
 async fn status_write_does_not_change_metadata() {
     let server = server_with_crontabs().await;
-    let mut object = tab("a", json!({"cronSpec": "*"}));
+    let mut object = crontab("a", json!({"cronSpec": "*"}));
     object["metadata"]["finalizers"] = json!(["example.com/keep"]);
     assert_eq!(server.call("POST", CRONTABS, &object).await.code, 201);
     let (path, metadata) = (format!("{CRONTABS}/a/status"), json!({"labels": {"a": "b"}, "finalizers": null}));
@@ -188,13 +188,13 @@ async fn patches_and_apply_use_the_schema() {
             .body(body.to_string().into());
         server.http(request.expect("a request")).await
     };
-    let created = apply("one", &tab("a", json!({"cronSpec": "*"}))).await;
+    let created = apply("one", &crontab("a", json!({"cronSpec": "*"}))).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let fields = &created.json()["metadata"]["managedFields"][0]["fieldsV1"];
     assert_eq!(fields, &json!({"f:spec": {"f:cronSpec": {}}}));
-    let conflict = apply("two", &tab("a", json!({"cronSpec": "x"}))).await;
+    let conflict = apply("two", &crontab("a", json!({"cronSpec": "x"}))).await;
     assert_eq!(conflict.code, 409, "{}", conflict.text());
-    let rejected = apply("one", &tab("a", json!({"cronSpec": ["*"], "replicas": "3"}))).await;
+    let rejected = apply("one", &crontab("a", json!({"cronSpec": ["*"], "replicas": "3"}))).await;
     let message = "errors:\n  .spec.cronSpec: expected string, got \
                    &value.valueUnstructured{Value:[]interface {}{\"*\"}}\n  \
                    .spec.replicas: expected numeric (int or float), got string";
@@ -215,21 +215,21 @@ async fn patches_and_apply_use_the_schema() {
 #[tokio::test]
 async fn crd_changes_and_deletion_take_effect_immediately() {
     let server = server_with_crontabs().await;
-    server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*"}))).await;
+    server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "*"}))).await;
     let crd_path = format!("{DEFINITIONS}/crontabs.stable.example.com");
     let mut changed = server.call("GET", &crd_path, &no_body()).await.json();
     let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
     *changed.pointer_mut(&format!("{spec}/image")).expect("a field") = json!({"type": "string", "default": "new"});
     let updated = server.call("PUT", &crd_path, &changed).await;
     assert_eq!(updated.code, 200, "{}", updated.text());
-    let created = server.call("POST", CRONTABS, &tab("b", json!({"cronSpec": "*"}))).await.json();
+    let created = server.call("POST", CRONTABS, &crontab("b", json!({"cronSpec": "*"}))).await.json();
     assert_eq!(created["spec"]["image"], "new", "{created}");
     let old = server.call("GET", &format!("{CRONTABS}/a"), &no_body()).await.json();
     assert_eq!(old["spec"]["image"], "new", "old objects get new defaults when they are read");
     let deleted = server.call("DELETE", &crd_path, &no_body()).await.json();
     let conditions = deleted["status"]["conditions"].as_array().expect("conditions").clone();
     assert!(conditions.iter().any(|c| c["type"] == "Terminating" && c["status"] == "True"), "{deleted}");
-    let rejected = server.call("POST", CRONTABS, &tab("c", json!({"cronSpec": "*"}))).await;
+    let rejected = server.call("POST", CRONTABS, &crontab("c", json!({"cronSpec": "*"}))).await;
     let message = "create not allowed while custom resource definition is terminating";
     assert_eq!((rejected.code, &rejected.json()["message"]), (405, &json!(message)));
     let remove_finalizers = json!({"metadata": {"finalizers": null}});
@@ -241,7 +241,7 @@ async fn crd_changes_and_deletion_take_effect_immediately() {
 #[tokio::test]
 async fn webhooks_do_not_block_cleanup_of_a_deleted_crd() {
     let server = server_with_crontabs().await;
-    server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*"}))).await;
+    server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "*"}))).await;
     let webhook = json!({"name": "gone.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "clientConfig": {"service": {"namespace": "default", "name": "gone"}},
         "rules": [{"operations": ["DELETE"], "apiGroups": ["stable.example.com"], "apiVersions": ["v1"], "resources": ["*"]}]});
@@ -286,12 +286,12 @@ async fn quotas_count_objects_of_every_version() {
     let mut second = definition["spec"]["versions"][0].clone();
     (second["name"], second["storage"]) = (json!("v2"), json!(false));
     definition["spec"]["versions"].as_array_mut().expect("versions").push(second);
-    declare(&server, &definition).await;
+    create_crd(&server, &definition).await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"count/crontabs.stable.example.com": "1"}}});
     let created = server.call("POST", "/api/v1/namespaces/default/resourcequotas", &quota).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let create = async |version: &str, name: &str| {
-        let mut object = tab(name, json!({"cronSpec": "*"}));
+        let mut object = crontab(name, json!({"cronSpec": "*"}));
         object["apiVersion"] = format!("stable.example.com/{version}").into();
         server.call("POST", &CRONTABS.replace("/v1/", &format!("/{version}/")), &object).await.code
     };

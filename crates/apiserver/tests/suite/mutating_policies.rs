@@ -1,6 +1,6 @@
 //! Tests mutations, reinvocation and failure policies of MutatingAdmissionPolicies.
 
-use crate::custom_resources::{CRONTABS, server_with_crontabs, tab};
+use crate::custom_resources::{CRONTABS, crontab, server_with_crontabs};
 use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure};
 use kybern_rbac::UnionAuthorizer;
@@ -201,7 +201,7 @@ async fn custom_resources_are_mutated_using_their_schema() {
     let image = "Object{spec: Object.spec{image: 'set'}}";
     let policy = policy(("stable.example.com", "crontabs"), json!([apply_configuration(image)]), json!({}));
     create_bound_policy(&server, "p", policy, json!({})).await;
-    let created = server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*"}))).await;
+    let created = server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "*"}))).await;
     assert_eq!(created.json()["spec"], json!({"cronSpec": "*", "image": "set", "replicas": 1}), "{}", created.text());
 }
 

@@ -1,6 +1,6 @@
 //! Tests that HTTP requests, the gRPC calls and watches of node agents, and in-process requests give the same results.
 
-use crate::custom_resources::{CRONTABS, server_with_crontabs, tab};
+use crate::custom_resources::{CRONTABS, crontab, server_with_crontabs};
 use crate::helpers::CONFIG_MAPS;
 use crate::sockets::{Lines, TestListener, client, get, send_request, serve};
 use futures::StreamExt;
@@ -78,7 +78,7 @@ impl Clients {
             "involvedObject": {"kind": "Pod", "namespace": "default", "name": "web"}});
         let initial_objects = [
             (CONFIG_MAPS, objects::config_map("a", "x")),
-            (CRONTABS, tab("a", json!({"cronSpec": "*"}))),
+            (CRONTABS, crontab("a", json!({"cronSpec": "*"}))),
             (EVENTS, event),
         ];
         for (path, object) in initial_objects {

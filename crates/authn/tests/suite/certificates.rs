@@ -16,7 +16,7 @@ const HOUR: SignedDuration = SignedDuration::from_hours(1);
 fn common_name_is_the_user_and_organizations_are_groups() {
     let cluster = Cluster::new();
     let issued = cluster.keys.client_certificate("jane", &["dev", "ops", "dev:eu"], at(0), HOUR).expect("issued");
-    let user = expect_user(cluster.certificate(&issued.chain, 1));
+    let user = expect_user(cluster.authenticate_certificate(&issued.chain, 1));
     assert_eq!(user.name, "jane");
     assert_eq!(user.groups, ["dev", "ops", "dev:eu", "system:authenticated"]);
     assert!(user.extra["authentication.kubernetes.io/credential-id"][0].starts_with("X509SHA256="));
@@ -26,11 +26,11 @@ fn common_name_is_the_user_and_organizations_are_groups() {
 fn cached_result_never_outlives_the_certificate() {
     let cluster = Cluster::new();
     let issued = cluster.keys.client_certificate("jane", &[], at(0), HOUR).expect("issued");
-    expect_user(cluster.certificate(&issued.chain, 0));
-    expect_user(cluster.certificate(&issued.chain, 3600));
-    assert!(expect_rejection(cluster.certificate(&issued.chain, 3601)).contains("xpired"));
-    expect_rejection(cluster.certificate(&issued.chain, -301));
-    expect_user(cluster.certificate(&issued.chain, -299));
+    expect_user(cluster.authenticate_certificate(&issued.chain, 0));
+    expect_user(cluster.authenticate_certificate(&issued.chain, 3600));
+    assert!(expect_rejection(cluster.authenticate_certificate(&issued.chain, 3601)).contains("xpired"));
+    expect_rejection(cluster.authenticate_certificate(&issued.chain, -301));
+    expect_user(cluster.authenticate_certificate(&issued.chain, -299));
 }
 
 #[test]
@@ -38,17 +38,21 @@ fn revoked_certificate_is_rejected_even_if_it_is_cached() {
     let cluster = Cluster::new();
     let leaked = cluster.keys.client_certificate("jane", &["ops"], at(0), HOUR).expect("issued");
     let renewed = cluster.keys.client_certificate("jane", &["ops"], at(1), HOUR).expect("issued");
-    let user = expect_user(cluster.certificate(&leaked.chain, 1));
+    let user = expect_user(cluster.authenticate_certificate(&leaked.chain, 1));
     let id = user.extra["authentication.kubernetes.io/credential-id"][0].clone();
     let fingerprint = id.strip_prefix("X509SHA256=").expect("a fingerprint");
     let list = format!("{{\"data\":{{\"{fingerprint}\":\"lost laptop\"}}}}");
     cluster.lister.put("configmaps", "kube-system", "kybern-revoked-certificates", "u", None, &list);
-    assert!(expect_rejection(cluster.certificate(&leaked.chain, 2)).contains("revoked: lost laptop"));
+    assert!(expect_rejection(cluster.authenticate_certificate(&leaked.chain, 2)).contains("revoked: lost laptop"));
     assert!(
-        expect_rejection(cluster.certificate(&leaked.chain, 3)).contains("revoked"),
+        expect_rejection(cluster.authenticate_certificate(&leaked.chain, 3)).contains("revoked"),
         "the second request is rejected too"
     );
-    assert_eq!(expect_user(cluster.certificate(&renewed.chain, 2)).name, "jane", "a new certificate is accepted");
+    assert_eq!(
+        expect_user(cluster.authenticate_certificate(&renewed.chain, 2)).name,
+        "jane",
+        "a new certificate is accepted"
+    );
 }
 
 #[test]
@@ -57,7 +61,7 @@ fn certificates_of_an_expired_ca_are_rejected() {
     let hours = 11 * 365 * 24;
     let issued =
         cluster.keys.client_certificate("jane", &[], at(0), SignedDuration::from_hours(hours)).expect("issued");
-    expect_rejection(cluster.certificate(&issued.chain, hours * 3600 - 10));
+    expect_rejection(cluster.authenticate_certificate(&issued.chain, hours * 3600 - 10));
 }
 
 #[test]
@@ -79,9 +83,9 @@ fn foreign_and_misused_certificates_are_refused() {
         ("a NUL in the name", cluster.keys.client_certificate("a\0b", &[], at(0), HOUR).expect("issued").chain),
     ];
     for (case_name, chain) in cases {
-        expect_rejection(cluster.certificate(&chain, 1));
+        expect_rejection(cluster.authenticate_certificate(&chain, 1));
         // A second request, which may be cached, has the same result.
-        assert!(!expect_rejection(cluster.certificate(&chain, 2)).is_empty(), "{case_name}");
+        assert!(!expect_rejection(cluster.authenticate_certificate(&chain, 2)).is_empty(), "{case_name}");
     }
 }
 
@@ -106,14 +110,14 @@ fn replacing_the_cas_takes_effect_for_cached_certificates() {
     let next = ClusterKeys::create(at(0)).expect("keys");
     let old = cluster.keys.admin_certificate(at(0)).expect("issued").chain;
     let new = next.admin_certificate(at(0)).expect("issued").chain;
-    expect_user(cluster.certificate(&old, 1));
+    expect_user(cluster.authenticate_certificate(&old, 1));
     let both_cas = [cluster.keys.client_ca.trusted(), next.client_ca.trusted()].concat();
     cluster.authentication.x509.set_authorities(&both_cas).expect("set");
-    expect_user(cluster.certificate(&old, 1));
-    expect_user(cluster.certificate(&new, 1));
+    expect_user(cluster.authenticate_certificate(&old, 1));
+    expect_user(cluster.authenticate_certificate(&new, 1));
     cluster.authentication.x509.set_authorities(next.client_ca.trusted()).expect("set");
-    expect_rejection(cluster.certificate(&old, 1));
-    expect_user(cluster.certificate(&new, 1));
+    expect_rejection(cluster.authenticate_certificate(&old, 1));
+    expect_user(cluster.authenticate_certificate(&new, 1));
 }
 
 #[test]

@@ -109,16 +109,16 @@ fn old_certificates_work_until_the_last_step_and_reissued_ones_afterwards() {
         cluster.authentication.x509.set_authorities(keys.client_ca.trusted()).expect("set");
         let renewed = keys.reissue(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
         for chain in [&old.chain, &renewed.chain] {
-            let user = expect_user(cluster.certificate(chain, 20));
+            let user = expect_user(cluster.authenticate_certificate(chain, 20));
             assert_eq!((user.name.as_str(), &user.groups[..2]), ("jane", &["devs".to_owned(), "ops".to_owned()][..]));
         }
-        expect_user(cluster.certificate(&renewed.chain, 20 + 2 * DAY));
-        expect_rejection(cluster.certificate(&renewed.chain, 21 + 2 * DAY));
+        expect_user(cluster.authenticate_certificate(&renewed.chain, 20 + 2 * DAY));
+        expect_rejection(cluster.authenticate_certificate(&renewed.chain, 21 + 2 * DAY));
     }
     let renewed = s.switched.reissue(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
     cluster.authentication.x509.set_authorities(s.dropped.client_ca.trusted()).expect("set");
-    expect_user(cluster.certificate(&renewed.chain, 21));
-    expect_rejection(cluster.certificate(&old.chain, 21));
+    expect_user(cluster.authenticate_certificate(&renewed.chain, 21));
+    expect_rejection(cluster.authenticate_certificate(&old.chain, 21));
     assert!(
         s.dropped.reissue(&old.chain, at(30)).expect("the chain can be read").is_none(),
         "certificates of the old CA are not renewed"
@@ -140,8 +140,8 @@ fn certificate_of_a_retired_ca_is_rejected_even_if_the_new_ca_has_the_same_name(
     let dropped = same_second.drop_old().expect("dropped");
     let cluster = Cluster::new();
     cluster.authentication.x509.set_authorities(dropped.client_ca.trusted()).expect("set");
-    expect_rejection(cluster.certificate(&old.chain, 1));
-    expect_user(cluster.certificate(&dropped.admin_certificate(at(0)).expect("issued").chain, 1));
+    expect_rejection(cluster.authenticate_certificate(&old.chain, 1));
+    expect_user(cluster.authenticate_certificate(&dropped.admin_certificate(at(0)).expect("issued").chain, 1));
 }
 
 /// Returns a cluster with the node n1, and the node's certificate, which is valid for 100 days. The node's last
@@ -161,8 +161,8 @@ fn cluster_with_node(heartbeat_day: Option<i64>) -> (Cluster, String) {
 #[test]
 fn node_that_was_down_until_its_certificate_expired_may_request_a_new_one() {
     let (cluster, chain) = cluster_with_node(Some(60));
-    assert_eq!(expect_user(cluster.certificate(&chain, 99 * DAY)).node_name(), Some("n1"));
-    let user = expect_user(cluster.certificate(&chain, 400 * DAY));
+    assert_eq!(expect_user(cluster.authenticate_certificate(&chain, 99 * DAY)).node_name(), Some("n1"));
+    let user = expect_user(cluster.authenticate_certificate(&chain, 400 * DAY));
     assert_eq!(user.name, "system:node:n1");
     assert_eq!(
         user.groups,
@@ -175,13 +175,13 @@ fn node_that_was_down_until_its_certificate_expired_may_request_a_new_one() {
 #[test]
 fn expired_certificate_is_rejected_if_the_node_sent_a_later_heartbeat() {
     let (cluster, chain) = cluster_with_node(Some(101));
-    assert!(expect_rejection(cluster.certificate(&chain, 102 * DAY)).contains("newer one"));
+    assert!(expect_rejection(cluster.authenticate_certificate(&chain, 102 * DAY)).contains("newer one"));
 }
 
 #[test]
 fn expired_certificate_is_rejected_if_the_node_or_its_lease_is_missing() {
     let assert_not_found = |cluster: &Cluster, chain: &str| {
-        let outcome = cluster.certificate(chain, 102 * DAY);
+        let outcome = cluster.authenticate_certificate(chain, 102 * DAY);
         assert!(matches!(&outcome, AuthOutcome::NotFound(_)), "{outcome:?}");
     };
     let (cluster, chain) = cluster_with_node(None);
@@ -197,13 +197,13 @@ fn expired_certificate_is_rejected_if_it_is_revoked_or_its_ca_is_no_longer_trust
     let hash = fingerprint(&certificates(&chain).expect("PEM")[0]);
     let list = format!(r#"{{"data":{{"{hash}":"stolen"}}}}"#);
     cluster.lister.put("configmaps", "kube-system", "kybern-revoked-certificates", "u", None, &list);
-    assert!(expect_rejection(cluster.certificate(&chain, 102 * DAY)).contains("revoked"));
+    assert!(expect_rejection(cluster.authenticate_certificate(&chain, 102 * DAY)).contains("revoked"));
     let (cluster, chain) = cluster_with_node(Some(60));
     let other = ClusterKeys::create(at(0)).expect("keys");
     cluster.authentication.x509.set_authorities(other.client_ca.trusted()).expect("set");
-    expect_rejection(cluster.certificate(&chain, 102 * DAY));
+    expect_rejection(cluster.authenticate_certificate(&chain, 102 * DAY));
     let (cluster, chain) = cluster_with_node(Some(60));
-    expect_rejection(cluster.certificate(&chain, 11 * 365 * DAY));
+    expect_rejection(cluster.authenticate_certificate(&chain, 11 * 365 * DAY));
 }
 
 #[test]
@@ -214,6 +214,6 @@ fn expired_certificates_of_users_are_always_rejected() {
         [("jane", &["system:nodes"][..]), ("system:node:n1", &["devs"]), ("root", &["system:masters"])]
     {
         let issued = cluster.keys.client_certificate(user, groups, at(0), lifetime).expect("issued");
-        expect_rejection(cluster.certificate(&issued.chain, 2 * DAY));
+        expect_rejection(cluster.authenticate_certificate(&issued.chain, 2 * DAY));
     }
 }

@@ -91,7 +91,7 @@ impl Cluster {
         Self { keys, authentication, lister: FakeLister::default() }
     }
     /// Authenticates a certificate chain `seconds` after the start.
-    pub fn certificate(&self, pem: &str, seconds: i64) -> AuthOutcome {
+    pub fn authenticate_certificate(&self, pem: &str, seconds: i64) -> AuthOutcome {
         let chain: Vec<Vec<u8>> =
             kybern_authn::pki::certificates(pem).expect("PEM").iter().map(|der| der.to_vec()).collect();
         self.chain(&chain, seconds)

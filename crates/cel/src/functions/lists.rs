@@ -64,7 +64,7 @@ pub(super) const TABLE: &[Row] = &[
     (".flatten(list(list(T))) -> list(T)", Cost::Flatten, flatten),
     (".flatten(list(dyn), int) -> list(dyn)", Cost::Flatten, flatten),
     (".distinct(list(T)) -> list(T)", Cost::SelfCompare, distinct),
-    (".reverse(list(T)) -> list(T)", Cost::Build, reverse),
+    (".reverse(list(T)) -> list(T)", Cost::Reverse, reverse),
     ("lists.range(int) -> list(int)", Cost::Range, range),
     (".first(list(T)) -> optional(T)", Cost::Fixed(1), |a| arguments!(a, Value::List(list) => optional_item(list, 0))),
     (

@@ -15,11 +15,11 @@ pub(super) const TABLE: &[Row] = &[
     (".indexOf(string, string, int) -> int", Cost::Traverse, index_of),
     (".lastIndexOf(string, string) -> int", Cost::Traverse, last_index_of),
     (".lastIndexOf(string, string, int) -> int", Cost::Traverse, last_index_of),
-    (".lowerAscii(string) -> string", Cost::Change, |a| unary(a, |text| Value::text(text.to_ascii_lowercase()))),
-    (".upperAscii(string) -> string", Cost::Change, |a| unary(a, |text| Value::text(text.to_ascii_uppercase()))),
-    (".trim(string) -> string", Cost::Change, |a| unary(a, |text| Value::text(text.trim()))),
-    (".substring(string, int) -> string", Cost::Change, substring),
-    (".substring(string, int, int) -> string", Cost::Change, substring),
+    (".lowerAscii(string) -> string", Cost::Transform, |a| unary(a, |text| Value::text(text.to_ascii_lowercase()))),
+    (".upperAscii(string) -> string", Cost::Transform, |a| unary(a, |text| Value::text(text.to_ascii_uppercase()))),
+    (".trim(string) -> string", Cost::Transform, |a| unary(a, |text| Value::text(text.trim()))),
+    (".substring(string, int) -> string", Cost::Transform, substring),
+    (".substring(string, int, int) -> string", Cost::Transform, substring),
     (".replace(string, string, string) -> string", Cost::Replace, replace),
     (".replace(string, string, string, int) -> string", Cost::Replace, replace),
     (".split(string, string) -> list(string)", Cost::Split, split),
@@ -28,7 +28,7 @@ pub(super) const TABLE: &[Row] = &[
     (".join(list(string), string) -> string", Cost::Join, join),
     (".format(string, list(dyn)) -> string", Cost::FormatText, format),
     ("strings.quote(string) -> string", Cost::Quote, |a| unary(a, |text| Value::text(quote(text)))),
-    ("jsonpatch.escapeKey(string) -> string", Cost::Change, |a| {
+    ("jsonpatch.escapeKey(string) -> string", Cost::Transform, |a| {
         unary(a, |text| Value::text(text.replace('~', "~0").replace('/', "~1")))
     }),
 ];

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(super) const TABLE: &[Row] = &[
-    ("url(string) -> URL", Cost::Change, |a| {
+    ("url(string) -> URL", Cost::Transform, |a| {
         arguments!(a, Value::String(text) => match Url::parse(text) {
             Ok(url) => Ok(Value::Url(Arc::new(url))),
             Err(error) => Err(EvalError::new(format!("URL parse error during conversion from string: {error}"))),

@@ -10,7 +10,7 @@ use kybern_client::typed;
 use kybern_client::write::DeleteOptions;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
-use kybern_reconcile::plan::{Action, ObjectRef, Plan, Precondition, delete, later, patch_object};
+use kybern_reconcile::plan::{Action, ObjectRef, Plan, Precondition, delete, patch_object, time_after};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use missing_nodes::MissingNodes;
 use smol_str::SmolStr;
@@ -106,7 +106,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, missing: &MissingNodes) -> Result<
     let Some(reason) = deletion_reason(item, context.view) else { return Ok(plan) };
     if reason == DeletionReason::Orphaned {
         let node = item.extract::<PodExtract>().map(|r| r.node.clone()).unwrap_or_default();
-        let due = later(missing.missing_since(&node, context.steady), QUARANTINE_TIME);
+        let due = time_after(missing.missing_since(&node, context.steady), QUARANTINE_TIME);
         if context.steady < due {
             plan.requeue_at(due, context.steady);
             return Ok(plan);

@@ -8,7 +8,7 @@ use kybern_api::net::{IP_ALLOCATOR, MANAGED_BY_LABEL, SERVICE_CIDR_FINALIZER};
 use kybern_client::store::{Delta, Item};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
-use kybern_reconcile::plan::{Plan, later, patch_object, patch_status};
+use kybern_reconcile::plan::{Plan, patch_object, patch_status, time_after};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use serde_json::json;
 use std::net::IpAddr;
@@ -68,8 +68,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         let message =
             "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
         set_ready_condition(&mut plan, context, item, &range, ("False", "Terminating", message));
-    } else if context.now < later(deleted_at, DELETION_GRACE_PERIOD) {
-        plan.requeue_at(later(deleted_at, DELETION_GRACE_PERIOD), context.now);
+    } else if context.now < time_after(deleted_at, DELETION_GRACE_PERIOD) {
+        plan.requeue_at(time_after(deleted_at, DELETION_GRACE_PERIOD), context.now);
     } else {
         plan.add_action(remove_finalizer::<ServiceCIDR>(item, SERVICE_CIDR_FINALIZER));
     }

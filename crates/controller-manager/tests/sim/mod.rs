@@ -163,7 +163,7 @@ impl Sim {
                     None => {}
                     // The plan's own status update has changed the object's revision. The next plan uses the new one.
                     Some(PlanFailure::Stale(_)) => return,
-                    Some(PlanFailure::Refused(status)) => panic!("write rejected: {status}"),
+                    Some(PlanFailure::Rejected(status)) => panic!("write rejected: {status}"),
                 }
             }
         }

@@ -78,7 +78,7 @@ async fn watch_leases(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()>
 async fn delete_expired(api: &Api, delay: Duration) -> Result<(), Error> {
     let expired = api.deadlines.expired(delay, BATCH);
     let leases: Vec<Revocation> =
-        expired.into_iter().map(|(id, revision)| Revocation { id, renewed: Some(revision) }).collect();
+        expired.into_iter().map(|(id, revision)| Revocation { id, renewal_revision: Some(revision) }).collect();
     if leases.is_empty() {
         return Ok(());
     }

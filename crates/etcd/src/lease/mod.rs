@@ -98,7 +98,7 @@ impl wire::lease_server::Lease for Handler {
         self.0.find_lease(id).await?.ok_or(error::LEASE_NOT_FOUND)?;
         let api = self.0.clone();
         // Runs in a separate task so that the lock is released even if the client disconnects.
-        let task = tokio::spawn(async move { revoke(&*api.store, &[Revocation { id, renewed: None }]).await });
+        let task = tokio::spawn(async move { revoke(&*api.store, &[Revocation { id, renewal_revision: None }]).await });
         let result = task.await.map_err(|error| Status::internal(format!("the request failed: {error}")))?;
         let header = Some(self.0.header(result.map_err(from_store)?));
         Ok(Response::new(wire::LeaseRevokeResponse { header }))
@@ -114,7 +114,7 @@ impl wire::lease_server::Lease for Handler {
             let (api, client) = (api.clone(), client.clone());
             async move {
                 let id = request?.id;
-                api.check_again(&client, Permissions::from([Permission::WriteKeys])).await?;
+                api.recheck_permissions(&client, Permissions::from([Permission::WriteKeys])).await?;
                 api.keep_alive(id).await
             }
         });

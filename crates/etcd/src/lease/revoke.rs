@@ -14,7 +14,7 @@ const MAX_BYTES: usize = 1 << 20;
 pub(super) struct Revocation {
     pub(super) id: i64,
     /// The lease is kept if it was renewed after this revision. `None` deletes it unconditionally.
-    pub(super) renewed: Option<Revision>,
+    pub(super) renewal_revision: Option<Revision>,
 }
 
 /// A transaction that deletes leases, planned from one view of the store.
@@ -50,7 +50,10 @@ async fn revoke_once(store: &dyn Store, leases: &mut [Revocation]) -> Result<Opt
         TxnOutcome::Applied { revision, .. } if !is_partial => return Ok(Some(revision)),
         TxnOutcome::Applied { .. } => {
             // A renewal cannot restore the deleted keys, so the rest of this lease is deleted unconditionally.
-            leases.iter_mut().filter(|lease| partial_lease == Some(lease.id)).for_each(|lease| lease.renewed = None);
+            leases
+                .iter_mut()
+                .filter(|lease| partial_lease == Some(lease.id))
+                .for_each(|lease| lease.renewal_revision = None);
         }
         // A lease was renewed concurrently.
         TxnOutcome::GuardFailed { .. } => lock::abandon(store, holder).await?,
@@ -64,7 +67,7 @@ impl Deletion {
         for lease in leases {
             let key = keys::lease(lease.id);
             let Some(entry) = view.get(&key) else { continue };
-            if lease.renewed.is_some_and(|revision| revision != entry.mod_revision) {
+            if lease.renewal_revision.is_some_and(|revision| revision != entry.mod_revision) {
                 continue;
             }
             if !deletion.reserve(2 * key.len()) {
@@ -92,7 +95,7 @@ impl Deletion {
     /// Adds deletions for as many keys of a lease as fit.
     fn delete_keys(&mut self, view: &dyn View, id: i64) {
         for (index_key, key) in index_entries(view, id) {
-            let stored = Keyspace::own_key(&key);
+            let stored = Keyspace::non_object_key(&key);
             if !self.reserve(index_key.len() + stored.len()) {
                 return;
             }
@@ -113,7 +116,7 @@ fn index_entries(view: &dyn View, id: i64) -> impl Iterator<Item = (Bytes, Bytes
 
 /// Returns the keys of a lease in order.
 pub(super) fn keys_of(view: &dyn View, id: i64) -> Vec<Bytes> {
-    let is_current = |key: &Bytes| view.get(&Keyspace::own_key(key)).is_some_and(|kv| kv.lease == id);
+    let is_current = |key: &Bytes| view.get(&Keyspace::non_object_key(key)).is_some_and(|kv| kv.lease == id);
     index_entries(view, id).map(|(_, key)| key).filter(is_current).collect()
 }
 
@@ -133,10 +136,10 @@ mod tests {
         for first in ["a", "b"] {
             let key = format!("{first}{}", "x".repeat(600_000));
             write(keys::leased_key(1, key.as_bytes()), 0).await.unwrap();
-            write(Keyspace::own_key(key.as_bytes()), 1).await.unwrap();
+            write(Keyspace::non_object_key(key.as_bytes()), 1).await.unwrap();
         }
-        let renewed = store.get(&keys::lease(1)).map(|lease| lease.mod_revision);
-        let mut leases = [Revocation { id: 1, renewed }];
+        let renewal_revision = store.get(&keys::lease(1)).map(|lease| lease.mod_revision);
+        let mut leases = [Revocation { id: 1, renewal_revision }];
         assert_eq!(revoke_once(&*store, &mut leases).await.unwrap(), None);
         assert_eq!(keys_of(&*store.view(), 1).len(), 1);
         write(keys::lease(1), 0).await.unwrap();

@@ -136,7 +136,7 @@ impl Planner<'_> {
 
     /// Plans a put and returns the index of its operation.
     fn put(&mut self, request: &PutRequest) -> Result<usize, EtcdError> {
-        let key = Keyspace::own_key(&request.key);
+        let key = Keyspace::non_object_key(&request.key);
         let old = self.view.get(&key);
         let (mut value, mut lease) = (request.value.clone(), request.lease);
         if request.ignore_value || request.ignore_lease {
@@ -189,7 +189,7 @@ impl Planner<'_> {
     }
 
     fn delete_key(&mut self, key: &Bytes) -> usize {
-        let stored = Keyspace::own_key(key);
+        let stored = Keyspace::non_object_key(key);
         if let Some(old) = self.view.get(&stored).filter(|old| old.lease != 0) {
             self.ops.push(Op::Delete(keys::leased_key(old.lease, key)));
         }
@@ -203,7 +203,7 @@ impl Planner<'_> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let entries = self.api.keyspace.select(self.view, &range, 0).entries;
         if !compare.range_end.is_empty() {
-            self.depends_on_range |= range.has_own_keys();
+            self.depends_on_range |= range.has_non_object_keys();
             self.compares_objects |= range.has_objects();
         } else if let Some(entry) = entries.first() {
             self.guards.push(Guard::Revision(entry.kv.key.clone(), entry.kv.mod_revision));

@@ -177,12 +177,12 @@ impl Session {
     }
 
     /// Checks, at most once per `CHECK_INTERVAL`, whether the client may still read the range of a watch.
-    async fn check_again(&mut self, id: i64) -> Result<(), Status> {
+    async fn recheck_permissions(&mut self, id: i64) -> Result<(), Status> {
         let watcher = self.watchers.get_mut(&id).filter(|watcher| watcher.checked_at.elapsed() >= CHECK_INTERVAL);
         let Some(watcher) = watcher else { return Ok(()) };
         watcher.checked_at = Instant::now();
         let needed = self.api.keyspace.permissions_to_read(&watcher.range);
-        self.api.check_again(&self.client, needed).await
+        self.api.recheck_permissions(&self.client, needed).await
     }
 
     fn unused_id(&mut self) -> i64 {
@@ -211,7 +211,7 @@ impl Session {
             Ok(batch) => batch,
             Err(error) => return self.cancel(id, error).await,
         };
-        let authorization = self.check_again(id).await;
+        let authorization = self.recheck_permissions(id).await;
         let Some(watcher) = self.watchers.get(&id) else { return Ok(()) };
         let events = match authorization.and_then(|()| watcher.select(&self.api, &batch)) {
             Ok(events) => events,

@@ -4,7 +4,7 @@ use super::names::set_condition;
 use super::validate;
 use crate::formats;
 use crate::stored_version::keep_first_storage_version;
-use kybern_api::kind::{Causes, Context, Strategy, WRITTEN_METADATA};
+use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, Strategy};
 use kybern_api::tree::{self, list, text};
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ pub const DEFINITION_STRATEGY: (&str, &str, &dyn Strategy) = (GROUP, PLURAL, &De
 
 impl Strategy for DefinitionStrategy {
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
-        &WRITTEN_METADATA
+        &CLIENT_WRITABLE_METADATA
     }
 
     fn set_defaults(&self, obj: &mut Value) {

@@ -6,7 +6,7 @@ use crate::path::Path;
 use crate::ratcheting::new_causes;
 use crate::webhook::GROUP;
 use kybern_api::error::Cause;
-use kybern_api::kind::{Causes, Context, KindDef, Strategy, WRITTEN_METADATA};
+use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
 use kybern_api::meta::names;
 use kybern_api::tree::{self, list, text};
 use kybern_cel::decl_type::is_identifier;
@@ -53,7 +53,7 @@ fn set_match_defaults(matches: &mut Value) {
 
 impl Strategy for PolicyStrategy {
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
-        &WRITTEN_METADATA
+        &CLIENT_WRITABLE_METADATA
     }
     fn set_defaults(&self, obj: &mut Value) {
         if let Some(spec) = obj.get_mut("spec") {

@@ -96,14 +96,14 @@ fn diff(configured: &RoleSettings) -> Result<Vec<String>> {
     if changes.is_empty() {
         return Ok(vec![format!("`kybern {role}` runs with these settings")]);
     }
-    let line = |SettingChange { key, from, to, is_live }: &SettingChange| {
+    let line = |SettingChange { key, from, to, is_reloadable }: &SettingChange| {
         let is_secret = configured.settings.iter().any(|setting| setting.key == *key && setting.is_secret);
         let text = |values: &Option<Vec<String>>| match values {
             Some(_) if is_secret => "(hidden)".to_owned(),
             Some(values) => values.join(","),
             None => "default".to_owned(),
         };
-        let verb = if *is_live { "reload" } else { "restart" };
+        let verb = if *is_reloadable { "reload" } else { "restart" };
         format!("{key}: {} -> {}; apply it with `systemctl {verb} kybern-{role}`", text(from), text(to))
     };
     Ok(changes.iter().map(line).collect())

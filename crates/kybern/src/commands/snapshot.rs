@@ -115,7 +115,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
     let (dir, name, max_size) = match &args.file {
         Some(path) => {
             let name = path.file_name().with_context(|| format!("{}: must be a file", path.display()))?;
-            if args.s3_config.is_some() && !s3::is_name(&name.to_string_lossy()) {
+            if args.s3_config.is_some() && !s3::is_snapshot_name(&name.to_string_lossy()) {
                 bail!("{}: the name of an uploaded snapshot must end with .snapshot", path.display());
             }
             (path.parent().unwrap_or(Path::new("")), Some(name), u64::MAX)
@@ -181,7 +181,7 @@ fn suggest_local(error: anyhow::Error) -> anyhow::Error {
 }
 
 fn download(name: &str, config: &Path, dir: &Path) -> Result<()> {
-    if !s3::is_name(name) {
+    if !s3::is_snapshot_name(name) {
         bail!("{name} is not a snapshot name; see `kybern snapshot list --s3-config`");
     }
     let bucket = open_bucket(config)?;

@@ -90,7 +90,7 @@ pub struct SettingChange {
     /// The configured values. None for the default.
     pub to: Option<Vec<String>>,
     /// True if a reload is enough.
-    pub is_live: bool,
+    pub is_reloadable: bool,
 }
 
 impl RoleSettings {
@@ -179,7 +179,7 @@ pub fn compare(role: &str, running: &SettingsRecord, configured: &SettingsRecord
         key: key.clone(),
         from: running.0.get(key).cloned(),
         to: configured.0.get(key).cloned(),
-        is_live: reloadable_keys.contains(&key.as_str()),
+        is_reloadable: reloadable_keys.contains(&key.as_str()),
     };
     changed.map(change).collect()
 }
@@ -188,7 +188,7 @@ pub fn compare(role: &str, running: &SettingsRecord, configured: &SettingsRecord
 /// all other keys.
 pub fn after_reload(role: &str, running: &SettingsRecord, configured: &SettingsRecord) -> SettingsRecord {
     let mut record = running.clone();
-    for change in compare(role, running, configured).into_iter().filter(|change| change.is_live) {
+    for change in compare(role, running, configured).into_iter().filter(|change| change.is_reloadable) {
         match change.to {
             Some(values) => record.0.insert(change.key, values),
             None => record.0.remove(&change.key),
@@ -286,11 +286,13 @@ mod tests {
         };
         let running = record(&[("debug", "true"), ("vip", "a"), ("peer-port", "1")]);
         let configured = record(&[("vip", "b"), ("peer-port", "1"), ("tls-san", "c")]);
-        let changes: Vec<_> =
-            compare("server", &running, &configured).into_iter().map(|change| (change.key, change.is_live)).collect();
+        let changes: Vec<_> = compare("server", &running, &configured)
+            .into_iter()
+            .map(|change| (change.key, change.is_reloadable))
+            .collect();
         let expected = [("debug", true), ("tls-san", true), ("vip", false)];
-        assert_eq!(changes, expected.map(|(key, is_live)| (key.to_owned(), is_live)));
-        assert!(!compare("agent", &running, &configured)[1].is_live);
+        assert_eq!(changes, expected.map(|(key, is_reloadable)| (key.to_owned(), is_reloadable)));
+        assert!(!compare("agent", &running, &configured)[1].is_reloadable);
         assert!(compare("server", &running, &running).is_empty());
     }
 

@@ -52,9 +52,9 @@ impl Reloader {
         };
         let (role, record) = (&configured.role, configured.to_record());
         let changes = compare(role, &self.in_use, &record);
-        let changed_keys = |is_live: bool| {
+        let changed_keys = |is_reloadable: bool| {
             let changed_keys =
-                changes.iter().filter(|change| change.is_live == is_live).map(|change| change.key.as_str());
+                changes.iter().filter(|change| change.is_reloadable == is_reloadable).map(|change| change.key.as_str());
             changed_keys.collect::<Vec<_>>().join(", ")
         };
         tracing::info!(changed = changed_keys(true), "reloaded the configuration");

@@ -114,7 +114,7 @@ async fn resolve_membership(
         (_, None, Some(url)) => {
             let response = join::request_join(config, url).await?;
             // Check this before joining: a member that exits immediately would only raise the size of the quorum.
-            level::check_known(response.level)?;
+            level::check_supported(response.level)?;
             join::save_peers(&config.data_dir, &response.peers)?;
             key_store.save(Arc::new(response.keys()?))?;
             let (cluster, member) = (Some(response.cluster), Some(response.member));

@@ -68,14 +68,14 @@ pub async fn check(api: &dyn Transport) -> Result<()> {
         tracing::warn!("{error:#}");
         LEVEL
     });
-    check_known(agreed_level)
+    check_supported(agreed_level)
 }
 
 /// Checks whether this version supports the level of a cluster.
 ///
 /// # Errors
 /// Fails if it does not.
-pub fn check_known(level: u32) -> Result<()> {
+pub fn check_supported(level: u32) -> Result<()> {
     if level > LEVEL {
         bail!(
             "the cluster uses feature level {level}, but this version only supports {LEVEL}; install a newer version"

@@ -196,7 +196,7 @@ impl ImagePuller {
 
     /// Marks the finished pull of an image as used. Called when a container of the pod starts with the image, so that
     /// `Always` pulls again before the next start.
-    pub fn use_pull(&self, pod: &str, image: &str) {
+    pub fn mark_pull_used(&self, pod: &str, image: &str) {
         let key = (pod.to_owned(), image.to_owned());
         let mut pulls = self.pulls.lock();
         if let Some(PullState::Done { .. }) = pulls.get(&key) {
@@ -408,7 +408,7 @@ mod tests {
         notify.notified().await;
         for expected in ["Pulled", "Present"] {
             assert_eq!(reason(&puller.ensure(request("u", PullPolicy::IfNotPresent, &credentials)).await), expected);
-            puller.use_pull("u", image);
+            puller.mark_pull_used("u", image);
         }
         assert_eq!(reason(&puller.ensure(request("same", PullPolicy::Never, &credentials)).await), "Present");
         assert_eq!(
@@ -477,7 +477,7 @@ mod tests {
         notify.notified().await;
         for expected in ["Pulled", "Present"] {
             assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), expected);
-            puller.use_pull("u", "a.b/c:1");
+            puller.mark_pull_used("u", "a.b/c:1");
         }
     }
 
@@ -509,7 +509,7 @@ mod tests {
             for _ in 0..2 {
                 assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulled");
             }
-            puller.use_pull("u", "a.b/c:1");
+            puller.mark_pull_used("u", "a.b/c:1");
         }
         assert_eq!(fake.state.lock().calls.len(), 2);
         assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulling");

@@ -254,7 +254,7 @@ impl PodContext {
         let taken = |resource: &str| admitted_pods::sum_requests(others.iter().copied(), resource);
         let allocatable = (self.allocatable.cpu_milli, self.allocatable.memory);
         let requested = (taken("cpu"), taken("memory"));
-        AvailableResources { allocatable, requested, static_policy: self.resources.resize_obstacle() }
+        AvailableResources { allocatable, requested, static_policy: self.resources.policy_preventing_resize() }
     }
     /// Returns the Services for a pod's environment variables.
     pub(super) fn services_for(&self, pod: &Pod) -> Vec<Service> {

@@ -218,7 +218,7 @@ impl ContainerStart<'_> {
             return Err(StartError::PodTerminating);
         }
         worker.context.events.normal(&event_object, "Pulled", pulled_message(reference, pulled));
-        worker.context.puller.use_pull(&worker.involved_object.uid, reference);
+        worker.context.puller.mark_pull_used(&worker.involved_object.uid, reference);
         self.create_and_start(worker, sandbox, container_config, &event_object).await
     }
 

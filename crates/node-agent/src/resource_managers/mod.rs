@@ -378,7 +378,7 @@ impl ResourceManagers {
     }
 
     /// Returns the name of the policy that prevents resizing Guaranteed pods, if there is one.
-    pub fn resize_obstacle(&self) -> Option<&'static str> {
+    pub fn policy_preventing_resize(&self) -> Option<&'static str> {
         let policies = [
             (self.policies.cpu.is_some(), "CPU Manager policy \"static\""),
             (self.policies.memory.is_some(), "Memory Manager policy \"Static\""),

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 /// The context in which a pod's volumes are set up.
 pub(crate) struct VolumeContext<'a> {
     pub(crate) pod: &'a Pod,
-    pub(crate) context_fields: &'a FieldContext,
+    pub(crate) field_context: &'a FieldContext,
     pub(crate) lookup: &'a dyn ObjectLookup,
     pub(crate) tokens: &'a TokenManager,
     pub(crate) csi: &'a PodCsi,

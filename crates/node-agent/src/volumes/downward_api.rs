@@ -45,12 +45,12 @@ pub(super) fn files(
     let mut payload = Payload::new();
     for item in items {
         let text = if let Some(f) = &item.field_ref {
-            fields::field_value(context.pod, context.context_fields, &f.field_path)?
+            fields::field_value(context.pod, context.field_context, &f.field_path)?
         } else if let Some(r) = &item.resource_field_ref {
             let name = r.container_name.as_deref().unwrap_or_default();
             let found = context.pod.spec.as_ref().and_then(|s| spec::find(s, name));
             let (container, _) = found.ok_or_else(|| Error::Pod(format!("container {name:?} not found")))?;
-            fields::resource_value(&container, context.context_fields, r)?
+            fields::resource_value(&container, context.field_context, r)?
         } else {
             continue;
         };

@@ -63,13 +63,13 @@ pub struct MountedVolumes {
 pub async fn set_up(
     paths: &Paths,
     pod: &Pod,
-    context_fields: &FieldContext,
+    field_context: &FieldContext,
     lookup: &dyn ObjectLookup,
     tokens: &TokenManager,
     csi: &PodCsi,
     now: Timestamp,
 ) -> Result<MountedVolumes> {
-    let mut context = VolumeContext { pod, context_fields, lookup, tokens, csi, now, refresh_at: None };
+    let mut context = VolumeContext { pod, field_context, lookup, tokens, csi, now, refresh_at: None };
     let mut mounted = MountedVolumes::default();
     let mut failure: Option<Error> = None;
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {

@@ -29,14 +29,14 @@ impl VolumeType for ClaimVolume {
 
     async fn set_up(&self, context: &mut VolumeContext<'_>, target: &PodVolume<'_>) -> Result<Option<PathBuf>> {
         if let Some(source) = &target.volume.persistent_volume_claim {
-            let claim = ClaimRef { name: &source.claim_name, made_for_pod: false };
+            let claim = ClaimRef { name: &source.claim_name, created_for_pod: false };
             return set_up_claim(context, target, claim).await.map(Some);
         }
         if target.volume.ephemeral.is_none() {
             return Ok(None);
         }
         let name = format!("{}-{}", context.pod.metadata.name.as_deref().unwrap_or_default(), target.volume.name);
-        let claim = ClaimRef { name: &name, made_for_pod: true };
+        let claim = ClaimRef { name: &name, created_for_pod: true };
         set_up_claim(context, target, claim).await.map(Some)
     }
 }

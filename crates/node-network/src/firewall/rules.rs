@@ -126,11 +126,11 @@ struct Outcomes<'a> {
 
 /// How an unsupported condition is evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unknown {
+pub(crate) enum UnsupportedCondition {
     /// The condition may or may not match. A packet counts as blocked only if it is dropped either way.
-    Undecided,
+    MayMatch,
     /// The condition is assumed not to match.
-    False,
+    NeverMatches,
 }
 
 impl PacketPath {
@@ -186,12 +186,12 @@ impl Match {
 
 impl Rule {
     /// Returns whether the rule applies to the packet. None if unknown.
-    fn applies_to(&self, packet: &Packet<'_>, unsupported: Unknown) -> Option<bool> {
+    fn applies_to(&self, packet: &Packet<'_>, unsupported: UnsupportedCondition) -> Option<bool> {
         let mut applies = Some(true);
         for condition in &self.matches {
             match condition.as_ref().map(|m| m.matches(packet)) {
                 Some(true) => {}
-                None if unsupported == Unknown::Undecided => applies = None,
+                None if unsupported == UnsupportedCondition::MayMatch => applies = None,
                 Some(false) | None => return Some(false),
             }
         }
@@ -201,7 +201,7 @@ impl Rule {
 
 impl Table {
     /// Returns the chain that drops or rejects the packet, if any.
-    pub(crate) fn blocking_chain(&self, packet: &Packet<'_>, unsupported: Unknown) -> Option<&str> {
+    pub(crate) fn blocking_chain(&self, packet: &Packet<'_>, unsupported: UnsupportedCondition) -> Option<&str> {
         if self.family.is_some_and(|family| family != IpFamily::of(packet.source)) {
             return None;
         }
@@ -215,7 +215,13 @@ impl Table {
         })
     }
 
-    fn evaluate_chain(&self, chain: &str, packet: &Packet<'_>, unsupported: Unknown, depth: usize) -> Outcomes<'_> {
+    fn evaluate_chain(
+        &self,
+        chain: &str,
+        packet: &Packet<'_>,
+        unsupported: UnsupportedCondition,
+        depth: usize,
+    ) -> Outcomes<'_> {
         let mut outcomes = Outcomes::default();
         // A target that is not a chain is an action, such as logging.
         let found = self.chains.get_key_value(chain).filter(|_| depth <= MAX_DEPTH);

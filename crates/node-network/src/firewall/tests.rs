@@ -199,7 +199,10 @@ fn an_unsupported_condition_does_not_count_as_blocking() {
     ] {
         let table = iptables(rules);
         assert_eq!(
-            (is_blocked(&table, Unknown::Undecided), is_blocked(&table, Unknown::False)),
+            (
+                is_blocked(&table, UnsupportedCondition::MayMatch),
+                is_blocked(&table, UnsupportedCondition::NeverMatches)
+            ),
             (certainly_blocked, blocked_without_match),
             "{rules}"
         );
@@ -244,7 +247,7 @@ fn rules_of_iptables_legacy_are_supported() {
             async || Ok::<_, io::Error>(list_tables().await?.iter().map(drops_by_default).collect::<Vec<_>>());
         let before = blocked().await?;
         let pods: IpNet = "10.42.0.0/16".parse().map_err(io::Error::other)?;
-        accept_all_pods(
+        accept_pod_cidrs(
             &nft::NftTable::open(TABLE)?,
             ClusterCidrs::from_str("10.42.0.0/16").map_err(io::Error::other)?,
         )

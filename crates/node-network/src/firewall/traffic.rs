@@ -1,7 +1,7 @@
 //! The traffic that Kybern needs on a node, and the report of firewalls that block it.
 
 use super::remedy::{AllowRule, remedy};
-use super::rules::{Packet, PacketPath, Table, Unknown};
+use super::rules::{Packet, PacketPath, Table, UnsupportedCondition};
 use crate::cni::{BRIDGE, Backend, OVERLAY, OVERLAY_PORT};
 use ipnet::IpNet;
 use kybern_api::net::{ClusterCidrs, address_at};
@@ -63,8 +63,9 @@ impl RequiredTraffic {
         let mut targets_by_cause: BTreeMap<(&str, String), Vec<String>> = BTreeMap::new();
         let mut reported = BTreeSet::new();
         for required in packets {
-            let blocked =
-                tables.iter().find_map(|t| Some((t, t.blocking_chain(&required.packet, Unknown::Undecided)?)));
+            let blocked = tables
+                .iter()
+                .find_map(|t| Some((t, t.blocking_chain(&required.packet, UnsupportedCondition::MayMatch)?)));
             let Some((table, chain)) = blocked else { continue };
             if reported.insert((required.client, required.target.clone())) {
                 let (cause, command) = remedy(table, chain, required.packet.path, &required.allow);

@@ -125,11 +125,12 @@ impl Client {
     }
 
     async fn send_within(&mut self, timeout: Duration, member: &impl Endpoint, request: Request) -> Option<Response> {
-        let called = self.recorder.now();
+        let called_at = self.recorder.now();
         let response = tokio::time::timeout(timeout, member.call(request.clone())).await.ok().flatten();
-        let returned = self.recorder.now();
+        let returned_at = self.recorder.now();
         self.record_revisions(response.as_ref());
-        let operation = Operation { member: member.member(), called, returned, request, response: response.clone() };
+        let operation =
+            Operation { member: member.member(), called_at, returned_at, request, response: response.clone() };
         self.recorder.operation(operation);
         response
     }

@@ -15,8 +15,9 @@ pub(super) fn is_linearizable(operations: &[&Operation]) -> bool {
 
 fn has_order(remaining: &[&Operation], keys: &Keys, revision: Revision) -> bool {
     // An operation that ended before another one began must come first.
-    let first_end = remaining.iter().filter(|operation| has_ended(operation)).map(|operation| operation.returned).min();
-    let may_be_next = |operation: &Operation| first_end.is_none_or(|end| operation.called <= end);
+    let first_end =
+        remaining.iter().filter(|operation| has_ended(operation)).map(|operation| operation.returned_at).min();
+    let may_be_next = |operation: &Operation| first_end.is_none_or(|end| operation.called_at <= end);
     // Operations without a response may never have been applied.
     remaining.iter().all(|operation| !has_ended(operation))
         || (0..remaining.len()).filter(|index| may_be_next(remaining[*index])).any(|index| {

@@ -109,8 +109,8 @@ pub(crate) struct Moment {
 #[derive(Debug, Clone)]
 pub(crate) struct Operation {
     pub(crate) member: MemberId,
-    pub(crate) called: Moment,
-    pub(crate) returned: Moment,
+    pub(crate) called_at: Moment,
+    pub(crate) returned_at: Moment,
     pub(crate) request: Request,
     /// `None` if no response arrived.
     pub(crate) response: Option<Response>,

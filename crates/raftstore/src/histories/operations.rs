@@ -76,7 +76,7 @@ fn check_log(history: &History, log: &Log, applied: &BTreeMap<Marker, Revision>,
     for operation in &history.operations {
         let Request::Write(txn) = &operation.request else { continue };
         let Some(revision) = marker(txn).and_then(|marker| applied.get(&marker)) else { continue };
-        call_times.insert(*revision, operation.called.at);
+        call_times.insert(*revision, operation.called_at.at);
         let before = log.keys_at(revision - 1);
         if before.and_then(|keys| apply(keys, txn, *revision).ok()).as_ref() != log.keys_at(*revision) {
             violations.push(format!("atomicity: revision {revision} is not the effect of {txn:?}"));
@@ -193,13 +193,13 @@ fn check_read(request: &Request, response: &Result<Listing, Error>, log: &Log) -
 /// Checks that no operation is ordered before one that ended before it began.
 fn check_order(positions: &[(&Operation, Position)], violations: &mut Vec<String>) {
     let mut by_call: Vec<_> = positions.iter().collect();
-    by_call.sort_by_key(|(operation, _)| operation.called);
+    by_call.sort_by_key(|(operation, _)| operation.called_at);
     let mut ended: Vec<_> = positions.iter().filter(|(operation, _)| has_ended(operation)).collect();
-    ended.sort_by_key(|(operation, _)| operation.returned);
+    ended.sort_by_key(|(operation, _)| operation.returned_at);
     let mut ended = ended.into_iter().peekable();
     let mut latest: Option<&(&Operation, Position)> = None;
     for (operation, position) in by_call {
-        while let Some(earlier) = ended.next_if(|(earlier, _)| earlier.returned < operation.called) {
+        while let Some(earlier) = ended.next_if(|(earlier, _)| earlier.returned_at < operation.called_at) {
             if latest.is_none_or(|(_, latest)| latest.rank() < earlier.1.rank()) {
                 latest = Some(earlier);
             }
@@ -227,14 +227,14 @@ fn check_stale_reads(history: &History, violations: &mut Vec<String>) {
         }
     }
     for mut operations in members.into_values() {
-        operations.sort_by_key(|(operation, _)| operation.returned);
+        operations.sort_by_key(|(operation, _)| operation.returned_at);
         let mut highest: Vec<(Moment, Revision)> = Vec::with_capacity(operations.len());
         for (operation, member_revision) in &operations {
             let highest_so_far = highest.last().map_or(0, |(_, revision)| *revision);
-            highest.push((operation.returned, highest_so_far.max(*member_revision)));
+            highest.push((operation.returned_at, highest_so_far.max(*member_revision)));
         }
         for (operation, member_revision) in operations {
-            let earlier = highest.partition_point(|(returned, _)| *returned < operation.called);
+            let earlier = highest.partition_point(|(returned_at, _)| *returned_at < operation.called_at);
             let highest_so_far = earlier.checked_sub(1).map_or(0, |last| highest[last].1);
             if member_revision < highest_so_far {
                 violations.push(format!(

@@ -28,7 +28,7 @@ impl HistoryBuilder {
     }
 
     fn run(&mut self, request: Request) {
-        let called = self.next_moment();
+        let called_at = self.next_moment();
         let response = match &request {
             Request::Write(txn) => {
                 let (outcome, commit) = apply(&mut self.state, txn, 1);
@@ -42,8 +42,14 @@ impl HistoryBuilder {
                 Response::Keys(Ok(list(&self.state, prefix)))
             }
         };
-        let returned = self.next_moment();
-        self.history.operations.push(Operation { member: 1, called, returned, request, response: Some(response) });
+        let returned_at = self.next_moment();
+        self.history.operations.push(Operation {
+            member: 1,
+            called_at,
+            returned_at,
+            request,
+            response: Some(response),
+        });
     }
 
     fn write(&mut self, guards: Vec<Guard>, mut ops: Vec<Op>) {
@@ -116,10 +122,10 @@ fn every_kind_of_violation_is_found() {
         }),
         ("linearizability", "a failed guard holds", |h| h.operations[3].request = h.operations[0].request.clone()),
         ("monotonic reads", "a stale read returns an older revision", |h| {
-            let (called, returned) = (h.operations[6].returned, h.operations[6].returned);
-            let called = Moment { order: called.order + 1, ..called };
+            let (called_at, returned_at) = (h.operations[6].returned_at, h.operations[6].returned_at);
+            let called_at = Moment { order: called_at.order + 1, ..called_at };
             let request = Request::ReadStale("k/".into());
-            h.operations.push(Operation { called, returned, request, ..h.operations[2].clone() });
+            h.operations.push(Operation { called_at, returned_at, request, ..h.operations[2].clone() });
         }),
         ("key metadata", "a version is wrong", |h| {
             edit_events(h, 0, 1, |e| e[0].current.as_mut().unwrap().version = 7)
@@ -193,8 +199,8 @@ fn overlapping_history(random: &mut Random) -> History {
     }
     let mut history = builder.finish();
     for operation in &mut history.operations {
-        operation.called.order -= random.below(operation.called.order.min(60) as usize) as u64;
-        operation.returned.order += random.below(60) as u64;
+        operation.called_at.order -= random.below(operation.called_at.order.min(60) as usize) as u64;
+        operation.returned_at.order += random.below(60) as u64;
         if random.one_in(6) {
             operation.response = None;
         }
@@ -206,9 +212,9 @@ fn overlapping_history(random: &mut Random) -> History {
 fn corrupt(history: &mut History, random: &mut Random) {
     let (target, source) = (random.below(history.operations.len()), random.below(history.operations.len()));
     if random.one_in(2) {
-        let (called, returned) = (history.operations[source].called, history.operations[source].returned);
-        history.operations[target].called = called;
-        history.operations[target].returned = returned;
+        let (called_at, returned_at) = (history.operations[source].called_at, history.operations[source].returned_at);
+        history.operations[target].called_at = called_at;
+        history.operations[target].returned_at = returned_at;
     } else {
         let response = history.operations[source].response.clone();
         history.operations[target].response = response;

@@ -134,6 +134,6 @@ pub(crate) fn vote_response_from_wire(response: &wire::VoteResponse) -> Result<V
 }
 
 /// Returns a term's leader in the form that openraft's preconditions use.
-pub(crate) fn leader_of(term: u64) -> CommittedLeader {
+pub(crate) fn committed_leader(term: u64) -> CommittedLeader {
     CommittedLeader::new(term)
 }

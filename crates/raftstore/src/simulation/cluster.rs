@@ -104,7 +104,7 @@ impl Cluster {
             stopped: BTreeMap::new(),
             disks: Disks::new(),
             checked_revisions: BTreeMap::new(),
-            directory: std::env::var_os(super::DIRECTORY).expect("a directory").into(),
+            directory: std::env::var_os(super::DIRECTORY_ENV).expect("a directory").into(),
             database_count: 0,
         }
     }

@@ -133,7 +133,7 @@ impl Disk {
         };
         let (mut database, mut writer) = Database::with_queue(db, metrics, send);
         let flush_observer = disk.clone();
-        database.flushed = Some(Box::new(move || flush_observer.flushed()));
+        database.flushed = Some(Box::new(move || flush_observer.record_flush()));
         let model = disk.clone();
         tokio::spawn(async move {
             while let Some(first) = jobs.recv().await {
@@ -152,7 +152,7 @@ impl Disk {
                 }
                 // Only the model is flushed, because the files of this database are never opened again.
                 if random.one_in(GROUPS_PER_FLUSH) {
-                    model.flushed();
+                    model.record_flush();
                 }
             }
         });
@@ -179,7 +179,7 @@ impl Disk {
         applied.iter().flat_map(|job| &job.rows).for_each(|change| state.written.apply(change));
     }
 
-    fn flushed(&self) {
+    fn record_flush(&self) {
         if !self.is_alive.load(Ordering::Relaxed) {
             return;
         }
@@ -214,7 +214,7 @@ impl Disk {
     }
 
     /// Sets whether the disk reports that it is full.
-    pub(super) fn fill(&self, is_full: bool) {
+    pub(super) fn set_full(&self, is_full: bool) {
         self.is_full.store(is_full, Ordering::Relaxed);
     }
 

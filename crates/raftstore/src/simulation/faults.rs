@@ -159,7 +159,7 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<(), String> {
             let (delay, affects_all) = (50 + cluster.random.below(500) as u64, cluster.random.one_in(2));
             running.iter().filter(|run| affects_all || run.id == victim.id).for_each(|run| run.disk.slow_down(delay));
         }
-        Fault::FullDisks => running.iter().take(2).for_each(|run| run.disk.fill(true)),
+        Fault::FullDisks => running.iter().take(2).for_each(|run| run.disk.set_full(true)),
         Fault::Replacement => return replace(cluster, victim.id).await,
     }
     cluster.wait(duration).await;
@@ -205,7 +205,7 @@ async fn heal(cluster: &mut Cluster) {
     cluster.network.heal();
     for run in cluster.running() {
         run.disk.slow_down(0);
-        run.disk.fill(false);
+        run.disk.set_full(false);
     }
     cluster.restart().await;
 }

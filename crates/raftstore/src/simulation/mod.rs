@@ -21,15 +21,15 @@ mod tests;
 pub(crate) use cluster::no_tls;
 
 /// The environment variable that holds the seed. If it is set, the process is a simulation.
-const SEED: &str = "KYBERN_TEST_SIMULATION_SEED";
+const SEED_ENV: &str = "KYBERN_TEST_SIMULATION_SEED";
 
 /// The environment variable that names the directory for a simulation's databases. The parent process deletes it.
-const DIRECTORY: &str = "KYBERN_TEST_SIMULATION_DIRECTORY";
+const DIRECTORY_ENV: &str = "KYBERN_TEST_SIMULATION_DIRECTORY";
 
 /// Returns the seed if this process is a simulation.
 fn seed() -> Option<u64> {
     static SEED_VALUE: std::sync::OnceLock<Option<u64>> = std::sync::OnceLock::new();
-    *SEED_VALUE.get_or_init(|| std::env::var(SEED).ok()?.parse().ok())
+    *SEED_VALUE.get_or_init(|| std::env::var(SEED_ENV).ok()?.parse().ok())
 }
 
 /// Returns true if this process is a simulation.

@@ -1,6 +1,6 @@
 //! Starts a process for each seed.
 
-use super::{DIRECTORY, SEED, faults};
+use super::{DIRECTORY_ENV, SEED_ENV, faults};
 use crate::known_bugs::{self, KnownBug};
 use parking_lot::Mutex;
 use std::process::Command;
@@ -50,9 +50,9 @@ fn simulate(seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
     let mut command = Command::new("timeout");
     command.args(["--signal=KILL", TIMEOUT_SECONDS]).arg(std::env::current_exe().unwrap());
     command.args(["--ignored", "--exact", "simulation::tests::one_seed", "--nocapture"]);
-    command.env(SEED, seed.to_string()).env(DIRECTORY, directory.path());
+    command.env(SEED_ENV, seed.to_string()).env(DIRECTORY_ENV, directory.path());
     if let Some(bug) = bug {
-        command.env(known_bugs::VARIABLE, format!("{bug:?}"));
+        command.env(known_bugs::KNOWN_BUG_ENV, format!("{bug:?}"));
     }
     let child = command.output().expect("the `timeout` command");
     let output = [child.stdout, child.stderr].concat();

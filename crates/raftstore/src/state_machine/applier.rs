@@ -102,7 +102,7 @@ impl Applier {
                     }
                     let (outcome, commit) = apply(&mut self.state, &txn, term);
                     round.commits.extend(commit);
-                    if self.pending.is_ours(proposal_id) {
+                    if self.pending.is_from_this_run(proposal_id) {
                         round.outcomes.push((proposal_id, outcome));
                     }
                 }

@@ -150,10 +150,10 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn new(size: usize) -> Self {
-        Self::with(size, |_| {}).await
+        Self::with_config(size, |_| {}).await
     }
 
-    pub async fn with(size: usize, configure: impl Fn(&mut Config)) -> Self {
+    pub async fn with_config(size: usize, configure: impl Fn(&mut Config)) -> Self {
         let mut cluster = Self { nodes: Vec::new(), tls: Tls::new() };
         for _ in 0..size {
             cluster.add(&configure).await;
@@ -235,7 +235,7 @@ impl TestStores {
     }
 
     pub async fn members(size: usize, retention: Retention) -> Self {
-        let cluster = Cluster::with(size, |config| config.retention = retention).await;
+        let cluster = Cluster::with_config(size, |config| config.retention = retention).await;
         let stores = cluster.nodes.iter().map(|node| node.store.clone() as Arc<dyn Store>).collect();
         Self { stores, _cluster: Some(cluster) }
     }

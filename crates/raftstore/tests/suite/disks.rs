@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 struct Disks([AtomicBool; 3]);
 
 impl Disks {
-    fn fill(&self, id: MemberId, full: bool) {
+    fn set_full(&self, id: MemberId, full: bool) {
         self.0[id as usize - 1].store(full, Ordering::Relaxed);
     }
 
@@ -43,7 +43,7 @@ async fn disk_usage_is_bounded_if_the_objects_do_not_grow() {
     const VALUE_BYTES: usize = 100_000;
     const LIMIT: usize = 8 << 20;
     const ROCKSDB_OVERHEAD: usize = 64 << 20;
-    let mut cluster = Cluster::with(3, |config| {
+    let mut cluster = Cluster::with_config(3, |config| {
         config.log = LogLimits { bytes: LIMIT as u64 };
         config.retention.bytes = LIMIT;
     })
@@ -64,7 +64,7 @@ async fn disk_usage_is_bounded_if_the_objects_do_not_grow() {
 
 async fn cluster() -> (Cluster, Arc<Disks>) {
     let disks = Arc::<Disks>::default();
-    let cluster = Cluster::with(3, |config| disks.install_probe(config)).await;
+    let cluster = Cluster::with_config(3, |config| disks.install_probe(config)).await;
     (cluster, disks)
 }
 
@@ -104,7 +104,7 @@ async fn wait_for_disk_health(node: &Node, is_healthy: bool) {
 async fn one_full_disk_of_three_does_not_block_writes() {
     let (cluster, disks) = cluster().await;
     let full_id = cluster.nodes[cluster.leader().await].store.id();
-    disks.fill(full_id, true);
+    disks.set_full(full_id, true);
     for (n, node) in cluster.nodes.iter().cycle().take(30).enumerate() {
         let store: Arc<dyn Store> = node.store.clone();
         put(&store, &format!("before/{n}"), "1").await;
@@ -116,7 +116,7 @@ async fn one_full_disk_of_three_does_not_block_writes() {
         put(&store, &format!("after/{n}"), "1").await;
         wait_for_disk_health(node, node.store.id() != full_id).await;
     }
-    disks.fill(full_id, false);
+    disks.set_full(full_id, false);
     wait_for_full_disks(&cluster, |full_disks| *full_disks == FullDisks::default()).await;
 }
 
@@ -126,7 +126,7 @@ async fn a_member_with_a_full_disk_does_not_stay_the_leader_after_an_election() 
     let leader = cluster.leader().await;
     let killed = cluster.nodes.remove(leader);
     let full_id = cluster.nodes[0].store.id();
-    disks.fill(full_id, true);
+    disks.set_full(full_id, true);
     wait_for_disk_health(&cluster.nodes[0], false).await;
     drop(killed);
     wait_for_leader(&cluster, |id| id != full_id).await;
@@ -138,7 +138,7 @@ async fn full_disks_refuse_new_data_but_accept_updates_and_deletions() {
     put(&(cluster.nodes[0].store.clone() as Arc<dyn Store>), "old", "1").await;
     // Two full disks are enough: every entry would need one of them.
     for id in [1, 2] {
-        disks.fill(id, true);
+        disks.set_full(id, true);
     }
     wait_for_leader(&cluster, |id| id == 3).await;
     wait_for_full_disks(&cluster, |full_disks| full_disks.members == [1, 2] && full_disks.refuses_data).await;
@@ -152,7 +152,7 @@ async fn full_disks_refuse_new_data_but_accept_updates_and_deletions() {
         assert!(store.txn(replace).await.is_ok(), "existing values can be changed");
         assert!(store.read_barrier().await.is_ok() && store.get(b"k").is_none());
     }
-    disks.fill(3, true);
+    disks.set_full(3, true);
     wait_for_full_disks(&cluster, |full_disks| full_disks.members == [1, 2, 3]).await;
     for node in &cluster.nodes {
         wait_for_disk_health(node, true).await;
@@ -161,7 +161,7 @@ async fn full_disks_refuse_new_data_but_accept_updates_and_deletions() {
     drop(cluster.nodes.remove(leader));
     wait_for_leader(&cluster, |_| true).await;
     for id in [1, 2, 3] {
-        disks.fill(id, false);
+        disks.set_full(id, false);
     }
     wait_for_full_disks(&cluster, |full_disks| !full_disks.refuses_data).await;
     put(&(cluster.nodes[0].store.clone() as Arc<dyn Store>), "new", "1").await;

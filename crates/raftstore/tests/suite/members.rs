@@ -211,7 +211,7 @@ async fn a_key_expires_after_a_leader_change_and_never_early() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_far_behind_gets_a_snapshot() {
-    let mut cluster = Cluster::with(3, |config| config.log = SHORT_LOG).await;
+    let mut cluster = Cluster::with_config(3, |config| config.log = SHORT_LOG).await;
     let leader = cluster.leader().await;
     let lagging_node = cluster.nodes.remove(if leader == 2 { 0 } else { 2 });
     let port = lagging_node.port;
@@ -236,7 +236,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_member_receives_a_snapshot_and_votes() {
-    let mut cluster = Cluster::with(1, |config| config.log = SHORT_LOG).await;
+    let mut cluster = Cluster::with_config(1, |config| config.log = SHORT_LOG).await;
     let first = store(&cluster.nodes[0]);
     for n in 0..600 {
         put(&first, &format!("k{n}"), "1").await;

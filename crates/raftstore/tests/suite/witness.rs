@@ -143,7 +143,7 @@ async fn the_last_server_cannot_be_removed_while_a_witness_remains() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_witness_that_joins_late_gets_no_state() {
-    let mut cluster = Cluster::with(2, |config| config.log = LogLimits { bytes: 10_000 }).await;
+    let mut cluster = Cluster::with_config(2, |config| config.log = LogLimits { bytes: 10_000 }).await;
     let first = store(&cluster.nodes[0]);
     // The first entries are purged, so the witness joins with a snapshot.
     for n in 0..800 {

@@ -1,6 +1,6 @@
 //! Writes allocations and reservations into claims.
 
-use super::{Binder, needed_object_error};
+use super::{Binder, dependency_error};
 use crate::devices::claim::ResourceClaim;
 use crate::devices::{ClaimPlan, PlannedClaim};
 use crate::pod::PodInfo;
@@ -26,7 +26,7 @@ impl Binder {
         let mut revisions = Vec::new();
         for planned in &plan.0 {
             let result = match self.create_claim(pod, planned).await {
-                Ok(planned) => self.allocate_claim(pod, &planned).await.map_err(needed_object_error),
+                Ok(planned) => self.allocate_claim(pod, &planned).await.map_err(dependency_error),
                 Err(status) => Err(status),
             };
             match result {

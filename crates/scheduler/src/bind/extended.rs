@@ -1,6 +1,6 @@
 //! Creates the claim for the extended resources of a pod.
 
-use super::{Binder, needed_object_error};
+use super::{Binder, dependency_error};
 use crate::devices::PlannedClaim;
 use crate::devices::claim::ResourceClaim;
 use crate::pod::PodInfo;
@@ -31,11 +31,11 @@ impl Binder {
             Err(status) if status.reason != Reason::AlreadyExists => return Err(status),
             _ => {}
         }
-        let found = self.writer.transport().get(&resource, namespace, name).await.map_err(needed_object_error)?;
+        let found = self.writer.transport().get(&resource, namespace, name).await.map_err(dependency_error)?;
         let claim = ResourceClaim::read(&found).map_err(|e| Status::internal(e.to_string()))?;
         if claim.deleting || claim.owner != pod.uid || !requests(&claim).eq(requests(desired)) {
             let options = DeleteOptions { uid: Some(claim.uid.to_string()), ..DeleteOptions::default() };
-            self.writer.delete(ObjectPath { name, ..path }, &options).await.map_err(needed_object_error)?;
+            self.writer.delete(ObjectPath { name, ..path }, &options).await.map_err(dependency_error)?;
             return Err(Status::new(
                 Reason::Conflict,
                 format!("claim {namespace}/{name} did not match the pod's requests"),

@@ -22,7 +22,7 @@ impl Score for ImageLocality {
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         let containers = i64::try_from(pod.images.len()).ok().filter(|n| *n > 0)?;
         let node_counts: Vec<_> =
-            pod.images.iter().map(|i| (i, snapshot.image_spread(i))).filter(|(_, nodes)| *nodes > 0).collect();
+            pod.images.iter().map(|i| (i, snapshot.nodes_with_image(i))).filter(|(_, nodes)| *nodes > 0).collect();
         if node_counts.is_empty() {
             return None;
         }

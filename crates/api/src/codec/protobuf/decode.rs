@@ -187,7 +187,7 @@ impl DepthLimit {
     fn wrapped(self, bytes: &[u8], item: &SchemaNode) -> Result<Value, ProtobufError> {
         let (level, mut list) = (self.deeper()?, Vec::new());
         for field in Reader(bytes) {
-            if let (number::ONLY, raw) = field? {
+            if let (number::ONLY_FIELD, raw) = field? {
                 level.item(raw, item, &mut list)?;
             }
         }
@@ -247,7 +247,7 @@ fn int32(value: u64) -> i32 {
 fn quantity(bytes: &[u8]) -> Result<Value, ProtobufError> {
     let mut found = String::new();
     for field in Reader(bytes) {
-        if let (number::ONLY, raw) = field? {
+        if let (number::ONLY_FIELD, raw) = field? {
             found = text(raw)?;
         }
     }

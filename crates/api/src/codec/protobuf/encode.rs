@@ -133,7 +133,7 @@ impl ChunkedMessage {
 pub fn watch_frame(event: &str, body: &[u8]) -> Vec<u8> {
     let mut out = Writer::default();
     out.bytes(number::EVENT_TYPE, event.as_bytes());
-    infallible_message(&mut out, number::EVENT_OBJECT, |object| object.bytes(number::ONLY, body));
+    infallible_message(&mut out, number::EVENT_OBJECT, |object| object.bytes(number::ONLY_FIELD, body));
     let length = u32::try_from(out.0.len()).unwrap_or(u32::MAX);
     [&length.to_be_bytes()[..], &out.0].concat()
 }
@@ -252,7 +252,7 @@ pub(super) fn value(
     match &node.ty {
         Type::Any => out.bytes(field_number, reader.raw()?.as_bytes()),
         Type::Object(link) => return out.message(field_number, |out| object(out, table::layout(link), reader)),
-        Type::List(node) => return out.message(field_number, |out| items(out, number::ONLY, node, reader)),
+        Type::List(node) => return out.message(field_number, |out| items(out, number::ONLY_FIELD, node, reader)),
         Type::Map(node) => return entries(out, field_number, node, reader),
         Type::String => out.bytes(field_number, reader.string()?.as_bytes()),
         Type::Int32 | Type::Int64 => out.integer(field_number, reader.scalar("an integer")?),
@@ -264,7 +264,7 @@ pub(super) fn value(
         }
         Type::Quantity => {
             let text = reader.string()?;
-            infallible_message(out, field_number, |quantity| quantity.bytes(number::ONLY, text.as_bytes()));
+            infallible_message(out, field_number, |quantity| quantity.bytes(number::ONLY_FIELD, text.as_bytes()));
         }
         Type::IntOrString => {
             let is_string = reader.peek() == Some(b'"');

@@ -132,7 +132,7 @@ fn value(
 ) -> Result<(), ParseError> {
     match &node.ty {
         Type::Object(link) => out.message(field_number, |out| object(out, link.definition(), reader)),
-        Type::List(item) => out.message(field_number, |out| items(out, number::ONLY, item, reader)),
+        Type::List(item) => out.message(field_number, |out| items(out, number::ONLY_FIELD, item, reader)),
         Type::Map(node) => {
             let mut entries = members(reader)?;
             entries.sort_unstable();

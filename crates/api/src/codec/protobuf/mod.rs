@@ -38,7 +38,7 @@ mod number {
     /// In TypeMeta.
     pub(super) const KIND: u32 = 2;
     /// In messages with a single field, such as a Quantity or a wrapped list.
-    pub(super) const ONLY: u32 = 1;
+    pub(super) const ONLY_FIELD: u32 = 1;
     /// In entries of maps.
     pub(super) const KEY: u32 = 1;
     /// In entries of maps.

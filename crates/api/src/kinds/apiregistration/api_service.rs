@@ -1,6 +1,6 @@
 //! APIService: registers the server for an API group version, either the API server itself or an extension API server.
 
-use crate::kind::{Causes, Context, KindDef, NameRule, Strategy, WRITTEN_METADATA};
+use crate::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, NameRule, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};
 use crate::kinds::cells;
 use crate::meta::{names, time};
@@ -47,7 +47,7 @@ struct ApiService;
 
 impl Strategy for ApiService {
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
-        &WRITTEN_METADATA
+        &CLIENT_WRITABLE_METADATA
     }
     fn set_defaults(&self, obj: &mut Value) {
         if let Some(service) = tree::at_mut(obj, "spec.service").filter(|service| service.is_object()) {

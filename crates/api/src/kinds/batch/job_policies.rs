@@ -1,6 +1,6 @@
 //! Validation of a job's pod failure policy and success policy.
 
-use crate::indexes::Indexes;
+use crate::completion_indexes::Indexes;
 use crate::kind::Causes;
 use crate::meta::names;
 use crate::validate::Field;

@@ -1,7 +1,7 @@
 //! Validation of a job's status, which external controllers may write too.
 
 use super::job_spec::is_indexed;
-use crate::indexes::Indexes;
+use crate::completion_indexes::Indexes;
 use crate::kind::Causes;
 use crate::kinds::cells::condition_is_true;
 use crate::meta::time;

@@ -20,7 +20,7 @@ const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 /// Synchronises `clusterIP` and `clusterIPs`, and assigns the IP families. Contradictory fields stay unchanged
 /// for [`validate`] to reject. `dual_stack` is true if the cluster has both families.
 pub(super) fn assign_ip_families(spec: &mut Value, old: Option<&Value>, dual_stack: bool) {
-    if !ServiceType::of(spec).has_address {
+    if !ServiceType::of(spec).has_cluster_ip {
         return;
     }
     let old = old.unwrap_or(&Value::Null);
@@ -102,7 +102,7 @@ fn shortened_lists(spec: &Value, old: &Value) -> impl Iterator<Item = &'static s
 
 /// Returns an allocation request for each family. A headless service has none.
 pub(super) fn cluster_ip_requests(spec: &Value) -> Vec<AllocationRequest> {
-    if !ServiceType::of(spec).has_address || tree::text(spec, "clusterIP") == HEADLESS {
+    if !ServiceType::of(spec).has_cluster_ip || tree::text(spec, "clusterIP") == HEADLESS {
         return Vec::new();
     }
     let addresses = tree::list(spec, CLUSTER_IPS);

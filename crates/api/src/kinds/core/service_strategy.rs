@@ -35,7 +35,7 @@ impl Strategy for Service {
         if is_externally_accessible(spec) {
             tree::set_default(spec, "externalTrafficPolicy", "Cluster");
         }
-        if service_type.has_address {
+        if service_type.has_cluster_ip {
             tree::set_if_absent(spec, "internalTrafficPolicy", "Cluster");
         }
         if service_type.load_balancer {
@@ -101,7 +101,7 @@ impl Strategy for Service {
         validate_traffic_policies(&spec, out);
         validate_external_fields(&spec, &service_type, out);
         validate_external_ips(&spec, old, out);
-        if service_type.has_address {
+        if service_type.has_cluster_ip {
             if spec.field("clusterIP").text() == HEADLESS && service_type.node_ports {
                 let text = format!("may not be set to 'None' for {} services", spec.field("type").text());
                 spec.field("clusterIP").invalid(&text, out);
@@ -146,7 +146,7 @@ impl Strategy for Service {
 /// Properties that follow from a service's type.
 pub(super) struct ServiceType {
     /// True if `clusterIP` is set, to an address or to `None`. This applies to all types but ExternalName.
-    pub(super) has_address: bool,
+    pub(super) has_cluster_ip: bool,
     /// True if it has node ports.
     pub(super) node_ports: bool,
     /// True if it requests a load balancer.
@@ -157,7 +157,7 @@ impl ServiceType {
     pub(super) fn of(spec: &Value) -> Self {
         let service_type = tree::text(spec, "type");
         Self {
-            has_address: service_type != "ExternalName",
+            has_cluster_ip: service_type != "ExternalName",
             node_ports: matches!(service_type, "NodePort" | "LoadBalancer"),
             load_balancer: service_type == "LoadBalancer",
         }
@@ -167,7 +167,7 @@ impl ServiceType {
 /// Returns true if the service can be reached from outside the cluster.
 pub(super) fn is_externally_accessible(spec: &Value) -> bool {
     let service_type = ServiceType::of(spec);
-    service_type.node_ports || (service_type.has_address && !tree::list(spec, "externalIPs").is_empty())
+    service_type.node_ports || (service_type.has_cluster_ip && !tree::list(spec, "externalIPs").is_empty())
 }
 
 /// Returns true if load balancers need to know which nodes have endpoints.
@@ -222,7 +222,7 @@ const PORT: GoStruct = GoStruct(&[
 fn validate_ports(spec: &Field<'_, '_>, service_type: &ServiceType, out: &mut Causes) {
     let ports = spec.field("ports");
     let headless = spec.field("clusterIP").text() == HEADLESS;
-    if ports.is_empty() && service_type.has_address && !headless {
+    if ports.is_empty() && service_type.has_cluster_ip && !headless {
         ports.required("", out);
     }
     let (mut seen_names, mut seen_ports, mut seen_node_ports) = (Unique::default(), HashSet::new(), HashSet::new());

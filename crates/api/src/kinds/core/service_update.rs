@@ -17,13 +17,13 @@ const ADDRESS_FIELDS: [&str; 4] = ["clusterIP", "clusterIPs", "ipFamilies", "ipF
 pub(super) fn patch_allocated_values(obj: &mut Value, old: &Value) {
     let (Some(spec), Some(old)) = (obj.get_mut("spec"), old.get("spec")) else { return };
     let (new_type, old_type) = (ServiceType::of(spec), ServiceType::of(old));
-    if new_type.has_address && old_type.has_address {
+    if new_type.has_cluster_ip && old_type.has_cluster_ip {
         keep_cluster_ips(spec, old);
     }
     if new_type.node_ports && old_type.node_ports {
         keep_node_ports(spec, old);
     }
-    if !new_type.has_address && old_type.has_address {
+    if !new_type.has_cluster_ip && old_type.has_cluster_ip {
         drop_unchanged(spec, old, &ADDRESS_FIELDS);
     }
     if old_type.node_ports && !new_type.node_ports {
@@ -106,7 +106,7 @@ fn drop_unchanged(spec: &mut Value, old: &Value, keys: &[&str]) {
 /// Rejects changes of immutable fields.
 pub(super) fn validate(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let (new_type, old_type) = (ServiceType::of(new.value), ServiceType::of(old.value));
-    if new_type.has_address && old_type.has_address {
+    if new_type.has_cluster_ip && old_type.has_cluster_ip {
         service_cluster_ips::validate_update(new, old, out);
     }
     if needs_health_check(new.value) && needs_health_check(old.value) {

@@ -1,6 +1,6 @@
 //! FlowSchema: assigns requests to a priority level.
 
-use crate::kind::{Causes, Context, KindDef, Strategy, WRITTEN_METADATA};
+use crate::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, field, name, text, text_or};
 use crate::kinds::cells;
 use crate::meta::names;
@@ -31,7 +31,7 @@ struct FlowSchema;
 
 impl Strategy for FlowSchema {
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
-        &WRITTEN_METADATA
+        &CLIENT_WRITABLE_METADATA
     }
     fn set_defaults(&self, obj: &mut Value) {
         if let Some(spec) = obj.get_mut("spec") {

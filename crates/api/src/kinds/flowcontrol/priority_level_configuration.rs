@@ -1,6 +1,6 @@
 //! PriorityLevelConfiguration: limits the number of concurrent requests of a priority level.
 
-use crate::kind::{Causes, Context, KindDef, Strategy, WRITTEN_METADATA};
+use crate::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name, text, text_or};
 use crate::kinds::cells;
 use crate::tree;
@@ -34,7 +34,7 @@ struct PriorityLevelConfiguration;
 
 impl Strategy for PriorityLevelConfiguration {
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
-        &WRITTEN_METADATA
+        &CLIENT_WRITABLE_METADATA
     }
     fn set_defaults(&self, obj: &mut Value) {
         if let Some(limited) = tree::at_mut(obj, "spec.limited") {

@@ -1,7 +1,7 @@
 //! ResourceClaim: a request for devices.
 
 use super::{claim_spec, claim_status};
-use crate::kind::{Causes, CellInput, Context, KindDef, Strategy, WRITTEN_METADATA};
+use crate::kind::{CLIENT_WRITABLE_METADATA, Causes, CellInput, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};
 use crate::kinds::cells;
 use crate::meta::quantity::Quantity;
@@ -54,7 +54,7 @@ struct ResourceClaim;
 
 impl Strategy for ResourceClaim {
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
-        &WRITTEN_METADATA
+        &CLIENT_WRITABLE_METADATA
     }
     fn tracks_generation(&self, _def: &KindDef) -> bool {
         false

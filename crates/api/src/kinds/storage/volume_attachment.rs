@@ -1,7 +1,7 @@
 //! VolumeAttachment: a volume attached to a node.
 
 use super::validation;
-use crate::kind::{Causes, Context, KindDef, Strategy, WRITTEN_METADATA};
+use crate::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, field, name, text};
 use crate::meta::names;
 use crate::tree;
@@ -40,7 +40,7 @@ const SOURCE: GoStruct = GoStruct(&[
 
 impl Strategy for VolumeAttachment {
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
-        &WRITTEN_METADATA
+        &CLIENT_WRITABLE_METADATA
     }
     fn tracks_generation(&self, _def: &KindDef) -> bool {
         false

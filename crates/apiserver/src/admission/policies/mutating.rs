@@ -9,7 +9,7 @@ use crate::admission::pipeline::AdmissionPipeline;
 use crate::admission::reinvocation::{MutationRounds, PolicyCall, Reinvocation};
 use crate::admission::review::ReviewRequest;
 use crate::patch::configuration::merge_configuration;
-use crate::patch::patch_if_tests_hold;
+use crate::patch::patch_if_tests_pass;
 use crate::registry::kinds::Resource;
 use crate::registry::schemas::{definition_of, served_schema};
 use kybern_admission::{Operation, Request};
@@ -210,7 +210,7 @@ impl AdmissionPipeline<'_> {
             }
             Patch::Operations(operations) => {
                 let patched =
-                    patch_if_tests_hold(review.object, &operations).map_err(|error| format!("JSON Patch: {error}"))?;
+                    patch_if_tests_pass(review.object, &operations).map_err(|error| format!("JSON Patch: {error}"))?;
                 let Some(patched) = patched else { return Ok(false) };
                 let is_custom = resource.def().is_custom();
                 let validation = if is_custom { FieldValidation::Ignore } else { FieldValidation::Strict };

@@ -1,6 +1,6 @@
 //! Conformance specs for ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
 
-use super::{create, create_namespace, next_event, on_all_servers, run, type_and_name};
+use super::{create, create_namespace, next_event, run, type_and_name, wait_for_all_servers};
 use crate::helpers::{names, no_body};
 use crate::test_webhook::CONFIGURATIONS;
 use crate::three_servers::TestCluster;
@@ -41,7 +41,7 @@ async fn create_bound_policy(
 async fn check_denied(cluster: &TestCluster, name: &str, policy: Value, expected: &str, allowed_replicas: i64) {
     let apps = create_bound_policy(cluster, "validating", name, policy, json!({"validationActions": ["Deny"]})).await;
     let deployments = format!("{apps}/deployments");
-    on_all_servers("the policy denies", async || {
+    wait_for_all_servers("the policy denies", async || {
         let reply = cluster.post(&format!("{deployments}?dryRun=All"), &objects::deployment("marker", 1)).await;
         if reply.code == 201 {
             return Err(reply.json);
@@ -103,7 +103,7 @@ fn a_binding_matches_equivalent_versions() {
         let autoscaler = json!({"metadata": {"name": "web"}, "spec": {"scaleTargetRef": target, "maxReplicas": 2}});
         for version in ["v1", "v2"] {
             let path = format!("/apis/autoscaling/{version}/namespaces/{NAME}/horizontalpodautoscalers?dryRun=All");
-            on_all_servers("the policy denies", async || {
+            wait_for_all_servers("the policy denies", async || {
                 let reply = cluster.post(&path, &autoscaler).await;
                 if reply.message().ends_with("failed expression: false") { Ok(()) } else { Err(reply.json) }
             })
@@ -117,7 +117,7 @@ async fn check_mutated(cluster: &TestCluster, name: &str, expression: &str, is_m
     let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
     let policy = json!({"reinvocationPolicy": "Never", "mutations": [mutation]});
     let apps = create_bound_policy(cluster, "mutating", name, policy, json!({})).await;
-    on_all_servers("the policy changes objects", async || {
+    wait_for_all_servers("the policy changes objects", async || {
         let reply = cluster.post(&format!("{apps}/deployments?dryRun=All"), &objects::deployment("marker", 1)).await;
         assert_eq!(reply.code, 201, "{}", reply.json);
         if is_mutated(&reply.json) { Ok(()) } else { Err(reply.json) }

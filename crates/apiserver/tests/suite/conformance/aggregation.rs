@@ -1,6 +1,6 @@
 //! The conformance spec for aggregated APIs: an extension API server behind a Service, reached through every server.
 
-use super::{create, on_all_servers, run};
+use super::{create, run, wait_for_all_servers};
 use crate::extension_server::ExtensionServer;
 use crate::helpers::{names, no_body, wait_until};
 use base64::Engine as _;
@@ -27,7 +27,7 @@ fn an_extension_api_server_is_reached_through_every_server() {
             "caBundle": STANDARD.encode(&extension.ca), "service": {"namespace": "default", "name": "extension"}}});
         create(cluster, API_SERVICES, &service).await;
         let (path, things) = (format!("{API_SERVICES}/{NAME}"), format!("{PATH}/namespaces/default/things"));
-        on_all_servers("the API is served", async || {
+        wait_for_all_servers("the API is served", async || {
             let reply = cluster.get(&things).await;
             if reply.code == 200 {
                 return Ok(());

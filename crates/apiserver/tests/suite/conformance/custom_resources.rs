@@ -2,8 +2,8 @@
 //! and for lists of objects stored in different versions, are in `three_servers/conversion.rs`.
 
 use super::{
-    DEFINITIONS, JSON_PATCH, any_fields, create, define, definition, finish_deletion, next_event, on_all_servers, run,
-    thing, things, type_and_name,
+    DEFINITIONS, JSON_PATCH, any_fields, create, create_crd, definition, finish_deletion, next_event, run, thing,
+    things, type_and_name, wait_for_all_servers,
 };
 use crate::conversion_webhooks::{V1, V2, Webhook, v1, v2};
 use crate::helpers::{names, no_body};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 fn a_definition_is_created_and_deleted() {
     run(async |cluster| {
         const GROUP: &str = "created.example.com";
-        let path = define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
+        let path = create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
         create(cluster, &things(GROUP, "v1"), &thing(GROUP, "v1", "a", json!({}))).await;
         for _ in 0..3 {
             assert_eq!(names(&cluster.get(&things(GROUP, "v1")).await.json), ["a"]);
@@ -23,7 +23,7 @@ fn a_definition_is_created_and_deleted() {
         assert_eq!(deleted.code, 200, "{}", deleted.json);
         assert_eq!(cluster.delete(&format!("{}/a", things(GROUP, "v1")), &no_body()).await.code, 200);
         finish_deletion(cluster, &path).await;
-        on_all_servers("the kind is gone", async || {
+        wait_for_all_servers("the kind is gone", async || {
             let reply = cluster.get(&things(GROUP, "v1")).await;
             if reply.code == 404 { Ok(()) } else { Err(reply.json) }
         })
@@ -57,7 +57,7 @@ fn definitions_are_listed_and_deleted_by_label() {
 #[test]
 fn the_status_of_a_definition_is_read_and_written() {
     run(async |cluster| {
-        let path = define(cluster, &definition("status.example.com", &[("v1", any_fields())])).await;
+        let path = create_crd(cluster, &definition("status.example.com", &[("v1", any_fields())])).await;
         let status = format!("{path}/status");
         let mut stored = cluster.get(&status).await.json;
         // Go clients also send the fields that they leave empty.
@@ -102,7 +102,7 @@ fn defaults_are_set_when_objects_are_read_and_written() {
         let string_schema = json!({"type": "string"});
         let schema =
             json!({"type": "object", "properties": {"a": string_schema, "b": string_schema, "c": string_schema}});
-        let path = define(cluster, &definition(GROUP, &[("v1", schema)])).await;
+        let path = create_crd(cluster, &definition(GROUP, &[("v1", schema)])).await;
         let collection = things(GROUP, "v1");
         create(cluster, &collection, &thing(GROUP, "v1", "old", json!({}))).await;
         let fields = |object: &Value| [&object["a"], &object["b"], &object["c"]].map(Clone::clone);
@@ -111,7 +111,7 @@ fn defaults_are_set_when_objects_are_read_and_written() {
             assert_eq!(changed.code, 200, "{}", changed.json);
         };
         let wait_for_defaults = async |name: &str, expected: Value| {
-            on_all_servers("the defaults", async || {
+            wait_for_all_servers("the defaults", async || {
                 let object = cluster.get(&format!("{collection}/{name}")).await.json;
                 if json!(fields(&object)) == expected { Ok(()) } else { Err(object) }
             })
@@ -142,7 +142,7 @@ fn objects_are_watched_by_their_names() {
         const GROUP: &str = "watched.example.com";
         let mut cluster_wide = definition(GROUP, &[("v1", any_fields())]);
         cluster_wide["spec"]["scope"] = "Cluster".into();
-        define(cluster, &cluster_wide).await;
+        create_crd(cluster, &cluster_wide).await;
         let collection = format!("/apis/{GROUP}/v1/test-things");
         let mut watches = Vec::new();
         for name in ["a", "b"] {
@@ -167,7 +167,7 @@ fn objects_are_watched_by_their_names() {
 
 /// Waits until each server finds these objects by a field selector.
 async fn wait_for_selected(cluster: &TestCluster, selector: &str, expected: &[&str]) {
-    on_all_servers(selector, async || {
+    wait_for_all_servers(selector, async || {
         let found = cluster.get(selector).await.json;
         if names(&found) == expected { Ok(()) } else { Err(found) }
     })
@@ -178,7 +178,7 @@ async fn wait_for_selected(cluster: &TestCluster, selector: &str, expected: &[&s
 fn objects_are_selected_by_the_fields_of_each_version() {
     run(async |cluster| {
         let webhook = Webhook::start().await;
-        define(cluster, &webhook.definition("v1")).await;
+        create_crd(cluster, &webhook.definition("v1")).await;
         create(cluster, V1, &v1("a", "host1:80")).await;
         create(cluster, V1, &v1("b", "host1:8080")).await;
         create(cluster, V2, &v2("c", "host1", "80")).await;

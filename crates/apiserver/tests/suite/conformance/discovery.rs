@@ -1,6 +1,6 @@
 //! Conformance specs for discovery.
 
-use super::{any_fields, create, define, definition, on_all_servers, run};
+use super::{any_fields, create, create_crd, definition, run, wait_for_all_servers};
 use crate::helpers::names;
 use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
@@ -44,8 +44,8 @@ fn client_libraries_get_aggregated_documents() {
 
 fn check_new_group(group: &'static str, accept: &'static str) {
     run(async |cluster| {
-        define(cluster, &definition(group, &[("v1", any_fields())])).await;
-        on_all_servers("the new group", async || {
+        create_crd(cluster, &definition(group, &[("v1", any_fields())])).await;
+        wait_for_all_servers("the new group", async || {
             let document = get_aggregated_discovery(cluster, "/apis", accept).await;
             let mut found = document["items"].as_array().into_iter().flatten();
             let found = found.find(|item| item["metadata"]["name"] == group).ok_or_else(|| document.clone())?;

@@ -1,6 +1,6 @@
 //! Conformance specs for `fieldValidation=Strict`.
 
-use super::{APPLY_PATCH, any_fields, define, definition, run, thing, things};
+use super::{APPLY_PATCH, any_fields, create_crd, definition, run, thing, things};
 use crate::three_servers::{Reply, TestCluster};
 use kybern_testkit::objects;
 use serde_json::{Value, json};
@@ -53,7 +53,7 @@ async fn apply(cluster: &TestCluster, group: &str, config: String) -> Reply {
 
 /// Creates a CRD, applies an object with these fields, and returns the error message.
 async fn apply_error(cluster: &TestCluster, group: &str, fields: Value) -> String {
-    define(cluster, &definition(group, &[("v1", schema())])).await;
+    create_crd(cluster, &definition(group, &[("v1", schema())])).await;
     let response = apply(cluster, group, thing(group, "v1", "a", fields).to_string()).await;
     assert!(response.code >= 400, "{}", response.json);
     response.message().to_owned()
@@ -63,7 +63,7 @@ async fn apply_error(cluster: &TestCluster, group: &str, fields: Value) -> Strin
 fn a_valid_custom_resource_is_applied() {
     run(async |cluster| {
         const GROUP: &str = "valid.example.com";
-        define(cluster, &definition(GROUP, &[("v1", schema())])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", schema())])).await;
         let template = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": {}});
         let fields = json!({"spec": {"schedule": "* * * * *", "template": template}});
         let applied = apply(cluster, GROUP, thing(GROUP, "v1", "a", fields).to_string()).await;
@@ -76,7 +76,7 @@ fn a_valid_custom_resource_is_applied() {
 fn arbitrary_fields_are_applied_without_a_schema() {
     run(async |cluster| {
         const GROUP: &str = "open.example.com";
-        define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
         let fields = json!({"unknownField": {"unknown": [1]}});
         let applied = apply(cluster, GROUP, thing(GROUP, "v1", "a", fields).to_string()).await;
         assert_eq!((applied.code, &applied.json["unknownField"]["unknown"]), (201, &json!([1])), "{}", applied.json);
@@ -108,7 +108,7 @@ fn unknown_metadata_of_a_custom_resource_is_refused() {
 fn duplicate_fields_of_a_custom_resource_are_refused_with_their_line() {
     run(async |cluster| {
         const GROUP: &str = "duplicates.example.com";
-        define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
         let head = format!("apiVersion: {GROUP}/v1\nkind: Test-Thing\nmetadata:\n  name: a\n");
         let config = format!("{head}spec:\n  first: 1\n  foo: foo1\n  second: 2\n  foo: foo2\n");
         let response = apply(cluster, GROUP, config).await;

@@ -73,7 +73,7 @@ async fn create_namespace(cluster: &TestCluster, name: &str) -> String {
 
 /// Repeats a check until it has passed on each server. The check must send exactly one request, because requests go to
 /// the servers in turn.
-async fn on_all_servers(description: &str, mut check: impl AsyncFnMut() -> Result<(), Value>) {
+async fn wait_for_all_servers(description: &str, mut check: impl AsyncFnMut() -> Result<(), Value>) {
     let mut passed = 0;
     wait_until(description, async || {
         match check().await {
@@ -134,7 +134,7 @@ fn thing(group: &str, version: &str, name: &str, fields: Value) -> Value {
 }
 
 /// Creates a CRD and accepts its names, as the leader's controller does. Returns its path.
-async fn define(cluster: &TestCluster, definition: &Value) -> String {
+async fn create_crd(cluster: &TestCluster, definition: &Value) -> String {
     let created = create(cluster, DEFINITIONS, definition).await;
     let name = created["metadata"]["name"].as_str().expect("a name");
     let definitions = cluster.get(DEFINITIONS).await.json;

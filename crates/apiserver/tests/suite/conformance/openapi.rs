@@ -1,6 +1,6 @@
 //! Conformance specs for the OpenAPI documents of custom resources, which kubectl uses to validate and explain objects.
 
-use super::{JSON_PATCH, any_fields, define, definition, run, thing, things};
+use super::{JSON_PATCH, any_fields, create_crd, definition, run, thing, things};
 use crate::helpers::wait_until;
 use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
@@ -69,7 +69,7 @@ async fn create_strictly(cluster: &TestCluster, group: &str, object: &Value) -> 
 fn a_schema_is_published_and_checked() {
     run(async |cluster| {
         const GROUP: &str = "schema.example.com";
-        define(cluster, &definition(GROUP, &[("v1", nested_schema())])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", nested_schema())])).await;
         let name = model_name(GROUP, "v1");
         wait_for_definitions(cluster, 10, |definitions| {
             let spec = &definitions[&name]["properties"]["spec"];
@@ -121,7 +121,7 @@ async fn check_any_fields(cluster: &TestCluster, group: &str, fields: Value) {
 fn a_definition_without_schema_is_published_as_an_object() {
     run(async |cluster| {
         const GROUP: &str = "schemaless.example.com";
-        define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
         let name = model_name(GROUP, "v1");
         let kind = json!([{"group": GROUP, "version": "v1", "kind": "Test-Thing"}]);
         let expected = json!({"type": "object", "x-kubernetes-group-version-kind": kind});
@@ -137,7 +137,7 @@ fn unknown_fields_are_kept_at_the_root() {
         const GROUP: &str = "open-root.example.com";
         let mut schema = nested_schema();
         schema["x-kubernetes-preserve-unknown-fields"] = true.into();
-        define(cluster, &definition(GROUP, &[("v1", schema)])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", schema)])).await;
         let name = model_name(GROUP, "v1");
         wait_for_definitions(cluster, 3, |definitions| {
             definitions[&name]["type"] == "object" && definitions[&name]["properties"].is_null()
@@ -154,7 +154,7 @@ fn unknown_fields_are_kept_in_a_nested_object() {
         const GROUP: &str = "open-spec.example.com";
         let mut schema = nested_schema();
         schema["properties"]["spec"]["x-kubernetes-preserve-unknown-fields"] = true.into();
-        define(cluster, &definition(GROUP, &[("v1", schema)])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", schema)])).await;
         let name = model_name(GROUP, "v1");
         wait_for_definitions(cluster, 3, |definitions| {
             let fields = &definitions[&name]["properties"];
@@ -172,7 +172,7 @@ fn unknown_fields_are_kept_in_a_nested_object() {
 async fn check_published(cluster: &TestCluster, definitions: Vec<Value>) {
     let mut models = Vec::new();
     for definition in &definitions {
-        define(cluster, definition).await;
+        create_crd(cluster, definition).await;
         let (group, kind) = (definition["spec"]["group"].clone(), definition["spec"]["names"]["kind"].clone());
         for version in definition["spec"]["versions"].as_array().expect("versions") {
             let model = model_name(group.as_str().expect("a group"), version["name"].as_str().expect("a name"));
@@ -226,7 +226,7 @@ fn definitions_of_different_kinds_are_published() {
 fn a_renamed_version_is_published_under_its_new_name() {
     run(async |cluster| {
         const GROUP: &str = "renamed.example.com";
-        let path = define(cluster, &definition(GROUP, &[("v2", nested_schema()), ("v3", nested_schema())])).await;
+        let path = create_crd(cluster, &definition(GROUP, &[("v2", nested_schema()), ("v3", nested_schema())])).await;
         let [v2, v3, v4] = ["v2", "v3", "v4"].map(|version| model_name(GROUP, version));
         let contains = |definitions: &Value, name: &str| definitions.get(name).is_some();
         wait_for_definitions(cluster, 3, |all| contains(all, &v2) && contains(all, &v3)).await;
@@ -243,7 +243,7 @@ fn a_renamed_version_is_published_under_its_new_name() {
 fn a_version_that_is_not_served_is_not_published() {
     run(async |cluster| {
         const GROUP: &str = "unserved.example.com";
-        let path = define(cluster, &definition(GROUP, &[("v5", nested_schema()), ("v6", nested_schema())])).await;
+        let path = create_crd(cluster, &definition(GROUP, &[("v5", nested_schema()), ("v6", nested_schema())])).await;
         let before = cluster.get(&path).await;
         let mut changed = before.json.clone();
         changed["spec"]["versions"][1]["served"] = false.into();

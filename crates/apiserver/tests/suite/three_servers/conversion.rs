@@ -1,16 +1,16 @@
 //! Tests conversion webhooks in a cluster: every server calls them, not only the leader.
 
 use super::TestCluster;
-use crate::conversion_webhooks::{DEFINITION, DEFINITIONS, V1, V2, Webhook, accepted, v1, v2};
+use crate::conversion_webhooks::{DEFINITION, DEFINITIONS, V1, V2, Webhook, accepted_status, v1, v2};
 use crate::helpers::names;
 use serde_json::{Value, json};
 
 #[tokio::test]
 async fn every_server_converts_objects_written_through_the_others() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let webhook = Webhook::start().await;
         assert_eq!(cluster.post(DEFINITIONS, &webhook.definition("v1")).await.code, 201);
-        assert_eq!(cluster.merge(&format!("{DEFINITION}/status"), &accepted()).await.code, 200);
+        assert_eq!(cluster.merge(&format!("{DEFINITION}/status"), &accepted_status()).await.code, 200);
         let mut lines = cluster.watch(&format!("{V2}?watch=1")).await;
         let mut expected = Vec::new();
         // Each request goes to the next server; the storage version changes in the middle.

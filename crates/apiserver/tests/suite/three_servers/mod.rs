@@ -75,7 +75,7 @@ impl TestCluster {
     }
 
     /// Starts two clusters: one on an in-memory store, one on a replicated store.
-    pub async fn both() -> [Self; 2] {
+    pub async fn start_on_each_store() -> [Self; 2] {
         [Self::start().await, Self::replicated(false).await]
     }
 

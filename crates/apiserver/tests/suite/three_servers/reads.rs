@@ -9,7 +9,7 @@ const EXPIRY_TIME: Duration = Duration::from_secs(600);
 
 #[tokio::test]
 async fn get_is_at_least_as_fresh_as_the_requested_resource_version() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         for round in 0..6 {
             let name = format!("m{round}");
             let written = cluster.create_config_maps(&[&name]).await;
@@ -55,7 +55,7 @@ async fn too_large_resource_version_is_reported_with_its_cause() {
 
 #[tokio::test]
 async fn list_waits_for_a_future_revision() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let future_revision = cluster.create_config_maps(&["a"]).await + 5;
         let path = format!("{CONFIG_MAPS}?resourceVersion={future_revision}");
         let (list, ()) = tokio::join!(cluster.get(&path), async {
@@ -73,7 +73,7 @@ async fn list_waits_for_a_future_revision() {
 
 #[tokio::test]
 async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let old = cluster.create_config_maps(&["a"]).await;
         let new = cluster.create_config_maps(&["b", "c"]).await;
         let page = cluster.get(&format!("{CONFIG_MAPS}?limit=1")).await;
@@ -128,7 +128,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
 
 #[tokio::test]
 async fn pages_come_from_any_server_at_one_revision() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let all_names = ["a", "b", "c", "d", "e", "f", "g"];
         cluster.create_config_maps(&all_names).await;
         let mut revision = None;

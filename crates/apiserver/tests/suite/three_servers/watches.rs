@@ -61,7 +61,7 @@ async fn watch_from_a_future_revision_skips_earlier_events() {
 
 #[tokio::test]
 async fn every_write_through_one_server_reaches_the_others_in_order() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let start_revision = cluster.get(CONFIG_MAPS).await.revision();
         let mut streams = Vec::new();
         for _ in 0..3 {
@@ -96,7 +96,7 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
 
 #[tokio::test]
 async fn selector_turns_label_changes_into_added_and_deleted_events() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let start_revision = cluster.create_config_maps(&["a"]).await;
         let mut lines = cluster
             .watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={start_revision}&labelSelector=app%3Dweb"))
@@ -123,7 +123,7 @@ async fn selector_turns_label_changes_into_added_and_deleted_events() {
 
 #[tokio::test]
 async fn initial_events_end_with_a_bookmark() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let newest = cluster.create_config_maps(&["a", "b"]).await;
         let base = format!("{CONFIG_MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan");
         for rv in [String::new(), "&resourceVersion=".into(), format!("&resourceVersion={newest}")] {

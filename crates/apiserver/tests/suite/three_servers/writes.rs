@@ -10,7 +10,7 @@ const APPLY: &str = "application/apply-patch+yaml";
 
 #[tokio::test]
 async fn writes_without_changes_are_skipped() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let path = format!("{CONFIG_MAPS}/a");
         let revision = cluster.create_config_maps(&["a"]).await;
         let mut lines = cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={revision}")).await;
@@ -42,7 +42,7 @@ async fn writes_without_changes_are_skipped() {
 
 #[tokio::test]
 async fn stale_update_conflicts_and_unconditional_update_does_not() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let path = format!("{CONFIG_MAPS}/a");
         let old = cluster.create_config_maps(&["a"]).await;
         cluster.merge(&path, &json!({"data": {"key": "2"}})).await;
@@ -83,7 +83,7 @@ async fn stale_update_conflicts_and_unconditional_update_does_not() {
 
 #[tokio::test]
 async fn delete_checks_its_preconditions() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let path = format!("{CONFIG_MAPS}/a");
         let old = cluster.create_config_maps(&["a"]).await;
         let uid = cluster.get(&path).await.json["metadata"]["uid"].clone();
@@ -108,7 +108,7 @@ async fn delete_checks_its_preconditions() {
 
 #[tokio::test]
 async fn dry_run_returns_the_result_and_stores_nothing() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let created = cluster.post(&format!("{CONFIG_MAPS}?dryRun=All"), &objects::config_map("dry", "1")).await;
         assert_eq!(created.code, 201);
         let metadata = &created.json["metadata"];
@@ -205,7 +205,7 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
 
 #[tokio::test]
 async fn deletion_waits_for_finalizers_and_the_grace_period() {
-    for cluster in TestCluster::both().await {
+    for cluster in TestCluster::start_on_each_store().await {
         let mut map = objects::config_map("held", "1");
         map["metadata"]["finalizers"] = json!(["example.com/hold"]);
         assert_eq!(cluster.post(CONFIG_MAPS, &map).await.code, 201);

@@ -2,7 +2,7 @@
 
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
-use kybern_reconcile::plan::later;
+use kybern_reconcile::plan::time_after;
 use std::time::Duration;
 
 /// How long to wait for an unhealthy node to unmount a volume before detaching it anyway.
@@ -30,7 +30,7 @@ pub(super) fn decide(
     if !is_in_use || node.is_some_and(|n| n.out_of_service) {
         return DetachDecision::Now;
     }
-    let due = later(since, MAX_WAIT_FOR_UNMOUNT);
+    let due = time_after(since, MAX_WAIT_FOR_UNMOUNT);
     match node.is_some_and(|n| n.ready) {
         true => DetachDecision::Wait(None),
         false if due <= now => DetachDecision::Now,

@@ -5,7 +5,7 @@ use crate::extracts::Phase;
 use crate::metrics::Sample;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use kybern_reconcile::plan::later;
+use kybern_reconcile::plan::time_after;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -191,8 +191,8 @@ fn is_starting(now: Timestamp, pod: &Pod, sample: &Sample) -> bool {
     let (Some(ready), Some(start)) = (ready, status.and_then(|s| s.start_time.as_ref())) else { return true };
     let unready = ready.status == "False";
     let since = ready.last_transition_time.as_ref().map_or(start.0, |t| t.0);
-    if later(start.0, CPU_INITIALIZATION_PERIOD) > now {
-        return unready || sample.timestamp < later(since, sample.window);
+    if time_after(start.0, CPU_INITIALIZATION_PERIOD) > now {
+        return unready || sample.timestamp < time_after(since, sample.window);
     }
-    unready && later(start.0, INITIAL_READINESS_DELAY) > since
+    unready && time_after(start.0, INITIAL_READINESS_DELAY) > since
 }

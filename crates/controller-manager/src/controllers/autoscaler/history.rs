@@ -1,7 +1,7 @@
 //! Recent recommendations and scaling events of an autoscaler.
 
 use jiff::Timestamp;
-use kybern_reconcile::plan::later;
+use kybern_reconcile::plan::time_after;
 use std::time::Duration;
 
 /// Maximum age of entries. It covers the longest possible stabilization window and policy period.
@@ -30,7 +30,7 @@ impl ScalingHistory {
         if self.recommendations.is_empty() {
             self.recommendations.push((now, replicas));
         }
-        let is_recent = |at: &Timestamp| later(*at, MAX_AGE) >= now;
+        let is_recent = |at: &Timestamp| time_after(*at, MAX_AGE) >= now;
         self.recommendations.retain(|(at, _)| is_recent(at));
         self.changes.retain(|(at, _)| is_recent(at));
     }

@@ -6,7 +6,7 @@ use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use kybern_client::typed;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
-use kybern_reconcile::plan::{Plan, delete, later};
+use kybern_reconcile::plan::{Plan, delete, time_after};
 use kybern_reconcile::view::{PlanContext, decode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ fn expiration(csr: &CertificateSigningRequest, created: Timestamp) -> Timestamp 
     let conditions = csr.status.as_ref().and_then(|s| s.conditions.as_ref());
     let last = conditions.into_iter().flatten().filter_map(|c| c.last_update_time.as_ref().map(|t| t.0)).max();
     match last.filter(|_| decided) {
-        Some(at) => later(at, APPROVED_EXPIRATION),
-        None => later(created, PENDING_EXPIRATION),
+        Some(at) => time_after(at, APPROVED_EXPIRATION),
+        None => time_after(created, PENDING_EXPIRATION),
     }
 }

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Node;
 use kybern_api::net::ClusterCidrs;
 use kybern_client::store::Item;
 use kybern_reconcile::Error;
-use kybern_reconcile::plan::later;
+use kybern_reconcile::plan::time_after;
 use kybern_reconcile::view::{View, decode};
 use std::net::IpAddr;
 
@@ -90,7 +90,7 @@ fn is_gone_since(node: &Item, joined_at: Option<Timestamp>) -> Result<bool, Erro
     let lost_at = lost.and_then(|condition| condition.last_transition_time);
     Ok(lost_at
         .zip(joined_at)
-        .is_some_and(|(lost_at, joined_at)| lost_at.0 <= later(joined_at, NODE_MONITOR_GRACE_PERIOD)))
+        .is_some_and(|(lost_at, joined_at)| lost_at.0 <= time_after(joined_at, NODE_MONITOR_GRACE_PERIOD)))
 }
 
 /// Returns true if this change may free an address that the node shares with another node, because the node was lost or

@@ -11,7 +11,7 @@ use crate::pod_template::create_events;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use kybern_reconcile::Error;
-use kybern_reconcile::plan::{Action, EventRecord, Plan, Spacing, create, later, reference};
+use kybern_reconcile::plan::{Action, EventRecord, Plan, Spacing, create, reference, time_after};
 use std::time::Duration;
 
 /// Maximum number of pods that one plan creates or deletes.
@@ -125,7 +125,7 @@ impl<'a> DaemonSetSync<'a> {
         let age = now.as_second().saturating_sub(daemon_pod.object.metadata.creation_timestamp);
         let failures = if age > FAILURE_RESET_SECONDS { 0 } else { pod::previous_failures(daemon_pod)? };
         let created = Timestamp::from_second(daemon_pod.object.metadata.creation_timestamp).unwrap_or(now);
-        let due = later(created, backoff(failures));
+        let due = time_after(created, backoff(failures));
         if due > now {
             changes.requeue_at = Some(due);
             return Ok(());

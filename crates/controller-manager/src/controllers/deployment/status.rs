@@ -6,7 +6,7 @@ use crate::owned_pods::nonzero;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DeploymentCondition, DeploymentStatus};
 use kybern_reconcile::Error;
-use kybern_reconcile::plan::{Plan, later, patch_object};
+use kybern_reconcile::plan::{Plan, patch_object, time_after};
 use std::time::Duration;
 
 const AVAILABLE: &str = "Available";
@@ -175,7 +175,7 @@ impl Rollout<'_> {
 
     fn condition_deadline(&self, condition: Option<&DeploymentCondition>) -> Option<Timestamp> {
         let since = condition?.last_update_time.as_ref()?.0;
-        Some(later(since, self.progress_deadline()?))
+        Some(time_after(since, self.progress_deadline()?))
     }
 
     /// Returns None if the Deployment has no deadline.

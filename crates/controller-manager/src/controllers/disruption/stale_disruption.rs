@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
-use kybern_reconcile::plan::{Plan, later, patch_object};
+use kybern_reconcile::plan::{Plan, patch_object, time_after};
 use kybern_reconcile::view::{PlanContext, decode};
 
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
@@ -19,7 +19,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     else {
         return Ok(plan);
     };
-    let due = later(Timestamp::from_second(since).unwrap_or(Timestamp::UNIX_EPOCH), DELETION_TIMEOUT);
+    let due = time_after(Timestamp::from_second(since).unwrap_or(Timestamp::UNIX_EPOCH), DELETION_TIMEOUT);
     if due > context.now {
         plan.requeue_at(due, context.now);
         return Ok(plan);

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kybern_api::meta::selector::Selector;
 use kybern_client::store::Item;
 use kybern_reconcile::Error;
-use kybern_reconcile::plan::{EventRecord, Plan, later, patch_object, reference};
+use kybern_reconcile::plan::{EventRecord, Plan, patch_object, reference, time_after};
 use kybern_reconcile::view::PlanContext;
 use std::collections::BTreeMap;
 
@@ -94,7 +94,7 @@ impl<'a> PendingDisruptions<'a> {
         let mut pending = Self::default();
         for pod in pods.iter().filter(|p| p.object.metadata.deletion_timestamp.is_none()) {
             let Some(at) = disrupted_pods.get(pod.object.metadata.name.as_str()) else { continue };
-            let due = later(at.0, DELETION_TIMEOUT);
+            let due = time_after(at.0, DELETION_TIMEOUT);
             if due <= context.now {
                 pending.overdue.push(pod);
             } else {

@@ -4,7 +4,7 @@ use super::failure::{FailureAction, FailureActions};
 use super::pods::TrackedPod;
 use super::spec::JobSpecView;
 use k8s_openapi::api::batch::v1::JobStatus;
-use kybern_api::indexes::Indexes;
+use kybern_api::completion_indexes::Indexes;
 use std::collections::HashMap;
 
 /// The state of a Job's indexes.

@@ -4,7 +4,7 @@ use super::sync::JobSync;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{JobCondition, JobStatus, SuccessPolicy};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kybern_api::indexes::Indexes;
+use kybern_api::completion_indexes::Indexes;
 
 /// The outcome of a Job. An interim condition reports it first. The terminal condition follows once all pods have
 /// terminated and are counted.

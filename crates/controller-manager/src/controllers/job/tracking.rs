@@ -12,7 +12,7 @@ use super::pods::{TRACKING_FINALIZER, TrackedPod};
 use super::sync::JobSync;
 use crate::owned_pods::nonzero;
 use k8s_openapi::api::batch::v1::{JobStatus, UncountedTerminatedPods};
-use kybern_api::indexes::Indexes;
+use kybern_api::completion_indexes::Indexes;
 use kybern_api::object::Object;
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;

@@ -7,7 +7,7 @@ use kybern_api::placement::tolerates;
 use kybern_client::store::Item;
 use kybern_client::typed;
 use kybern_reconcile::Error;
-use kybern_reconcile::plan::{EventRecord, OutcomeEvents, Plan, delete, later, patch_object, reference};
+use kybern_reconcile::plan::{EventRecord, OutcomeEvents, Plan, delete, patch_object, reference, time_after};
 use kybern_reconcile::view::{PlanContext, decode};
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ fn eviction_time(
         } else {
             // The shortest `tolerationSeconds` applies. Tolerations without a limit do not extend it.
             let limit = matching.iter().filter_map(|t| t.toleration_seconds).min();
-            limit.map(|s| later(since, Duration::from_secs(s.max(0).unsigned_abs())))
+            limit.map(|s| time_after(since, Duration::from_secs(s.max(0).unsigned_abs())))
         };
         earliest = [earliest, at].into_iter().flatten().min();
     }

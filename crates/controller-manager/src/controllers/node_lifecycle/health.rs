@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use kybern_client::store::Item;
-use kybern_reconcile::plan::later;
+use kybern_reconcile::plan::time_after;
 use kybern_reconcile::view::PlanContext;
 
 /// Status of the Ready condition.
@@ -30,7 +30,7 @@ pub(super) fn heartbeat_deadline(context: &PlanContext<'_>, node: &Node) -> Opti
         Some(lease) => lease.last_observed_change,
         None => node.metadata.creation_timestamp.as_ref()?.0,
     };
-    Some(later(last_heartbeat, NODE_MONITOR_GRACE_PERIOD))
+    Some(time_after(last_heartbeat, NODE_MONITOR_GRACE_PERIOD))
 }
 
 /// Returns the status of the Ready condition.

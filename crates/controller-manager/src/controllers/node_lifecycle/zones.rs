@@ -9,7 +9,7 @@ use crate::extracts::NodeExtract;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kybern_client::store::Item;
-use kybern_reconcile::plan::later;
+use kybern_reconcile::plan::time_after;
 use kybern_reconcile::view::PlanContext;
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
         .filter_map(|(_, extract)| extract.no_execute_since)
         .max()
         .and_then(|s| Timestamp::from_second(s).ok());
-    if let Some(next) = last.map(|last| later(last, interval)).filter(|next| *next > context.now) {
+    if let Some(next) = last.map(|last| time_after(last, interval)).filter(|next| *next > context.now) {
         return EvictionTime::At(next);
     }
     // Nodes are evicted in the order of their names, so that two nodes are never evicted at the same time.
@@ -74,6 +74,6 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
     if first.is_none_or(|first| first >= name) {
         EvictionTime::Now
     } else {
-        EvictionTime::At(later(context.now, interval))
+        EvictionTime::At(time_after(context.now, interval))
     }
 }

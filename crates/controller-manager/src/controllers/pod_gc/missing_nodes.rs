@@ -1,7 +1,7 @@
 //! Tracks nodes that pods refer to, but that do not exist.
 
 use jiff::Timestamp;
-use kybern_reconcile::plan::later;
+use kybern_reconcile::plan::time_after;
 use parking_lot::Mutex;
 use smol_str::SmolStr;
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ impl MissingNodes {
     /// Returns the time at which the node was first seen missing. The first call records `now`.
     pub(super) fn missing_since(&self, node: &SmolStr, now: Timestamp) -> Timestamp {
         let mut entries = self.0.lock();
-        entries.retain(|_, since| later(*since, MAX_AGE) > now);
+        entries.retain(|_, since| time_after(*since, MAX_AGE) > now);
         *entries.entry(node.clone()).or_insert(now)
     }
     /// Removes the entry of an existing node.

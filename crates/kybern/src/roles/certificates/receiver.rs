@@ -1,7 +1,7 @@
 //! A server's part of a rotation: installs every set of keys that the leader writes, and reports its generation.
 
 use super::manager::CertificateManager;
-use super::rotation_state::{self, RotationState, keys_from_secret, map_target, secret_target, selection};
+use super::rotation_state::{self, RotationState, config_map_target, keys_from_secret, secret_target, selection};
 use anyhow::{Context, Result};
 use kybern_api::error::{Reason, Status};
 use kybern_client::informer::Informer;
@@ -27,7 +27,7 @@ impl RotationInformers {
         let watch = |target: Target| {
             Informer::start(api.clone(), target.resource.clone(), selection(&target), None, cancel.clone())
         };
-        Self { config_map: watch(map_target()), secret: watch(secret_target()) }
+        Self { config_map: watch(config_map_target()), secret: watch(secret_target()) }
     }
 
     /// Waits until both informers have synced.
@@ -36,7 +36,10 @@ impl RotationInformers {
     }
 
     pub(super) fn state(&self) -> RotationState {
-        self.config_map.get(&name(&map_target())).map(|i| RotationState::from_object(&i.object)).unwrap_or_default()
+        self.config_map
+            .get(&name(&config_map_target()))
+            .map(|i| RotationState::from_object(&i.object))
+            .unwrap_or_default()
     }
 
     pub(super) fn keys(&self) -> Option<kybern_client::store::Item> {
@@ -53,7 +56,7 @@ fn name(target: &Target) -> NamespacedName {
 /// # Errors
 /// Returns the server's Status.
 pub(super) async fn patch_state(api: &dyn Transport, data: Value, term: u64) -> Result<(), Status> {
-    let target = Target { term, ..map_target() };
+    let target = Target { term, ..config_map_target() };
     let patch = json!({ "data": data }).to_string();
     let patch = || api.write(&target, Write::Patch(MERGE_PATCH, patch.clone().into()));
     match patch().await {

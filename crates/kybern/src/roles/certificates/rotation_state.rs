@@ -174,7 +174,7 @@ pub(super) fn target(plural: &str, name: &str) -> Target {
     }
 }
 
-pub(super) fn map_target() -> Target {
+pub(super) fn config_map_target() -> Target {
     target("configmaps", CONFIG_MAP)
 }
 

@@ -211,7 +211,7 @@ impl Bucket {
             for object in xml_elements(&document, "Contents") {
                 let name = xml_elements(object, "Key").first().map(|key| unescape(key)).unwrap_or_default();
                 let size = xml_elements(object, "Size").first().and_then(|size| size.parse().ok()).unwrap_or_default();
-                let name = name.strip_prefix(&prefix).filter(|name| is_name(name)).map(str::to_owned);
+                let name = name.strip_prefix(&prefix).filter(|name| is_snapshot_name(name)).map(str::to_owned);
                 names_and_sizes.extend(name.map(|name| (name, size)));
             }
             let Some(token) = xml_elements(&document, "NextContinuationToken").first().map(|token| unescape(token))
@@ -316,7 +316,7 @@ async fn read_document(response: Response<Incoming>) -> Result<String> {
 }
 
 /// Returns true if `name` is a valid snapshot name, and therefore safe to use as a file name.
-pub fn is_name(name: &str) -> bool {
+pub fn is_snapshot_name(name: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(stem, extension)| !stem.is_empty() && extension == EXTENSION)
         && !name.contains(['/', '\0'])
 }

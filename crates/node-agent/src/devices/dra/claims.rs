@@ -55,11 +55,11 @@ pub type Claims = BTreeMap<String, ClaimState>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodClaim {
     /// The claim's name in `spec.resourceClaims`. Empty for the claim that backs the pod's extended resources.
-    pub pod_name: String,
+    pub name_in_pod: String,
     /// The name of the ResourceClaim.
     pub name: String,
     /// True if the claim must have been created for this pod.
-    pub made_for_pod: bool,
+    pub created_for_pod: bool,
 }
 
 /// Returns a pod's claims, except for templates for which the controller decided that no claim is needed.
@@ -70,7 +70,7 @@ pub fn pod_claims(pod: &Pod) -> Result<Vec<PodClaim>, String> {
     let statuses = pod.status.as_ref().and_then(|s| s.resource_claim_statuses.as_ref());
     let mut claims = Vec::new();
     for claim in pod.spec.iter().flat_map(|s| s.resource_claims.iter().flatten()) {
-        let made_for_pod = claim.resource_claim_name.is_none();
+        let created_for_pod = claim.resource_claim_name.is_none();
         let name = match &claim.resource_claim_name {
             Some(name) => Some(name.clone()),
             None => {
@@ -80,11 +80,11 @@ pub fn pod_claims(pod: &Pod) -> Result<Vec<PodClaim>, String> {
                 status.resource_claim_name.clone()
             }
         };
-        claims.extend(name.map(|name| PodClaim { pod_name: claim.name.clone(), name, made_for_pod }));
+        claims.extend(name.map(|name| PodClaim { name_in_pod: claim.name.clone(), name, created_for_pod }));
     }
     let extended = pod.status.as_ref().and_then(|s| s.extended_resource_claim_status.as_ref());
     let extended = extended.map(|status| status.resource_claim_name.clone());
-    claims.extend(extended.map(|name| PodClaim { pod_name: String::new(), name, made_for_pod: true }));
+    claims.extend(extended.map(|name| PodClaim { name_in_pod: String::new(), name, created_for_pod: true }));
     Ok(claims)
 }
 
@@ -103,7 +103,7 @@ pub fn claim_drivers(pod: &Pod, pod_claim: &PodClaim, claim: &ResourceClaim) -> 
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let name = &pod_claim.name;
     let owners = claim.metadata.owner_references.iter().flatten();
-    if pod_claim.made_for_pod && !owners.filter(|o| o.controller == Some(true)).any(|o| o.uid == uid) {
+    if pod_claim.created_for_pod && !owners.filter(|o| o.controller == Some(true)).any(|o| o.uid == uid) {
         let pod = namespaced_name(pod);
         return Err(format!("ResourceClaim {namespace}/{name} was not created for pod {pod} (pod is not owner)"));
     }
@@ -126,7 +126,7 @@ pub struct ContainerClaim<'a> {
     /// The claim.
     pub claim: &'a ClaimState,
     /// The claim's name in the pod. Empty for the claim of extended resources.
-    pub pod_name: String,
+    pub name_in_pod: String,
     /// The name of the request in the claim. Empty means all requests.
     pub request: String,
 }
@@ -144,17 +144,17 @@ pub fn container_claims<'a>(claims: &'a Claims, pod: &Pod, container: &Container
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let referenced = pod_claims(pod).unwrap_or_default();
     let find = |name_in_pod: &str| {
-        let name = &referenced.iter().find(|claim| claim.pod_name == name_in_pod)?.name;
+        let name = &referenced.iter().find(|claim| claim.name_in_pod == name_in_pod)?.name;
         claims.values().find(|claim| claim.name == *name && claim.pods.contains(uid))
     };
     let named = container.resources.iter().flat_map(|r| r.claims.iter().flatten()).filter_map(|reference| {
         let request = reference.request.clone().unwrap_or_default();
-        Some(ContainerClaim { claim: find(&reference.name)?, pod_name: reference.name.clone(), request })
+        Some(ContainerClaim { claim: find(&reference.name)?, name_in_pod: reference.name.clone(), request })
     });
     let extended = pod.status.iter().filter_map(|s| s.extended_resource_claim_status.as_ref());
     let mappings = extended.flat_map(|status| &status.request_mappings).filter(|m| m.container_name == container.name);
     let extended = mappings.filter_map(|mapping| {
-        Some(ContainerClaim { claim: find("")?, pod_name: String::new(), request: mapping.request_name.clone() })
+        Some(ContainerClaim { claim: find("")?, name_in_pod: String::new(), request: mapping.request_name.clone() })
     });
     named.chain(extended).collect()
 }
@@ -184,9 +184,10 @@ mod tests {
         assert_eq!(missing, "pod \"ns/p\": ResourceClaim not created yet");
         let names = |status| {
             let claims = pod_claims(&pod(status)).unwrap();
-            claims.into_iter().map(|c| (c.pod_name, c.name, c.made_for_pod)).collect::<Vec<_>>()
+            claims.into_iter().map(|c| (c.name_in_pod, c.name, c.created_for_pod)).collect::<Vec<_>>()
         };
-        let claim = |pod_name: &str, name: &str, is_generated| (pod_name.to_owned(), name.to_owned(), is_generated);
+        let claim =
+            |name_in_pod: &str, name: &str, is_generated| (name_in_pod.to_owned(), name.to_owned(), is_generated);
         let unnecessary = json!({"resourceClaimStatuses": [{"name": "b"}]});
         assert_eq!(names(unnecessary), [claim("a", "shared", false)]);
         let both = json!({"resourceClaimStatuses": [{"name": "b", "resourceClaimName": "p-b"}],
@@ -197,10 +198,10 @@ mod tests {
     #[test]
     fn a_pod_can_only_use_claims_that_are_reserved_for_it() {
         let pod = pod(json!({}));
-        let pod_claim = |made_for_pod| PodClaim { pod_name: "b".into(), name: "p-b".into(), made_for_pod };
-        let drivers = |made_for_pod, metadata: serde_json::Value, status: serde_json::Value| {
+        let pod_claim = |created_for_pod| PodClaim { name_in_pod: "b".into(), name: "p-b".into(), created_for_pod };
+        let drivers = |created_for_pod, metadata: serde_json::Value, status: serde_json::Value| {
             let claim = json!({"metadata": metadata, "spec": {}, "status": status});
-            claim_drivers(&pod, &pod_claim(made_for_pod), &serde_json::from_value(claim).unwrap())
+            claim_drivers(&pod, &pod_claim(created_for_pod), &serde_json::from_value(claim).unwrap())
         };
         let message = drivers(true, json!({}), json!({})).unwrap_err();
         assert_eq!(message, "ResourceClaim ns/p-b was not created for pod ns/p (pod is not owner)");

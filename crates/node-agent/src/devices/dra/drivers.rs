@@ -165,7 +165,7 @@ impl Drivers {
 
     /// Waits for `REMOVAL_DELAY`, then deletes the ResourceSlices of drivers that have not registered since the agent
     /// started.
-    pub(super) async fn remove_absent_devices(self: Arc<Self>) {
+    pub(super) async fn delete_slices_of_absent_drivers(self: Arc<Self>) {
         tokio::time::sleep(REMOVAL_DELAY).await;
         let drivers = Arc::downgrade(&self);
         let not_registered = || -> String {

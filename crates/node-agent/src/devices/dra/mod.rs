@@ -65,7 +65,7 @@ impl ClaimManager {
 
     /// Deletes the ResourceSlices of drivers that do not register again after startup. Stops early if cancelled.
     pub async fn run(self: Arc<Self>, cancel: CancellationToken) {
-        cancel.run_until_cancelled(self.drivers.clone().remove_absent_devices()).await;
+        cancel.run_until_cancelled(self.drivers.clone().delete_slices_of_absent_drivers()).await;
     }
 
     /// Prepares the devices of a pod's claims. Does nothing if they are prepared.
@@ -203,8 +203,8 @@ impl ClaimManager {
         let used_claims = container_claims(&claims, pod, container);
         let references = container.resources.iter().flat_map(|r| r.claims.iter().flatten());
         let pod_claims = claims::pod_claims(pod).map_err(Error::Pod)?;
-        for claim in references.filter(|r| pod_claims.iter().any(|claim| claim.pod_name == r.name)) {
-            if !used_claims.iter().any(|used_claim| used_claim.pod_name == claim.name) {
+        for claim in references.filter(|r| pod_claims.iter().any(|claim| claim.name_in_pod == r.name)) {
+            if !used_claims.iter().any(|used_claim| used_claim.name_in_pod == claim.name) {
                 return Err(Error::Pod(format!("unable to get claim info for ResourceClaim {}", claim.name)));
             }
         }
@@ -227,9 +227,9 @@ impl ClaimManager {
         let status = |claim: &ContainerClaim<'_>| {
             let request = if claim.request.is_empty() { String::new() } else { format!("/{}", claim.request) };
             let resources = claim.devices().map(|(driver, device)| health(driver, device)).collect();
-            ResourceStatus { name: format!("claim:{}{request}", claim.pod_name), resources: Some(resources) }
+            ResourceStatus { name: format!("claim:{}{request}", claim.name_in_pod), resources: Some(resources) }
         };
-        used_claims.iter().filter(|c| !c.pod_name.is_empty() && c.devices().next().is_some()).map(status).collect()
+        used_claims.iter().filter(|c| !c.name_in_pod.is_empty() && c.devices().next().is_some()).map(status).collect()
     }
 
     /// Returns a copy of all claims.

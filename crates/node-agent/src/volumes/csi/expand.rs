@@ -222,7 +222,7 @@ impl CsiVolumes {
         let mut backoff = MIN_BACKOFF;
         while let Err(error) = self.try_expand(&request, &cancel).await {
             if let Some(user) = self.user(&request) {
-                let failure = Error::from(request.failed(Step::Expand, &error)).to_string();
+                let failure = Error::from(request.step_error(Step::Expand, &error)).to_string();
                 user.events.warn(&user.involved_object, "VolumeResizeFailed", failure);
             }
             if cancel.run_until_cancelled(tokio::time::sleep(backoff)).await.is_none() {

@@ -68,7 +68,7 @@ impl CsiVolumes {
     ) -> Result<ReadyVolume> {
         let mut volumes = self.volumes.lock();
         let volume = volumes.entry(request.id.clone()).or_insert_with(|| VolumeState::new(&request));
-        volume.check_use(&request).map_err(|e| request.failed(Step::Publish, &e))?;
+        volume.check_use(&request).map_err(|e| request.step_error(Step::Publish, &e))?;
         let mount = volume.mount_for(&request, user);
         match &mount.status {
             MountStatus::Ready => {}
@@ -144,7 +144,7 @@ impl CsiVolumes {
             if cancel.is_cancelled() {
                 return Ok(());
             }
-            self.publish(request, &context).await.map_err(|e| request.failed(Step::Publish, &e))?;
+            self.publish(request, &context).await.map_err(|e| request.step_error(Step::Publish, &e))?;
             match &context.expansion {
                 Some(expansion) => Some((expansion, self.expand(request, &context.driver, expansion).await)),
                 None => None,
@@ -152,16 +152,16 @@ impl CsiVolumes {
         };
         if let Some((expansion, outcome)) = expanded {
             let result = self.finish_first_expansion(request, expansion, outcome).await;
-            result.map_err(|e| request.failed(Step::Expand, &e))?;
+            result.map_err(|e| request.step_error(Step::Expand, &e))?;
         }
         self.apply_group(request, &context, cancel).await;
         self.mark_ready(request, &context.spec);
-        self.save_record(&request.id, WriteMode::Append).await.map_err(|e| request.failed(Step::Publish, &e))
+        self.save_record(&request.id, WriteMode::Append).await.map_err(|e| request.step_error(Step::Publish, &e))
     }
 
     /// Finds the driver, waits until the volume is attached, and reads what the driver needs.
     async fn prepare(&self, request: &VolumeRequest) -> StepResult<MountContext> {
-        let publish_error = |e: Error| request.failed(Step::Publish, &e);
+        let publish_error = |e: Error| request.step_error(Step::Publish, &e);
         let driver = self.driver(&request.id.driver).map_err(publish_error)?;
         let spec = self.driver_spec(&driver.name).await.map_err(publish_error)?;
         request.check_lifecycle_mode(spec.as_ref()).map_err(publish_error)?;
@@ -169,16 +169,16 @@ impl CsiVolumes {
         let (attachment, publish_context) = if request.is_ephemeral() || spec.attach_required == Some(false) {
             (String::new(), HashMap::new())
         } else {
-            self.attach(request).await.map_err(|e| request.failed(Step::Attach, &e))?
+            self.attach(request).await.map_err(|e| request.step_error(Step::Attach, &e))?
         };
         let stage_secrets = self.secret("NodeStageSecretRef", request.stage_secret.as_ref()).await;
         let expansion = self.pending_expansion(request, &driver).await;
         Ok(MountContext {
             attachment,
             publish_context,
-            stage_secrets: stage_secrets.map_err(|e| request.failed(Step::Stage, &e)),
+            stage_secrets: stage_secrets.map_err(|e| request.step_error(Step::Stage, &e)),
             parameters: self.publish_parameters(request, &spec).await.map_err(publish_error)?,
-            expansion: expansion.map_err(|e| request.failed(Step::Expand, &e))?,
+            expansion: expansion.map_err(|e| request.step_error(Step::Expand, &e))?,
             driver,
             spec,
         })
@@ -243,7 +243,7 @@ impl CsiVolumes {
 
     /// Stages the volume on the node, if the driver supports staging.
     async fn stage(&self, request: &VolumeRequest, context: &MountContext) -> StepResult<()> {
-        let stage_error = |e: Error| request.failed(Step::Stage, &e);
+        let stage_error = |e: Error| request.step_error(Step::Stage, &e);
         self.unstage_if_detached(request, context).await.map_err(stage_error)?;
         if let Some(volume) = self.volumes.lock().get_mut(&request.id) {
             volume.record.attachment.clone_from(&context.attachment);
@@ -363,7 +363,7 @@ impl CsiVolumes {
         if cancel.is_cancelled() {
             return Ok(());
         }
-        self.publish(request, &context).await.map_err(|e| request.failed(Step::Publish, &e))
+        self.publish(request, &context).await.map_err(|e| request.step_error(Step::Publish, &e))
     }
 
     /// Changes the state of a pod's mount, if the pod still uses the volume.

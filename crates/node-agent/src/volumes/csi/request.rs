@@ -168,7 +168,7 @@ impl VolumeRequest {
     }
 
     /// Returns the error for a failed step, which names the driver.
-    pub(super) fn failed(&self, step: Step, cause: &Error) -> StepError {
+    pub(super) fn step_error(&self, step: Step, cause: &Error) -> StepError {
         let step = match (step, self.block) {
             (Step::Attach, false) => "MountVolume.WaitForAttach",
             (Step::Stage, false) => "MountVolume.MountDevice",
@@ -321,12 +321,12 @@ mod tests {
     fn errors_name_the_driver_and_the_step_as_the_kubelet_does() {
         let mut request = request(&[], "");
         let cause = Error::Pod("rpc error: code = Internal desc = broken".into());
-        let message = Error::from(request.failed(Step::Stage, &cause)).to_string();
+        let message = Error::from(request.step_error(Step::Stage, &cause)).to_string();
         let detail = "CSI driver d.example.com: rpc error: code = Internal desc = broken";
         assert_eq!(message, format!("MountVolume.MountDevice failed for volume \"pvc-1\" : {detail}"));
         request.block = true;
         let cause = Error::Pod("driver name d.example.com not found".into());
-        let message = Error::from(request.failed(Step::Publish, &cause)).to_string();
+        let message = Error::from(request.step_error(Step::Publish, &cause)).to_string();
         assert_eq!(message, "MapVolume.MapPodDevice failed for volume \"pvc-1\" : driver name d.example.com not found");
     }
 

@@ -1,7 +1,7 @@
 //! A cluster whose members are processes that can be started, killed, added and removed.
 
 use super::hosts::{Hosts, address, run};
-use super::member::{Certificates, Command, PROCESS, Remote, SETTINGS, Settings, Status};
+use super::member::{Certificates, Command, PROCESS_TEST_NAME, Remote, SETTINGS_ENV, Settings, Status};
 use super::sync;
 use crate::model::Revision;
 use crate::store::Error;
@@ -136,8 +136,8 @@ impl Cluster {
         let settings = serde_json::to_string(&member.settings).expect("settings");
         let program = std::env::current_exe().expect("this program");
         let mut command = self.hosts.command(id, &program);
-        command.args(["--ignored", "--exact", PROCESS, "--nocapture"]);
-        command.env(SETTINGS, settings).env(sync::RECORD, record);
+        command.args(["--ignored", "--exact", PROCESS_TEST_NAME, "--nocapture"]);
+        command.env(SETTINGS_ENV, settings).env(sync::RECORD_ENV, record);
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
         member.process = Some(command.spawn().expect("the `ip` command"));
         member.kill_token = CancellationToken::new();

@@ -28,10 +28,10 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 /// The environment variable that holds the [`Settings`] of a member's process.
-pub(super) const SETTINGS: &str = "KYBERN_TEST_MEMBER";
+pub(super) const SETTINGS_ENV: &str = "KYBERN_TEST_MEMBER";
 
 /// The name of the test that serves as the entry point of a member's process.
-pub(super) const PROCESS: &str = "histories::processes::member::member_process";
+pub(super) const PROCESS_TEST_NAME: &str = "histories::processes::member::member_process";
 
 /// A log so short that a member that was down for a few seconds receives a snapshot.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 40_000 };
@@ -192,7 +192,7 @@ async fn send_items(watch: Result<Box<dyn Watch>, Error>, mut stream: Framed<Uni
 #[ignore = "run by the history tests as a child process"]
 async fn member_process() {
     set_pdeathsig(Signal::SIGKILL).unwrap();
-    let settings: Settings = serde_json::from_str(&std::env::var(SETTINGS).unwrap()).unwrap();
+    let settings: Settings = serde_json::from_str(&std::env::var(SETTINGS_ENV).unwrap()).unwrap();
     let store = RaftStore::start(settings.config(), &mut Registry::default()).await.unwrap();
     // Remove the socket that the previous run left behind.
     let _ = std::fs::remove_file(&settings.socket);

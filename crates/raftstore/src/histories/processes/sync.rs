@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The environment variable that names the file in which a process records what it has synced.
-pub(super) const RECORD: &str = "KYBERN_TEST_SYNC_RECORD";
+pub(super) const RECORD_ENV: &str = "KYBERN_TEST_SYNC_RECORD";
 
 /// Delay added to each sync, in milliseconds.
 pub(super) static DELAY: AtomicU64 = AtomicU64::new(0);
@@ -60,7 +60,7 @@ fn sync(call: c_long, file: c_int) -> c_int {
 /// Returns the file in which syncs are recorded, if this process has one.
 fn record() -> Option<&'static File> {
     static FILE: OnceLock<Option<File>> = OnceLock::new();
-    let open = || File::options().create(true).append(true).open(std::env::var_os(RECORD)?).ok();
+    let open = || File::options().create(true).append(true).open(std::env::var_os(RECORD_ENV)?).ok();
     FILE.get_or_init(open).as_ref()
 }
 

@@ -1,6 +1,6 @@
 //! Tests the effect of changes to webhook configurations, and that webhooks never review these objects.
 
-use super::super::{JSON_PATCH, create, create_namespace, on_all_servers, run};
+use super::super::{JSON_PATCH, create, create_namespace, run, wait_for_all_servers};
 use super::{hook_settings, register};
 use crate::helpers::{names, no_body};
 use crate::test_webhook::{Reply, Reviewer, configuration};
@@ -20,7 +20,7 @@ async fn start_webhook(kind: &'static str) -> Reviewer {
 /// Waits until every server calls the webhooks for new ConfigMaps or, if `are_reviewed` is false, stops calling them.
 async fn wait_for_reviews(cluster: &TestCluster, namespace: &str, are_reviewed: bool) {
     let config_maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
-    on_all_servers(if are_reviewed { "reviews" } else { "no reviews" }, async || {
+    wait_for_all_servers(if are_reviewed { "reviews" } else { "no reviews" }, async || {
         let reply = cluster.post(&config_maps, &objects::config_map("a", "x")).await;
         let is_reviewed = reply.message().contains("all are refused") || reply.json["data"]["changed"] == "yes";
         if is_reviewed == are_reviewed { Ok(()) } else { Err(reply.json) }

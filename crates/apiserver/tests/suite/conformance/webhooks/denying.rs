@@ -1,6 +1,6 @@
 //! Tests webhooks that deny requests or fail.
 
-use super::super::{DEFINITIONS, any_fields, create, create_namespace, define, definition, run, thing};
+use super::super::{DEFINITIONS, any_fields, create, create_crd, create_namespace, definition, run, thing};
 use super::{hook_settings, register};
 use crate::helpers::no_body;
 use crate::test_webhook::{Reply, Reviewer};
@@ -117,7 +117,7 @@ fn webhook_denies_writes_of_custom_resources() {
         const NAME: &str = "webhook-custom";
         const GROUP: &str = "denied.example.com";
         create_namespace(cluster, NAME).await;
-        define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
         let collection = format!("/apis/{GROUP}/v1/namespaces/{NAME}/test-things");
         create(cluster, &collection, &thing(GROUP, "v1", "kept", json!({"data": {"unwanted": "x"}}))).await;
         let reviewer = Reviewer::start(|_, request| {

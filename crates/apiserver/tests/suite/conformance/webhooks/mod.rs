@@ -4,7 +4,7 @@ mod configurations;
 mod denying;
 mod mutating;
 
-use super::{create, on_all_servers};
+use super::{create, wait_for_all_servers};
 use crate::test_webhook::{Reply, Reviewer, configuration};
 use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ async fn register(cluster: &TestCluster, kind: &str, namespace: &str, mut hooks:
     let (path, body) = configuration(kind, namespace, hooks);
     create(cluster, &path, &body).await;
     let config_maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
-    on_all_servers("a marker is refused", async || {
+    wait_for_all_servers("a marker is refused", async || {
         let reply = cluster.post(&config_maps, &json!({"metadata": {"name": "marker"}})).await;
         if reply.code == 201 { Err(reply.json) } else { Ok(()) }
     })

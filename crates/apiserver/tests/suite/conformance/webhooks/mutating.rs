@@ -1,6 +1,6 @@
 //! Webhooks that change objects.
 
-use super::super::{JSON_PATCH, any_fields, create, create_namespace, define, definition, run, thing};
+use super::super::{JSON_PATCH, any_fields, create, create_crd, create_namespace, definition, run, thing};
 use super::{hook_settings, register};
 use crate::test_webhook::{Reply, Reviewer};
 use crate::three_servers::TestCluster;
@@ -67,7 +67,7 @@ fn defaults_are_applied_to_mutated_pods() {
 async fn define_with_webhooks(cluster: &TestCluster, name: &str, versions: &[(&str, Value)]) -> String {
     let group = format!("{name}.example.com");
     create_namespace(cluster, name).await;
-    let path = define(cluster, &definition(&group, versions)).await;
+    let path = create_crd(cluster, &definition(&group, versions)).await;
     register_stages(cluster, name, &group, "test-things").await;
     path
 }

@@ -29,7 +29,7 @@ pub fn update_managed_fields(
 
 /// Replaces an empty list of managed fields in a patched object with `[{}]`. Both stop tracking, but the codec would
 /// drop the empty list.
-pub fn preserve_reset(tree: &mut Value) {
+pub fn preserve_managed_fields_reset(tree: &mut Value) {
     if let Some(Value::Array(entries)) = tree::at_mut(tree, MANAGED_FIELDS)
         && entries.is_empty()
     {
@@ -38,7 +38,7 @@ pub fn preserve_reset(tree: &mut Value) {
 }
 
 /// Returns true if a JSON body, which must already have been decoded successfully, has an empty list of managed fields.
-pub fn is_reset(body: &[u8]) -> bool {
+pub fn resets_managed_fields(body: &[u8]) -> bool {
     let json = std::str::from_utf8(body).ok().filter(|json| json.contains("managedFields"));
     let entries = json.and_then(|json| member(member(json, "metadata")?, "managedFields"));
     entries.is_some_and(|entries| entries.starts_with('[') && codec::items(entries).next().is_none())
@@ -97,7 +97,7 @@ mod tests {
             ("", false),
         ];
         for (body, expected) in cases {
-            assert_eq!(is_reset(body.as_bytes()), expected, "{body}");
+            assert_eq!(resets_managed_fields(body.as_bytes()), expected, "{body}");
         }
     }
 
