@@ -52,7 +52,10 @@ impl AddressRange {
                 (single, single)
             }
         };
-        if first.is_ipv4() != last.is_ipv4() || first > last {
+        if first.is_ipv4() != last.is_ipv4() {
+            return Err(format!("{text}: its addresses belong to different IP families"));
+        }
+        if first > last {
             return Err(format!("{text}: its last address comes before its first"));
         }
         let ends = [first, last];

@@ -83,7 +83,7 @@
   - [a.com/y, "ns/own:80"]
   - [b.com/y, "ns/all:80"]
   - [c.com/y, "ns/all:80"]
-  refused: {m/late: ["the default backend is that of Ingress ns/all"]}
+  refused: {m/late: ["the default backend belongs to Ingress ns/all"]}
 
 - name: a host without paths goes to the default backend
   ingresses:

@@ -40,7 +40,7 @@ pub(crate) struct Undecodable(#[from] postcard::Error);
 /// Encodes one proposal.
 pub(crate) fn encode(id: ProposalId, txn: &Txn) -> Bytes {
     let wire = WireProposal {
-        ticket: id,
+        id,
         term: txn.term,
         guards: txn.guards.iter().map(WireGuard::from).collect(),
         ops: txn.ops.iter().map(WireOp::from).collect(),
@@ -60,7 +60,7 @@ impl Batch {
             rest = remainder;
             let guards = wire.guards.iter().map(|guard| guard.to_guard(&self.0)).collect();
             let ops = wire.ops.iter().map(|op| op.to_op(&self.0)).collect();
-            proposals.push((wire.ticket, Txn { guards, ops, term: wire.term }));
+            proposals.push((wire.id, Txn { guards, ops, term: wire.term }));
         }
         Ok(proposals)
     }
@@ -77,7 +77,7 @@ impl Batch {
 #[derive(Serialize, Deserialize)]
 struct WireProposal<'a> {
     /// The proposal's ID.
-    ticket: ProposalId,
+    id: ProposalId,
     term: u64,
     #[serde(borrow)]
     guards: Vec<WireGuard<'a>>,
@@ -115,7 +115,7 @@ enum WireOp<'a> {
         key: Raw<'a>,
         value: Raw<'a>,
         /// The revision offset.
-        stamp: Option<u32>,
+        revision_offset: Option<u32>,
         lease: i64,
         ttl: Option<u64>,
     },
@@ -152,9 +152,13 @@ impl WireGuard<'_> {
 impl<'a> From<&'a Op> for WireOp<'a> {
     fn from(op: &'a Op) -> Self {
         match op {
-            Op::Put { key, value, revision_offset: stamp, lease, ttl } => {
-                Self::Put { key: Raw(key), value: Raw(value), stamp: *stamp, lease: *lease, ttl: *ttl }
-            }
+            Op::Put { key, value, revision_offset, lease, ttl } => Self::Put {
+                key: Raw(key),
+                value: Raw(value),
+                revision_offset: *revision_offset,
+                lease: *lease,
+                ttl: *ttl,
+            },
             Op::Delete(key) => Self::Delete(Raw(key)),
             Op::Add { key, delta, max } => Self::Add { key: Raw(key), delta: *delta, max: *max },
         }
@@ -164,10 +168,10 @@ impl<'a> From<&'a Op> for WireOp<'a> {
 impl WireOp<'_> {
     fn to_op(&self, source: &Bytes) -> Op {
         match self {
-            Self::Put { key, value, stamp, lease, ttl } => Op::Put {
+            Self::Put { key, value, revision_offset, lease, ttl } => Op::Put {
                 key: source.slice_ref(key.0),
                 value: source.slice_ref(value.0),
-                revision_offset: *stamp,
+                revision_offset: *revision_offset,
                 lease: *lease,
                 ttl: *ttl,
             },

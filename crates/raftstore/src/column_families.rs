@@ -198,7 +198,7 @@ struct ValueHeader {
     version: u64,
     lease: i64,
     /// The revision offset.
-    stamp: Option<u32>,
+    revision_offset: Option<u32>,
     ttl: u64,
 }
 
@@ -209,7 +209,7 @@ impl From<&KeyValue> for ValueHeader {
             mod_revision: kv.mod_revision,
             version: kv.version,
             lease: kv.lease,
-            stamp: kv.revision_offset,
+            revision_offset: kv.revision_offset,
             ttl: kv.ttl,
         }
     }
@@ -251,7 +251,7 @@ pub(crate) fn decode_value(key: &[u8], row: &[u8]) -> Result<KeyValue, CorruptRo
         mod_revision: header.mod_revision,
         version: header.version,
         lease: header.lease,
-        revision_offset: header.stamp,
+        revision_offset: header.revision_offset,
         ttl: header.ttl,
     })
 }

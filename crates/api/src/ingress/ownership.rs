@@ -68,7 +68,7 @@ impl HostOwnership {
         if ingress.default.is_some() && ingress.rules.is_empty() {
             match &self.default {
                 Some(holder) => {
-                    accepted.conflicts.push(format!("the default backend is that of Ingress {}", holder.key))
+                    accepted.conflicts.push(format!("the default backend belongs to Ingress {}", holder.key))
                 }
                 None => (self.default, accepted.is_default) = (Some(claimant), true),
             }

@@ -144,8 +144,8 @@ mod tests {
         let contents = [
             (&b"SQLite format 3\0 and more"[..], "k3s server --cluster-init"),
             (b"PK\x03\x04 and more", "unzip"),
-            (b"PK", "is not a snapshot of etcd"),
-            (b"", "is not a snapshot of etcd"),
+            (b"PK", "is not an etcd snapshot"),
+            (b"", "is not an etcd snapshot"),
         ];
         for (content, expected) in contents {
             std::fs::write(&path, content).unwrap();
