@@ -251,7 +251,6 @@ impl NodeStatusUpdater {
         let object = self.writer.transport().get(&nodes, "", &self.config.name).await?;
         let node: Value = object.tree().map_err(|source| Error::Decode { target: "Node", source })?;
         let old = node.get("status").cloned().unwrap_or_else(|| json!({}));
-        let version = self.runtime.version().await.map(|v| format!("{}://{}", v.runtime_name, v.runtime_version));
         let mut new = old.clone();
         let ips = self.config.node_ips().into_iter().map(|ip| json!({ "type": "InternalIP", "address": ip }));
         let name = json!({ "type": "Hostname", "address": self.config.name });
@@ -260,11 +259,18 @@ impl NodeStatusUpdater {
         (new["capacity"], new["allocatable"]) = (capacity, allocatable);
         let port = self.config.kubelet_address.map_or(0, |address| address.port());
         new["daemonEndpoints"] = json!({ "kubeletEndpoint": { "Port": port } });
-        new["images"] = images(self.runtime.images().await?);
+        // While the runtime is down, its images and version keep their last values, so that the conditions still get
+        // written.
+        let mut version = kybern_api::tree::text(&old, "nodeInfo.containerRuntimeVersion").to_owned();
+        if health.runtime_error.is_none() {
+            new["images"] = images(self.runtime.images().await?);
+            let runtime = self.runtime.version().await?;
+            version = format!("{}://{}", runtime.runtime_name, runtime.runtime_version);
+        }
         new["runtimeHandlers"] = runtime_handlers(&self.features);
         new["features"] = json!({ "supplementalGroupsPolicy": self.features.supplemental_groups_policy });
         new["declaredFeatures"] = self.declared_features().into();
-        new["nodeInfo"] = node_info(&version.unwrap_or_default());
+        new["nodeInfo"] = node_info(&version);
         new["conditions"] = conditions(&old, health, self.clock.now());
         let Some(diff) = merge_diff(&old, &new) else { return Ok(()) };
         let path = ObjectPath { resource: &nodes, namespace: "", name: &self.config.name, subresource: "status" };
@@ -445,14 +451,12 @@ mod tests {
     use kybern_client::memory::MemoryApi;
     use std::path::Path;
 
-    #[tokio::test]
-    async fn the_status_declares_the_features_of_the_agent() {
-        let api = MemoryApi::default();
-        let mut updater = NodeStatusUpdater {
+    fn updater(api: &MemoryApi, runtime: Arc<FakeRuntime>) -> NodeStatusUpdater {
+        NodeStatusUpdater {
             config: Config::new("n1", Path::new("/d"), Path::new("/s"), [192, 0, 2, 1].into()),
             capacity: Capacity::default(),
             allocatable: Capacity::default(),
-            runtime: Arc::new(FakeRuntime::default()),
+            runtime,
             writer: Writer::new(Arc::new(api.clone()), "kubelet", 0),
             clock: Arc::new(FixedClock::new(Timestamp::UNIX_EPOCH)),
             network_ready: watch::channel(true).1,
@@ -462,7 +466,29 @@ mod tests {
             devices: watch::channel(DeviceCounts::new()).1,
             features: RuntimeFeatures::default(),
             warning: None,
-        };
+        }
+    }
+
+    #[tokio::test]
+    async fn node_is_not_ready_while_its_runtime_is_down() {
+        let (api, runtime) = (MemoryApi::default(), Arc::new(FakeRuntime::with_images(&["web"])));
+        let mut updater = updater(&api, Arc::clone(&runtime));
+        updater.register().await;
+        for (is_unavailable, expected) in [(false, "True"), (true, "False"), (false, "True")] {
+            runtime.state.lock().is_unavailable = is_unavailable;
+            let health = updater.health().await;
+            updater.write_status(&health).await.unwrap();
+            let status = api.tree(&nodes(), "", "n1").unwrap()["status"].clone();
+            let ready = status["conditions"].as_array().unwrap().iter().find(|c| c["type"] == "Ready").unwrap();
+            assert_eq!(ready["status"], expected);
+            assert_eq!(status["nodeInfo"]["containerRuntimeVersion"], "fake://1");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_status_declares_the_features_of_the_agent() {
+        let api = MemoryApi::default();
+        let mut updater = updater(&api, Arc::default());
         updater.register().await;
         assert_eq!(
             api.tree(&nodes(), "", "n1").unwrap()["metadata"]["annotations"][CONTROLLER_MANAGED_ATTACH_ANNOTATION],

@@ -122,6 +122,7 @@ impl Runtime for FakeRuntime {
         Ok(pb::VersionResponse { runtime_name: "fake".into(), runtime_version: "1".into(), ..Default::default() })
     }
     async fn status(&self) -> Result<pb::StatusResponse> {
+        drop(self.read_state("Status")?);
         let condition = |kind: &str| pb::RuntimeCondition { r#type: kind.into(), status: true, ..Default::default() };
         let conditions = vec![condition("RuntimeReady"), condition("NetworkReady")];
         Ok(pb::StatusResponse { status: Some(pb::RuntimeStatus { conditions }), ..Default::default() })
@@ -295,7 +296,7 @@ impl Runtime for FakeRuntime {
         Ok(present.then(|| pb::Image { id: format!("sha256:{reference}"), ..Default::default() }))
     }
     async fn images(&self) -> Result<Vec<pb::Image>> {
-        let state = self.state.lock();
+        let state = self.read_state("ListImages")?;
         Ok(state.images.iter().map(|i| pb::Image { id: format!("sha256:{i}"), ..Default::default() }).collect())
     }
     async fn pull(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String> {
