@@ -178,7 +178,7 @@ impl ListBody {
         self.ended
     }
 
-    fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    fn produce_chunk(&mut self) -> Result<Option<Bytes>, Status> {
         if self.ended {
             return Ok(None);
         }
@@ -213,7 +213,7 @@ impl ListBody {
 impl Iterator for ListBody {
     type Item = Result<Bytes, Status>;
     fn next(&mut self) -> Option<Self::Item> {
-        self.next_chunk().transpose()
+        self.produce_chunk().transpose()
     }
 }
 
@@ -227,7 +227,7 @@ struct GzipStream {
 }
 
 impl GzipStream {
-    fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    fn produce_chunk(&mut self) -> Result<Option<Bytes>, Status> {
         let to_status = |e: std::io::Error| Status::internal(format!("cannot compress the response: {e}"));
         let Some(mut encoder) = self.encoder.take() else { return Ok(None) };
         while encoder.get_ref().len() < MIN_GZIP_CHUNK {
@@ -265,8 +265,8 @@ impl http_body::Body for Body {
         };
         match &mut self.kind {
             Kind::Full(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
-            Kind::Items(items) => to_frame(items.next_chunk()),
-            Kind::Gzip(gzip) => to_frame(gzip.next_chunk()),
+            Kind::Items(items) => to_frame(items.produce_chunk()),
+            Kind::Gzip(gzip) => to_frame(gzip.produce_chunk()),
             Kind::Frames(stream) => stream.as_mut().poll_next(cx).map(|b| b.map(|b| Ok(Frame::data(b)))),
             Kind::Other(body) => body.as_mut().poll_frame(cx),
         }
