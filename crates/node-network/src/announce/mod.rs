@@ -138,22 +138,7 @@ impl Announcer {
         refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                arp = receiver.recv() => {
-                    let arp = arp?;
-                    if arp.mac != virtual_ips.link().mac {
-                        let announced_ip = IpAddr::from(arp.address);
-                        let must_reannounce = match addresses.iter().any(|a| a.ip == announced_ip) {
-                            // Two nodes have the address. The one that keeps it must announce it last.
-                            true => virtual_ips.contains(announced_ip),
-                            // A node whose heartbeats were missing may also have missed ours, and may have taken over
-                            // this node's addresses.
-                            false => neighbours.observe(arp, Instant::now()),
-                        };
-                        if must_reannounce {
-                            virtual_ips.reannounce();
-                        }
-                    }
-                }
+                arp = receiver.recv() => handle_arp(arp?, &addresses, &mut neighbours, &mut virtual_ips),
                 change = self.wait_for_change() => match change {
                     Some(()) => addresses = self.local_addresses(&virtual_ips).await?,
                     None => return Ok(()),
@@ -182,17 +167,44 @@ impl Announcer {
                     // Send no heartbeats until this node is ready to take addresses, because the other nodes would then
                     // leave addresses to it.
                     if has_listened_long_enough || !already_assigned.is_empty() {
-                        let operation = if own_state == Connectivity::Connected {
-                            ArpOperation::Request
-                        } else {
-                            ArpOperation::Reply
-                        };
-                        let heartbeat = GratuitousArp { address: self.address, mac: virtual_ips.link().mac, operation };
-                        virtual_ips.send(&heartbeat.encode())?;
+                        self.send_heartbeat(&virtual_ips, own_state)?;
                     }
                 }
             }
         }
+    }
+
+    /// Sends a heartbeat, whose ARP operation tells the other nodes whether this node reaches a server.
+    fn send_heartbeat(&self, virtual_ips: &VirtualIps, connectivity: Connectivity) -> io::Result<()> {
+        let operation =
+            if connectivity == Connectivity::Connected { ArpOperation::Request } else { ArpOperation::Reply };
+        let heartbeat = GratuitousArp { address: self.address, mac: virtual_ips.link().mac, operation };
+        virtual_ips.send(&heartbeat.encode())
+    }
+}
+
+/// Handles another machine's heartbeat or announcement. Announces this node's addresses again if that machine may have
+/// claimed one of them.
+fn handle_arp(
+    arp: GratuitousArp,
+    addresses: &[AnnouncedAddress],
+    neighbours: &mut Neighbours,
+    virtual_ips: &mut VirtualIps,
+) {
+    if arp.mac == virtual_ips.link().mac {
+        return;
+    }
+    let announced_ip = IpAddr::from(arp.address);
+    let must_reannounce = if addresses.iter().any(|a| a.ip == announced_ip) {
+        // If two nodes have the address, the one that keeps it must announce it last.
+        virtual_ips.contains(announced_ip)
+    } else {
+        // A node whose heartbeats were missing may also have missed ours, and may have taken over this node's
+        // addresses.
+        neighbours.observe(arp, Instant::now())
+    };
+    if must_reannounce {
+        virtual_ips.reannounce();
     }
 }
 
