@@ -16,6 +16,8 @@ const LIMITED: [(&str, u32, u32, u32, u32); 7] = [
 ];
 const ALL_USERS: [&str; 2] = ["system:unauthenticated", "system:authenticated"];
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
+const COORDINATION_GROUP: &str = "coordination.k8s.io";
+const ELECTION_VERBS: [&str; 3] = ["get", "create", "update"];
 
 /// Returns true for mandatory objects, which take effect even if they are deleted.
 pub(crate) fn is_mandatory(name: &str) -> bool {
@@ -89,13 +91,26 @@ fn match_all_rule(subjects: Value) -> Value {
     })
 }
 
+/// Returns a rule for the requests with which these subjects elect a leader.
+fn leader_election_rule(subjects: Value, namespaces: &[&str]) -> Value {
+    let rule = resource_rule(&ELECTION_VERBS, COORDINATION_GROUP, &["leases"], namespaces, false);
+    json!({"subjects": subjects, "resourceRules": [rule]})
+}
+
+/// Returns a flow schema with one rule. If `distinguisher` is empty, all of its requests belong to one flow.
+fn flow_schema(name: &str, precedence: u32, level: &str, distinguisher: &str, rule: Value) -> Value {
+    let mut spec = json!({
+        "matchingPrecedence": precedence,
+        "priorityLevelConfiguration": {"name": level},
+        "rules": [rule],
+    });
+    if !distinguisher.is_empty() {
+        spec["distinguisherMethod"] = json!({"type": distinguisher});
+    }
+    object("FlowSchema", name, spec)
+}
+
 fn schemas() -> Vec<Value> {
-    const ELECTION_VERBS: [&str; 3] = ["get", "create", "update"];
-    const COORDINATION: &str = "coordination.k8s.io";
-    let leases = |subjects: Value, namespaces: &[&str]| {
-        let rule = resource_rule(&ELECTION_VERBS, COORDINATION, &["leases"], namespaces, false);
-        json!({"subjects": subjects, "resourceRules": [rule]})
-    };
     let probes = json!({
         "subjects": group_subjects(&ALL_USERS),
         "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}],
@@ -108,56 +123,30 @@ fn schemas() -> Vec<Value> {
         "subjects": group_subjects(&["system:nodes"]),
         "resourceRules": [
             resource_rule(&["*"], "", &["nodes", "nodes/status"], &[], true),
-            resource_rule(&["*"], COORDINATION, &["leases"], &["*"], false),
+            resource_rule(&["*"], COORDINATION_GROUP, &["leases"], &["*"], false),
         ],
     });
-    let components = ["system:kube-controller-manager", "system:kube-scheduler"];
-    let kube_system_accounts = group_subjects(&["system:serviceaccounts:kube-system"]);
-    [
-        ("exempt", 1, "exempt", "", match_all_rule(group_subjects(&["system:masters"]))),
-        ("probes", 2, "exempt", "", probes),
-        (
-            "system-leader-election",
-            100,
-            "leader-election",
-            "ByUser",
-            leases(user_subjects(&components), &["kube-system"]),
-        ),
-        ("endpoint-controller", 150, "workload-high", "ByUser", endpoints),
-        ("workload-leader-election", 200, "leader-election", "ByUser", leases(kube_system_accounts.clone(), &["*"])),
-        ("system-node-high", 400, "node-high", "ByUser", heartbeats),
-        ("system-nodes", 500, "system", "ByUser", match_all_rule(group_subjects(&["system:nodes"]))),
-        (
-            "kube-controller-manager",
-            800,
-            "workload-high",
-            "ByNamespace",
-            match_all_rule(user_subjects(&components[..1])),
-        ),
-        ("kube-scheduler", 800, "workload-high", "ByNamespace", match_all_rule(user_subjects(&components[1..]))),
-        ("kube-system-service-accounts", 900, "workload-high", "ByNamespace", match_all_rule(kube_system_accounts)),
-        (
-            "service-accounts",
-            9000,
-            "workload-low",
-            "ByUser",
-            match_all_rule(group_subjects(&["system:serviceaccounts"])),
-        ),
-        ("global-default", 9900, "global-default", "ByUser", match_all_rule(group_subjects(&ALL_USERS))),
-        ("catch-all", 10000, "catch-all", "ByUser", match_all_rule(group_subjects(&ALL_USERS))),
+    let (controller_manager, scheduler) = ("system:kube-controller-manager", "system:kube-scheduler");
+    let system_accounts = ["system:serviceaccounts:kube-system"];
+    let system_elections = leader_election_rule(user_subjects(&[controller_manager, scheduler]), &["kube-system"]);
+    let workload_elections = leader_election_rule(group_subjects(&system_accounts), &["*"]);
+    let from_groups = |names: &[&str]| match_all_rule(group_subjects(names));
+    let from_user = |name: &str| match_all_rule(user_subjects(&[name]));
+    vec![
+        flow_schema("exempt", 1, "exempt", "", from_groups(&["system:masters"])),
+        flow_schema("probes", 2, "exempt", "", probes),
+        flow_schema("system-leader-election", 100, "leader-election", "ByUser", system_elections),
+        flow_schema("endpoint-controller", 150, "workload-high", "ByUser", endpoints),
+        flow_schema("workload-leader-election", 200, "leader-election", "ByUser", workload_elections),
+        flow_schema("system-node-high", 400, "node-high", "ByUser", heartbeats),
+        flow_schema("system-nodes", 500, "system", "ByUser", from_groups(&["system:nodes"])),
+        flow_schema("kube-controller-manager", 800, "workload-high", "ByNamespace", from_user(controller_manager)),
+        flow_schema("kube-scheduler", 800, "workload-high", "ByNamespace", from_user(scheduler)),
+        flow_schema("kube-system-service-accounts", 900, "workload-high", "ByNamespace", from_groups(&system_accounts)),
+        flow_schema("service-accounts", 9000, "workload-low", "ByUser", from_groups(&["system:serviceaccounts"])),
+        flow_schema("global-default", 9900, "global-default", "ByUser", from_groups(&ALL_USERS)),
+        flow_schema("catch-all", 10000, "catch-all", "ByUser", from_groups(&ALL_USERS)),
     ]
-    .map(|(name, precedence, level, distinguisher, rules)| {
-        let mut spec = json!({
-            "matchingPrecedence": precedence,
-            "priorityLevelConfiguration": {"name": level},
-            "rules": [rules],
-        });
-        if !distinguisher.is_empty() {
-            spec["distinguisherMethod"] = json!({"type": distinguisher});
-        }
-        object("FlowSchema", name, spec)
-    })
-    .into()
 }
 
 #[cfg(test)]
