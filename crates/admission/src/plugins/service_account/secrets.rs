@@ -41,26 +41,10 @@ pub(super) fn check(req: &Request<'_>, pod: &Value, name: &str, account: &Accoun
     ];
     for (field, kind) in kinds {
         for container in list(pod, &format!("/spec/{field}")) {
-            let container_name = text(container, "/name");
-            for variable in list(container, "/env") {
-                let secret = text(variable, "/valueFrom/secretKeyRef/name");
-                if is_unlisted(secret) {
-                    let subject = format!(
-                        "{kind} {container_name} with envVar {} referencing secret.secretName",
-                        text(variable, "/name")
-                    );
-                    return deny(subject, secret, "secret");
-                }
-            }
-            for source in list(container, "/envFrom") {
-                let secret = text(source, "/secretRef/name");
-                if is_unlisted(secret) {
-                    return deny(
-                        format!("{kind} {container_name} with envFrom referencing secret.secretName"),
-                        secret,
-                        "secret",
-                    );
-                }
+            if let Some((reference, secret)) = find_unlisted_secret(container, is_unlisted) {
+                let container_name = text(container, "/name");
+                let subject = format!("{kind} {container_name} with {reference} referencing secret.secretName");
+                return deny(subject, secret, "secret");
             }
         }
     }
@@ -71,4 +55,22 @@ pub(super) fn check(req: &Request<'_>, pod: &Value, name: &str, account: &Accoun
         }
     }
     Ok(())
+}
+
+/// Finds the first unlisted Secret in a container's environment. Returns a description of the reference, and the name
+/// of the Secret.
+fn find_unlisted_secret(container: &Value, is_unlisted: impl Fn(&str) -> bool) -> Option<(String, &str)> {
+    for variable in list(container, "/env") {
+        let secret = text(variable, "/valueFrom/secretKeyRef/name");
+        if is_unlisted(secret) {
+            return Some((format!("envVar {}", text(variable, "/name")), secret));
+        }
+    }
+    for source in list(container, "/envFrom") {
+        let secret = text(source, "/secretRef/name");
+        if is_unlisted(secret) {
+            return Some(("envFrom".into(), secret));
+        }
+    }
+    None
 }
