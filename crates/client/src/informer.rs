@@ -6,10 +6,13 @@ use futures::StreamExt;
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::{EventType, Object};
 use parking_lot::Mutex;
+use std::any::Any;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Delay after the first failure. It doubles up to [`MAX_BACKOFF`].
@@ -71,7 +74,7 @@ async fn call_handlers(mut messages: mpsc::UnboundedReceiver<Message>) {
 }
 
 impl Informer {
-    /// Starts the informer's task. It ends when `cancel` is cancelled.
+    /// Starts the informer's task. It is restarted after a panic, and ends when `cancel` is cancelled.
     pub fn start(
         transport: Arc<dyn Transport>,
         resource: Resource,
@@ -161,14 +164,17 @@ impl Informer {
         let mut shared = self.shared.lock();
         let mut deleted: std::collections::BTreeSet<NamespacedName> =
             shared.store.iter().map(|i| NamespacedName::of(&i.object)).collect();
+        // All items are built before the store is changed, so that a panic in the extract function leaves it intact.
+        let mut changed = Vec::new();
         for object in list.items {
             let name = NamespacedName::of(&object);
             deleted.remove(&name);
-            if shared.store.get(&name).is_some_and(|i| i.object.revision == object.revision) {
-                continue;
+            if shared.store.get(&name).is_none_or(|i| i.object.revision != object.revision) {
+                changed.push(self.item(object));
             }
-            let new = self.item(object);
-            shared.put(new);
+        }
+        for item in changed {
+            shared.put(item);
         }
         for name in deleted {
             shared.take(&name);
@@ -233,7 +239,21 @@ struct Reflector {
 }
 
 impl Reflector {
+    /// Keeps the store up to date. After a panic, it backs off and starts again with a list, because the panic may have
+    /// lost an event.
     async fn run(self) {
+        let mut panics = 0;
+        loop {
+            let started_at = Instant::now();
+            let outcome = futures::FutureExt::catch_unwind(AssertUnwindSafe(self.list_and_watch())).await;
+            let Err(panic) = outcome else { return };
+            log_panic("informer", &self.informer.resource, &*panic);
+            panics = if started_at.elapsed() > MAX_BACKOFF { 1 } else { panics + 1 };
+            tokio::time::sleep(backoff(panics, &self.informer.resource)).await;
+        }
+    }
+
+    async fn list_and_watch(&self) {
         let mut failures = 0;
         // Number of consecutive watches that expired without making progress.
         let mut expirations = 0;
@@ -309,6 +329,12 @@ impl WatchEnd {
     }
 }
 
+fn log_panic(task: &str, resource: &Resource, panic: &(dyn Any + Send)) {
+    let message = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
+    let (plural, message) = (&resource.plural, message.unwrap_or("?"));
+    tracing::error!(task, resource = %plural, panic = message, "a task panicked; this is a bug in Kybern");
+}
+
 /// Returns the exponential backoff with up to 25 % jitter. The jitter is derived from a hash of the resource, because
 /// it only has to spread out the retries of the informers in one process.
 fn backoff(failures: u32, resource: &Resource) -> Duration {
@@ -322,6 +348,7 @@ fn backoff(failures: u32, resource: &Resource) -> Duration {
 mod tests {
     use super::*;
     use crate::memory::MemoryApi;
+    use crate::store::Extract;
     use crate::transport::{Target, Write};
     use crate::typed;
     use crate::write::{DeleteOptions, ObjectPath, Writer};
@@ -329,6 +356,7 @@ mod tests {
     use futures::stream::BoxStream;
     use k8s_openapi::api::core::v1::ConfigMap;
     use serde_json::json;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     #[test]
     fn backoff_doubles_up_to_its_limit() {
@@ -347,12 +375,15 @@ mod tests {
 
     impl Fixture {
         fn new() -> Self {
+            Self::with_extract(None)
+        }
+        fn with_extract(extract: Option<ExtractFn>) -> Self {
             let api = MemoryApi::default();
             let transport: Arc<dyn Transport> = Arc::new(api.clone());
             let writer = Writer::new(Arc::clone(&transport), "test", 0);
             let resource = typed::resource::<ConfigMap>();
             let informer =
-                Informer::start(transport, resource.clone(), Selection::default(), None, CancellationToken::new());
+                Informer::start(transport, resource.clone(), Selection::default(), extract, CancellationToken::new());
             Self { api, writer, informer, resource }
         }
         fn path<'a>(&'a self, name: &'a str) -> ObjectPath<'a> {
@@ -454,6 +485,32 @@ mod tests {
         f.api.compact();
         f.informer.wait_until(|s| s.revision() == 4).await;
         assert_eq!(received_deltas(&mut deltas), ["->a", "->b", "->c", "a>-"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn informer_keeps_its_store_during_panics_and_catches_up_afterwards() {
+        let is_broken = Arc::new(AtomicBool::new(true));
+        let should_panic = Arc::clone(&is_broken);
+        let extract: ExtractFn = Arc::new(move |object: &Object| -> Extract {
+            if object.metadata.name == "c" && should_panic.load(Ordering::Relaxed) {
+                panic!("injected");
+            }
+            Arc::new(())
+        });
+        let f = Fixture::with_extract(Some(extract));
+        f.create("a").await;
+        f.wait_for_count(1).await;
+        let mut deltas = f.informer.subscribe();
+        // The watch panics on "c", and every list panics after it has read "b".
+        f.create("c").await;
+        f.create("b").await;
+        tokio::time::sleep(MAX_BACKOFF).await;
+        assert_eq!(received_deltas(&mut deltas), ["->a"]);
+        is_broken.store(false, Ordering::Relaxed);
+        tokio::time::timeout(MAX_BACKOFF * 2, f.wait_for_count(3)).await.expect("the informer restarts");
+        let mut additions = received_deltas(&mut deltas);
+        additions.sort();
+        assert_eq!(additions, ["->b", "->c"]);
     }
 
     /// A server whose watches expire immediately. It stops responding after 100 lists, so that a tight relist loop
