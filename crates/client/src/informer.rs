@@ -49,19 +49,28 @@ enum Message {
     Change(Delta),
 }
 
-async fn call_handlers(mut messages: mpsc::UnboundedReceiver<Message>) {
+/// Calls a handler, and returns true if it stays registered. A handler that panics misses only this change.
+fn call_handler(resource: &Resource, handler: &mut Handler, delta: Option<&Delta>) -> bool {
+    std::panic::catch_unwind(AssertUnwindSafe(|| handler(delta))).unwrap_or_else(|panic| {
+        log_panic("informer-handler", resource, &*panic);
+        true
+    })
+}
+
+async fn call_handlers(resource: Resource, mut messages: mpsc::UnboundedReceiver<Message>) {
     let mut handlers: Vec<Handler> = Vec::new();
     while let Some(message) = messages.recv().await {
         match message {
-            Message::Change(delta) => handlers.retain_mut(|handler| handler(Some(&delta))),
+            Message::Change(delta) => handlers.retain_mut(|handler| call_handler(&resource, handler, Some(&delta))),
             Message::AddHandler(mut handler, store) => {
                 // Removes the handlers of stopped components. Delivering a change does so too, but components may start
                 // and stop while nothing changes.
-                handlers.retain_mut(|handler| handler(None));
+                handlers.retain_mut(|handler| call_handler(&resource, handler, None));
                 let existing: Vec<Item> = store.iter().cloned().collect();
                 let mut is_active = true;
                 for item in existing {
-                    is_active = is_active && handler(Some(&Delta { old: None, new: Some(item) }));
+                    let addition = Delta { old: None, new: Some(item) };
+                    is_active = is_active && call_handler(&resource, &mut handler, Some(&addition));
                     // There may be many objects, and other tasks must run meanwhile.
                     tokio::task::coop::consume_budget().await;
                 }
@@ -147,7 +156,7 @@ impl Informer {
         let store = shared.store.clone();
         let handlers = shared.handlers.get_or_insert_with(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
-            tokio::spawn(self.cancel.clone().run_until_cancelled_owned(call_handlers(receiver)));
+            tokio::spawn(self.cancel.clone().run_until_cancelled_owned(call_handlers(self.resource.clone(), receiver)));
             sender
         });
         // Fails only after the informer was stopped.
@@ -434,6 +443,17 @@ mod tests {
         }
         assert_eq!(changes, ["->a", "->b", "a>-"]);
         assert_eq!(received_deltas(&mut first_receiver), ["->a"], "the handler unregistered after the first change");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_panicking_handler_does_not_stop_the_other_handlers() {
+        let f = Fixture::new();
+        f.informer.wait_for_sync().await;
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        f.informer.handle(Box::new(|_| panic!("injected")));
+        f.informer.handle(Box::new(move |delta| delta.is_none_or(|delta| sender.send(delta.clone()).is_ok())));
+        f.create("a").await;
+        assert!(receiver.recv().await.is_some());
     }
 
     #[tokio::test(start_paused = true)]
