@@ -29,12 +29,15 @@ const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest chain of ExternalName Services that is followed. The limit also breaks loops.
 const MAX_ALIASES: usize = 8;
 
-/// An error that prevents the DNS server from starting.
+/// An error that prevents the DNS server from starting, or stops it.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
     /// The address is in use, or does not belong to this host.
     #[error("cannot serve DNS on {0}")]
     Bind(SocketAddr, #[source] std::io::Error),
+    /// The UDP socket or the TCP listener failed and must be bound again.
+    #[error("a socket has failed: {0}")]
+    Socket(String),
 }
 
 /// Answers queries from the zone. Cheap to clone.
@@ -61,23 +64,15 @@ impl DnsServer {
     /// Serves on `address` until cancelled.
     ///
     /// # Errors
-    /// When the address cannot be bound.
+    /// When the address cannot be bound, or a socket fails.
+    ///
+    /// # Panics
+    /// When the task of a socket panics, so that the caller's supervisor counts the panic and restarts the server.
     pub async fn serve(self, address: SocketAddr, cancel: CancellationToken) -> Result<(), DnsError> {
         let bind_error = |e| DnsError::Bind(address, e);
         let udp = UdpSocket::bind(address).await.map_err(bind_error)?;
         let tcp = TcpListener::bind(address).await.map_err(bind_error)?;
-        self.serve_on(udp, tcp, cancel).await;
-        Ok(())
-    }
-
-    async fn serve_on(self, udp: UdpSocket, tcp: TcpListener, cancel: CancellationToken) {
-        let mut server = Server::new(self);
-        server.register_socket(udp);
-        server.register_listener(tcp, TCP_IDLE_TIMEOUT, 64);
-        cancel.cancelled().await;
-        if let Err(e) = server.shutdown_gracefully().await {
-            tracing::debug!("cannot stop the DNS server: {e}");
-        }
+        serve_on(self, udp, tcp, cancel).await
     }
 
     /// Returns the response code and records for a cluster name or a static host. None if the name must be forwarded.
@@ -204,6 +199,38 @@ impl RequestHandler for DnsServer {
             }
         }
     }
+}
+
+/// Serves on both sockets until `cancel` fires or the task of either socket ends. Propagates a panic of these tasks.
+async fn serve_on(
+    handler: impl RequestHandler + Clone,
+    udp: UdpSocket,
+    tcp: TcpListener,
+    cancel: CancellationToken,
+) -> Result<(), DnsError> {
+    // Each socket has its own server, because a server reports an error only after all of its sockets have closed.
+    let (mut udp_server, mut tcp_server) = (Server::new(handler.clone()), Server::new(handler));
+    udp_server.register_socket(udp);
+    tcp_server.register_listener(tcp, TCP_IDLE_TIMEOUT, 64);
+    let outcome = tokio::select! {
+        outcome = udp_server.block_until_done() => outcome,
+        outcome = tcp_server.block_until_done() => outcome,
+        () = cancel.cancelled() => Ok(()),
+    };
+    if let Err(error) = outcome {
+        // hickory reports a panic only as the text of tokio's `JoinError`.
+        let message = error.to_string();
+        if message.contains("panicked") {
+            std::panic::resume_unwind(Box::new(message));
+        }
+        return Err(DnsError::Socket(message));
+    }
+    for mut server in [udp_server, tcp_server] {
+        if let Err(e) = server.shutdown_gracefully().await {
+            tracing::debug!("cannot stop the DNS server: {e}");
+        }
+    }
+    Ok(())
 }
 
 /// Returns the target if the answer is a single CNAME record.

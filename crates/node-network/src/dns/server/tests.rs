@@ -5,6 +5,7 @@ use super::*;
 use hickory_proto::op::{Message, MessageType, Query};
 use kybern_api::object::EventType;
 use serde_json::{Value, json};
+use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
 
 /// A cluster's DNS server and its upstream. The upstream is another cluster DNS server, for the domain `example.org`.
@@ -33,8 +34,8 @@ impl TestServers {
         let upstream = DnsServer::new(upstream_zone.clone(), Some(Upstream::default()));
         let dns = DnsServer::new(with_services(zone(), cluster_services), Some(Upstream::new(vec![upstream_address])));
         let custom = dns.custom();
-        tokio::spawn(upstream.serve_on(upstream_udp, upstream_tcp, cancel.clone()));
-        tokio::spawn(dns.serve_on(udp, tcp, cancel.clone()));
+        tokio::spawn(serve_on(upstream, upstream_udp, upstream_tcp, cancel.clone()));
+        tokio::spawn(serve_on(dns, udp, tcp, cancel.clone()));
         Self { address, upstream: upstream_address, upstream_zone, custom, _serving: cancel.drop_guard() }
     }
 
@@ -176,4 +177,43 @@ async fn an_upstream_answer_is_cached() {
     servers.upstream_zone.write().apply_service(EventType::Deleted, &object("www", &[], &json!({}))).unwrap();
     assert_eq!(servers.query_data(name, RecordType::A).await, first);
     assert_eq!(servers.query_data(name, RecordType::AAAA).await.1, ResponseCode::NXDomain, "AAAA is not cached yet");
+}
+
+/// A handler that makes hickory's UDP task panic. Each query runs in a task of its own, so an ordinary panic would not
+/// reach the UDP task. That task does, however, drop the payload of such a panic when the next query arrives.
+#[derive(Clone, Default)]
+struct PanickingHandler {
+    called: Arc<Notify>,
+}
+
+struct PanicOnDrop;
+
+impl Drop for PanicOnDrop {
+    fn drop(&mut self) {
+        panic!("injected");
+    }
+}
+
+#[async_trait::async_trait]
+impl RequestHandler for PanickingHandler {
+    async fn handle_request<R: ResponseHandler, T: Time>(&self, _request: &Request, _out: R) -> ResponseInfo {
+        self.called.notify_one();
+        std::panic::resume_unwind(Box::new(PanicOnDrop))
+    }
+}
+
+#[tokio::test]
+async fn a_panic_in_a_socket_task_reaches_the_supervisor() {
+    let (udp, tcp) = sockets().await;
+    let (address, handler) = (udp.local_addr().unwrap(), PanickingHandler::default());
+    let server = tokio::spawn(serve_on(handler.clone(), udp, tcp, CancellationToken::new()));
+    let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let mut message = Message::new(7, MessageType::Query, OpCode::Query);
+    message.add_query(Query::query(Name::from_str("example.org.").unwrap(), RecordType::A));
+    let query = message.to_vec().unwrap();
+    client.send_to(&query, address).await.unwrap();
+    handler.called.notified().await;
+    client.send_to(&query, address).await.unwrap();
+    let outcome = tokio::time::timeout(Duration::from_secs(60), server).await.expect("the server stops");
+    assert!(outcome.expect_err("the server panics").is_panic());
 }
