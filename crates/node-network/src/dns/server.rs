@@ -14,6 +14,7 @@ use hickory_server::net::runtime::Time;
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::MessageResponseBuilder;
 use kybern_api::net::IpFamily;
+use kybern_node_support::supervise;
 use parking_lot::RwLock;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -173,7 +174,9 @@ impl RequestHandler for DnsServer {
             Ok(info) if info.metadata.op_code != OpCode::Query => DnsReply::with_code(ResponseCode::NotImp),
             Ok(info) => {
                 let (query, checking_disabled) = (info.query.original().clone(), info.metadata.checking_disabled);
-                self.resolve(Question { query, dnssec_ok, checking_disabled }).await
+                let resolution = self.resolve(Question { query, dnssec_ok, checking_disabled });
+                let reply = supervise::catch_panic("DNS query", resolution).await;
+                reply.unwrap_or_else(|| DnsReply::with_code(ResponseCode::ServFail))
             }
         };
         let mut metadata = Metadata::response_from_request(&request.metadata);
