@@ -92,6 +92,35 @@ fn resources_outside_the_limit_range_are_rejected() {
 }
 
 #[test]
+fn an_init_container_counts_together_with_the_sidecars_that_start_before_it() {
+    let lister = lister(json!([{ "type": "Pod", "max": { "cpu": "2" } }]));
+    let init = json!({ "name": "init", "resources": { "limits": { "cpu": "2" } } });
+    let sidecar = json!({ "name": "sidecar", "restartPolicy": "Always", "resources": { "limits": { "cpu": "1" } } });
+    let create_pod = |init_containers: Value| {
+        let mut new_pod = pod(json!([{ "name": "c", "resources": { "limits": { "cpu": "1" } } }]));
+        new_pod["spec"]["initContainers"] = init_containers;
+        Call::default().send(&lister, new_pod)
+    };
+    assert!(create_pod(json!([init, sidecar])).is_ok());
+    let error = create_pod(json!([sidecar, init])).expect_err("the sidecar runs beside the init container");
+    assert!(error.message.ends_with("maximum cpu usage per Pod is 2, but limit is 3"), "{}", error.message);
+}
+
+#[test]
+fn pod_level_resources_take_precedence_over_those_of_the_containers() {
+    let lister = lister(json!([{ "type": "Pod", "min": { "cpu": "1" }, "max": { "cpu": "2" } }]));
+    let create_pod = |cpu_limit: &str| {
+        let resources = json!({ "requests": { "cpu": "100m" }, "limits": { "cpu": "1" } });
+        let mut new_pod = pod(json!([{ "name": "c", "resources": resources }]));
+        new_pod["spec"]["resources"] = json!({ "requests": { "cpu": "1" }, "limits": { "cpu": cpu_limit } });
+        Call::default().send(&lister, new_pod)
+    };
+    assert!(create_pod("2").is_ok());
+    let error = create_pod("3").expect_err("the pod-level limit is too high");
+    assert!(error.message.ends_with("maximum cpu usage per Pod is 2, but limit is 3"), "{}", error.message);
+}
+
+#[test]
 fn claim_size_must_be_within_the_limit_range() {
     let lister =
         lister(json!([{ "type": "PersistentVolumeClaim", "min": { "storage": "1Gi" }, "max": { "storage": "2Gi" } }]));

@@ -2,17 +2,19 @@
 
 use crate::paths::{list, text};
 use kybern_api::meta::quantity::Quantity;
+use kybern_api::quota::pod::containers_resources;
+use kybern_api::quota::{ResourceList, resource_list};
 use serde_json::Value;
-use std::collections::BTreeMap;
 
-/// Quantities by resource.
-type Amounts = BTreeMap<String, Quantity>;
+/// The resources whose pod-level amounts take precedence over those of the containers. As in Kubernetes' LimitRanger,
+/// huge pages are not among them.
+const POD_LEVEL_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// The requests and limits of a container or pod.
 #[derive(Debug, Default)]
 struct Usage {
-    requests: Amounts,
-    limits: Amounts,
+    requests: ResourceList,
+    limits: ResourceList,
 }
 
 impl Usage {
@@ -46,31 +48,17 @@ pub(super) fn claim(claim: &Value, limit: &Value) -> Vec<String> {
     check_bounds(&Usage { limits: requests.clone(), requests }, limit, "PersistentVolumeClaim")
 }
 
-/// Returns a pod's effective resources: the sum over the containers that run together (including sidecars), or the
-/// resources of the largest init container if they are higher.
+/// Returns a pod's effective resources: the pod-level amounts where they are set, and otherwise the peak usage of its
+/// containers. Unlike in a quota, the pod's overhead does not count.
 fn total(pod: &Value) -> Usage {
-    let usage_of = |container: &Value| Usage::of(container.get("resources").unwrap_or(&Value::Null));
-    let (sidecars, inits): (Vec<&Value>, Vec<&Value>) =
-        list(pod, "/spec/initContainers").iter().partition(|c| text(c, "/restartPolicy") == "Always");
-    let mut sum = Usage::default();
-    for container in list(pod, "/spec/containers").iter().chain(sidecars) {
-        let usage = usage_of(container);
-        merge(&mut sum.requests, usage.requests, |a, b| a + b);
-        merge(&mut sum.limits, usage.limits, |a, b| a + b);
-    }
-    for container in inits {
-        let usage = usage_of(container);
-        merge(&mut sum.requests, usage.requests, Ord::max);
-        merge(&mut sum.limits, usage.limits, Ord::max);
-    }
-    sum
-}
-
-fn merge(target: &mut Amounts, source: Amounts, join: impl Fn(Quantity, Quantity) -> Quantity) {
-    for (resource, amount) in source {
-        let joined = target.get(&resource).map_or(amount, |current| join(*current, amount));
-        target.insert(resource, joined);
-    }
+    let effective_amounts = |list_name: &str| {
+        let mut pod_level = amounts(pod, &format!("/spec/resources/{list_name}"));
+        pod_level.retain(|resource, _| POD_LEVEL_RESOURCES.contains(&resource.as_str()));
+        let mut effective = containers_resources(&pod["spec"], list_name);
+        effective.extend(pod_level);
+        effective
+    };
+    Usage { requests: effective_amounts("requests"), limits: effective_amounts("limits") }
 }
 
 fn check_bounds(usage: &Usage, limit: &Value, limit_type: &str) -> Vec<String> {
@@ -115,7 +103,6 @@ fn above_ratio(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str)
 }
 
 /// Returns the quantities at `pointer`. Skips invalid quantities, which the kind's validation rejects.
-fn amounts(tree: &Value, pointer: &str) -> Amounts {
-    let map = tree.pointer(pointer).and_then(Value::as_object);
-    map.into_iter().flatten().filter_map(|(r, amount)| Some((r.clone(), Quantity::from_value(amount).ok()?))).collect()
+fn amounts(tree: &Value, pointer: &str) -> ResourceList {
+    resource_list(tree.pointer(pointer))
 }
