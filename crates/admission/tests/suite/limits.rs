@@ -140,7 +140,7 @@ fn claim_size_must_be_within_the_limit_range() {
         create_claim("3Gi")
             .expect_err("too large")
             .message
-            .contains("maximum storage usage per PersistentVolumeClaim is 2Gi")
+            .contains("maximum storage usage per PersistentVolumeClaim is 2Gi, but request is 3Gi")
     );
 }
 

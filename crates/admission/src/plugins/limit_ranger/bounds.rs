@@ -40,12 +40,16 @@ pub(super) fn pod(pod: &Value, limit: &Value) -> Vec<String> {
 
 /// Returns the violations of a claim for one item of a LimitRange.
 pub(super) fn claim(claim: &Value, limit: &Value) -> Vec<String> {
-    if text(limit, "/type") != "PersistentVolumeClaim" {
+    let limit_type = text(limit, "/type");
+    if limit_type != "PersistentVolumeClaim" {
         return Vec::new();
     }
-    let requests = amounts(claim, "/spec/resources/requests");
-    // A claim has no limits: its request is the size of the volume.
-    check_bounds(&Usage { limits: requests.clone(), requests }, limit, "PersistentVolumeClaim")
+    // Only the requests of a claim count, so Kubernetes ignores its limits and the limit to request ratio.
+    let usage = Usage { requests: amounts(claim, "/spec/resources/requests"), limits: ResourceList::new() };
+    let minimum = amounts(limit, "/min").into_iter().filter_map(|(r, bound)| below_min(&usage, &r, bound, limit_type));
+    let maximum =
+        amounts(limit, "/max").into_iter().filter_map(|(r, bound)| request_above_max(&usage, &r, bound, limit_type));
+    minimum.chain(maximum).collect()
 }
 
 /// Returns a pod's effective resources: the pod-level amounts where they are set, and otherwise the peak usage of its
@@ -87,6 +91,15 @@ fn above_max(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -
         (Some(limit), _) if *limit > bound => Some(format!("{text}, but limit is {limit}")),
         (_, Some(request)) if *request > bound => Some(format!("{text}, but request is {request}")),
         _ => None,
+    }
+}
+
+fn request_above_max(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
+    let text = format!("maximum {resource} usage per {limit_type} is {bound}");
+    match usage.requests.get(resource) {
+        None => Some(format!("{text}.  No request is specified")),
+        Some(request) if *request > bound => Some(format!("{text}, but request is {request}")),
+        Some(_) => None,
     }
 }
 
