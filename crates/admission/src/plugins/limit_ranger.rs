@@ -42,6 +42,10 @@ impl Plugin for LimitRanger {
             || (req.is("", "pods") && req.subresource == "resize" && req.operation == Operation::Update);
         let is_claim = req.is_main("", "persistentvolumeclaims", &[Operation::Create, Operation::Update]);
         let Some(object) = obj.filter(|_| is_pod || is_claim) else { return Ok(()) };
+        // The finalizers of a deleted object must be removable even if the LimitRange has changed since its creation.
+        if req.old.is_some_and(|old| !text(old, "/metadata/deletionTimestamp").is_empty()) {
+            return Ok(());
+        }
         let check_bounds = if is_pod { bounds::pod } else { bounds::claim };
         let violations: Vec<String> = limits(req, env).iter().flat_map(|limit| check_bounds(object, limit)).collect();
         match violations.as_slice() {

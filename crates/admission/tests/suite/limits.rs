@@ -1,6 +1,7 @@
 //! Tests of LimitRanger.
 
 use crate::support::{Call, FakeLister};
+use kybern_admission::Operation;
 use serde_json::{Value, json};
 
 fn lister(limits: Value) -> FakeLister {
@@ -142,6 +143,19 @@ fn claim_size_must_be_within_the_limit_range() {
             .message
             .contains("maximum storage usage per PersistentVolumeClaim is 2Gi, but request is 3Gi")
     );
+}
+
+#[test]
+fn a_claim_that_is_being_deleted_is_not_checked() {
+    let lister = lister(json!([{ "type": "PersistentVolumeClaim", "max": { "storage": "2Gi" } }]));
+    let update_claim = |metadata: Value| {
+        let claim = json!({ "metadata": metadata, "spec": { "resources": { "requests": { "storage": "3Gi" } } } });
+        let old = Some(claim.clone());
+        let call = Call { operation: Operation::Update, resource: "persistentvolumeclaims", old, ..Call::default() };
+        call.send(&lister, claim).map(|_| ())
+    };
+    assert!(update_claim(json!({ "name": "x" })).is_err());
+    assert_eq!(update_claim(json!({ "name": "x", "deletionTimestamp": "2026-01-01T00:00:00Z" })), Ok(()));
 }
 
 #[test]
