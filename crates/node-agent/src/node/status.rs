@@ -259,13 +259,18 @@ impl NodeStatusUpdater {
         (new["capacity"], new["allocatable"]) = (capacity, allocatable);
         let port = self.config.kubelet_address.map_or(0, |address| address.port());
         new["daemonEndpoints"] = json!({ "kubeletEndpoint": { "Port": port } });
-        // While the runtime is down, its images and version keep their last values, so that the conditions still get
-        // written.
+        // If the runtime cannot report its images or version, they keep their last values, so that the conditions still
+        // get written.
         let mut version = kybern_api::tree::text(&old, "nodeInfo.containerRuntimeVersion").to_owned();
         if health.runtime_error.is_none() {
-            new["images"] = images(self.runtime.images().await?);
-            let runtime = self.runtime.version().await?;
-            version = format!("{}://{}", runtime.runtime_name, runtime.runtime_version);
+            match self.runtime.images().await {
+                Ok(listed) => new["images"] = images(listed),
+                Err(error) => tracing::warn!(%error, "cannot list the images for the node's status"),
+            }
+            match self.runtime.version().await {
+                Ok(runtime) => version = format!("{}://{}", runtime.runtime_name, runtime.runtime_version),
+                Err(error) => tracing::warn!(%error, "cannot get the runtime's version for the node's status"),
+            }
         }
         new["runtimeHandlers"] = runtime_handlers(&self.features);
         new["features"] = json!({ "supplementalGroupsPolicy": self.features.supplemental_groups_policy });
@@ -483,6 +488,19 @@ mod tests {
             assert_eq!(ready["status"], expected);
             assert_eq!(status["nodeInfo"]["containerRuntimeVersion"], "fake://1");
         }
+    }
+
+    #[tokio::test]
+    async fn conditions_are_written_although_the_images_cannot_be_listed() {
+        let (api, runtime) = (MemoryApi::default(), Arc::new(FakeRuntime::default()));
+        let updater = updater(&api, Arc::clone(&runtime));
+        updater.register().await;
+        runtime.state.lock().is_unavailable = true;
+        let health = NodeHealth { pressures: vec![Pressure::Disk], ..NodeHealth::default() };
+        updater.write_status(&health).await.unwrap();
+        let status = api.tree(&nodes(), "", "n1").unwrap()["status"].clone();
+        let pressure = status["conditions"].as_array().unwrap().iter().find(|c| c["type"] == "DiskPressure").unwrap();
+        assert_eq!(pressure["status"], "True");
     }
 
     #[tokio::test]
