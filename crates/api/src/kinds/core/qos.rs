@@ -7,9 +7,9 @@ use serde_json::Value;
 const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// Returns Guaranteed if every container has CPU and memory limits that equal its requests, BestEffort if no container
-/// has requests or limits, and Burstable otherwise. If the pod has pod-level requests or limits, only those count.
+/// has requests or limits, and Burstable otherwise. If the pod has pod-level resources, only those count.
 pub(super) fn class(pod: &Value) -> &'static str {
-    let pod_level = tree::at(pod, "spec.resources").filter(|resources| has_requests_or_limits(resources));
+    let pod_level = tree::at(pod, "spec.resources");
     let containers = ["spec.containers", "spec.initContainers"].into_iter().flat_map(|path| tree::list(pod, path));
     let resources: Vec<Option<&Value>> = match pod_level {
         Some(pod_resources) => vec![Some(pod_resources)],
@@ -22,10 +22,6 @@ pub(super) fn class(pod: &Value) -> &'static str {
         amounts(*r, "limits").zip(amounts(*r, "requests")).all(|(limit, request)| limit.is_some() && limit == request)
     };
     if resources.iter().all(guaranteed) { "Guaranteed" } else { "Burstable" }
-}
-
-fn has_requests_or_limits(resources: &Value) -> bool {
-    ["requests", "limits"].into_iter().filter_map(|list| resources.get(list)?.as_object()).any(|list| !list.is_empty())
 }
 
 /// Returns the CPU and memory amounts in `requests` or `limits`. Zero counts as missing.
@@ -57,15 +53,6 @@ mod tests {
         ];
         for (containers, expected) in cases {
             assert_eq!(class(&pod(containers.clone())), expected, "{containers}");
-        }
-    }
-
-    #[test]
-    fn empty_pod_level_resources_do_not_affect_the_class() {
-        let containers = json!([{"resources": {"requests": {"cpu": "1"}}}]);
-        for resources in [json!({}), json!({"requests": {}, "limits": {}})] {
-            let pod = json!({"spec": {"resources": resources, "containers": containers}});
-            assert_eq!(class(&pod), "Burstable", "{resources}");
         }
     }
 }
