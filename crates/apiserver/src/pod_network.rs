@@ -14,7 +14,7 @@ use kybern_api::object::Object;
 use kybern_client::http::insecure_tls_config;
 use kybern_stream::mux::Channel;
 use kybern_wire::node as pb;
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use service::{find_endpoint, unavailable};
@@ -53,7 +53,7 @@ impl PodNetwork {
     /// 503 when it cannot be reached.
     pub(crate) async fn connect(&self, address: &Address) -> Result<Box<dyn Io>, Status> {
         let dial = pb::Dial { ip: address.ip.to_string(), port: address.port.into() };
-        let opened = self.nodes.open(&address.node, What::Dial(dial)).await;
+        let opened = self.nodes.open(&address.node, StreamTarget::Dial(dial)).await;
         let channel = opened.map_err(|status| unreachable(status.message))?.channel;
         let (client_end, relay_end) = tokio::io::duplex(BUFFER);
         self.tasks.spawn(relay(relay_end, channel));

@@ -20,7 +20,7 @@ use kybern_stream::websocket::channels::Subprotocol;
 use kybern_testkit::{Builder, TestServer, objects};
 use kybern_wire::node as pb;
 use kybern_wire::node::node_client::NodeClient;
-use kybern_wire::node::{FromNode, Hello, Opened, ToNode, from_node, open::What, to_node};
+use kybern_wire::node::{FromNode, Hello, Opened, ToNode, from_node, open::StreamTarget, to_node};
 use serde_json::json;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -122,13 +122,13 @@ fn not_found_frame() -> from_node::Frame {
 }
 
 /// Returns true if the fake node fails in the middle of its response.
-fn is_interrupted(target: &What) -> bool {
-    matches!(target, What::Http(request) if request.path == "/logs/unreadable")
+fn is_interrupted(target: &StreamTarget) -> bool {
+    matches!(target, StreamTarget::Http(request) if request.path == "/logs/unreadable")
 }
 
 fn handle_frame(
     out: &mpsc::UnboundedSender<FromNode>,
-    open_channels: &mut HashMap<u64, What>,
+    open_channels: &mut HashMap<u64, StreamTarget>,
     ToNode { channel, frame }: ToNode,
 ) {
     let send = |frame| out.send(FromNode { channel, frame: Some(frame) }).expect("send");
@@ -136,30 +136,30 @@ fn handle_frame(
     let close = || send(from_node::Frame::Close(pb::Close::default()));
     match frame {
         Some(to_node::Frame::Open(o)) => {
-            let target = o.what.expect("something to open");
-            if matches!(&target, What::Blob(blob) if blob.digest != "sha256:abc") {
+            let target = o.stream_target.expect("something to open");
+            if matches!(&target, StreamTarget::Blob(blob) if blob.digest != "sha256:abc") {
                 return send(not_found_frame());
             }
-            let is_directory = matches!(&target, What::Http(request) if request.path == "/logs");
+            let is_directory = matches!(&target, StreamTarget::Http(request) if request.path == "/logs");
             let location = is_directory.then(|| "logs/".to_owned());
             send(from_node::Frame::Opened(Opened { code: 200, length: 11, location, ..Opened::default() }));
             if is_interrupted(&target) {
                 data(0, "the beginning".into());
                 return send(from_node::Frame::Close(pb::Close { error: "cannot read the file".into() }));
             }
-            if let What::Blob(blob) = &target {
+            if let StreamTarget::Blob(blob) = &target {
                 let from = usize::try_from(blob.offset).expect("small");
                 data(0, Bytes::from_static(b"hello world").slice(from..));
                 close();
             }
-            if let What::Logs(logs) = &target {
+            if let StreamTarget::Logs(logs) = &target {
                 data(0, format!("{} says hello\n", logs.container).into());
                 close();
             }
             if is_directory {
                 data(0, "a page for older servers".into());
                 close();
-            } else if let What::Http(request) = &target {
+            } else if let StreamTarget::Http(request) = &target {
                 let is_echo = request.path == "/echo";
                 assert!(is_echo || request.path == "/stats/summary", "{}", request.path);
                 let usage = json!({ "cpu": { "usageNanoCores": 1_000_000 }, "memory": { "workingSetBytes": 1 << 20 } });
@@ -169,18 +169,18 @@ fn handle_frame(
             open_channels.insert(channel, target);
         }
         Some(to_node::Frame::Data(d)) => match open_channels.get(&channel) {
-            Some(What::Exec(_)) if d.end => {
+            Some(StreamTarget::Exec(_)) if d.end => {
                 data(3, Bytes::from_static(EXIT_STATUS.as_bytes()));
                 close();
             }
-            Some(What::Exec(_)) => data(1, d.bytes.to_ascii_uppercase().into()),
-            Some(What::Dial(dial)) if !d.bytes.is_empty() => {
+            Some(StreamTarget::Exec(_)) => data(1, d.bytes.to_ascii_uppercase().into()),
+            Some(StreamTarget::Dial(dial)) if !d.bytes.is_empty() => {
                 data(0, page(dial, &d.bytes));
                 send(from_node::Frame::Data(pb::Data { stream: 0, bytes: Bytes::new(), end: true }));
                 close();
             }
-            Some(What::PortForward(_)) if d.end => close(),
-            Some(What::PortForward(_)) => data(0, d.bytes),
+            Some(StreamTarget::PortForward(_)) if d.end => close(),
+            Some(StreamTarget::PortForward(_)) => data(0, d.bytes),
             _ => {}
         },
         _ => {}
@@ -482,7 +482,7 @@ async fn a_peer_relays_to_its_node() {
     received.sort_by_key(|(channel, _)| channel.number());
     assert_eq!(received, [(Channel::Stdout, "FAR".into()), (Channel::Error, EXIT_STATUS.into())]);
     session.close().await;
-    let unknown = without_node.test_server.server.nodes().open("n9", What::Dial(pb::Dial::default())).await;
+    let unknown = without_node.test_server.server.nodes().open("n9", StreamTarget::Dial(pb::Dial::default())).await;
     assert_eq!(unknown.expect_err("no server is connected to n9").code, 503);
 }
 

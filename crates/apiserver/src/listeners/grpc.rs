@@ -200,8 +200,13 @@ impl Node for NodeService {
         let user = self.authenticate(&request, "/kybern.node.v1.Node/Blob").await?;
         user.node_name().ok_or_else(|| tonic::Status::permission_denied("not a node"))?;
         let BlobRequest { node, digest, offset } = request.into_inner();
-        let channel =
-            self.0.connections.nodes.open(&node, open::What::Blob(Blob { digest, offset })).await.map_err(to_grpc)?;
+        let channel = self
+            .0
+            .connections
+            .nodes
+            .open(&node, open::StreamTarget::Blob(Blob { digest, offset }))
+            .await
+            .map_err(to_grpc)?;
         let head = BlobChunk { size: channel.opened.length, bytes: Bytes::new() };
         let rest = channel.bytes().map(|bytes| match bytes {
             Ok(bytes) => Ok(BlobChunk { size: 0, bytes }),

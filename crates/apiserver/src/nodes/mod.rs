@@ -118,7 +118,7 @@ impl Nodes {
     ///
     /// # Errors
     /// 503 with the node's name if no server has a stream to it; otherwise the error that the node returned.
-    pub async fn open(&self, node: &str, request: open::What) -> Result<NodeChannel, Status> {
+    pub async fn open(&self, node: &str, request: open::StreamTarget) -> Result<NodeChannel, Status> {
         if let Some(channel) = self.open_local(node, request.clone()).await? {
             return Ok(channel);
         }
@@ -134,7 +134,7 @@ impl Nodes {
     ///
     /// # Errors
     /// The node's error.
-    pub async fn open_local(&self, node: &str, request: open::What) -> Result<Option<NodeChannel>, Status> {
+    pub async fn open_local(&self, node: &str, request: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
         let Some(link) = self.local.lock().get(node).cloned() else { return Ok(None) };
         match link.open(request).await {
             Ok(channel) => Ok(Some(channel)),
@@ -191,12 +191,12 @@ impl NodeLink {
         self.pending.lock().clear();
     }
     /// Opens a channel and waits for the node's response.
-    pub(crate) async fn open(&self, request: open::What) -> Result<NodeChannel, OpenError> {
+    pub(crate) async fn open(&self, request: open::StreamTarget) -> Result<NodeChannel, OpenError> {
         let id = self.next_channel_id.fetch_add(1, Ordering::Relaxed);
         let channel = self.link.register(id).ok_or(OpenError::Lost)?;
         let (sender, receiver) = oneshot::channel();
         self.pending.lock().insert(id, sender);
-        let frame = ToNode { channel: id, frame: Some(to_node::Frame::Open(Open { what: Some(request) })) };
+        let frame = ToNode { channel: id, frame: Some(to_node::Frame::Open(Open { stream_target: Some(request) })) };
         let sent = self.out.send(frame).is_ok() && !self.link.is_closed();
         let result =
             if sent { tokio::time::timeout(OPEN_TIMEOUT, receiver).await } else { Ok(Ok(Err(ChannelError::Lost))) };

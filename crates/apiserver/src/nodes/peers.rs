@@ -20,7 +20,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 #[async_trait::async_trait]
 pub trait Peers: Send + Sync {
     /// Opens a channel through a server that is connected to the node. Returns `None` if there is none.
-    async fn open(&self, node: &str, request: open::What) -> Result<Option<NodeChannel>, Status>;
+    async fn open(&self, node: &str, request: open::StreamTarget) -> Result<Option<NodeChannel>, Status>;
 }
 
 /// A function that returns a lazily opened connection to a server's API address, using this server's certificate.
@@ -60,7 +60,7 @@ impl GrpcPeers {
 
 #[async_trait::async_trait]
 impl Peers for GrpcPeers {
-    async fn open(&self, node: &str, request: open::What) -> Result<Option<NodeChannel>, Status> {
+    async fn open(&self, node: &str, request: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
         for address in self.addresses() {
             match tokio::time::timeout(PEER_TIMEOUT, relay(self.channel(&address), node, request.clone())).await {
                 Ok(Ok(Some(channel))) => return Ok(Some(channel)),
@@ -74,7 +74,7 @@ impl Peers for GrpcPeers {
 }
 
 /// Opens a channel through another server, on a dedicated link.
-async fn relay(channel: Channel, node: &str, request: open::What) -> Result<Option<NodeChannel>, Status> {
+async fn relay(channel: Channel, node: &str, request: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
     let (out, queue) = mpsc::unbounded_channel();
     let link = NodeLink::new(out);
     let mut name = Some(node.to_owned());

@@ -3,7 +3,7 @@
 use super::Nodes;
 use kybern_api::error::Status;
 use kybern_wire::node as pb;
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::HashMap;
@@ -92,7 +92,7 @@ impl SummaryCache {
 
 async fn fetch_summary(nodes: &Nodes, node: &str) -> Result<Summary, Status> {
     let request = pb::Http { method: "GET".into(), path: "/stats/summary".into(), ..Default::default() };
-    let mut channel = nodes.open(node, What::Http(request)).await?.channel;
+    let mut channel = nodes.open(node, StreamTarget::Http(request)).await?.channel;
     let mut body = Vec::new();
     let failed = |e: &dyn std::fmt::Display| Status::internal(format!("statistics of node \"{node}\": {e}"));
     while let Some(data) = channel.receiver.recv().await.map_err(|e| failed(&e))? {

@@ -3,8 +3,8 @@ use bytes::Bytes;
 use kybern_stream::mux::Data;
 use kybern_wire::node as pb;
 
-fn dial() -> open::What {
-    open::What::Dial(pb::Dial { ip: "10.42.0.7".into(), port: 80 })
+fn dial() -> open::StreamTarget {
+    open::StreamTarget::Dial(pb::Dial { ip: "10.42.0.7".into(), port: 80 })
 }
 
 /// A node that accepts every channel, echoes the data of stream 0, and closes the channel at its end.

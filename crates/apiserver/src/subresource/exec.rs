@@ -17,7 +17,7 @@ use kybern_stream::negotiate::{self, Upgrade};
 use kybern_stream::relay;
 use kybern_stream::session::{Channel, Session, StreamOptions};
 use kybern_wire::node as pb;
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 
 /// Connects the client to a command in a container, or to the container's process.
 pub(crate) async fn run(
@@ -41,11 +41,11 @@ pub(crate) async fn run(
         tty: streams.tty,
     };
     let open_request = if auth.attributes.subresource == "attach" {
-        What::Attach(pb::Exec { command: Vec::new(), ..exec })
+        StreamTarget::Attach(pb::Exec { command: Vec::new(), ..exec })
     } else if exec.command.is_empty() {
         return Err(Status::bad_request("you must specify at least one command for the container"));
     } else {
-        What::Exec(exec)
+        StreamTarget::Exec(exec)
     };
     let accepted = negotiate::remote_command(request.headers()).map_err(not_upgradable)?;
     let upgrade = hyper::upgrade::on(&mut request);

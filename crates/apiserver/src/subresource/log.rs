@@ -14,7 +14,7 @@ use http::{HeaderValue, Request, Response, header};
 use kybern_api::error::{Cause, Status};
 use kybern_stream::negotiate;
 use kybern_wire::node as pb;
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 
 const KIND: &str = "PodLogOptions";
 
@@ -50,7 +50,7 @@ async fn open_log(
     if !logs.previous {
         pod.check_started(&logs.container)?;
     }
-    let channel = server.connections.nodes.open(&pod.node, What::Logs(logs)).await?;
+    let channel = server.connections.nodes.open(&pod.node, StreamTarget::Logs(logs)).await?;
     let drain = server.tasks.drain.clone().cancelled_owned();
     let chunks = channel.bytes().filter_map(async |bytes| {
         bytes.inspect_err(|error| tracing::debug!(%error, "the log stream was interrupted")).ok()

@@ -17,7 +17,7 @@ use kybern_stream::forward::{ForwardedConnection, Forwarder, Sender};
 use kybern_stream::negotiate::{self, Framing, Upgrade};
 use kybern_stream::{Error, Role, mux};
 use kybern_wire::node as pb;
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -95,7 +95,7 @@ async fn serve(mut forwarder: Forwarder, nodes: Arc<Nodes>, pod: Arc<TargetPod>)
 }
 
 async fn forward_connection(mut forward: ForwardedConnection, nodes: Arc<Nodes>, pod: Arc<TargetPod>) {
-    let request = What::PortForward(pb::PortForward {
+    let request = StreamTarget::PortForward(pb::PortForward {
         namespace: pod.namespace.clone(),
         pod: pod.name.clone(),
         uid: pod.uid.clone(),

@@ -15,7 +15,7 @@ use kybern_authn::pki::{ClusterKeys, IssuedCertificate, San, certificates};
 use kybern_authn::tls::{Identity, api_server, provider};
 use kybern_stream::mux::{Channel, Data, FrameBody, Link};
 use kybern_testkit::{Builder, TestServer};
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 use kybern_wire::node::{self as pb, FromNode, Opened, ToNode, from_node, to_node};
 use parking_lot::Mutex;
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
@@ -334,7 +334,7 @@ async fn run_node(test_server: TestServer, address: SocketAddr, state: Arc<State
         let body = match frame {
             Some(to_node::Frame::Open(open)) => {
                 assert!(
-                    matches!(open.what, Some(What::Dial(dial)) if dial.port == 8443),
+                    matches!(open.stream_target, Some(StreamTarget::Dial(dial)) if dial.port == 8443),
                     "a connection to the endpoint"
                 );
                 let frame = if *state.mode.lock() == Mode::Down {

@@ -11,7 +11,7 @@ use kybern_raftstore::node::RaftStore;
 use kybern_raftstore::{MessageError, MessageHandler};
 use kybern_rbac::MASTERS;
 use kybern_wire::node::Http;
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 use std::sync::{Arc, OnceLock, Weak};
 
 /// Maximum size of a node's response in bytes. It only contains a status.
@@ -37,7 +37,7 @@ impl UpgradeHandler {
         let unavailable = |message: String| Status::new(Reason::ServiceUnavailable, message);
         let nodes = self.nodes.get().ok_or_else(|| unavailable("the server is still starting".into()))?;
         let http = Http { method: "POST".into(), path: HOST_PATH.into(), body };
-        let mut channel = nodes.open(node, What::Http(http)).await?.channel;
+        let mut channel = nodes.open(node, StreamTarget::Http(http)).await?.channel;
         let mut response = Vec::new();
         while let Some(data) = channel.receiver.recv().await.map_err(|error| unavailable(error.to_string()))? {
             append_limited(&mut response, &data.bytes)?;

@@ -13,7 +13,7 @@ use hyper::body::Frame;
 use kybern_api::attributes::UserInfo;
 use kybern_api::error::{Reason, Status};
 use kybern_stream::mux::ChannelError;
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 use kybern_wire::node::{Http, Logs, Opened};
 use std::sync::Arc;
 
@@ -114,12 +114,12 @@ fn find_subresources(path: &str) -> &'static [&'static str] {
 }
 
 /// Translates a URI to a request for the node's services.
-fn find_target(uri: &Uri) -> Result<What, Status> {
+fn find_target(uri: &Uri) -> Result<StreamTarget, Status> {
     if let Some(container) = uri.path().strip_prefix(CONTAINER_LOGS) {
-        return parse_log_request(container, uri.query().unwrap_or_default()).map(What::Logs);
+        return parse_log_request(container, uri.query().unwrap_or_default()).map(StreamTarget::Logs);
     }
     let path = uri.path_and_query().map(|path| path.as_str().to_owned()).unwrap_or_default();
-    Ok(What::Http(Http { method: "GET".into(), path, ..Http::default() }))
+    Ok(StreamTarget::Http(Http { method: "GET".into(), path, ..Http::default() }))
 }
 
 /// Parses `NAMESPACE/POD/CONTAINER` and the query parameters of a log request.

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use kybern_api::error::Status;
 use kybern_stream::mux::{Channel, ChannelError, Link};
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 use kybern_wire::node::{FromNode, Opened, from_node};
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::mpsc;
@@ -23,7 +23,7 @@ impl StreamServices {
     ///
     /// # Errors
     /// Returns the Status with which the handler rejected the request.
-    pub(crate) async fn request(self: Arc<Self>, target: What) -> Result<(Opened, ResponseBytes), Status> {
+    pub(crate) async fn request(self: Arc<Self>, target: StreamTarget) -> Result<(Opened, ResponseBytes), Status> {
         let (mut client, node) = connect_channels().ok_or_else(|| Status::internal("cannot create a channel"))?;
         let (out, mut responses) = mpsc::unbounded_channel();
         let pending = PendingChannel { id: CHANNEL, channel: node, out };

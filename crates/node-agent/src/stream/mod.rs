@@ -28,7 +28,7 @@ use kybern_api::error::{Reason, Status};
 use kybern_node_network::netcheck::{self, NetCheck};
 use kybern_node_support::supervise;
 use kybern_stream::mux::Channel;
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 use kybern_wire::node::{FromNode, Http, Opened, from_node};
 use session::run_reverse_stream;
 use std::collections::HashMap;
@@ -157,15 +157,15 @@ impl PendingChannel {
 
 impl StreamServices {
     /// Serves a channel until it ends.
-    async fn serve(&self, target: Option<What>, pending: PendingChannel) {
+    async fn serve(&self, target: Option<StreamTarget>, pending: PendingChannel) {
         match target {
-            Some(What::Logs(logs)) => logs::serve(self, logs, pending).await,
-            Some(What::Exec(exec)) => command::exec(self, exec, pending).await,
-            Some(What::Attach(attach)) => command::attach(self, attach, pending).await,
-            Some(What::PortForward(forward)) => tcp_relay::forward(self, forward, pending).await,
-            Some(What::Dial(dial)) => tcp_relay::dial(dial, pending).await,
-            Some(What::Blob(request)) => blob::send_blob(self, request, pending).await,
-            Some(What::Http(http)) => serve_http(self, &http, pending).await,
+            Some(StreamTarget::Logs(logs)) => logs::serve(self, logs, pending).await,
+            Some(StreamTarget::Exec(exec)) => command::exec(self, exec, pending).await,
+            Some(StreamTarget::Attach(attach)) => command::attach(self, attach, pending).await,
+            Some(StreamTarget::PortForward(forward)) => tcp_relay::forward(self, forward, pending).await,
+            Some(StreamTarget::Dial(dial)) => tcp_relay::dial(dial, pending).await,
+            Some(StreamTarget::Blob(request)) => blob::send_blob(self, request, pending).await,
+            Some(StreamTarget::Http(http)) => serve_http(self, &http, pending).await,
             None => pending.reject(&Status::bad_request("the request does not specify what to open")),
         }
     }

@@ -120,7 +120,7 @@ async fn read_until(channel: &mut Channel, stream: u32, until: &str) {
 }
 
 fn logs(tail: i64, follow: bool) -> What {
-    What::Logs(pb::Logs {
+    StreamTarget::Logs(pb::Logs {
         pod: "p".into(),
         container: "c".into(),
         tail_lines: Some(tail),
@@ -180,7 +180,7 @@ async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
 async fn missing_container_is_rejected_with_a_status() {
     let (services, _) = services(PathBuf::from("/nowhere"));
     let (mut channel, pending, mut responses) = channel_pair();
-    let target = What::Logs(pb::Logs { pod: "p".into(), container: "x".into(), ..pb::Logs::default() });
+    let target = StreamTarget::Logs(pb::Logs { pod: "p".into(), container: "x".into(), ..pb::Logs::default() });
     services.serve(Some(target), pending).await;
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
     let status = Status::from_json(500, text.as_bytes()).expect("a status");
@@ -193,7 +193,8 @@ async fn missing_container_is_rejected_with_a_status() {
 async fn attach_fails_if_the_container_exits_immediately() {
     let (services, container) = services(PathBuf::new());
     let (mut channel, pending, mut responses) = channel_pair();
-    let target = What::Attach(pb::Exec { pod: "p".into(), container: "c".into(), stdout: true, ..pb::Exec::default() });
+    let target =
+        StreamTarget::Attach(pb::Exec { pod: "p".into(), container: "c".into(), stdout: true, ..pb::Exec::default() });
     let task = tokio::spawn(async move { services.serve(Some(target), pending).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     container.running.store(false, std::sync::atomic::Ordering::SeqCst);
@@ -263,7 +264,7 @@ async fn a_port_is_reached_inside_the_pods_namespace() {
     });
     let (services, _) = services(PathBuf::new());
     let (mut channel, pending, _responses) = channel_pair();
-    let target = What::PortForward(pb::PortForward { port, ..pb::PortForward::default() });
+    let target = StreamTarget::PortForward(pb::PortForward { port, ..pb::PortForward::default() });
     tokio::spawn(async move { services.serve(Some(target), pending).await });
     channel.sender.send(0, Bytes::from_static(b"ping")).await.expect("send");
     channel.sender.end(0).expect("end");
@@ -275,7 +276,7 @@ async fn a_port_is_reached_inside_the_pods_namespace() {
 async fn dial_to_a_closed_port_is_rejected_with_the_address() {
     let (services, _) = services(PathBuf::new());
     let (mut channel, pending, _responses) = channel_pair();
-    services.serve(Some(What::Dial(pb::Dial { ip: "127.0.0.1".into(), port: 1 })), pending).await;
+    services.serve(Some(StreamTarget::Dial(pb::Dial { ip: "127.0.0.1".into(), port: 1 })), pending).await;
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
     assert!(text.contains("127.0.0.1:1"), "{text}");
 }

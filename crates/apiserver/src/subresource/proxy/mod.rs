@@ -18,7 +18,7 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use kybern_api::error::Status;
 use kybern_wire::node as pb;
-use kybern_wire::node::open::What;
+use kybern_wire::node::open::StreamTarget;
 use target::ProxyTarget;
 
 /// Credentials for this server, which are not forwarded.
@@ -73,7 +73,7 @@ async fn proxy_to_kubelet(
         path: format!("{}{query}", auth.subpath),
         body: read_body(body, server.config.max_body).await?,
     };
-    let channel = server.connections.nodes.open(node, What::Http(node_request)).await?;
+    let channel = server.connections.nodes.open(node, StreamTarget::Http(node_request)).await?;
     if let Some(location) = &channel.opened.location {
         return redirect(location);
     }
