@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// Environment variables that list additional directories in which bindgen searches for libclang.
-const LIBRARY_PATHS: [&str; 2] = ["LD_LIBRARY_PATH", "LIBRARY_PATH"];
+const LIBRARY_PATH_VARIABLES: [&str; 2] = ["LD_LIBRARY_PATH", "LIBRARY_PATH"];
 /// The depth at which distributions install libclang, as in /usr/lib/llvm-14/lib.
 const MAX_DEPTH: usize = 2;
 
@@ -46,7 +46,7 @@ fn has_libclang() -> bool {
         name.starts_with("lib") || name.starts_with("llvm")
     };
     let mut system_dirs = ["/usr", "/usr/local"].into_iter().flat_map(|prefix| entries(Path::new(prefix)));
-    let variables = LIBRARY_PATHS.iter().filter_map(std::env::var_os);
+    let variables = LIBRARY_PATH_VARIABLES.iter().filter_map(std::env::var_os);
     let mut configured_dirs = variables.flat_map(|paths| std::env::split_paths(&paths).collect::<Vec<_>>());
     configured_dirs.any(|directory| contains_libclang(&directory, 0))
         || system_dirs.any(|directory| is_library_dir(&directory) && contains_libclang(&directory, MAX_DEPTH))

@@ -29,18 +29,18 @@ impl Indexes {
         let mut set = Self::default();
         let mut last: Option<i64> = None;
         for fragment in text.split(',').filter(|_| !text.is_empty()) {
-            let limits: Vec<&str> = fragment.split('-').collect();
-            if limits.len() > 2 {
+            let ends: Vec<&str> = fragment.split('-').collect();
+            if ends.len() > 2 {
                 return Err(format!(
                     "the fragment {fragment:?} violates the requirement that an index interval can have at most two parts separated by '-'"
                 ));
             }
-            let start = parse_index(limits[0], completions)?;
+            let start = parse_index(ends[0], completions)?;
             if let Some(previous) = last.filter(|l| *l >= start) {
                 return Err(order_error(previous, start));
             }
-            let end = limits.get(1).map_or(Ok(start), |l| parse_index(l, completions))?;
-            if limits.len() == 2 && start >= end {
+            let end = ends.get(1).map_or(Ok(start), |l| parse_index(l, completions))?;
+            if ends.len() == 2 && start >= end {
                 return Err(order_error(start, end));
             }
             last = Some(end);
@@ -77,8 +77,8 @@ impl Indexes {
             if first <= last {
                 set.push(first, last);
             }
-            let shorter = if x.1 < y.1 { &mut a } else { &mut b };
-            shorter.next();
+            let ends_first = if x.1 < y.1 { &mut a } else { &mut b };
+            ends_first.next();
         }
         set
     }

@@ -97,7 +97,7 @@ impl Fields {
             }
             time = if !has_bit(self.month, local.month()) {
                 start_of_day(local.date().last_of_month().tomorrow().ok()?, zone)?
-            } else if !self.has_day(local.date()) {
+            } else if !self.matches_day(local.date()) {
                 start_of_day(local.date().tomorrow().ok()?, zone)?
             } else if !has_bit(self.hour, local.hour()) {
                 add_seconds(time, 60 * (60 - i64::from(local.minute())))?
@@ -109,7 +109,7 @@ impl Fields {
         }
     }
 
-    fn has_day(&self, date: Date) -> bool {
+    fn matches_day(&self, date: Date) -> bool {
         let day = has_bit(self.day, date.day());
         let weekday = has_bit(self.weekday, date.weekday().to_sunday_zero_offset());
         if (self.day | self.weekday) & STAR_BIT != 0 { day && weekday } else { day || weekday }
@@ -162,10 +162,10 @@ fn parse_field(text: &str, bounds: &Bounds) -> Result<u64, String> {
 
 fn parse_range(text: &str, bounds: &Bounds) -> Result<u64, String> {
     let parts: Vec<&str> = text.split('/').collect();
-    let limits: Vec<&str> = parts[0].split('-').collect();
-    let star = matches!(limits[0], "*" | "?");
-    let (start, mut end) = match limits[..] {
-        _ if star => (bounds.min, bounds.max),
+    let ends: Vec<&str> = parts[0].split('-').collect();
+    let is_wildcard = matches!(ends[0], "*" | "?");
+    let (start, mut end) = match ends[..] {
+        _ if is_wildcard => (bounds.min, bounds.max),
         [only] => (parse_value(only, bounds)?, parse_value(only, bounds)?),
         [first, last] => (parse_value(first, bounds)?, parse_value(last, bounds)?),
         _ => return Err(format!("too many hyphens: {text}")),
@@ -174,7 +174,7 @@ fn parse_range(text: &str, bounds: &Bounds) -> Result<u64, String> {
         [_] => 1,
         [_, step] => {
             // `5/10` runs from 5 to the field's maximum.
-            if limits.len() == 1 {
+            if ends.len() == 1 {
                 end = bounds.max;
             }
             parse_integer(step)?
@@ -194,7 +194,7 @@ fn parse_range(text: &str, bounds: &Bounds) -> Result<u64, String> {
         return Err(format!("step of range should be a positive number: {text}"));
     }
     let bits = (start..=end).step_by(step as usize).fold(0, |bits, i| bits | 1 << i);
-    Ok(if star && step == 1 { bits | STAR_BIT } else { bits })
+    Ok(if is_wildcard && step == 1 { bits | STAR_BIT } else { bits })
 }
 
 fn parse_value(text: &str, bounds: &Bounds) -> Result<u32, String> {

@@ -35,9 +35,10 @@ const ZONE_SEPARATOR: &str = "__";
 const UNSPECIFIED: &str = "UNSPECIFIED";
 
 /// Annotation that holds the resource group of an Azure file share.
-const RESOURCE_GROUP: &str = "kubernetes.io/azure-file-resource-group";
+const RESOURCE_GROUP_ANNOTATION: &str = "kubernetes.io/azure-file-resource-group";
 /// Annotations that hold the name and namespace of a Portworx volume's Secret.
-const PORTWORX_SECRET: [&str; 2] = ["openstorage.io/auth-secret-name", "openstorage.io/auth-secret-namespace"];
+const PORTWORX_SECRET_ANNOTATIONS: [&str; 2] =
+    ["openstorage.io/auth-secret-name", "openstorage.io/auth-secret-namespace"];
 
 /// Returns the CSI driver that replaces a removed provisioner.
 pub fn migrated_driver(provisioner: &str) -> Option<&'static str> {
@@ -159,7 +160,8 @@ fn azure_file_source(
     let claim_namespace = || spec.claim_ref.as_ref().and_then(|claim| claim.namespace.clone());
     let namespace = share.secret_namespace.clone().or_else(claim_namespace).filter(|namespace| !namespace.is_empty());
     let namespace = namespace.ok_or("could not find a secret namespace in PersistentVolumeSource or ClaimRef")?;
-    let group = non_empty_value(volume.metadata.annotations.as_ref(), RESOURCE_GROUP).map_or("", String::as_str);
+    let group =
+        non_empty_value(volume.metadata.annotations.as_ref(), RESOURCE_GROUP_ANNOTATION).map_or("", String::as_str);
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let (account, share_name) = (storage_account(&share.secret_name), &share.share_name);
     Ok(CSIPersistentVolumeSource {
@@ -210,7 +212,7 @@ fn gce_access_modes(modes: Vec<String>) -> Vec<String> {
 
 fn portworx_secret(volume: &PersistentVolume) -> Option<SecretReference> {
     let annotations = volume.metadata.annotations.as_ref();
-    let [name, namespace] = PORTWORX_SECRET.map(|key| non_empty_value(annotations, key).cloned());
+    let [name, namespace] = PORTWORX_SECRET_ANNOTATIONS.map(|key| non_empty_value(annotations, key).cloned());
     Some(SecretReference { name: Some(name?), namespace: Some(namespace?) })
 }
 
@@ -220,7 +222,7 @@ mod tests {
     use serde_json::{Value, json};
 
     /// Translates a volume with these labels, annotations and spec. Returns the source for the driver.
-    fn source(labels: Value, annotations: Value, spec: Value) -> Result<Value, String> {
+    fn translated_source(labels: Value, annotations: Value, spec: Value) -> Result<Value, String> {
         let metadata = json!({"name": "v", "labels": labels, "annotations": annotations});
         let volume = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a volume");
         let translated = translate(&volume)?.and_then(|volume| volume.spec);
@@ -283,7 +285,7 @@ mod tests {
                     "nodePublishSecretRef": secret, "nodeExpandSecretRef": secret}),
             ),
         ] {
-            assert_eq!(source(labels, annotations, spec.clone()), Ok(expected), "{spec}");
+            assert_eq!(translated_source(labels, annotations, spec.clone()), Ok(expected), "{spec}");
         }
     }
 
@@ -296,7 +298,7 @@ mod tests {
             (json!({}), json!({"azureFile": {"secretName": "s", "shareName": "s"}}), "secret namespace"),
             (zones, json!({"gcePersistentDisk": {"pdName": "d"}}), "several regions"),
         ] {
-            let error = source(labels, json!({}), spec).expect_err("an error");
+            let error = translated_source(labels, json!({}), spec).expect_err("an error");
             assert!(error.contains(expected), "{error}");
         }
     }

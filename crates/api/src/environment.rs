@@ -45,9 +45,10 @@ impl FixedClock {
     }
     /// Advances both clocks by `duration`.
     pub fn advance(&self, duration: Duration) {
-        let mut s = self.state.lock().unwrap_or_else(|e| e.into_inner());
-        s.1 += duration;
-        s.0 = s.0.saturating_add(jiff::SignedDuration::try_from(duration).unwrap_or_default()).unwrap_or(s.0);
+        let mut state = self.state.lock().unwrap_or_else(|e| e.into_inner());
+        state.1 += duration;
+        state.0 =
+            state.0.saturating_add(jiff::SignedDuration::try_from(duration).unwrap_or_default()).unwrap_or(state.0);
     }
 }
 

@@ -183,23 +183,23 @@ impl Status {
             .map(|c| if c.field.is_empty() { c.message.clone() } else { format!("{}: {}", c.field, c.message) })
             .collect();
         let text = if list.len() == 1 { list[0].clone() } else { format!("[{}]", list.join(", ")) };
-        let mut s = Self::for_object(
+        let mut status = Self::for_object(
             Reason::Invalid,
             group,
             kind,
             name,
             format!("{} \"{name}\" is invalid: {text}", group_resource(group, kind)),
         );
-        if let Some(d) = s.details.as_mut() {
+        if let Some(d) = status.details.as_mut() {
             d.causes = causes;
         }
-        s
+        status
     }
     /// Creates a 429.
     pub fn too_many_requests(message: impl Into<String>, retry_after: i32) -> Self {
-        let mut s = Self::new(Reason::TooManyRequests, message);
-        s.details = Some(Box::new(Details { retry_after_seconds: Some(retry_after), ..Details::default() }));
-        s
+        let mut status = Self::new(Reason::TooManyRequests, message);
+        status.details = Some(Box::new(Details { retry_after_seconds: Some(retry_after), ..Details::default() }));
+        status
     }
     /// Creates a status about one object.
     pub fn for_object(reason: Reason, group: &str, resource: &str, name: &str, message: String) -> Self {
@@ -222,17 +222,17 @@ impl Status {
     }
     /// Parses a `Status` body; returns None for anything else.
     pub fn from_json(code: u16, body: &[u8]) -> Option<Self> {
-        let v: serde_json::Value = serde_json::from_slice(body).ok()?;
-        if v.get("kind")?.as_str()? != KIND {
+        let document: serde_json::Value = serde_json::from_slice(body).ok()?;
+        if document.get("kind")?.as_str()? != KIND {
             return None;
         }
-        let reason =
-            serde_json::from_value(v.get("reason").cloned().unwrap_or_else(|| "".into())).unwrap_or(Reason::Unknown);
+        let reason = serde_json::from_value(document.get("reason").cloned().unwrap_or_else(|| "".into()))
+            .unwrap_or(Reason::Unknown);
         Some(Self {
             reason,
-            code: v.get("code").and_then(|c| c.as_u64()).and_then(|c| u16::try_from(c).ok()).unwrap_or(code),
-            message: v.get("message").and_then(|message| message.as_str()).unwrap_or_default().to_owned(),
-            details: v.get("details").and_then(|d| serde_json::from_value(d.clone()).ok()).map(Box::new),
+            code: document.get("code").and_then(|c| c.as_u64()).and_then(|c| u16::try_from(c).ok()).unwrap_or(code),
+            message: document.get("message").and_then(|message| message.as_str()).unwrap_or_default().to_owned(),
+            details: document.get("details").and_then(|d| serde_json::from_value(d.clone()).ok()).map(Box::new),
             continue_token: None,
         })
     }

@@ -15,13 +15,13 @@ impl Plugin for AlwaysPullImages {
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _env: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|pod| applies_to(req) && has_new_image(req, pod)) else { return Ok(()) };
-        let is_debugging = req.subresource == "ephemeralcontainers";
-        for list in CONTAINER_LISTS.iter().filter(|list| !is_debugging || **list == "ephemeralContainers") {
-            for container in entries_mut(pod, list) {
+        let is_ephemeral_update = req.subresource == "ephemeralcontainers";
+        for list in CONTAINER_LISTS.iter().filter(|list| !is_ephemeral_update || **list == "ephemeralContainers") {
+            for container in spec_list_items_mut(pod, list) {
                 container.insert("imagePullPolicy".into(), "Always".into());
             }
         }
-        let volumes = entries_mut(pod, "volumes").filter(|_| !is_debugging);
+        let volumes = spec_list_items_mut(pod, "volumes").filter(|_| !is_ephemeral_update);
         for image in volumes.filter_map(|volume| volume.get_mut("image")?.as_object_mut()) {
             image.insert("pullPolicy".into(), "Always".into());
         }
@@ -31,7 +31,7 @@ impl Plugin for AlwaysPullImages {
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-fn entries_mut<'p>(pod: &'p mut Value, list: &str) -> impl Iterator<Item = &'p mut Map<String, Value>> {
+fn spec_list_items_mut<'p>(pod: &'p mut Value, list: &str) -> impl Iterator<Item = &'p mut Map<String, Value>> {
     let entries = pod.get_mut("spec").and_then(|spec| spec.get_mut(list)).and_then(Value::as_array_mut);
     entries.into_iter().flatten().filter_map(Value::as_object_mut)
 }

@@ -21,8 +21,8 @@ impl Plugin for CertificateSigning {
             && req.operation == Operation::Update
             && req.subresource == "status";
         let (Some(new), Some(old)) = (obj.filter(|_| applies), req.old) else { return Ok(()) };
-        let same = |pointer: &str| new.pointer(pointer) == old.pointer(pointer);
-        if same("/status/certificate") && same("/status/conditions") {
+        let is_unchanged = |pointer: &str| new.pointer(pointer) == old.pointer(pointer);
+        if is_unchanged("/status/certificate") && is_unchanged("/status/conditions") {
             return Ok(());
         }
         authorize_for_signer(req, "sign", env)

@@ -18,15 +18,15 @@ impl Plugin for CertificateSubjectRestriction {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, _env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let Some(request) =
+        let Some(csr) =
             obj.filter(|_| req.is_main("certificates.k8s.io", "certificatesigningrequests", &[Operation::Create]))
         else {
             return Ok(());
         };
-        if text(request, "/spec/signerName") != "kubernetes.io/kube-apiserver-client" {
+        if text(csr, "/spec/signerName") != "kubernetes.io/kube-apiserver-client" {
             return Ok(());
         }
-        let Some(subject) = subject(request) else { return Err(req.forbidden("spec.request cannot be read")) };
+        let Some(subject) = subject(csr) else { return Err(req.forbidden("spec.request cannot be read")) };
         match FORBIDDEN_GROUPS.iter().find(|group| subject.organizations.iter().any(|o| o == *group)) {
             Some(group) => Err(req.forbidden(&format!(
                 "use of kubernetes.io/kube-apiserver-client signer with {group} group is not allowed"
@@ -43,16 +43,16 @@ pub(crate) struct Subject {
 }
 
 /// Returns the subject of a CertificateSigningRequest, or `None` if its request cannot be decoded.
-pub(crate) fn subject(object: &Value) -> Option<Subject> {
-    let pem = STANDARD.decode(text(object, "/spec/request")).ok()?;
+pub(crate) fn subject(csr: &Value) -> Option<Subject> {
+    let pem = STANDARD.decode(text(csr, "/spec/request")).ok()?;
     let (_, block) = x509_parser::pem::parse_x509_pem(&pem).ok()?;
     let (_, request) = X509CertificationRequest::from_der(&block.contents).ok()?;
     let name = &request.certification_request_info.subject;
-    let texts = |found: &mut dyn Iterator<Item = &x509_parser::x509::AttributeTypeAndValue<'_>>| {
-        found.map(|a| a.as_str().map(str::to_owned).ok()).collect::<Option<Vec<_>>>()
+    let to_strings = |attributes: &mut dyn Iterator<Item = &x509_parser::x509::AttributeTypeAndValue<'_>>| {
+        attributes.map(|a| a.as_str().map(str::to_owned).ok()).collect::<Option<Vec<_>>>()
     };
     Some(Subject {
-        common_names: texts(&mut name.iter_common_name())?,
-        organizations: texts(&mut name.iter_organization())?,
+        common_names: to_strings(&mut name.iter_common_name())?,
+        organizations: to_strings(&mut name.iter_organization())?,
     })
 }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::HashMap;
 
-const DEFAULT_INGRESS_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
+const DEFAULT_INGRESS_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
 #[derive(Debug)]
 pub(crate) struct DefaultStorageClass;
@@ -28,7 +28,7 @@ impl Plugin for DefaultStorageClass {
             return Ok(());
         }
         let defaults = list_default_classes(env, "storage.k8s.io", "storageclasses", &DEFAULT_CLASS_ANNOTATIONS);
-        if let (Some(class), Some(spec)) = (newest(defaults), object_mut(claim, "spec")) {
+        if let (Some(class), Some(spec)) = (newest_class_name(defaults), object_mut(claim, "spec")) {
             spec.insert("storageClassName".into(), class.into());
         }
         Ok(())
@@ -50,8 +50,9 @@ impl Plugin for DefaultIngressClass {
         if annotated || !text(ingress, "/spec/ingressClassName").is_empty() {
             return Ok(());
         }
-        let defaults = list_default_classes(env, "networking.k8s.io", "ingressclasses", &[DEFAULT_INGRESS_CLASS]);
-        if let (Some(class), Some(spec)) = (newest(defaults), object_mut(ingress, "spec")) {
+        let defaults =
+            list_default_classes(env, "networking.k8s.io", "ingressclasses", &[DEFAULT_INGRESS_CLASS_ANNOTATION]);
+        if let (Some(class), Some(spec)) = (newest_class_name(defaults), object_mut(ingress, "spec")) {
             spec.insert("ingressClassName".into(), class.into());
         }
         Ok(())
@@ -82,7 +83,7 @@ fn list_default_classes(
 }
 
 /// Returns the newest class, or the first by name if several are equally new, like Kubernetes.
-fn newest(classes: Vec<Object>) -> Option<String> {
+fn newest_class_name(classes: Vec<Object>) -> Option<String> {
     let order = |class: &Object| (std::cmp::Reverse(class.metadata.creation_timestamp), class.metadata.name.clone());
     classes.iter().min_by_key(|class| order(class)).map(|class| class.metadata.name.to_string())
 }

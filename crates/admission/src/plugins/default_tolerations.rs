@@ -5,8 +5,8 @@ use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use serde_json::{Value, json};
 
-const KEYS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
-const SECONDS: u32 = 300;
+const TAINT_KEYS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+const TOLERATION_SECONDS: u32 = 300;
 
 #[derive(Debug)]
 pub(crate) struct DefaultTolerationSeconds;
@@ -22,10 +22,10 @@ impl Plugin for DefaultTolerationSeconds {
         let Some(tolerations) = object_mut(pod, "spec").and_then(|spec| list_mut(spec, "tolerations")) else {
             return Ok(());
         };
-        for key in KEYS {
+        for key in TAINT_KEYS {
             if !tolerations.iter().any(|t| tolerates(t, key)) {
                 tolerations.push(json!({
-                    "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": SECONDS,
+                    "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_SECONDS,
                 }));
             }
         }

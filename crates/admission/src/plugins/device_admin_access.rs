@@ -8,7 +8,7 @@ use kybern_api::error::{Cause, Status};
 use serde_json::Value;
 
 const GROUP: &str = "resource.k8s.io";
-const LABEL: &str = "resource.kubernetes.io/admin-access";
+const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 
 #[derive(Debug)]
 pub(crate) struct DeviceAdminAccess;
@@ -28,11 +28,13 @@ impl Plugin for DeviceAdminAccess {
             return Ok(());
         };
         let namespace = env.objects.get("", "namespaces", "", req.namespace);
-        if namespace.is_some_and(|n| n.metadata.labels.iter().any(|(key, value)| key == LABEL && value == "true")) {
+        if namespace
+            .is_some_and(|n| n.metadata.labels.iter().any(|(key, value)| key == ADMIN_ACCESS_LABEL && value == "true"))
+        {
             return Ok(());
         }
         let message = format!(
-            "Forbidden: admin access to devices requires the `{LABEL}: true` label on the containing namespace"
+            "Forbidden: admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace"
         );
         let cause = Cause { reason: "FieldValueForbidden".into(), message, field };
         Err(Status::invalid(&req.def.group, &req.def.kind, text(obj, "/metadata/name"), vec![cause]))
@@ -46,9 +48,9 @@ fn admin_access_field(claim: &Value) -> Option<String> {
         ("/spec/spec/devices/requests", "/exactly/adminAccess"),
         ("/status/allocation/devices/results", "/adminAccess"),
     ];
-    let dotted = |pointer: &str| pointer.trim_start_matches('/').replace('/', ".");
+    let to_field_path = |pointer: &str| pointer.trim_start_matches('/').replace('/', ".");
     LISTS.iter().rev().find_map(|(items, flag)| {
         let index = list(claim, items).iter().position(|item| item.pointer(flag) == Some(&Value::Bool(true)))?;
-        Some(format!("{}[{index}].{}", dotted(items), dotted(flag)))
+        Some(format!("{}[{index}].{}", to_field_path(items), to_field_path(flag)))
     })
 }

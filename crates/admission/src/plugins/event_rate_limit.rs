@@ -11,8 +11,8 @@ use serde_json::Value;
 use std::collections::HashMap;
 
 /// Default number of buckets for each limit.
-const CACHE_SIZE: usize = 4096;
-const VERSION: &str = "eventratelimit.admission.k8s.io/v1alpha1";
+const DEFAULT_CACHE_SIZE: usize = 4096;
+const API_VERSION: &str = "eventratelimit.admission.k8s.io/v1alpha1";
 
 /// The scope of a limit: one bucket for the whole server, or one per namespace, user, or source and object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -47,8 +47,8 @@ pub fn event_limits(configuration: &Value) -> Result<Vec<EventLimit>, String> {
         limits: Vec<EventLimit>,
     }
     let parsed = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
-    if parsed.api_version != VERSION || parsed.kind != "Configuration" {
-        return Err(format!("must be Configuration of {VERSION}"));
+    if parsed.api_version != API_VERSION || parsed.kind != "Configuration" {
+        return Err(format!("must be Configuration of {API_VERSION}"));
     }
     if parsed.limits.is_empty() {
         return Err("limits: at least one is required".into());
@@ -84,7 +84,7 @@ impl Limiter {
 
     fn try_take(&self, key: &str, now: Timestamp) -> bool {
         let capacity = f64::from(self.limit.burst);
-        let max_buckets = if self.limit.cache_size == 0 { CACHE_SIZE } else { self.limit.cache_size };
+        let max_buckets = if self.limit.cache_size == 0 { DEFAULT_CACHE_SIZE } else { self.limit.cache_size };
         let mut buckets = self.buckets.lock();
         if buckets.len() >= max_buckets && !buckets.contains_key(key) {
             // A full bucket is equivalent to a new one.
@@ -104,7 +104,7 @@ impl Limiter {
         has_token
     }
 
-    fn key(&self, req: &Request<'_>, event: &Value) -> String {
+    fn bucket_key(&self, req: &Request<'_>, event: &Value) -> String {
         match self.limit.r#type {
             LimitType::Server => String::new(),
             LimitType::Namespace => req.namespace.to_owned(),
@@ -150,7 +150,7 @@ impl Plugin for EventRateLimit {
             .0
             .iter()
             .filter_map(|limiter| {
-                let key = limiter.key(req, event);
+                let key = limiter.bucket_key(req, event);
                 let message = || format!("limit reached on type {:?} for key {key}", limiter.limit.r#type);
                 (!limiter.try_take(&key, env.now)).then(message)
             })
@@ -178,28 +178,29 @@ mod tests {
 
     #[test]
     fn burst_is_allowed_and_then_the_rate_applies() {
-        let l = limiter(2, 3, 0);
-        let taken = |t: i64| (0..10).filter(|_| l.try_take("a", at(t))).count();
+        let rate_limiter = limiter(2, 3, 0);
+        let taken = |t: i64| (0..10).filter(|_| rate_limiter.try_take("a", at(t))).count();
         assert_eq!([taken(0), taken(400), taken(700), taken(1600), taken(100_000)], [3, 0, 1, 2, 3]);
         assert_eq!(taken(50_000), 0, "a clock that jumps backwards adds no tokens");
-        assert!(l.try_take("b", at(0)), "another key has its own bucket");
+        assert!(rate_limiter.try_take("b", at(0)), "another key has its own bucket");
     }
 
     #[test]
     fn number_of_buckets_is_bounded_and_recent_keys_stay_limited() {
-        let l = limiter(1, 1, 3);
-        assert!(l.try_take("busy", at(0)));
+        let rate_limiter = limiter(1, 1, 3);
+        assert!(rate_limiter.try_take("busy", at(0)));
         for i in 0..100 {
-            l.try_take(&format!("k{i}"), at(2000 + i));
-            assert!(l.buckets.lock().len() <= 3);
+            rate_limiter.try_take(&format!("k{i}"), at(2000 + i));
+            assert!(rate_limiter.buckets.lock().len() <= 3);
         }
-        assert!(l.try_take("k", at(2200)) && !l.try_take("k", at(2201)));
+        assert!(rate_limiter.try_take("k", at(2200)) && !rate_limiter.try_take("k", at(2201)));
     }
 
     #[test]
     fn valid_limits_are_parsed_and_invalid_limits_are_rejected() {
-        let parse =
-            |limits: Value| event_limits(&json!({"apiVersion": VERSION, "kind": "Configuration", "limits": limits}));
+        let parse = |limits: Value| {
+            event_limits(&json!({"apiVersion": API_VERSION, "kind": "Configuration", "limits": limits}))
+        };
         let valid = json!([
             {"type": "Server", "qps": 1, "burst": 2},
             {"type": "Namespace", "qps": 1, "burst": 2, "cacheSize": 9},

@@ -16,7 +16,7 @@ const ANNOTATION_DOMAIN: &str = ".image-policy.k8s.io/";
 /// Prefix of the webhook's audit annotations.
 const AUDIT_PREFIX: &str = "imagepolicywebhook.image-policy.k8s.io/";
 /// Maximum time for which responses are cached, in seconds.
-const MAX_TTL: i64 = 30 * 60;
+const MAX_TTL_SECONDS: i64 = 30 * 60;
 
 /// The settings of the webhook.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +66,10 @@ pub fn image_policy(configuration: &Value) -> Result<ImagePolicySettings, String
     Ok(ImagePolicySettings {
         kubeconfig: raw.kube_config_file,
         retry: Duration::from_millis(retry.unsigned_abs()),
-        ttl: (resolve("allowTTL", raw.allow_ttl, 300, MAX_TTL)?, resolve("denyTTL", raw.deny_ttl, 30, MAX_TTL)?),
+        ttl: (
+            resolve("allowTTL", raw.allow_ttl, 300, MAX_TTL_SECONDS)?,
+            resolve("denyTTL", raw.deny_ttl, 30, MAX_TTL_SECONDS)?,
+        ),
         default_allow: raw.default_allow,
     })
 }
@@ -107,12 +110,12 @@ impl ImagePolicy {
 }
 
 impl Webhook {
-    async fn review(&self, spec: &[u8], now: i64) {
-        let (status, seconds) = match self.send_review(spec).await {
+    async fn review_and_cache(&self, spec: &[u8], now: i64) {
+        let (status, ttl_seconds) = match self.send_review(spec).await {
             Ok(status) => {
                 let (allow_ttl, deny_ttl) = self.settings.ttl;
-                let seconds = if status.allowed { allow_ttl } else { deny_ttl };
-                (status, seconds)
+                let ttl_seconds = if status.allowed { allow_ttl } else { deny_ttl };
+                (status, ttl_seconds)
             }
             Err(error) => {
                 tracing::warn!(
@@ -135,7 +138,7 @@ impl Webhook {
                 )
             }
         };
-        self.responses.insert(spec, status, now, seconds);
+        self.responses.insert(spec, status, now, ttl_seconds);
     }
 
     async fn send_review(&self, spec: &[u8]) -> Result<ReviewStatus, String> {
@@ -179,7 +182,7 @@ impl Plugin for ImagePolicyWebhook {
         let now = env.now.as_second();
         let Some(status) = webhook.responses.get(&spec, now) else {
             let webhook = webhook.clone();
-            (env.call_external)(Box::pin(async move { webhook.review(&spec, now).await }));
+            (env.call_external)(Box::pin(async move { webhook.review_and_cache(&spec, now).await }));
             return Err(req.forbidden("the image policy webhook has not been called yet"));
         };
         for (key, value) in status.annotations {

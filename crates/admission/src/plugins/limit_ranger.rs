@@ -19,7 +19,7 @@ impl Plugin for LimitRanger {
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|_| req.is_main("", "pods", &[Operation::Create])) else { return Ok(()) };
-        let limits = limits(req, env);
+        let limits = limit_range_items(req, env);
         let mut notes = Vec::new();
         for limit in limits.iter().filter(|limit| text(limit, "/type") == "Container") {
             for (list_name, container_type) in [("containers", "container"), ("initContainers", "init container")] {
@@ -47,7 +47,8 @@ impl Plugin for LimitRanger {
             return Ok(());
         }
         let check_bounds = if is_pod { bounds::pod } else { bounds::claim };
-        let violations: Vec<String> = limits(req, env).iter().flat_map(|limit| check_bounds(object, limit)).collect();
+        let violations: Vec<String> =
+            limit_range_items(req, env).iter().flat_map(|limit| check_bounds(object, limit)).collect();
         match violations.as_slice() {
             [] => Ok(()),
             [violation] => Err(req.forbidden(violation)),
@@ -57,7 +58,7 @@ impl Plugin for LimitRanger {
 }
 
 /// Returns the limits of all LimitRanges of the namespace.
-fn limits(req: &Request<'_>, env: &AdmissionContext<'_>) -> Vec<Value> {
+fn limit_range_items(req: &Request<'_>, env: &AdmissionContext<'_>) -> Vec<Value> {
     let ranges = env.objects.list("", "limitranges", Some(req.namespace));
     let trees = ranges.iter().filter_map(|range| {
         range
@@ -73,9 +74,13 @@ fn apply_defaults(container: &mut Value, limit: &Value, container_type: &str) ->
     let name = text(container, "/name").to_owned();
     let mut notes = Vec::new();
     let Some(resources) = object_mut(container, "resources") else { return notes };
-    for (from, to, noun) in [("defaultRequest", "requests", "request"), ("default", "limits", "limit")] {
-        let Some(defaults) = limit.get(from).and_then(Value::as_object) else { continue };
-        let Some(target) = resources.entry(to).or_insert_with(|| Map::new().into()).as_object_mut() else { continue };
+    for (defaults_field, target_field, noun) in
+        [("defaultRequest", "requests", "request"), ("default", "limits", "limit")]
+    {
+        let Some(defaults) = limit.get(defaults_field).and_then(Value::as_object) else { continue };
+        let Some(target) = resources.entry(target_field).or_insert_with(|| Map::new().into()).as_object_mut() else {
+            continue;
+        };
         let missing: Vec<_> = defaults.iter().filter(|(resource, _)| !target.contains_key(*resource)).collect();
         if !missing.is_empty() {
             let list: Vec<&str> = missing.iter().map(|(resource, _)| resource.as_str()).collect();

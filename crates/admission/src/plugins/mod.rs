@@ -30,10 +30,10 @@ use crate::plugin::Plugin;
 use std::sync::Arc;
 
 /// A plugin's constructor, and whether the plugin is enabled by default.
-type Row = (fn(&ChainOptions) -> Arc<dyn Plugin>, bool);
+type PluginEntry = (fn(&ChainOptions) -> Arc<dyn Plugin>, bool);
 
 /// The plugins in the order in which they run, as in Kubernetes.
-pub(crate) static TABLE: &[Row] = &[
+pub(crate) static TABLE: &[PluginEntry] = &[
     (|_| Arc::new(namespace_lifecycle::NamespaceLifecycle), true),
     (|_| Arc::new(limit_ranger::LimitRanger), true),
     (|_| Arc::new(service_account::ServiceAccount::default()), true),

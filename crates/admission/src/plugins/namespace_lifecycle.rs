@@ -5,7 +5,7 @@ use kybern_api::error::{Cause, Status};
 use serde_json::Value;
 
 /// Namespaces that cannot be deleted.
-const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
+const UNDELETABLE_NAMESPACES: [&str; 3] = ["default", "kube-system", "kube-public"];
 
 #[derive(Debug)]
 pub(crate) struct NamespaceLifecycle;
@@ -17,7 +17,7 @@ impl Plugin for NamespaceLifecycle {
 
     // Runs in the mutating phase, because the other plugins look up objects in the namespace.
     fn mutate(&self, req: &Request<'_>, _obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        if req.is_main("", "namespaces", &[Operation::Delete]) && IMMORTAL.contains(&req.name) {
+        if req.is_main("", "namespaces", &[Operation::Delete]) && UNDELETABLE_NAMESPACES.contains(&req.name) {
             return Err(req.forbidden("this namespace may not be deleted"));
         }
         let is_write = matches!(req.operation, Operation::Create | Operation::Update);
@@ -28,13 +28,13 @@ impl Plugin for NamespaceLifecycle {
             return Err(Status::not_found("", "namespaces", req.namespace));
         };
         if req.operation == Operation::Create && namespace.metadata.deletion_timestamp.is_some() {
-            return Err(terminating(req));
+            return Err(namespace_terminating_error(req));
         }
         Ok(())
     }
 }
 
-fn terminating(req: &Request<'_>) -> Status {
+fn namespace_terminating_error(req: &Request<'_>) -> Status {
     let namespace = req.namespace;
     let mut status =
         req.forbidden(&format!("unable to create new content in namespace {namespace} because it is being terminated"));

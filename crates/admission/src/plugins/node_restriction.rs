@@ -48,11 +48,11 @@ impl Plugin for NodeRestriction {
         } else if req.is("", "serviceaccounts") && req.subresource == "token" {
             node_request.token(obj)
         } else if req.is("coordination.k8s.io", "leases") {
-            node_request.lease(obj)
+            node_request.check_lease(obj)
         } else if req.is("storage.k8s.io", "csinodes") {
             node_request.require_own_name(obj, "CSINode")
         } else if req.is("certificates.k8s.io", "certificatesigningrequests") {
-            node_request.certificate_request(obj)
+            node_request.check_certificate_request(obj)
         } else if req.is("", "persistentvolumeclaims") {
             node_request.claim(obj)
         } else {
@@ -82,7 +82,7 @@ impl NodeRequest<'_> {
         }
     }
 
-    fn lease(&self, obj: Option<&Value>) -> Result<(), Status> {
+    fn check_lease(&self, obj: Option<&Value>) -> Result<(), Status> {
         if self.req.namespace != LEASE_NAMESPACE {
             return self.deny(&format!("can only access leases in the \"{LEASE_NAMESPACE}\" system namespace"));
         }
@@ -90,13 +90,13 @@ impl NodeRequest<'_> {
     }
 
     /// A node may only request certificates for its own name.
-    fn certificate_request(&self, obj: Option<&Value>) -> Result<(), Status> {
-        let Some(request) = obj.filter(|_| self.req.operation == Operation::Create) else { return Ok(()) };
-        let signer = text(request, "/spec/signerName");
+    fn check_certificate_request(&self, obj: Option<&Value>) -> Result<(), Status> {
+        let Some(csr) = obj.filter(|_| self.req.operation == Operation::Create) else { return Ok(()) };
+        let signer = text(csr, "/spec/signerName");
         if !["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"].contains(&signer) {
             return Ok(());
         }
-        match subject(request) {
+        match subject(csr) {
             Some(subject) if subject.common_names == [self.req.user.name.as_str()] => Ok(()),
             _ => self.deny("can only create a node certificate request for itself"),
         }

@@ -1,6 +1,6 @@
 //! PodSecurity: enforces the Pod Security Standards that a namespace's labels select (KEP-2579).
 //!
-//! The `enforce` mode rejects pods. The `audit` (audit log) and `warn` modes also check the pod templates of workloads.
+//! The `enforce` mode rejects pods. The `audit_violations` (audit log) and `warn_about_violations` modes also check the pod templates of workloads.
 //! The module `policy` parses the labels, `settings` parses the cluster's defaults, and `checks` lists all checks with
 //! the versions that introduced them.
 
@@ -73,7 +73,7 @@ fn evaluated_fields(pod: &Value) -> impl Iterator<Item = (&String, &Value)> {
     const IGNORED: [&str; 3] = ["tolerations", "activeDeadlineSeconds", "terminationGracePeriodSeconds"];
     let members = |pointer: &str| tree::pointer(pod, pointer).and_then(Value::as_object).into_iter().flatten();
     let spec = members("/spec").filter(|(key, _)| !IGNORED.contains(&key.as_str()));
-    let is_profile = |key: &str| key.starts_with(pod::APPARMOR) || key.starts_with(pod::SECCOMP);
+    let is_profile = |key: &str| key.starts_with(pod::APPARMOR_PREFIX) || key.starts_with(pod::SECCOMP_POD_PREFIX);
     spec.chain(members("/metadata/annotations").filter(move |(key, _)| is_profile(key)))
 }
 
@@ -88,19 +88,19 @@ impl PodSecurity {
         Some(namespace.map_or(self.0.defaults, |namespace| Policy::for_namespace(&namespace, &self.0.defaults)))
     }
 
-    /// Checks a pod: rejects it, or admits it with warnings. In both cases, violations of the `audit` standard are
+    /// Checks a pod: rejects it, or admits it with warnings. In both cases, violations of the `audit_violations` standard are
     /// added to the audit event.
     fn check_pod(&self, req: &Request<'_>, object: &Value, env: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(policy) = self.policy_for(req, object, env) else { return Ok(()) };
         let pod = Pod::new(object);
         (env.add_annotation)(format!("{ANNOTATION_PREFIX}enforce-policy"), policy.enforce.to_string());
-        audit(&policy.audit, &pod, env);
+        audit_violations(&policy.audit, &pod, env);
         let findings = evaluate(&policy.enforce, &pod);
         if !findings.is_empty() {
             let message = format!("violates PodSecurity \"{}\": {}", policy.enforce, findings.join(", "));
             return Err(req.forbidden(&message));
         }
-        warn(&policy.warn, &pod, env);
+        warn_about_violations(&policy.warn, &pod, env);
         Ok(())
     }
 
@@ -108,8 +108,8 @@ impl PodSecurity {
     fn check_template(&self, req: &Request<'_>, template: &Value, env: &AdmissionContext<'_>) {
         let Some(policy) = self.policy_for(req, template, env) else { return };
         let pod = Pod::new(template);
-        audit(&policy.audit, &pod, env);
-        warn(&policy.warn, &pod, env);
+        audit_violations(&policy.audit, &pod, env);
+        warn_about_violations(&policy.warn, &pod, env);
     }
 
     /// Checks a namespace: its labels must be valid, and the client is warned if existing pods violate a
@@ -137,17 +137,17 @@ impl PodSecurity {
 }
 
 /// Returns the description of a pod's violations.
-fn violations(standard: &Standard, pod: &Pod<'_>) -> Option<String> {
+fn describe_violations(standard: &Standard, pod: &Pod<'_>) -> Option<String> {
     let findings = evaluate(standard, pod);
     (!findings.is_empty()).then(|| format!("would violate PodSecurity \"{standard}\": {}", findings.join(", ")))
 }
 
-fn warn(standard: &Standard, pod: &Pod<'_>, env: &AdmissionContext<'_>) {
-    violations(standard, pod).into_iter().for_each(|message| (env.warn)(message));
+fn warn_about_violations(standard: &Standard, pod: &Pod<'_>, env: &AdmissionContext<'_>) {
+    describe_violations(standard, pod).into_iter().for_each(|message| (env.warn)(message));
 }
 
-fn audit(standard: &Standard, pod: &Pod<'_>, env: &AdmissionContext<'_>) {
-    violations(standard, pod)
+fn audit_violations(standard: &Standard, pod: &Pod<'_>, env: &AdmissionContext<'_>) {
+    describe_violations(standard, pod)
         .into_iter()
         .for_each(|message| (env.add_annotation)(format!("{ANNOTATION_PREFIX}audit-violations"), message));
 }
@@ -162,11 +162,11 @@ fn warn_about_existing_pods(standard: &Standard, namespace: &str, env: &Admissio
             continue;
         }
         match groups.iter_mut().find(|(group_findings, _, _)| *group_findings == findings) {
-            Some((_, first, count)) => {
+            Some((_, first_pod_name, count)) => {
                 *count += 1;
                 let name = object.metadata.name.to_string();
-                if name < *first {
-                    *first = name;
+                if name < *first_pod_name {
+                    *first_pod_name = name;
                 }
             }
             None => groups.push((findings, object.metadata.name.to_string(), 1)),
@@ -179,12 +179,12 @@ fn warn_about_existing_pods(standard: &Standard, namespace: &str, env: &Admissio
     (env.warn)(format!(
         "existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \"{standard}\""
     ));
-    for (findings, first, count) in groups {
+    for (findings, first_pod_name, count) in groups {
         let others = match count {
             1 => String::new(),
             2 => " (and 1 other pod)".to_owned(),
             n => format!(" (and {} other pods)", n - 1),
         };
-        (env.warn)(format!("{first}{others}: {}", findings.join(", ")));
+        (env.warn)(format!("{first_pod_name}{others}: {}", findings.join(", ")));
     }
 }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 const GROUP: &str = "scheduling.k8s.io";
-const DEFAULT_POLICY: &str = "PreemptLowerPriority";
+const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";
 
 #[derive(Debug, Default)]
 pub(crate) struct Priority {
@@ -27,7 +27,7 @@ struct ClassView {
 }
 
 /// The priority that a pod receives.
-struct Class {
+struct ResolvedPriority {
     name: String,
     value: i32,
     policy: String,
@@ -126,31 +126,39 @@ impl Priority {
         Ok(())
     }
 
-    fn class(&self, object: &Object) -> Option<Class> {
+    fn class(&self, object: &Object) -> Option<ResolvedPriority> {
         let view = self.classes.read(object).ok()?;
-        let policy = view.preemption_policy.as_deref().unwrap_or(DEFAULT_POLICY).to_owned();
-        Some(Class { name: object.metadata.name.to_string(), value: view.value, policy })
+        let policy = view.preemption_policy.as_deref().unwrap_or(DEFAULT_PREEMPTION_POLICY).to_owned();
+        Some(ResolvedPriority { name: object.metadata.name.to_string(), value: view.value, policy })
     }
 
-    fn find(&self, name: &str, env: &AdmissionContext<'_>) -> Option<Class> {
+    fn find(&self, name: &str, env: &AdmissionContext<'_>) -> Option<ResolvedPriority> {
         let stored = env.objects.get(GROUP, "priorityclasses", "", name).and_then(|object| self.class(&object));
         let built_in = || {
             // These classes exist in every cluster, even before their objects are created.
             let (_, value) = SYSTEM_PRIORITIES.iter().find(|(system_name, _)| *system_name == name)?;
-            Some(Class { name: name.to_owned(), value: i32::try_from(*value).ok()?, policy: DEFAULT_POLICY.to_owned() })
+            Some(ResolvedPriority {
+                name: name.to_owned(),
+                value: i32::try_from(*value).ok()?,
+                policy: DEFAULT_PREEMPTION_POLICY.to_owned(),
+            })
         };
         stored.or_else(built_in)
     }
 
     /// Returns the default class, or the one with the lowest value if there are several. If there is no default class,
     /// the priority is 0.
-    fn default_class(&self, env: &AdmissionContext<'_>) -> Class {
+    fn default_class(&self, env: &AdmissionContext<'_>) -> ResolvedPriority {
         let classes = env.objects.list(GROUP, "priorityclasses", None);
         classes
             .iter()
             .filter(|class| self.classes.read(class).is_ok_and(|view| view.global_default))
             .filter_map(|class| self.class(class))
             .min_by(|a, b| a.value.cmp(&b.value))
-            .unwrap_or_else(|| Class { name: String::new(), value: 0, policy: DEFAULT_POLICY.to_owned() })
+            .unwrap_or_else(|| ResolvedPriority {
+                name: String::new(),
+                value: 0,
+                policy: DEFAULT_PREEMPTION_POLICY.to_owned(),
+            })
     }
 }

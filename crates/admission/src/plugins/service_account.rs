@@ -15,7 +15,7 @@ use std::sync::Arc;
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 /// Lifetime of the token. Kubernetes uses this unusual value to distinguish generated volumes from user-defined ones.
-const TOKEN_SECONDS: u32 = 3607;
+const TOKEN_LIFETIME_SECONDS: u32 = 3607;
 /// The service account that a controller creates in every namespace, a moment after the namespace itself.
 const DEFAULT_ACCOUNT: &str = "default";
 
@@ -69,15 +69,15 @@ impl Plugin for ServiceAccount {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let is_debugging =
+        let is_ephemeral_update =
             req.is("", "pods") && req.subresource == "ephemeralcontainers" && req.operation == Operation::Update;
-        let applies = is_debugging || req.is_main("", "pods", &[Operation::Create]);
+        let applies = is_ephemeral_update || req.is_main("", "pods", &[Operation::Create]);
         let Some(pod) = obj.filter(|_| applies) else { return Ok(()) };
         let name = text(pod, "/spec/serviceAccountName");
-        if is_debugging && name.is_empty() {
+        if is_ephemeral_update && name.is_empty() {
             return Ok(());
         }
-        if is_debugging || !is_mirror_pod(pod) {
+        if is_ephemeral_update || !is_mirror_pod(pod) {
             let account = self.find(req, name, env)?;
             return secrets::check(req, pod, name, &account);
         }
@@ -112,7 +112,7 @@ impl ServiceAccount {
 /// Mounts a projected volume with the token, the CA certificate and the namespace into every container that has no
 /// mount at `MOUNT_PATH` yet.
 fn mount_token(spec: &mut Map<String, Value>, env: &AdmissionContext<'_>) {
-    let existing = spec
+    let existing_name = spec
         .get("volumes")
         .and_then(Value::as_array)
         .into_iter()
@@ -120,15 +120,15 @@ fn mount_token(spec: &mut Map<String, Value>, env: &AdmissionContext<'_>) {
         .map(|volume| text(volume, "/name"))
         .find(|name| name.starts_with(VOLUME_PREFIX))
         .map(str::to_owned);
-    let volume = existing.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", env.ids.name_suffix()));
-    let mut used = false;
-    for kind in ["initContainers", "containers"] {
-        for container in spec.get_mut(kind).and_then(Value::as_array_mut).into_iter().flatten() {
-            used |= mount(container, &volume);
+    let volume = existing_name.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", env.ids.name_suffix()));
+    let mut is_mounted = false;
+    for list_name in ["initContainers", "containers"] {
+        for container in spec.get_mut(list_name).and_then(Value::as_array_mut).into_iter().flatten() {
+            is_mounted |= add_token_mount(container, &volume);
         }
     }
-    if used
-        && existing.is_none()
+    if is_mounted
+        && existing_name.is_none()
         && let Some(volumes) = list_mut(spec, "volumes")
     {
         volumes.push(token_volume(&volume));
@@ -136,7 +136,7 @@ fn mount_token(spec: &mut Map<String, Value>, env: &AdmissionContext<'_>) {
 }
 
 /// Mounts the volume at `MOUNT_PATH`. Returns false if the container already has a mount there.
-fn mount(container: &mut Value, volume: &str) -> bool {
+fn add_token_mount(container: &mut Value, volume: &str) -> bool {
     let Some(mounts) = container.as_object_mut().and_then(|c| list_mut(c, "volumeMounts")) else { return false };
     if mounts.iter().any(|mount| text(mount, "/mountPath") == MOUNT_PATH) {
         return false;
@@ -151,7 +151,7 @@ fn token_volume(name: &str) -> Value {
         "projected": {
             "defaultMode": 0o644,
             "sources": [
-                { "serviceAccountToken": { "expirationSeconds": TOKEN_SECONDS, "path": "token" } },
+                { "serviceAccountToken": { "expirationSeconds": TOKEN_LIFETIME_SECONDS, "path": "token" } },
                 { "configMap": { "name": "kube-root-ca.crt", "items": [{ "key": "ca.crt", "path": "ca.crt" }] } },
                 { "downwardAPI": { "items": [
                     { "path": "namespace", "fieldRef": { "apiVersion": "v1", "fieldPath": "metadata.namespace" } },

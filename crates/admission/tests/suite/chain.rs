@@ -41,7 +41,7 @@ fn plugins_run_in_kubernetes_order() {
 
 #[test]
 fn options_must_name_known_plugins_and_disable_takes_precedence() {
-    let names = |s: &ChainOptions| Chain::new(s).expect("a chain").names();
+    let names = |chain_options: &ChainOptions| Chain::new(chain_options).expect("a chain").names();
     assert!(!names(&options(&[], &["Priority"])).contains(&"Priority"));
     assert!(!names(&options(&["Priority"], &["Priority"])).contains(&"Priority"));
     assert!(names(&options(&["Priority"], &[])).contains(&"Priority"));

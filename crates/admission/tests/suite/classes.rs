@@ -4,16 +4,16 @@ use crate::support::{Call, FakeLister};
 use kybern_admission::{ChainOptions, Operation};
 use serde_json::{Value, json};
 
-const STORAGE: &str = "storageclass.kubernetes.io/is-default-class";
-const INGRESS: &str = "ingressclass.kubernetes.io/is-default-class";
+const DEFAULT_STORAGE_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
+const DEFAULT_INGRESS_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
 fn lister() -> FakeLister {
     let mut lister = FakeLister::new();
     let annotated = |annotation: &str, value: &str| json!({ "metadata": { "annotations": { annotation: value } } });
     for (name, value) in [("slow", "false"), ("fast", "true"), ("faster", "true")] {
-        lister.put("storage.k8s.io", "storageclasses", "", name, annotated(STORAGE, value));
+        lister.put("storage.k8s.io", "storageclasses", "", name, annotated(DEFAULT_STORAGE_CLASS_ANNOTATION, value));
     }
-    lister.put("networking.k8s.io", "ingressclasses", "", "web", annotated(INGRESS, "true"));
+    lister.put("networking.k8s.io", "ingressclasses", "", "web", annotated(DEFAULT_INGRESS_CLASS_ANNOTATION, "true"));
     lister.put("node.k8s.io", "runtimeclasses", "", "plain", json!({ "handler": "runc" }));
     let vm = json!({
         "handler": "vm", "overhead": { "podFixed": { "memory": "64Mi" } },
@@ -23,22 +23,26 @@ fn lister() -> FakeLister {
     lister
 }
 
-fn enabled(plugin: &str) -> ChainOptions {
+fn options_enabling(plugin: &str) -> ChainOptions {
     ChainOptions { enable: vec![plugin.to_owned()], ..ChainOptions::default() }
 }
 
 #[test]
 fn a_claim_without_a_class_gets_the_default() {
-    let class = |claim: Value| {
+    let admitted_class = |claim: Value| {
         let call = Call { resource: "persistentvolumeclaims", ..Call::default() };
         call.send(&lister(), claim).expect("admitted")["spec"]["storageClassName"].clone()
     };
-    assert_eq!(class(json!({ "spec": {} })), json!("fast"), "ties between defaults are broken by name");
-    assert_eq!(class(json!({ "spec": { "storageClassName": "slow" } })), json!("slow"));
-    assert_eq!(class(json!({ "spec": { "storageClassName": "" } })), json!(""), "an empty name requests no class");
+    assert_eq!(admitted_class(json!({ "spec": {} })), json!("fast"), "ties between defaults are broken by name");
+    assert_eq!(admitted_class(json!({ "spec": { "storageClassName": "slow" } })), json!("slow"));
+    assert_eq!(
+        admitted_class(json!({ "spec": { "storageClassName": "" } })),
+        json!(""),
+        "an empty name requests no class"
+    );
     let annotated =
         json!({ "metadata": { "annotations": { "volume.beta.kubernetes.io/storage-class": "old" } }, "spec": {} });
-    assert_eq!(class(annotated), Value::Null);
+    assert_eq!(admitted_class(annotated), Value::Null);
 }
 
 #[test]
@@ -53,16 +57,17 @@ fn beta_annotation_also_marks_the_default_storage_class() {
 #[test]
 fn an_ingress_without_a_class_gets_the_default() {
     let call = || Call { group: "networking.k8s.io", resource: "ingresses", ..Call::default() };
-    let class = |ingress: Value| call().send(&lister(), ingress).expect("admitted")["spec"]["ingressClassName"].clone();
-    assert_eq!(class(json!({ "spec": {} })), json!("web"));
-    assert_eq!(class(json!({ "spec": { "ingressClassName": "own" } })), json!("own"));
+    let admitted_class =
+        |ingress: Value| call().send(&lister(), ingress).expect("admitted")["spec"]["ingressClassName"].clone();
+    assert_eq!(admitted_class(json!({ "spec": {} })), json!("web"));
+    assert_eq!(admitted_class(json!({ "spec": { "ingressClassName": "own" } })), json!("own"));
     let annotated = json!({ "metadata": { "annotations": { "kubernetes.io/ingress.class": "old" } }, "spec": {} });
-    assert_eq!(class(annotated), Value::Null);
+    assert_eq!(admitted_class(annotated), Value::Null);
     assert_eq!(call().send(&FakeLister::new(), json!({ "spec": {} })).expect("admitted"), json!({ "spec": {} }));
 }
 
 #[test]
-fn storage_in_use_is_protected() {
+fn new_storage_objects_get_a_protection_finalizer() {
     for (group, resource, namespace, finalizer) in [
         ("", "persistentvolumeclaims", "ns", "kubernetes.io/pvc-protection"),
         ("", "persistentvolumes", "", "kubernetes.io/pv-protection"),
@@ -110,15 +115,15 @@ fn pod_gets_the_overhead_and_scheduling_rules_of_its_runtime_class() {
     assert!(send(json!({ "runtimeClassName": "vm", "overhead": { "memory": "64Mi" } })).is_ok());
     let plain = send(json!({ "runtimeClassName": "plain" })).expect("admitted");
     assert!(plain["overhead"].is_null() && plain["nodeSelector"].is_null());
-    for (spec, text) in [
+    for (spec, expected_error) in [
         (json!({ "runtimeClassName": "ghost" }), "RuntimeClass \"ghost\" not found"),
         (json!({ "runtimeClassName": "vm", "overhead": { "memory": "1" } }), "doesn't match"),
         (json!({ "runtimeClassName": "plain", "overhead": { "memory": "1" } }), "without corresponding"),
         (json!({ "overhead": { "memory": "1" } }), "without corresponding"),
         (json!({ "runtimeClassName": "vm", "nodeSelector": { "vm": "no" } }), "conflict"),
     ] {
-        let error = send(spec).expect_err(text);
-        assert!(error.code == 403 && error.message.contains(text), "{}", error.message);
+        let error = send(spec).expect_err(expected_error);
+        assert!(error.code == 403 && error.message.contains(expected_error), "{}", error.message);
     }
 }
 
@@ -127,10 +132,11 @@ fn always_pull_images_sets_the_pull_policy_of_all_containers() {
     let pod = json!({ "spec": {
         "initContainers": [{ "name": "i", "imagePullPolicy": "Never" }], "containers": [{ "name": "c" }],
     } });
-    let stored =
-        Call::default().send_with_options(&enabled("AlwaysPullImages"), &FakeLister::new(), pod).expect("admitted");
-    for kind in ["initContainers", "containers"] {
-        assert_eq!(stored["spec"][kind][0]["imagePullPolicy"], "Always");
+    let stored = Call::default()
+        .send_with_options(&options_enabling("AlwaysPullImages"), &FakeLister::new(), pod)
+        .expect("admitted");
+    for list_name in ["initContainers", "containers"] {
+        assert_eq!(stored["spec"][list_name][0]["imagePullPolicy"], "Always");
     }
 }
 
@@ -142,8 +148,9 @@ fn only_new_images_change_the_pull_policy_of_an_existing_pod() {
     };
     for (image, policy) in [("a", "Never"), ("b", "Always")] {
         let update = Call { operation: Operation::Update, old: Some(pod("a")), ..Call::default() };
-        let stored =
-            update.send_with_options(&enabled("AlwaysPullImages"), &FakeLister::new(), pod(image)).expect("admitted");
+        let stored = update
+            .send_with_options(&options_enabling("AlwaysPullImages"), &FakeLister::new(), pod(image))
+            .expect("admitted");
         assert_eq!(stored["spec"]["containers"][0]["imagePullPolicy"], policy);
         assert_eq!(stored["spec"]["volumes"][0]["image"]["pullPolicy"], policy);
     }

@@ -4,8 +4,8 @@ use crate::support::{Call, FakeLister};
 use kybern_admission::Operation;
 use serde_json::{Value, json};
 
-fn claim(admin: bool) -> Value {
-    let exactly = json!({"deviceClassName": "gpu", "adminAccess": admin});
+fn claim(admin_access: bool) -> Value {
+    let exactly = json!({"deviceClassName": "gpu", "adminAccess": admin_access});
     json!({"spec": {"devices": {"requests": [{"name": "a", "exactly": exactly}]}}})
 }
 

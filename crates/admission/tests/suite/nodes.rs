@@ -5,7 +5,7 @@ use crate::support::{Call, FakeLister};
 use kybern_admission::Operation::{self, Create, Delete, Update};
 use serde_json::{Value, json};
 
-const NODE: &str = "system:node:n1,system:nodes";
+const NODE_USER: &str = "system:node:n1,system:nodes";
 
 fn lister() -> FakeLister {
     let mut lister = FakeLister::new();
@@ -36,7 +36,7 @@ fn lister() -> FakeLister {
 
 /// Sends a request as the node `n1`. If it is rejected, returns the message.
 fn send(call: Call<'_>, object: Value) -> Result<(), String> {
-    Call { user: NODE, ..call }.send(&lister(), object).map(|_| ()).map_err(|status| {
+    Call { user: NODE_USER, ..call }.send(&lister(), object).map(|_| ()).map_err(|status| {
         assert_eq!(status.code, 403, "{}", status.message);
         status.message
     })
@@ -48,7 +48,7 @@ fn write_node(operation: Operation, name: &'static str, new: Value, old: Value) 
 }
 
 #[test]
-fn a_node_writes_its_own_node() {
+fn node_may_only_write_its_own_node_object() {
     let named = |name: &str| json!({ "metadata": { "name": name } });
     assert_eq!(write_node(Create, "n1", named("n1"), Value::Null), Ok(()));
     assert_eq!(write_node(Create, "", named("n1"), Value::Null), Ok(()));
@@ -115,7 +115,7 @@ fn cve_2025_5187_node_cannot_modify_its_owner_references() {
 }
 
 #[test]
-fn a_node_reports_only_the_expansion_of_a_claim() {
+fn node_may_only_change_the_expansion_fields_in_a_claim_status() {
     let status = json!({ "phase": "Bound", "capacity": { "storage": "1Gi" } });
     let old = json!({ "metadata": { "name": "data" }, "status": status });
     let with_field = |pointer: &str, value: Value| {
@@ -135,7 +135,7 @@ fn a_node_reports_only_the_expansion_of_a_claim() {
     }
 }
 
-fn mirror(change: impl FnOnce(&mut Value)) -> Value {
+fn mirror_pod(change: impl FnOnce(&mut Value)) -> Value {
     let mut pod = json!({
         "metadata": {
             "name": "m", "annotations": { "kubernetes.io/config.mirror": "hash" },
@@ -210,7 +210,7 @@ fn node_may_only_create_mirror_pods_without_references() {
         ),
     ];
     for (case, change, allowed) in cases {
-        assert_eq!(send(Call { name: "m", ..Call::default() }, mirror(change)).is_ok(), *allowed, "{case}");
+        assert_eq!(send(Call { name: "m", ..Call::default() }, mirror_pod(change)).is_ok(), *allowed, "{case}");
     }
 }
 
@@ -265,35 +265,35 @@ fn pod_status_update_cannot_change_labels_or_resource_claims() {
 }
 
 #[test]
-fn a_node_gets_the_tokens_that_its_pods_use() {
-    let spec = |kind: &str, name: &str, uid: &str, audiences: Value| json!({ "spec": { "boundObjectRef": { "kind": kind, "apiVersion": "v1", "name": name, "uid": uid }, "audiences": audiences } });
+fn node_may_only_request_tokens_that_its_pods_use() {
+    let token_request = |kind: &str, name: &str, uid: &str, audiences: Value| json!({ "spec": { "boundObjectRef": { "kind": kind, "apiVersion": "v1", "name": name, "uid": uid }, "audiences": audiences } });
     for (case, account, object, allowed) in [
-        ("its pod", "web", spec("Pod", "mine", "u", json!(["vault"])), true),
-        ("an audience that the pod does not use", "web", spec("Pod", "mine", "u", json!(["api"])), false),
-        ("API server", "web", spec("Pod", "mine", "u", json!([])), true),
-        ("API server, not projected by the pod", "web", spec("Pod", "no-api-token", "u", json!([])), false),
-        ("another audience of that pod", "web", spec("Pod", "no-api-token", "u", json!(["vault"])), true),
-        ("for its inline volume", "web", spec("Pod", "mine", "u", json!(["files"])), true),
-        ("for its claim's volume", "web", spec("Pod", "mine", "u", json!(["disks"])), true),
-        ("two audiences", "web", spec("Pod", "mine", "u", json!(["vault", ""])), false),
-        ("another node's pod", "web", spec("Pod", "other", "u", json!([])), false),
-        ("a pod that is gone", "web", spec("Pod", "ghost", "u", json!([])), false),
-        ("another uid", "web", spec("Pod", "mine", "v", json!([])), false),
-        ("no uid", "web", spec("Pod", "mine", "", json!([])), false),
-        ("another account", "admin", spec("Pod", "mine", "u", json!([])), false),
-        ("bound to a secret", "web", spec("Secret", "mine", "u", json!([])), false),
+        ("its pod", "web", token_request("Pod", "mine", "u", json!(["vault"])), true),
+        ("an audience that the pod does not use", "web", token_request("Pod", "mine", "u", json!(["api"])), false),
+        ("API server", "web", token_request("Pod", "mine", "u", json!([])), true),
+        ("API server, not projected by the pod", "web", token_request("Pod", "no-api-token", "u", json!([])), false),
+        ("another audience of that pod", "web", token_request("Pod", "no-api-token", "u", json!(["vault"])), true),
+        ("for its inline volume", "web", token_request("Pod", "mine", "u", json!(["files"])), true),
+        ("for its claim's volume", "web", token_request("Pod", "mine", "u", json!(["disks"])), true),
+        ("two audiences", "web", token_request("Pod", "mine", "u", json!(["vault", ""])), false),
+        ("another node's pod", "web", token_request("Pod", "other", "u", json!([])), false),
+        ("a pod that is gone", "web", token_request("Pod", "ghost", "u", json!([])), false),
+        ("another uid", "web", token_request("Pod", "mine", "v", json!([])), false),
+        ("no uid", "web", token_request("Pod", "mine", "", json!([])), false),
+        ("another account", "admin", token_request("Pod", "mine", "u", json!([])), false),
+        ("bound to a secret", "web", token_request("Secret", "mine", "u", json!([])), false),
         ("unbound", "web", json!({ "spec": {} }), false),
     ] {
         let call = Call { resource: "serviceaccounts", subresource: "token", name: account, ..Call::default() };
         assert_eq!(send(call, object).is_ok(), allowed, "{case}");
     }
     for (namespace, account, object, allowed) in [
-        ("kube-system", "ingress", spec("Node", "n1", "", json!([])), true),
-        ("kube-system", "ingress", spec("Node", "n2", "", json!([])), false),
-        ("kube-system", "ingress", spec("Node", "n1", "", json!(["vault"])), false),
+        ("kube-system", "ingress", token_request("Node", "n1", "", json!([])), true),
+        ("kube-system", "ingress", token_request("Node", "n2", "", json!([])), false),
+        ("kube-system", "ingress", token_request("Node", "n1", "", json!(["vault"])), false),
         ("kube-system", "ingress", json!({ "spec": {} }), false),
-        ("kube-system", "other", spec("Node", "n1", "", json!([])), false),
-        ("ns", "ingress", spec("Node", "n1", "", json!([])), false),
+        ("kube-system", "other", token_request("Node", "n1", "", json!([])), false),
+        ("ns", "ingress", token_request("Node", "n1", "", json!([])), false),
     ] {
         let call =
             Call { resource: "serviceaccounts", subresource: "token", namespace, name: account, ..Call::default() };

@@ -15,7 +15,7 @@ fn plain_pod() -> Value {
 }
 
 /// Creates a pod and returns its spec.
-fn spec(lister: &FakeLister, pod: Value) -> Value {
+fn admitted_spec(lister: &FakeLister, pod: Value) -> Value {
     Call::default().send(lister, pod).expect("admitted")["spec"].clone()
 }
 
@@ -58,7 +58,7 @@ fn system_namespaces_cannot_be_deleted() {
 
 #[test]
 fn a_pod_gets_the_default_account_and_its_token() {
-    let spec = spec(&FakeLister::new(), plain_pod());
+    let spec = admitted_spec(&FakeLister::new(), plain_pod());
     assert_eq!((&spec["serviceAccountName"], &spec["serviceAccount"]), (&json!("default"), &json!("default")));
     assert_eq!(
         spec["volumes"],
@@ -88,12 +88,13 @@ fn token_is_mounted_unless_automount_is_disabled_or_the_path_is_in_use() {
         if let Some(automount) = automount {
             pod["spec"]["automountServiceAccountToken"] = automount.into();
         }
-        assert_eq!(spec(&lister, pod)["volumes"].is_array(), mounted, "{account} {automount:?}");
+        assert_eq!(admitted_spec(&lister, pod)["volumes"].is_array(), mounted, "{account} {automount:?}");
     }
     let path = "/var/run/secrets/kubernetes.io/serviceaccount";
     let custom_mounts = json!([{ "name": "mine", "mountPath": path }]);
-    let spec_of =
-        |containers: Value| spec(&lister, pod(json!({ "containers": containers, "serviceAccountName": "pulls" })));
+    let spec_of = |containers: Value| {
+        admitted_spec(&lister, pod(json!({ "containers": containers, "serviceAccountName": "pulls" })))
+    };
     let all_custom = spec_of(json!([{ "name": "a", "volumeMounts": custom_mounts.clone() }]));
     assert!(all_custom["volumes"].is_null(), "no container needs the token volume: {all_custom}");
     assert_eq!(all_custom["imagePullSecrets"], json!([{ "name": "reg" }]));
@@ -103,7 +104,7 @@ fn token_is_mounted_unless_automount_is_disabled_or_the_path_is_in_use() {
     let mut pod = plain_pod();
     pod["spec"]["imagePullSecrets"] = json!([{ "name": "own" }]);
     pod["spec"]["serviceAccountName"] = "pulls".into();
-    assert_eq!(spec(&lister, pod)["imagePullSecrets"], json!([{ "name": "own" }]));
+    assert_eq!(admitted_spec(&lister, pod)["imagePullSecrets"], json!([{ "name": "own" }]));
 }
 
 #[test]
@@ -130,13 +131,13 @@ fn new_nodes_get_the_not_ready_taint() {
     assert_eq!(update.send(&FakeLister::new(), json!({})).expect("admitted"), json!({}));
 }
 
-fn classes() -> FakeLister {
+fn lister_with_priority_classes() -> FakeLister {
     let mut lister = FakeLister::new();
     let class = |value: i32, default: bool| json!({ "value": value, "globalDefault": default });
     lister.put("scheduling.k8s.io", "priorityclasses", "", "high", class(1000, false));
-    let mut polite = class(500, false);
-    polite["preemptionPolicy"] = "Never".into();
-    lister.put("scheduling.k8s.io", "priorityclasses", "", "polite", polite);
+    let mut non_preempting = class(500, false);
+    non_preempting["preemptionPolicy"] = "Never".into();
+    lister.put("scheduling.k8s.io", "priorityclasses", "", "polite", non_preempting);
     lister
 }
 
@@ -145,7 +146,7 @@ fn system_priority_classes_cannot_be_deleted() {
     let delete = |name| {
         let call =
             Call { group: "scheduling.k8s.io", resource: "priorityclasses", namespace: "", name, ..Call::default() };
-        Call { operation: Operation::Delete, ..call }.send(&classes(), json!({}))
+        Call { operation: Operation::Delete, ..call }.send(&lister_with_priority_classes(), json!({}))
     };
     assert!(delete("high").is_ok());
     let error = delete("system-node-critical").expect_err("rejected");
@@ -171,7 +172,7 @@ fn priority_is_resolved_from_the_priority_class() {
         (json!({ "priorityClassName": "ghost" }), Err("no PriorityClass with name ghost was found")),
     ];
     for (fields, expected) in cases {
-        match (Call::default().send(&classes(), pod_with(fields.clone())), expected) {
+        match (Call::default().send(&lister_with_priority_classes(), pod_with(fields.clone())), expected) {
             (Ok(pod), Ok((value, policy))) => {
                 assert_eq!(
                     (&pod["spec"]["priority"], &pod["spec"]["preemptionPolicy"]),
@@ -185,9 +186,9 @@ fn priority_is_resolved_from_the_priority_class() {
             (actual, expected) => panic!("{fields}: got {actual:?}, expected {expected:?}"),
         }
     }
-    let mut lister = classes();
+    let mut lister = lister_with_priority_classes();
     lister.put("scheduling.k8s.io", "priorityclasses", "", "usual", json!({ "value": 7, "globalDefault": true }));
-    let defaulted = spec(&lister, plain_pod());
+    let defaulted = admitted_spec(&lister, plain_pod());
     assert_eq!((&defaulted["priority"], &defaulted["priorityClassName"]), (&json!(7), &json!("usual")));
 }
 
@@ -218,7 +219,7 @@ fn pods_tolerate_a_not_ready_or_unreachable_node_for_five_minutes() {
     let tolerations = |custom: Value| {
         let mut pod = plain_pod();
         pod["spec"]["tolerations"] = custom;
-        spec(&FakeLister::new(), pod)["tolerations"].as_array().expect("a list").clone()
+        admitted_spec(&FakeLister::new(), pod)["tolerations"].as_array().expect("a list").clone()
     };
     let count_defaults = |list: &[Value]| list.iter().filter(|t| t["tolerationSeconds"] == 300).count();
     let both = tolerations(Value::Null);
@@ -327,8 +328,8 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
         "secrets": [{ "name": "own" }], "imagePullSecrets": [{ "name": "pull" }],
     });
     lister.put("", "serviceaccounts", "ns", "bounded", account);
-    let env = |s: &str| json!({ "env": [{ "name": "E", "valueFrom": { "secretKeyRef": { "name": s, "key": "k" } } }] });
-    let env_from = |s: &str| json!({ "envFrom": [{ "secretRef": { "name": s } }] });
+    let env = |secret: &str| json!({ "env": [{ "name": "E", "valueFrom": { "secretKeyRef": { "name": secret, "key": "k" } } }] });
+    let env_from = |secret: &str| json!({ "envFrom": [{ "secretRef": { "name": secret } }] });
     let container = |mut fields: Value| {
         fields["name"] = "c".into();
         fields["image"] = "i".into();
@@ -339,13 +340,13 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
         spec[field] = value;
         pod(spec)
     };
-    let pods_using = |s: &str| {
+    let pods_using = |secret: &str| {
         [
-            pod_with("volumes", json!([{ "name": "v", "secret": { "secretName": s } }])),
-            pod_with("containers", json!([container(env(s))])),
-            pod_with("containers", json!([container(env_from(s))])),
-            pod_with("initContainers", json!([container(env(s))])),
-            pod_with("initContainers", json!([container(env_from(s))])),
+            pod_with("volumes", json!([{ "name": "v", "secret": { "secretName": secret } }])),
+            pod_with("containers", json!([container(env(secret))])),
+            pod_with("containers", json!([container(env_from(secret))])),
+            pod_with("initContainers", json!([container(env(secret))])),
+            pod_with("initContainers", json!([container(env_from(secret))])),
         ]
     };
     for (listed, unlisted) in pods_using("own").into_iter().zip(pods_using("foreign")) {

@@ -37,7 +37,7 @@ fn resize(node: &str, cpu: &str, init_cpu: &str) -> Result<(), Rejection> {
     })
 }
 
-fn missing(features: &str, node: &str) -> Result<(), Rejection> {
+fn missing_features_error(features: &str, node: &str) -> Result<(), Rejection> {
     let message = format!("pod update requires features {features} which are not available on node \"{node}\"");
     Err((message, Vec::new()))
 }
@@ -45,8 +45,8 @@ fn missing(features: &str, node: &str) -> Result<(), Rejection> {
 #[test]
 fn resize_is_rejected_if_the_node_lacks_a_required_feature() {
     assert_eq!(resize("new", "1500m", "1"), Ok(()));
-    assert_eq!(resize("new", "1", "2"), missing("InPlacePodVerticalScalingInitContainers", "new"));
-    assert_eq!(resize("static-cpus", "2", "1"), missing("GuaranteedQoSPodCPUResize", "static-cpus"));
+    assert_eq!(resize("new", "1", "2"), missing_features_error("InPlacePodVerticalScalingInitContainers", "new"));
+    assert_eq!(resize("static-cpus", "2", "1"), missing_features_error("GuaranteedQoSPodCPUResize", "static-cpus"));
     assert_eq!(resize("static-cpus", "1000m", "2"), Ok(()));
     assert_eq!(resize("old", "2", "2"), Ok(()), "agents of older releases declare no features");
     assert_eq!(resize("", "2", "2"), Ok(()), "the pod has no node yet");

@@ -43,7 +43,7 @@ fn merge(target: &mut Value, patch: &Value) {
 }
 
 /// A pod that passes all checks.
-fn hardened() -> Value {
+fn hardened_pod() -> Value {
     json!({"metadata": {"name": "x"}, "spec": {
         "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
         "containers": [{"name": "a", "image": "i", "securityContext":
@@ -52,7 +52,7 @@ fn hardened() -> Value {
 }
 
 fn pod(case: &Case) -> Value {
-    let mut pod = hardened();
+    let mut pod = hardened_pod();
     merge(&mut pod["metadata"], &case.metadata);
     merge(&mut pod["spec"], &case.spec);
     merge(&mut pod["spec"]["containers"][0], &case.container);
@@ -60,7 +60,7 @@ fn pod(case: &Case) -> Value {
 }
 
 /// A lister whose namespace `ns` has these labels.
-fn labelled(labels: &Value) -> FakeLister {
+fn lister_with_labels(labels: &Value) -> FakeLister {
     let mut lister = FakeLister::new();
     let labels: serde_json::Map<String, Value> = labels
         .as_object()
@@ -72,9 +72,9 @@ fn labelled(labels: &Value) -> FakeLister {
     lister
 }
 
-fn enforced(standard: &str) -> FakeLister {
+fn lister_enforcing(standard: &str) -> FakeLister {
     let (level, version) = standard.split_once(':').expect("level:version");
-    labelled(&json!({"enforce": level, "enforce-version": version}))
+    lister_with_labels(&json!({"enforce": level, "enforce-version": version}))
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn each_check_reports_the_expected_findings_at_each_level_and_version() {
             [("privileged:latest", ""), ("baseline:latest", &case.baseline), ("restricted:latest", &case.restricted)];
         let others = case.at.iter().map(|(standard, findings)| (standard.as_str(), findings.as_str()));
         for (standard, findings) in newest.into_iter().chain(others) {
-            let outcome = Call::default().send(&enforced(standard), pod(case));
+            let outcome = Call::default().send(&lister_enforcing(standard), pod(case));
             let message = outcome.err().map(|error| error.message).unwrap_or_default();
             let expected = match findings {
                 "" => String::new(),
@@ -99,8 +99,8 @@ fn each_check_reports_the_expected_findings_at_each_level_and_version() {
     assert!(checked >= 200, "{checked} checks");
 }
 
-fn privileged() -> Value {
-    let mut pod = hardened();
+fn privileged_pod() -> Value {
+    let mut pod = hardened_pod();
     merge(&mut pod["spec"]["containers"][0], &json!({"securityContext": {"privileged": true}}));
     pod
 }
@@ -108,7 +108,7 @@ fn privileged() -> Value {
 #[test]
 fn warn_mode_admits_the_pod_with_a_warning() {
     let call = Call::default();
-    call.send(&labelled(&json!({"warn": "baseline"})), privileged()).expect("admitted");
+    call.send(&lister_with_labels(&json!({"warn": "baseline"})), privileged_pod()).expect("admitted");
     let warnings = call.warnings.into_inner().expect("warnings");
     assert_eq!(
         warnings,
@@ -131,33 +131,34 @@ fn workloads_get_warnings_and_are_never_rejected() {
         ("batch", "cronjobs", "/spec/jobTemplate/spec/template"),
     ];
     for (group, resource, pointer) in kinds {
-        let object = pointer.rsplit('/').filter(|p| !p.is_empty()).fold(privileged(), |inner, key| json!({key: inner}));
+        let object =
+            pointer.rsplit('/').filter(|p| !p.is_empty()).fold(privileged_pod(), |inner, key| json!({key: inner}));
         let call = Call { group, resource, ..Call::default() };
-        call.send(&labelled(&json!({"enforce": "baseline", "warn": "baseline"})), object).expect("admitted");
+        call.send(&lister_with_labels(&json!({"enforce": "baseline", "warn": "baseline"})), object).expect("admitted");
         assert_eq!(call.warnings.into_inner().expect("warnings").len(), 1, "{resource}");
     }
 }
 
 #[test]
 fn updates_are_checked_if_they_change_relevant_fields() {
-    let lister = enforced("baseline:latest");
+    let lister = lister_enforcing("baseline:latest");
     let update =
         |old: Value, subresource| Call { operation: Operation::Update, old: Some(old), subresource, ..Call::default() };
-    let mut harmless_update = privileged();
+    let mut harmless_update = privileged_pod();
     harmless_update["metadata"]["labels"] = json!({"a": "b"});
     harmless_update["spec"]["activeDeadlineSeconds"] = json!(60);
-    update(privileged(), "").send(&lister, harmless_update).expect("labels and the deadline are not checked");
+    update(privileged_pod(), "").send(&lister, harmless_update).expect("labels and the deadline are not checked");
     for containers in ["containers", "initContainers"] {
-        let mut old = privileged();
+        let mut old = privileged_pod();
         old["spec"]["initContainers"] = json!([{"name": "first", "image": "i"}]);
         let mut other_image = old.clone();
         other_image["spec"][containers][0]["image"] = json!("j");
         update(old, "").send(&lister, other_image).expect_err("a new image is checked again");
     }
-    update(hardened(), "status").send(&lister, privileged()).expect("the status is not checked");
-    update(hardened(), "").send(&lister, privileged()).expect_err("a privileged container is rejected");
-    update(hardened(), "ephemeralcontainers")
-        .send(&lister, privileged())
+    update(hardened_pod(), "status").send(&lister, privileged_pod()).expect("the status is not checked");
+    update(hardened_pod(), "").send(&lister, privileged_pod()).expect_err("a privileged container is rejected");
+    update(hardened_pod(), "ephemeralcontainers")
+        .send(&lister, privileged_pod())
         .expect_err("a privileged ephemeral container is rejected");
 }
 
@@ -192,15 +193,15 @@ fn namespace_labels_must_have_valid_levels_and_versions() {
 
 #[test]
 fn invalid_enforce_level_counts_as_restricted() {
-    let mut pod = hardened();
+    let mut pod = hardened_pod();
     pod["spec"]["securityContext"] = json!({});
-    Call::default().send(&labelled(&json!({"enforce": "restrictde"})), pod).expect_err("refused");
+    Call::default().send(&lister_with_labels(&json!({"enforce": "restrictde"})), pod).expect_err("refused");
 }
 
 #[test]
 fn stricter_enforce_level_warns_about_existing_pods() {
     let mut lister = FakeLister::new();
-    for (name, body) in [("b", privileged()), ("a", privileged()), ("c", hardened())] {
+    for (name, body) in [("b", privileged_pod()), ("a", privileged_pod()), ("c", hardened_pod())] {
         lister.put("", "pods", "ns", name, body);
     }
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
@@ -236,10 +237,10 @@ fn options_with(defaults: &Value, exemptions: &Value) -> Result<ChainOptions, St
 fn namespace_without_labels_uses_the_cluster_defaults() {
     let baseline =
         options_with(&json!({"enforce": "baseline", "enforce-version": "v1.30"}), &json!({})).expect("settings");
-    let send = |lister: &FakeLister| Call::default().send_with_options(&baseline, lister, privileged());
+    let send = |lister: &FakeLister| Call::default().send_with_options(&baseline, lister, privileged_pod());
     let error = send(&FakeLister::new()).expect_err("refused");
     assert!(error.message.contains("violates PodSecurity \"baseline:v1.30\""), "{}", error.message);
-    send(&labelled(&json!({"enforce": "privileged"}))).expect("the namespace's label takes precedence");
+    send(&lister_with_labels(&json!({"enforce": "privileged"}))).expect("the namespace's label takes precedence");
     for invalid in [json!({"enforce": "strict"}), json!({"enforced": "baseline"}), json!({"warn-version": "1.30"})] {
         options_with(&invalid, &json!({})).expect_err("invalid level, mode or version");
     }
@@ -249,7 +250,7 @@ fn namespace_without_labels_uses_the_cluster_defaults() {
 fn exempt_pods_are_not_checked() {
     let mut lister = FakeLister::new();
     lister.put("node.k8s.io", "runtimeclasses", "", "kata", json!({"handler": "kata"}));
-    let mut sandboxed = privileged();
+    let mut sandboxed = privileged_pod();
     sandboxed["spec"]["runtimeClassName"] = json!("kata");
     for (exemptions, reason) in [
         (json!({}), None),
@@ -269,7 +270,7 @@ fn exempt_pods_are_not_checked() {
 #[test]
 fn enforce_level_also_warns_about_workloads() {
     let call = Call { group: "apps", resource: "deployments", ..Call::default() };
-    let workload = json!({"spec": {"template": privileged()}});
-    call.send(&labelled(&json!({"enforce": "baseline"})), workload).expect("a workload is never rejected");
+    let workload = json!({"spec": {"template": privileged_pod()}});
+    call.send(&lister_with_labels(&json!({"enforce": "baseline"})), workload).expect("a workload is never rejected");
     assert_eq!(call.warnings.into_inner().expect("warnings").len(), 1);
 }

@@ -38,11 +38,11 @@ pub fn decode_config(
     let expected = ExpectedType { definition: &served.schema, api_version: Some(&api_version), kind: &def.kind };
     // The media type is YAML, but most clients send JSON, so the JSON parser is used where possible.
     let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok();
-    let media = if is_json { BodyType::Json } else { BodyType::Yaml };
+    let body_type = if is_json { BodyType::Json } else { BodyType::Yaml };
     let mut findings = Findings { applied: true, ..Findings::default() };
     let custom = served.custom.as_deref();
     let node = schema_node(&served.schema, custom)?;
-    let mut tree = read_body(media, bytes, expected, &node, &mut findings)
+    let mut tree = read_body(body_type, bytes, expected, &node, &mut findings)
         .map_err(|error| type_error(bytes, &node, def, served).unwrap_or(error))?;
     prune(custom, &mut tree, &mut findings);
     if let Some(custom) = custom {
@@ -62,9 +62,9 @@ pub fn decode_config(
     if !inapplicable.is_empty() {
         return Err(typed_patch_error(&decoded.tree, def, served, &inapplicable));
     }
-    let lines = if decoded.warnings.is_empty() { Vec::new() } else { duplicate_keys(bytes) };
-    if !lines.is_empty() {
-        decoded.warnings = lines;
+    let duplicate_key_messages = if decoded.warnings.is_empty() { Vec::new() } else { duplicate_keys(bytes) };
+    if !duplicate_key_messages.is_empty() {
+        decoded.warnings = duplicate_key_messages;
     }
     if validation == FieldValidation::Strict && !decoded.warnings.is_empty() {
         let message = "error strict decoding patch: error converting YAML to JSON: yaml: unmarshal errors:";
@@ -84,7 +84,7 @@ pub fn check_config(config: Value, definition: &str, custom: Option<&dyn CustomV
     let mut config = result.map_err(|e| findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text))?;
     prune(custom, &mut config, &mut findings);
     let problems: Vec<Problem> = findings.problems.into_iter().filter(Problem::is_inapplicable).collect();
-    if problems.is_empty() { Ok(config) } else { Err(describe(&problems)) }
+    if problems.is_empty() { Ok(config) } else { Err(describe_problems(&problems)) }
 }
 
 /// Returns the error for a configuration that could not be decoded, if the cause is a value of the wrong type.
@@ -104,7 +104,7 @@ fn yaml_tree(bytes: &[u8]) -> Option<Value> {
     serde_saphyr::from_slice_with_options(bytes, options).ok()
 }
 
-fn describe(problems: &[Problem]) -> String {
+fn describe_problems(problems: &[Problem]) -> String {
     match problems {
         [only] => only.to_string(),
         many => many.iter().fold("errors:".to_owned(), |text, problem| format!("{text}\n  {problem}")),
@@ -112,7 +112,7 @@ fn describe(problems: &[Problem]) -> String {
 }
 
 fn typed_patch_error(tree: &Value, def: &KindDef, served: &ServedVersion, problems: &[Problem]) -> Status {
-    let details = describe(problems);
+    let details = describe_problems(problems);
     let metadata = |key: &str| tree["metadata"][key].as_str().unwrap_or_default();
     let (namespace, name) = (metadata("namespace"), metadata("name"));
     let (group, version, kind) = (&def.group, &served.version, &def.kind);

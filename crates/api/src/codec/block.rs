@@ -6,13 +6,13 @@ use wide::u8x16;
 /// Number of bytes in a SIMD vector.
 const LANES: usize = 16;
 /// Number of bytes in a block.
-const SIZE: usize = 4 * LANES;
+const BLOCK_SIZE: usize = 4 * LANES;
 
 /// One block of text, padded with spaces.
-pub(super) struct Block([u8x16; SIZE / LANES]);
+pub(super) struct Block([u8x16; BLOCK_SIZE / LANES]);
 
 impl Block {
-    fn new(bytes: &[u8; SIZE]) -> Self {
+    fn new(bytes: &[u8; BLOCK_SIZE]) -> Self {
         let (lanes, _) = bytes.as_chunks::<LANES>();
         Self(std::array::from_fn(|i| u8x16::new(lanes[i])))
     }
@@ -36,40 +36,40 @@ impl Block {
 
 /// Calls `search` on each block in order until it returns a non-zero mask. Returns the position of the first match.
 pub(super) fn find(text: &[u8], mut search: impl FnMut(&Block) -> u64) -> Option<usize> {
-    let (blocks, rest) = text.as_chunks::<SIZE>();
-    let mut at = 0;
+    let (blocks, rest) = text.as_chunks::<BLOCK_SIZE>();
+    let mut offset = 0;
     for block in blocks {
         let found = search(&Block::new(block));
         if found != 0 {
-            return Some(at + found.trailing_zeros() as usize);
+            return Some(offset + found.trailing_zeros() as usize);
         }
-        at += SIZE;
+        offset += BLOCK_SIZE;
     }
-    let mut last = [b' '; SIZE];
+    let mut last = [b' '; BLOCK_SIZE];
     last[..rest.len()].copy_from_slice(rest);
     let found = search(&Block::new(&last));
-    (found != 0).then(|| at + found.trailing_zeros() as usize)
+    (found != 0).then(|| offset + found.trailing_zeros() as usize)
 }
 
 /// Tracks across blocks which bytes are inside JSON strings.
 #[derive(Debug, Default)]
 pub(super) struct StringTracker {
     /// All bits are set when the last block ended inside a string.
-    open: u64,
+    ended_in_string: u64,
     /// The lowest bit is set when the last block ended with a backslash that escapes the next byte.
-    escapes: u64,
+    pending_escape: u64,
 }
 
 impl StringTracker {
     /// Returns the positions in the next block that are inside strings, including opening quotes and excluding closing
     /// ones.
     pub(super) fn string_mask(&mut self, block: &Block) -> u64 {
-        let mut escaped = std::mem::take(&mut self.escapes);
+        let mut escaped = std::mem::take(&mut self.pending_escape);
         let mut backslashes = block.positions_of(b'\\') & !escaped;
         while backslashes != 0 {
             let bit = backslashes & backslashes.wrapping_neg();
             escaped |= bit << 1;
-            self.escapes = bit >> (SIZE - 1);
+            self.pending_escape = bit >> (BLOCK_SIZE - 1);
             backslashes &= !(bit | bit << 1);
         }
         // Each quote inverts the state of all bytes after it. This is a prefix XOR in six steps.
@@ -77,8 +77,8 @@ impl StringTracker {
         for step in [1, 2, 4, 8, 16, 32] {
             inside ^= inside << step;
         }
-        inside ^= self.open;
-        self.open = 0_u64.wrapping_sub(inside >> (SIZE - 1));
+        inside ^= self.ended_in_string;
+        self.ended_in_string = 0_u64.wrapping_sub(inside >> (BLOCK_SIZE - 1));
         inside
     }
 }

@@ -38,14 +38,14 @@ pub(super) fn seconds(text: &str) -> Option<Cow<'_, str>> {
 /// Returns a time in microseconds, UTC. Returns None if the time is invalid or does not have exactly six fractional
 /// digits, which Kubernetes requires.
 pub(super) fn micros(text: &str) -> Option<Cow<'_, str>> {
-    let (date, zone) = text.split_at_checked(MICROS.len())?;
-    if !has_shape(date, MICROS) || zone.starts_with(|c: char| c.is_ascii_digit()) {
+    let (date, zone) = text.split_at_checked(MICRO_TIME_SHAPE.len())?;
+    if !has_shape(date, MICRO_TIME_SHAPE) || zone.starts_with(|c: char| c.is_ascii_digit()) {
         return None;
     }
     time::parse(text).map(|t| Cow::Owned(time::rfc3339_micro(t)))
 }
 
-const MICROS: &[u8] = b"0000-00-00T00:00:00.000000";
+const MICRO_TIME_SHAPE: &[u8] = b"0000-00-00T00:00:00.000000";
 
 /// True when `text` has the form of `shape`, where `0` stands for any digit.
 fn has_shape(text: &str, shape: &[u8]) -> bool {
@@ -67,12 +67,12 @@ pub(super) fn base64(text: &str) -> Option<Cow<'_, str>> {
 pub(super) fn base64_error_offset(text: &str) -> usize {
     let mut bytes = text.bytes().enumerate().filter(|(_, b)| !matches!(b, b'\n' | b'\r'));
     // Number of characters read in the current group of four.
-    let mut letters = 0;
+    let mut chars_in_group = 0;
     while let Some((at, byte)) = bytes.next() {
         match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'+' | b'/' => letters = (letters + 1) % 4,
-            b'=' if letters >= 2 => {
-                if letters == 2 {
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'+' | b'/' => chars_in_group = (chars_in_group + 1) % 4,
+            b'=' if chars_in_group >= 2 => {
+                if chars_in_group == 2 {
                     match bytes.next() {
                         Some((_, b'=')) => {}
                         Some((next, _)) => return next - 1,
@@ -85,7 +85,7 @@ pub(super) fn base64_error_offset(text: &str) -> usize {
             _ => return at,
         }
     }
-    text.len() - letters
+    text.len() - chars_in_group
 }
 
 #[cfg(test)]

@@ -90,13 +90,13 @@ impl Seed<'_> {
             Some(Cow::Borrowed(_)) => Ok(Value::String(text.into_owned())),
             Some(Cow::Owned(rewritten)) => Ok(Value::String(rewritten)),
             None => {
-                let message = format_error(&self.node.ty, &text);
+                let message = malformed_value_message(&self.node.ty, &text);
                 self.malformed(message)
             }
         }
     }
 
-    fn text<E: serde::de::Error>(self, text: Cow<'_, str>) -> Result<Value, E> {
+    fn check_string<E: serde::de::Error>(self, text: Cow<'_, str>) -> Result<Value, E> {
         match self.node.ty {
             Type::String | Type::IntOrString => Ok(Value::String(text.into_owned())),
             Type::Quantity | Type::Time | Type::MicroTime | Type::Bytes => self.canonical(text),
@@ -104,7 +104,7 @@ impl Seed<'_> {
         }
     }
 
-    fn number<E: serde::de::Error>(self, number: Number) -> Result<Value, E> {
+    fn check_number<E: serde::de::Error>(self, number: Number) -> Result<Value, E> {
         let integer = number.as_i64();
         let fits = match self.node.ty {
             Type::Int32 | Type::IntOrString => integer.is_some_and(|i| i32::try_from(i).is_ok()),
@@ -117,7 +117,7 @@ impl Seed<'_> {
     }
 
     /// Reads an object with named fields.
-    fn object<'de, A: MapAccess<'de>>(self, definition: &Definition, mut access: A) -> Result<Value, A::Error> {
+    fn read_object<'de, A: MapAccess<'de>>(self, definition: &Definition, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         let mut seen = SeenFields::default();
         while let Some(key) = access.next_key_seed(FieldSeed(definition))? {
@@ -149,7 +149,7 @@ impl Seed<'_> {
     }
 
     /// Reads a map, whose keys are arbitrary.
-    fn free_map<'de, A: MapAccess<'de>>(self, node: &SchemaNode, mut access: A) -> Result<Value, A::Error> {
+    fn read_map<'de, A: MapAccess<'de>>(self, node: &SchemaNode, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(key) = access.next_key::<String>()? {
             if map.contains_key(&key) {
@@ -161,7 +161,7 @@ impl Seed<'_> {
                 self.findings.prefix(first_problem, &key, false);
             }
             let value = result?;
-            map.insert(key, if value.is_null() { zero(node) } else { value });
+            map.insert(key, if value.is_null() { zero_value(node) } else { value });
         }
         Ok(Value::Object(map))
     }
@@ -189,22 +189,22 @@ impl<'de> Visitor<'de> for Seed<'_> {
         }
     }
     fn visit_i64<E: serde::de::Error>(self, value: i64) -> Result<Value, E> {
-        self.number(value.into())
+        self.check_number(value.into())
     }
     fn visit_u64<E: serde::de::Error>(self, value: u64) -> Result<Value, E> {
-        self.number(value.into())
+        self.check_number(value.into())
     }
     fn visit_f64<E: serde::de::Error>(self, value: f64) -> Result<Value, E> {
         match Number::from_f64(value) {
-            Some(number) => self.number(number),
+            Some(number) => self.check_number(number),
             None => self.type_error(format!("number {value}")),
         }
     }
     fn visit_str<E: serde::de::Error>(self, value: &str) -> Result<Value, E> {
-        self.text(Cow::Borrowed(value))
+        self.check_string(Cow::Borrowed(value))
     }
     fn visit_string<E: serde::de::Error>(self, value: String) -> Result<Value, E> {
-        self.text(Cow::Owned(value))
+        self.check_string(Cow::Owned(value))
     }
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let Type::List(item) = &self.node.ty else {
@@ -220,7 +220,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
                 self.findings.prefix(first_problem, &element, true);
             }
             match result? {
-                Some(Value::Null) => items.push(zero(item)),
+                Some(Value::Null) => items.push(zero_value(item)),
                 Some(value) => items.push(value),
                 None => break,
             }
@@ -233,8 +233,8 @@ impl<'de> Visitor<'de> for Seed<'_> {
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Value, A::Error> {
         let node = self.node;
         match &node.ty {
-            Type::Object(link) => self.object(link.definition(), access),
-            Type::Map(value) => self.free_map(value, access),
+            Type::Object(link) => self.read_object(link.definition(), access),
+            Type::Map(value) => self.read_map(value, access),
             _ => self.type_error("object"),
         }
     }
@@ -300,7 +300,7 @@ fn is_empty_collection(node: &SchemaNode, value: &Value) -> bool {
 }
 
 /// Returns the zero value that replaces a null item of a list or map.
-fn zero(node: &SchemaNode) -> Value {
+fn zero_value(node: &SchemaNode) -> Value {
     match &node.ty {
         Type::String | Type::Bytes => Value::String(String::new()),
         Type::Quantity => Value::String("0".to_owned()),
@@ -313,7 +313,7 @@ fn zero(node: &SchemaNode) -> Value {
 }
 
 /// Returns the error message for a string that is not a valid quantity, time or base64 value.
-fn format_error(ty: &Type, text: &str) -> String {
+fn malformed_value_message(ty: &Type, text: &str) -> String {
     match ty {
         Type::Quantity => {
             "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'".into()

@@ -75,7 +75,7 @@ pub struct ExpectedType<'a> {
 /// 400 for a body that cannot be parsed, is of another kind, or (if strict) has unknown or duplicate fields; 415
 /// for protobuf of a kind without a protobuf message.
 pub fn decode_body(
-    media: BodyType,
+    body_type: BodyType,
     bytes: &[u8],
     def: &KindDef,
     served: &ServedVersion,
@@ -83,7 +83,7 @@ pub fn decode_body(
 ) -> Result<Decoded, Status> {
     let api_version = def.api_version(served);
     let expected = ExpectedType { definition: &served.schema, api_version: Some(&api_version), kind: &def.kind };
-    let mut decoded = decode_with_schema(media, bytes, expected, served.custom.as_deref(), validation)?;
+    let mut decoded = decode_with_schema(body_type, bytes, expected, served.custom.as_deref(), validation)?;
     to_stored(def, served, &mut decoded);
     Ok(decoded)
 }
@@ -94,28 +94,28 @@ pub fn decode_body(
 /// # Errors
 /// The same as for [`decode_body`].
 pub fn decode_definition(
-    media: BodyType,
+    body_type: BodyType,
     bytes: &[u8],
     expected: ExpectedType<'_>,
     validation: FieldValidation,
 ) -> Result<Decoded, Status> {
-    decode_with_schema(media, bytes, expected, None, validation)
+    decode_with_schema(body_type, bytes, expected, None, validation)
 }
 
 fn decode_with_schema(
-    media: BodyType,
+    body_type: BodyType,
     bytes: &[u8],
     expected: ExpectedType<'_>,
     custom: Option<&dyn CustomVersion>,
     validation: FieldValidation,
 ) -> Result<Decoded, Status> {
     let node = schema_node(expected.definition, custom)?;
-    if media == BodyType::Protobuf && !protobuf::has_protobuf(expected.definition) {
+    if body_type == BodyType::Protobuf && !protobuf::has_protobuf(expected.definition) {
         let text = "the body of the request was in an unknown format - accepted media types include: application/json, application/yaml";
         return Err(Status::new(Reason::UnsupportedMediaType, text));
     }
     let mut findings = Findings::default();
-    let mut tree = read_body(media, bytes, expected, &node, &mut findings)?;
+    let mut tree = read_body(body_type, bytes, expected, &node, &mut findings)?;
     prune(custom, &mut tree, &mut findings);
     finish(tree, findings.problems, expected, validation, |message| cannot_be_handled(expected, &message))
 }
@@ -125,20 +125,20 @@ fn decode_with_schema(
 /// # Errors
 /// 400 for a body that cannot be parsed, or that has a value of the wrong type.
 pub(super) fn read_body(
-    media: BodyType,
+    body_type: BodyType,
     bytes: &[u8],
     expected: ExpectedType<'_>,
     node: &SchemaNode,
     findings: &mut Findings,
 ) -> Result<Value, Status> {
-    let result = match media {
+    let result = match body_type {
         BodyType::Json => read_json(bytes, node, findings),
         BodyType::Yaml => read_yaml(bytes, node, findings),
         BodyType::Protobuf => read_protobuf(bytes, expected, node, findings),
     };
     result.map_err(|parse_error| match &findings.mismatch {
         Some(mismatch) => cannot_be_handled(expected, &mismatch_text(mismatch)),
-        None if media == BodyType::Protobuf => cannot_be_handled(expected, &parse_error),
+        None if body_type == BodyType::Protobuf => cannot_be_handled(expected, &parse_error),
         None => Status::bad_request(format!(
             "the object provided is unrecognized (must be of type {}): couldn't get version/kind; json parse error: {parse_error}",
             expected.kind

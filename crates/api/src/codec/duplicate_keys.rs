@@ -24,8 +24,8 @@ struct Messages(Vec<String>);
 
 impl Messages {
     fn extend(&mut self, more: impl IntoIterator<Item = String>) {
-        let free = MAX_PROBLEMS - self.0.len();
-        self.0.extend(more.into_iter().take(free));
+        let remaining_capacity = MAX_PROBLEMS - self.0.len();
+        self.0.extend(more.into_iter().take(remaining_capacity));
     }
 }
 

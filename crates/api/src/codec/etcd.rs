@@ -14,7 +14,7 @@ const JSON_GROUPS: [&str; 2] = ["apiextensions.k8s.io/", "apiregistration.k8s.io
 
 /// API versions that kube-apiserver stores or used to store, each with the kinds whose fields are the same as in the
 /// version that Kybern serves.
-const SAME_FIELDS: &[(&str, &[&str])] = &[
+const COMPATIBLE_VERSIONS: &[(&str, &[&str])] = &[
     ("admissionregistration.k8s.io/v1alpha1", &["MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding"]),
     (
         "admissionregistration.k8s.io/v1beta1",
@@ -76,22 +76,23 @@ pub fn decode_etcd_value(def: &KindDef, value: &[u8]) -> Result<Value, Status> {
     struct TypeMeta {
         api_version: String,
     }
-    let (media, api_version) = if value.starts_with(protobuf::MAGIC) {
+    let (body_type, api_version) = if value.starts_with(protobuf::MAGIC) {
         let envelope = Envelope::open(value).map_err(|e| Status::bad_request(e.to_string()))?;
         (BodyType::Protobuf, envelope.api_version.to_owned())
     } else {
         let meta: TypeMeta = serde_json::from_slice(value).map_err(|e| Status::bad_request(e.to_string()))?;
         (BodyType::Json, meta.api_version)
     };
-    let has_same_fields =
-        SAME_FIELDS.iter().any(|(version, kinds)| *version == api_version && kinds.contains(&def.kind.as_str()));
+    let has_same_fields = COMPATIBLE_VERSIONS
+        .iter()
+        .any(|(version, kinds)| *version == api_version && kinds.contains(&def.kind.as_str()));
     let served = def.served.iter().find(|served| def.api_version(served) == api_version);
     let Some(served) = served.or_else(|| has_same_fields.then(|| def.stored_version())) else {
         let message = format!("{} in version {api_version} is not supported", def.kind);
         return Err(Status::new(Reason::UnsupportedMediaType, message));
     };
     let expected = ExpectedType { definition: &served.schema, api_version: None, kind: &def.kind };
-    let mut decoded = decode_definition(media, value, expected, FieldValidation::Ignore)?;
+    let mut decoded = decode_definition(body_type, value, expected, FieldValidation::Ignore)?;
     to_stored(def, served, &mut decoded);
     Ok(decoded.tree)
 }
@@ -104,7 +105,7 @@ mod tests {
 
     /// Returns etcd values, each with the same object as JSON. They come from stored objects and from request bodies of
     /// kubectl, which uses the same encoder as kube-apiserver.
-    fn golden() -> Vec<(Vec<u8>, &'static str, Value)> {
+    fn golden_values() -> Vec<(Vec<u8>, &'static str, Value)> {
         let files = [include_str!("protobuf/sent.txt"), include_str!("protobuf/stored.txt")];
         let lines = files.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#'));
         let lines: Vec<&str> = lines.collect();
@@ -117,7 +118,7 @@ mod tests {
 
     #[test]
     fn etcd_values_match_kube_apiserver_byte_for_byte() {
-        let golden = golden();
+        let golden = golden_values();
         assert!(golden.len() > 20);
         for (value, json, object) in golden {
             let text = |field: &str| object[field].as_str().unwrap();
@@ -128,17 +129,17 @@ mod tests {
 
     #[test]
     fn etcd_values_are_decoded_from_json_and_protobuf() {
-        let mut decoded = 0;
-        for (value, json, object) in golden() {
+        let mut decoded_count = 0;
+        for (value, json, object) in golden_values() {
             let group = object["apiVersion"].as_str().unwrap().rsplit_once('/').map_or("", |(group, _)| group);
             // TokenRequest is only a subresource.
             let Some(def) = kinds::by_kind(group, object["kind"].as_str().unwrap()) else { continue };
             let mut from_json = decode_etcd_value(def, json.as_bytes()).unwrap();
             from_json["metadata"].as_object_mut().unwrap().remove("resourceVersion");
             assert_eq!(decode_etcd_value(def, &value).unwrap(), from_json);
-            decoded += 1;
+            decoded_count += 1;
         }
-        assert!(decoded > 20);
+        assert!(decoded_count > 20);
     }
 
     #[test]
@@ -167,7 +168,7 @@ mod tests {
         let error = decode("networking.k8s.io", "Ingress", old).unwrap_err();
         let message = "Ingress in version networking.k8s.io/v1beta1 is not supported";
         assert_eq!((error.code, error.message.as_str()), (415, message));
-        for (version, kinds) in SAME_FIELDS {
+        for (version, kinds) in COMPATIBLE_VERSIONS {
             let group = version.split('/').next().unwrap();
             assert!(kinds.iter().all(|kind| kinds::by_kind(group, kind).is_some()), "{version}");
         }

@@ -87,11 +87,11 @@ pub(super) struct Findings {
 /// Maximum number of problems reported for one body, as in Kubernetes.
 pub const MAX_PROBLEMS: usize = 100;
 /// Maximum length in bytes of a reported path. It exceeds every path whose keys have a valid length.
-const MAX_PATH: usize = 4096;
+const MAX_PATH_BYTES: usize = 4096;
 
-/// Truncates a path to `MAX_PATH` bytes.
+/// Truncates a path to `MAX_PATH_BYTES` bytes.
 fn truncate_path(path: &str) -> &str {
-    &path[..path.floor_char_boundary(MAX_PATH)]
+    &path[..path.floor_char_boundary(MAX_PATH_BYTES)]
 }
 
 /// Returns the messages of the problems, without duplicates.

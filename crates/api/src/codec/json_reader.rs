@@ -65,7 +65,7 @@ impl<'a> JsonReader<'a> {
         is_next
     }
 
-    fn split(&mut self, length: Option<usize>, expected: &'static str) -> Result<&'a str, ParseError> {
+    fn read_bytes(&mut self, length: Option<usize>, expected: &'static str) -> Result<&'a str, ParseError> {
         let (taken, rest) = length.and_then(|n| self.0.split_at_checked(n)).ok_or_else(|| self.error(expected))?;
         self.0 = rest;
         Ok(taken)
@@ -111,7 +111,7 @@ impl<'a> JsonReader<'a> {
             return Err(self.error(EXPECTED));
         }
         let (length, is_plain) = string_length(self.0.as_bytes()).ok_or_else(|| self.error(EXPECTED))?;
-        let quoted = self.split(Some(length), EXPECTED)?;
+        let quoted = self.read_bytes(Some(length), EXPECTED)?;
         if is_plain {
             return Ok(quoted.get(1..length - 1).unwrap_or_default().into());
         }
@@ -133,7 +133,7 @@ impl<'a> JsonReader<'a> {
                 Some(self.0.as_bytes().iter().position(is_delimiter).unwrap_or(self.0.len())).filter(|n| *n > 0)
             }
         };
-        self.split(length, "a value")
+        self.read_bytes(length, "a value")
     }
 }
 
@@ -276,7 +276,7 @@ mod tests {
         })
     }
 
-    fn value() -> impl Strategy<Value = Value> {
+    fn arbitrary_value() -> impl Strategy<Value = Value> {
         let name = "[a-z\"\\\\{}\\[\\]é\n]{0,20}";
         let scalar = prop_oneof![
             Just(json!(null)),
@@ -293,7 +293,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reading_and_skipping_agree_with_serde_json(value in value(), after in "[\\]},]{0,3}") {
+        fn reading_and_skipping_agree_with_serde_json(value in arbitrary_value(), after in "[\\]},]{0,3}") {
             for json in [value.to_string(), serde_json::to_string_pretty(&value).expect("JSON")] {
                 let text = format!("{json}{after}");
                 prop_assert_eq!(read(&mut JsonReader(&text)), Ok(value.clone()));
@@ -311,8 +311,8 @@ mod tests {
     #[test]
     fn only_metadata_managed_fields_are_removed() {
         let entries = r#"[{"manager":"a \"b\"]","fieldsV1":{"f:metadata":{}}}]"#;
-        let name = r#""annotations":{"a":"\"managedFields\":[1]"},"managedFields":"#;
-        let metadata = format!(r#"{{"resourceVersion":"7",{name}{entries},"name":"n"}}"#);
+        let annotations_and_key = r#""annotations":{"a":"\"managedFields\":[1]"},"managedFields":"#;
+        let metadata = format!(r#"{{"resourceVersion":"7",{annotations_and_key}{entries},"name":"n"}}"#);
         let object = format!(r#"{{"metadata":{metadata},"managedFields":[]}}"#);
         let rest = without_managed_fields(object.as_bytes()).expect("managed fields");
         let mut expected: Value = serde_json::from_str(&object).expect("JSON");

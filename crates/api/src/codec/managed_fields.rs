@@ -22,7 +22,7 @@ pub fn decode_for_update(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
         return decode_stored(bytes, def);
     };
     let mut tree = decode_stored(&rest, def)?;
-    if let Some(metadata) = metadata(&mut tree) {
+    if let Some(metadata) = metadata_mut(&mut tree) {
         metadata.insert(MANAGED_FIELDS.to_owned(), list.into());
     }
     Ok(tree)
@@ -30,7 +30,7 @@ pub fn decode_for_update(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
 
 /// Parses the managed fields of a tree into a list, the form that clients see.
 pub fn expand_managed_fields(tree: &mut Value) {
-    let Some(value) = metadata(tree).and_then(|metadata| metadata.get_mut(MANAGED_FIELDS)) else { return };
+    let Some(value) = metadata_mut(tree).and_then(|metadata| metadata.get_mut(MANAGED_FIELDS)) else { return };
     if let Some(list) = value.as_str().and_then(|json| serde_json::from_str(json).ok()) {
         *value = list;
     }
@@ -38,7 +38,7 @@ pub fn expand_managed_fields(tree: &mut Value) {
 
 /// Serialises the managed fields of a tree back to a JSON string.
 pub fn pack_managed_fields(tree: &mut Value) {
-    let Some(value) = metadata(tree).and_then(|metadata| metadata.get_mut(MANAGED_FIELDS)) else { return };
+    let Some(value) = metadata_mut(tree).and_then(|metadata| metadata.get_mut(MANAGED_FIELDS)) else { return };
     if value.is_array() {
         *value = value.to_string().into();
     }
@@ -55,7 +55,7 @@ fn is_stored_list(json: &str) -> bool {
     json.starts_with("[{")
 }
 
-fn metadata(tree: &mut Value) -> Option<&mut Map<String, Value>> {
+fn metadata_mut(tree: &mut Value) -> Option<&mut Map<String, Value>> {
     tree.get_mut("metadata")?.as_object_mut()
 }
 

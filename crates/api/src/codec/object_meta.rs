@@ -23,7 +23,7 @@ pub fn object_meta(def: &KindDef, tree: &Value) -> ObjectMeta {
         creation_timestamp: time::parse_value(meta.get("creationTimestamp")).unwrap_or_default(),
         deletion_timestamp: time::parse_value(meta.get("deletionTimestamp")),
         labels: meta.get("labels").and_then(Value::as_object).map(pairs).unwrap_or_default(),
-        owner_references: items(meta.get("ownerReferences")).iter().map(owner).collect(),
+        owner_references: items(meta.get("ownerReferences")).iter().map(owner_ref).collect(),
         finalizers: items(meta.get("finalizers")).iter().map(|v| text(Some(v))).collect(),
         selectable_fields: def.selectable_fields.iter().map(|s| s.value(tree)).collect(),
         table_row: CachedRow::default(),
@@ -97,7 +97,7 @@ fn read_metadata(reader: &mut JsonReader<'_>) -> Result<ObjectMeta, ParseError> 
             "creationTimestamp" => meta.creation_timestamp = read_time(reader)?.unwrap_or_default(),
             "deletionTimestamp" => meta.deletion_timestamp = read_time(reader)?,
             "labels" => meta.labels = read_labels(reader)?,
-            "ownerReferences" => meta.owner_references = read_items(reader, owner)?,
+            "ownerReferences" => meta.owner_references = read_items(reader, owner_ref)?,
             "finalizers" => meta.finalizers = read_items(reader, |v| self::text(Some(v)))?,
             _ => drop(reader.raw()?),
         }
@@ -152,7 +152,7 @@ fn pairs(map: &Map<String, Value>) -> Vec<(SmolStr, SmolStr)> {
     map.iter().map(|(k, v)| (SmolStr::new(k), text(Some(v)))).collect()
 }
 
-fn owner(value: &Value) -> OwnerRef {
+fn owner_ref(value: &Value) -> OwnerRef {
     let flag = |key: &str| value.get(key).and_then(Value::as_bool).unwrap_or_default();
     OwnerRef {
         api_version: text(value.get("apiVersion")),
@@ -192,9 +192,9 @@ mod tests {
         let names =
             ["name", "uid", "generation", "creationTimestamp", "deletionTimestamp", "labels", "ownerReferences"];
         let reader = ObjectMetaReader::new(Arc::new(def.clone()));
-        for first in 0..values.len() {
+        for rotation in 0..values.len() {
             // Every field gets every value.
-            let value = |index: usize| values[(first + index) % values.len()].clone();
+            let value = |index: usize| values[(rotation + index) % values.len()].clone();
             let mut metadata: Map<String, Value> =
                 names.iter().enumerate().map(|(index, name)| ((*name).to_owned(), value(index))).collect();
             metadata.insert("finalizers".to_owned(), value(names.len()));

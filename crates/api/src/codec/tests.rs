@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 #[derive(Debug)]
-struct OneReplica;
-impl Strategy for OneReplica {
+struct DefaultToOneReplica;
+impl Strategy for DefaultToOneReplica {
     fn set_defaults(&self, tree: &mut Value) {
         if let Some(spec) = tree.get_mut("spec").and_then(Value::as_object_mut) {
             spec.entry("replicas").or_insert_with(|| 1.into());
         }
     }
 }
-static ONE_REPLICA: OneReplica = OneReplica;
+static DEFAULT_TO_ONE_REPLICA: DefaultToOneReplica = DefaultToOneReplica;
 
-fn deployment() -> KindDef {
+fn deployment_kind() -> KindDef {
     KindDef {
         group: "apps".into(),
         kind: "Deployment".into(),
@@ -58,12 +58,12 @@ fn deployment() -> KindDef {
         requires_resource_version: false,
         terminating: false,
         scale: None,
-        strategy: StrategyRef::Builtin(&ONE_REPLICA),
+        strategy: StrategyRef::Builtin(&DEFAULT_TO_ONE_REPLICA),
     }
 }
 
 fn decode_json(validation: FieldValidation, text: &str) -> Result<Decoded, String> {
-    let def = deployment();
+    let def = deployment_kind();
     decode_body(BodyType::Json, text.as_bytes(), &def, &def.served[0], validation).map_err(|s| s.message)
 }
 
@@ -142,8 +142,8 @@ fn decode_errors_match_kubernetes() {
 
 #[test]
 fn yaml_supports_octal_numbers_and_reports_duplicate_keys() {
-    let def = deployment();
-    let read = |text: &str, v| decode_body(BodyType::Yaml, text.as_bytes(), &def, &def.served[0], v);
+    let def = deployment_kind();
+    let read = |text: &str, validation| decode_body(BodyType::Yaml, text.as_bytes(), &def, &def.served[0], validation);
     let text = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: a}\nspec:\n  replicas: 2\n  template:\n    spec:\n      volumes:\n      - name: v\n        configMap: {defaultMode: 0644}\n";
     let tree = read(text, FieldValidation::Strict).unwrap().tree;
     assert_eq!(tree["spec"]["template"]["spec"]["volumes"][0]["configMap"]["defaultMode"], 420);
@@ -156,8 +156,8 @@ fn yaml_supports_octal_numbers_and_reports_duplicate_keys() {
 }
 
 #[test]
-fn invalid_patch_result_is_rejected_on_the_patch_field() {
-    let def = deployment();
+fn invalid_patch_result_is_rejected_with_patch_as_the_invalid_field() {
+    let def = deployment_kind();
     let bad = json!({"metadata": {"name": "a"}, "spec": {"replicas": "x"}});
     let status = decode_tree(bad, None, &def, &def.served[0], FieldValidation::Warn).unwrap_err();
     assert_eq!(status.code, 422);
@@ -169,8 +169,8 @@ fn invalid_patch_result_is_rejected_on_the_patch_field() {
 }
 
 #[test]
-fn only_changed_parts_of_a_patched_tree_are_checked() {
-    let def = deployment();
+fn skipping_unchanged_parts_does_not_change_the_result_of_a_patch() {
+    let def = deployment_kind();
     let template = json!({"spec": {"containers": [{"name": "c", "image": "i", "env": [{"name": "A", "value": "1"}]}]}});
     let before =
         json!({"metadata": {"name": "a", "labels": {"x": "1"}}, "spec": {"replicas": 2, "template": template}});
@@ -241,7 +241,7 @@ fn skipping_an_unchanged_pod_spec_does_not_change_the_result_of_a_patch() {
 
 #[test]
 fn encoded_object_is_stamped_with_a_revision_and_rendered_with_its_kind() {
-    let def = deployment();
+    let def = deployment_kind();
     let tree = json!({
         "metadata": {"name": "a", "namespace": "n", "uid": "u", "generation": 2, "labels": {"b": "2", "a": "1"},
             "creationTimestamp": "2026-01-02T03:04:05Z",
@@ -268,7 +268,7 @@ fn encoded_object_is_stamped_with_a_revision_and_rendered_with_its_kind() {
 
 #[test]
 fn template_stored_by_an_older_release_is_kept_until_it_changes() {
-    let def = KindDef { pod_template: Some("/spec/template"), ..deployment() };
+    let def = KindDef { pod_template: Some("/spec/template"), ..deployment_kind() };
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"hostNetwork": false, "containers": [{"name": "c", "image": "i:1"}]}});
     let old = json!({"metadata": {"name": "a"}, "spec": {"replicas": 1, "template": template}});
     let bytes = stamp(&encode(&def, &old), 7);
@@ -286,7 +286,7 @@ fn template_stored_by_an_older_release_is_kept_until_it_changes() {
 
 #[test]
 fn metadata_is_read_for_a_kind_without_selectable_fields() {
-    let def = KindDef { selectable_fields: vec![], ..deployment() };
+    let def = KindDef { selectable_fields: vec![], ..deployment_kind() };
     let meta = ObjectMetaReader::new(Arc::new(def.clone()))
         .read(br#"{"metadata":{"name":"a","finalizers":["f"],"managedFields":[{}]},"data":{}}"#)
         .unwrap();
@@ -295,7 +295,7 @@ fn metadata_is_read_for_a_kind_without_selectable_fields() {
 
 #[test]
 fn apply_configuration_is_canonicalised_and_requires_kind_and_api_version() {
-    let def = deployment();
+    let def = deployment_kind();
     let read = |text: &str| decode_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Warn);
     let spec = "{template: {spec: {containers: [{name: c, resources: {limits: {cpu: 1000m}}}]}}}";
     let decoded = read(&format!("{{apiVersion: apps/v1, kind: Deployment, spec: {spec}}}")).unwrap();
@@ -306,7 +306,7 @@ fn apply_configuration_is_canonicalised_and_requires_kind_and_api_version() {
 
 #[test]
 fn apply_configuration_keeps_empty_and_zero_values() {
-    let def = deployment();
+    let def = deployment_kind();
     let text = r#"{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"a","labels":{},"annotations":null},
         "spec":{"paused":false,"template":{"spec":{"volumes":[],"containers":[{"name":"c","env":[{"name":"A","value":""}]}]}}}}"#;
     let decoded = decode_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Strict).unwrap();
@@ -317,7 +317,7 @@ fn apply_configuration_keeps_empty_and_zero_values() {
 
 #[test]
 fn invalid_apply_configuration_is_rejected_as_in_kubernetes() {
-    let def = deployment();
+    let def = deployment_kind();
     let read = |spec: &str, validation| {
         let meta = r#""apiVersion":"apps/v1","kind":"Deployment","metadata":{"namespace":"n","name":"a"}"#;
         let text = format!("{{{meta},\"spec\":{spec}}}");
@@ -373,7 +373,7 @@ fn invalid_apply_configuration_is_rejected_as_in_kubernetes() {
 
 #[test]
 fn wrong_types_in_yaml_are_rejected_as_in_json() {
-    let def = deployment();
+    let def = deployment_kind();
     let read = |spec: &str| {
         let meta = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {namespace: ns, name: a}\n";
         let text = format!("{meta}spec:\n  {spec}\n");
@@ -389,14 +389,14 @@ fn wrong_types_in_yaml_are_rejected_as_in_json() {
 
 #[test]
 fn apply_configuration_with_managed_fields_is_rejected() {
-    let def = deployment();
+    let def = deployment_kind();
     let text = br#"{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"managedFields":[]}}"#;
     let status = decode_config(text, &def, &def.served[0], FieldValidation::Warn).unwrap_err();
     assert_eq!((status.code, status.message.as_str()), (400, "metadata.managedFields must be nil"));
 }
 
 #[test]
-fn delete_options_of_any_api_group_are_decoded() {
+fn delete_options_from_any_api_group_are_decoded() {
     let expected = ExpectedType {
         definition: "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions",
         api_version: None,
@@ -409,7 +409,7 @@ fn delete_options_of_any_api_group_are_decoded() {
 }
 
 #[test]
-fn free_form_values_of_built_in_kinds_may_be_anything() {
+fn free_form_fields_in_built_in_kinds_accept_any_value() {
     let expected = ExpectedType {
         definition: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps",
         api_version: None,

@@ -8,7 +8,7 @@ use serde_json::{Number, Value};
 use std::fmt;
 
 /// Fields of a custom resource that `check_custom` skips, because they are checked when the body is read.
-const METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
+const METADATA_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 /// Records all undeclared fields, values of the wrong type, and list items that cannot be identified.
 pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
@@ -38,7 +38,7 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
             list_keys::check(node, items, findings);
         }
         (ty, value) => {
-            if let Some(message) = mismatch(ty, value) {
+            if let Some(message) = type_mismatch_message(ty, value) {
                 findings.inapplicable(message);
             }
         }
@@ -48,7 +48,7 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
 /// Checks a custom resource except its metadata.
 pub(super) fn check_custom(node: &SchemaNode, object: &Value, findings: &mut Findings) {
     let fields = object.as_object().into_iter().flatten();
-    for (name, value) in fields.filter(|(name, _)| !METADATA.contains(&name.as_str())) {
+    for (name, value) in fields.filter(|(name, _)| !METADATA_FIELDS.contains(&name.as_str())) {
         if let Some(field) = node.member(name) {
             check_child(field, value, name, false, findings);
         }
@@ -65,7 +65,7 @@ fn check_child(node: &SchemaNode, value: &Value, segment: &str, is_index: bool, 
 }
 
 /// Returns the error message if the value does not have the type `ty`.
-fn mismatch(ty: &Type, value: &Value) -> Option<String> {
+fn type_mismatch_message(ty: &Type, value: &Value) -> Option<String> {
     let (fits, expected) = match ty {
         Type::Any => (true, "any value"),
         Type::Object(_) | Type::Map(_) => (value.is_object(), "map"),
@@ -161,7 +161,7 @@ mod tests {
     fn values_are_formatted_as_go_does() {
         let value = json!({"a": [1, 1.5, 1_000_000, 0.000_01], "b": {"c": null, "d": true}, "e": "x y"});
         assert_eq!(GoValue(&value).to_string(), "map[a:[1 1.5 1e+06 1e-05] b:map[c:<nil> d:true] e:x y]");
-        let source = r#"map[string]interface {}{"a":[]interface {}{"x", false, interface {}(nil)}}"#;
-        assert_eq!(format!("{:#}", GoValue(&json!({"a": ["x", false, null]}))), source);
+        let go_syntax = r#"map[string]interface {}{"a":[]interface {}{"x", false, interface {}(nil)}}"#;
+        assert_eq!(format!("{:#}", GoValue(&json!({"a": ["x", false, null]}))), go_syntax);
     }
 }

@@ -13,7 +13,7 @@ pub fn normalize(node: &SchemaNode, value: &mut Value) {
     match (&node.ty, value) {
         (Type::Object(link), Value::Object(map)) => {
             if let Layout::Fields(members) = layout(link) {
-                object(members, map);
+                normalize_fields(members, map);
             }
         }
         (Type::List(item), Value::Array(items)) if is_composite(item) => {
@@ -31,22 +31,22 @@ fn is_composite(node: &SchemaNode) -> bool {
 }
 
 /// Normalises the fields of an object. `members` and `map` are both sorted by name, so one merge pass is enough.
-fn object(members: &[Member], map: &mut Map<String, Value>) {
+fn normalize_fields(members: &[Member], map: &mut Map<String, Value>) {
     let mut members = members.iter().peekable();
-    let (mut missing, mut zeros) = (Vec::new(), Vec::new());
+    let (mut missing, mut zero_fields) = (Vec::new(), Vec::new());
     for (name, value) in map.iter_mut() {
         while let Some(absent) = members.next_if(|m| compare_names(m.name, name).is_lt()) {
             missing.extend(absent.always.then_some(absent));
         }
         let Some(member) = members.next_if(|m| m.name == name.as_str()) else { continue };
         if member.omit_empty && is_zero(value) {
-            zeros.push(member.name);
+            zero_fields.push(member.name);
         } else {
             normalize(member.node, value);
         }
     }
     missing.extend(members.filter(|m| m.always));
-    for name in zeros {
+    for name in zero_fields {
         map.remove(name);
     }
     for member in missing {

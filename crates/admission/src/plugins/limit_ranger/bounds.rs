@@ -18,7 +18,7 @@ struct Usage {
 }
 
 impl Usage {
-    fn of(resources: &Value) -> Self {
+    fn from_resources(resources: &Value) -> Self {
         Self { requests: amounts(resources, "/requests"), limits: amounts(resources, "/limits") }
     }
 }
@@ -30,10 +30,12 @@ pub(super) fn pod(pod: &Value, limit: &Value) -> Vec<String> {
             let containers =
                 ["containers", "initContainers"].iter().flat_map(|list_name| list(pod, &format!("/spec/{list_name}")));
             containers
-                .flat_map(|c| check_bounds(&Usage::of(c.get("resources").unwrap_or(&Value::Null)), limit, "Container"))
+                .flat_map(|c| {
+                    check_bounds(&Usage::from_resources(c.get("resources").unwrap_or(&Value::Null)), limit, "Container")
+                })
                 .collect()
         }
-        "Pod" => check_bounds(&total(pod), limit, "Pod"),
+        "Pod" => check_bounds(&pod_usage(pod), limit, "Pod"),
         _ => Vec::new(),
     }
 }
@@ -54,7 +56,7 @@ pub(super) fn claim(claim: &Value, limit: &Value) -> Vec<String> {
 
 /// Returns a pod's effective resources: the pod-level amounts where they are set, and otherwise the peak usage of its
 /// containers. Unlike in a quota, the pod's overhead does not count.
-fn total(pod: &Value) -> Usage {
+fn pod_usage(pod: &Value) -> Usage {
     let effective_amounts = |list_name: &str| {
         let mut pod_level = amounts(pod, &format!("/spec/resources/{list_name}"));
         pod_level.retain(|resource, _| POD_LEVEL_RESOURCES.contains(&resource.as_str()));
@@ -75,44 +77,44 @@ fn check_bounds(usage: &Usage, limit: &Value, limit_type: &str) -> Vec<String> {
 }
 
 fn below_min(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
-    let text = format!("minimum {resource} usage per {limit_type} is {bound}");
+    let rule = format!("minimum {resource} usage per {limit_type} is {bound}");
     match (usage.requests.get(resource), usage.limits.get(resource)) {
-        (None, _) => Some(format!("{text}.  No request is specified")),
-        (Some(request), _) if *request < bound => Some(format!("{text}, but request is {request}")),
-        (_, Some(limit)) if *limit < bound => Some(format!("{text}, but limit is {limit}")),
+        (None, _) => Some(format!("{rule}.  No request is specified")),
+        (Some(request), _) if *request < bound => Some(format!("{rule}, but request is {request}")),
+        (_, Some(limit)) if *limit < bound => Some(format!("{rule}, but limit is {limit}")),
         _ => None,
     }
 }
 
 fn above_max(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
-    let text = format!("maximum {resource} usage per {limit_type} is {bound}");
+    let rule = format!("maximum {resource} usage per {limit_type} is {bound}");
     match (usage.limits.get(resource), usage.requests.get(resource)) {
-        (None, _) => Some(format!("{text}.  No limit is specified")),
-        (Some(limit), _) if *limit > bound => Some(format!("{text}, but limit is {limit}")),
-        (_, Some(request)) if *request > bound => Some(format!("{text}, but request is {request}")),
+        (None, _) => Some(format!("{rule}.  No limit is specified")),
+        (Some(limit), _) if *limit > bound => Some(format!("{rule}, but limit is {limit}")),
+        (_, Some(request)) if *request > bound => Some(format!("{rule}, but request is {request}")),
         _ => None,
     }
 }
 
 fn request_above_max(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
-    let text = format!("maximum {resource} usage per {limit_type} is {bound}");
+    let rule = format!("maximum {resource} usage per {limit_type} is {bound}");
     match usage.requests.get(resource) {
-        None => Some(format!("{text}.  No request is specified")),
-        Some(request) if *request > bound => Some(format!("{text}, but request is {request}")),
+        None => Some(format!("{rule}.  No request is specified")),
+        Some(request) if *request > bound => Some(format!("{rule}, but request is {request}")),
         Some(_) => None,
     }
 }
 
 fn above_ratio(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
-    let text = format!("{resource} max limit to request ratio per {limit_type} is {bound}");
+    let rule = format!("{resource} max limit to request ratio per {limit_type} is {bound}");
     let Some(request) = usage.requests.get(resource).filter(|request| !request.is_zero()) else {
-        return Some(format!("{text}, but no request is specified or request is 0"));
+        return Some(format!("{rule}, but no request is specified or request is 0"));
     };
     let Some(limit) = usage.limits.get(resource).filter(|limit| !limit.is_zero()) else {
-        return Some(format!("{text}, but no limit is specified or limit is 0"));
+        return Some(format!("{rule}, but no limit is specified or limit is 0"));
     };
     let ratio = limit.milli() as f64 / request.milli() as f64;
-    (ratio > bound.milli() as f64 / 1000.0).then(|| format!("{text}, but provided ratio is {ratio:.6}"))
+    (ratio > bound.milli() as f64 / 1000.0).then(|| format!("{rule}, but provided ratio is {ratio:.6}"))
 }
 
 /// Returns the quantities at `pointer`. Skips invalid quantities, which the kind's validation rejects.

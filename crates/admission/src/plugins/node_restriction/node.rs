@@ -54,7 +54,7 @@ impl NodeRequest<'_> {
 
     fn labels(&self, new: &Value, old: &Value) -> Result<(), Status> {
         let forbidden_labels: Vec<&str> =
-            changed_labels(new, old).into_iter().filter(|label| !may_set(label)).collect();
+            changed_labels(new, old).into_iter().filter(|label| !may_set_label(label)).collect();
         if forbidden_labels.is_empty() {
             return Ok(());
         }
@@ -64,11 +64,11 @@ impl NodeRequest<'_> {
 
 /// Returns true if the field at `pointer` differs. An absent field, null and an empty list count as equal.
 pub(super) fn differs(new: &Value, old: &Value, pointer: &str) -> bool {
-    let part = |tree: &Value| {
+    let field_value = |tree: &Value| {
         let found = tree.pointer(pointer).cloned().unwrap_or(Value::Null);
         if found.as_array().is_some_and(Vec::is_empty) { Value::Null } else { found }
     };
-    part(new) != part(old)
+    field_value(new) != field_value(old)
 }
 
 /// Returns the keys of labels that were added, changed or removed.
@@ -83,7 +83,7 @@ pub(super) fn changed_labels<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a
 
 /// Returns true if a node may set the label: any label outside Kubernetes' domains, and only the allowed labels inside
 /// them.
-fn may_set(label: &str) -> bool {
+fn may_set_label(label: &str) -> bool {
     if label.starts_with(RESERVED_PREFIX) || label.contains(&format!(".{RESERVED_PREFIX}")) {
         return false;
     }

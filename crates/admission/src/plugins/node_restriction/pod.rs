@@ -9,11 +9,11 @@ use serde_json::Value;
 impl NodeRequest<'_> {
     pub(super) fn pod(&self, obj: Option<&Value>) -> Result<(), Status> {
         match (self.req.subresource, self.req.operation) {
-            ("", Operation::Create) => obj.map_or(Ok(()), |pod| self.mirror_pod(pod)),
+            ("", Operation::Create) => obj.map_or(Ok(()), |pod| self.check_mirror_pod(pod)),
             ("", Operation::Delete) | ("eviction", Operation::Create) => self.require_bound_to_node(),
             ("status", Operation::Update) => {
                 self.require_bound_to_node()?;
-                obj.map_or(Ok(()), |pod| self.pod_status(pod))
+                obj.map_or(Ok(()), |pod| self.check_pod_status(pod))
             }
             ("", _) => self.deny("can only create and delete mirror pods, and delete pods bound to itself"),
             (other, _) => self.deny(&format!("may not use the pod subresource \"{other}\"")),
@@ -33,7 +33,7 @@ impl NodeRequest<'_> {
     }
 
     /// Nodes may only create mirror pods for their static pods, and these must not refer to other objects.
-    fn mirror_pod(&self, pod: &Value) -> Result<(), Status> {
+    fn check_mirror_pod(&self, pod: &Value) -> Result<(), Status> {
         if !is_mirror_pod(pod) {
             return self.deny("can only create mirror pods");
         }
@@ -50,7 +50,7 @@ impl NodeRequest<'_> {
     }
 
     /// Nodes may not change labels, because Services and network policies select pods by label.
-    fn pod_status(&self, pod: &Value) -> Result<(), Status> {
+    fn check_pod_status(&self, pod: &Value) -> Result<(), Status> {
         let old = self.req.old.unwrap_or(&Value::Null);
         if !changed_labels(pod, old).is_empty() {
             return self.deny("cannot update labels through pod status");
@@ -81,8 +81,8 @@ fn forbidden_reference(pod: &Value) -> Option<&'static str> {
         return Some("resource claims");
     }
     let from_volume = list(pod, "/spec/volumes").iter().find_map(volume_reference);
-    let kinds = ["containers", "initContainers", "ephemeralContainers"];
-    let mut containers = kinds.iter().flat_map(|kind| list(pod, &format!("/spec/{kind}")));
+    let list_names = ["containers", "initContainers", "ephemeralContainers"];
+    let mut containers = list_names.iter().flat_map(|list_name| list(pod, &format!("/spec/{list_name}")));
     from_volume.or_else(|| containers.find_map(env_reference))
 }
 
@@ -90,8 +90,8 @@ fn forbidden_reference(pod: &Value) -> Option<&'static str> {
 /// has.
 fn volume_reference(volume: &Value) -> Option<&'static str> {
     let harmless = ["name", "hostPath", "emptyDir", "downwardAPI", "image"];
-    let kinds = volume.as_object()?.iter().filter(|(_, value)| !value.is_null());
-    kinds.map(|(key, _)| key.as_str()).find(|key| !harmless.contains(key)).map(|kind| match kind {
+    let sources = volume.as_object()?.iter().filter(|(_, value)| !value.is_null());
+    sources.map(|(key, _)| key.as_str()).find(|key| !harmless.contains(key)).map(|source| match source {
         "persistentVolumeClaim" | "ephemeral" => "persistent volume claims",
         "configMap" => "config maps",
         _ => "secrets",
@@ -99,14 +99,14 @@ fn volume_reference(volume: &Value) -> Option<&'static str> {
 }
 
 fn env_reference(container: &Value) -> Option<&'static str> {
-    let from_variable = list(container, "/env").iter().find_map(|variable| {
+    let env_match = list(container, "/env").iter().find_map(|variable| {
         let source = variable.get("valueFrom")?;
         source.get("secretKeyRef").map(|_| "secrets").or(source.get("configMapKeyRef").map(|_| "config maps"))
     });
-    let from_env_from = || {
+    let env_from_match = || {
         list(container, "/envFrom").iter().find_map(|source| {
             source.get("secretRef").map(|_| "secrets").or(source.get("configMapRef").map(|_| "config maps"))
         })
     };
-    from_variable.or_else(from_env_from)
+    env_match.or_else(env_from_match)
 }

@@ -10,7 +10,7 @@ impl NodeRequest<'_> {
         let Some(request) = obj else { return Ok(()) };
         let bound_ref = |key: &str| text(request, &format!("/spec/boundObjectRef/{key}"));
         if (self.req.namespace, self.req.name) == (NAMESPACE, SERVICE_ACCOUNT) && bound_ref("kind") == "Node" {
-            return self.proxy_token(request, bound_ref("name"));
+            return self.check_ingress_proxy_token(request, bound_ref("name"));
         }
         if bound_ref("kind") != "Pod" || bound_ref("apiVersion") != "v1" {
             return self.deny("may only create tokens bound to a pod");
@@ -29,7 +29,9 @@ impl NodeRequest<'_> {
             [only] => only.as_str().unwrap_or_default(),
             _ => return self.deny("may only request a token for one audience at a time"),
         };
-        if audiences(&pod).any(|projected| projected == audience) || self.is_csi_audience(&pod, audience) {
+        if projected_token_audiences(&pod).any(|projected| projected == audience)
+            || self.is_csi_audience(&pod, audience)
+        {
             return Ok(());
         }
         self.deny(&format!("requested a token for audience \"{audience}\", which the pod does not use"))
@@ -39,7 +41,7 @@ impl NodeRequest<'_> {
 impl NodeRequest<'_> {
     /// Checks a token request for the Ingress proxy. The token must be bound to the node and valid only for the API
     /// server.
-    fn proxy_token(&self, request: &Value, node: &str) -> Result<(), Status> {
+    fn check_ingress_proxy_token(&self, request: &Value, node: &str) -> Result<(), Status> {
         if node != self.node {
             return self.deny("requested token bound to a different node");
         }
@@ -79,7 +81,7 @@ impl NodeRequest<'_> {
 }
 
 /// Returns the audiences of the pod's projected tokens. An empty string stands for the API server.
-fn audiences(pod: &Value) -> impl Iterator<Item = &str> {
+fn projected_token_audiences(pod: &Value) -> impl Iterator<Item = &str> {
     list(pod, "/spec/volumes")
         .iter()
         .flat_map(|volume| list(volume, "/projected/sources"))

@@ -1,7 +1,9 @@
 //! The checks of the baseline level.
 
 use super::checks::Finding;
-use super::pod::{APPARMOR, Pod, SECCOMP, SECCOMP_CONTAINER, distinct, named, quoted};
+use super::pod::{
+    APPARMOR_PREFIX, Pod, SECCOMP_CONTAINER_PREFIX, SECCOMP_POD_PREFIX, distinct, noun_with_names, quoted,
+};
 use crate::paths::{list, text};
 use serde_json::Value;
 
@@ -14,7 +16,7 @@ pub(super) fn finding(reason: &'static str, details: Vec<String>, separator: &st
 /// none does.
 pub(super) fn containers(pod: &Pod<'_>, requirement: &str, predicate: impl Fn(&Value) -> bool) -> Vec<String> {
     let names = pod.containers_where(predicate);
-    if names.is_empty() { Vec::new() } else { vec![format!("{} {requirement}", named("container", &names))] }
+    if names.is_empty() { Vec::new() } else { vec![format!("{} {requirement}", noun_with_names("container", &names))] }
 }
 
 pub(super) fn host_namespaces(pod: &Pod<'_>) -> Option<Finding> {
@@ -63,7 +65,7 @@ pub(super) fn disallowed_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Vec<St
 pub(super) fn host_paths(pod: &Pod<'_>) -> Option<Finding> {
     let is_host_path = |v: &&Value| v.get("hostPath").is_some_and(|p| !p.is_null());
     let names: Vec<&str> = pod.list("/volumes").iter().filter(is_host_path).map(|v| text(v, "/name")).collect();
-    let details = if names.is_empty() { Vec::new() } else { vec![named("volume", &names)] };
+    let details = if names.is_empty() { Vec::new() } else { vec![noun_with_names("volume", &names)] };
     finding("hostPath volumes", details, "")
 }
 
@@ -80,7 +82,7 @@ pub(super) fn host_ports(pod: &Pod<'_>) -> Option<Finding> {
     let details = if names.is_empty() {
         Vec::new()
     } else {
-        vec![format!("{} {verb} {noun} {text}", named("container", &names))]
+        vec![format!("{} {verb} {noun} {text}", noun_with_names("container", &names))]
     };
     finding("hostPort", details, "")
 }
@@ -107,8 +109,13 @@ pub(super) fn probe_hosts(pod: &Pod<'_>) -> Option<Finding> {
     let names = pod.containers_where(|c| !hosts(c).is_empty());
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let noun = if all_hosts.len() == 1 { "host" } else { "hosts" };
-    let message =
-        || format!("{} {verb} probe or lifecycle {noun} {}", named("container", &names), quoted(all_hosts.iter()));
+    let message = || {
+        format!(
+            "{} {verb} probe or lifecycle {noun} {}",
+            noun_with_names("container", &names),
+            quoted(all_hosts.iter())
+        )
+    };
     let details = if names.is_empty() { Vec::new() } else { vec![message()] };
     finding("probe or lifecycle host", details, "")
 }
@@ -122,7 +129,7 @@ pub(super) fn app_armor(pod: &Pod<'_>) -> Option<Finding> {
     details.extend(containers(pod, "must not set AppArmor profile type to \"Unconfined\"", unconfined));
     let allowed = |value: &str| value.is_empty() || value == "runtime/default" || value.starts_with("localhost/");
     let forbidden: Vec<String> = pod
-        .annotations(APPARMOR)
+        .annotations(APPARMOR_PREFIX)
         .into_iter()
         .filter(|(_, value)| !allowed(value))
         .map(|(key, value)| format!("{key}=\"{value}\""))
@@ -136,11 +143,11 @@ pub(super) fn app_armor(pod: &Pod<'_>) -> Option<Finding> {
 }
 
 pub(super) fn proc_mount(pod: &Pod<'_>) -> Option<Finding> {
-    let kind = |c: &Value| text(c, "/securityContext/procMount").to_owned();
-    let is_forbidden = |k: &String| !k.is_empty() && k != "Default";
-    let kinds = distinct(pod.containers().map(kind).filter(is_forbidden).collect());
-    let requirement = format!("must not set securityContext.procMount to {}", quoted(kinds.iter()));
-    finding("procMount", containers(pod, &requirement, |c| is_forbidden(&kind(c))), "")
+    let mount_type = |c: &Value| text(c, "/securityContext/procMount").to_owned();
+    let is_forbidden = |value: &String| !value.is_empty() && value != "Default";
+    let forbidden_types = distinct(pod.containers().map(mount_type).filter(is_forbidden).collect());
+    let requirement = format!("must not set securityContext.procMount to {}", quoted(forbidden_types.iter()));
+    finding("procMount", containers(pod, &requirement, |c| is_forbidden(&mount_type(c))), "")
 }
 
 pub(super) fn se_linux(pod: &Pod<'_>) -> Option<Finding> {
@@ -151,27 +158,33 @@ pub(super) fn se_linux_with_engines(pod: &Pod<'_>) -> Option<Finding> {
     check_se_linux(pod, &["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"])
 }
 
-fn check_se_linux(pod: &Pod<'_>, types: &[&str]) -> Option<Finding> {
+fn check_se_linux(pod: &Pod<'_>, allowed_types: &[&str]) -> Option<Finding> {
     let path = "/securityContext/seLinuxOptions";
-    let option = |o: &Value, key: &str| text(o, &format!("{path}/{key}")).to_owned();
-    let is_forbidden = |o: &Value| {
-        !types.contains(&option(o, "type").as_str()) || !option(o, "user").is_empty() || !option(o, "role").is_empty()
+    let option = |holder: &Value, key: &str| text(holder, &format!("{path}/{key}")).to_owned();
+    let is_forbidden = |holder: &Value| {
+        !allowed_types.contains(&option(holder, "type").as_str())
+            || !option(holder, "user").is_empty()
+            || !option(holder, "role").is_empty()
     };
     let pod_level = serde_json::json!({"securityContext": pod.at("/securityContext")});
     let names = pod.containers_where(is_forbidden);
-    let mut setters = Vec::new();
+    let mut offenders = Vec::new();
     if is_forbidden(&pod_level) {
-        setters.push("pod".to_owned());
+        offenders.push("pod".to_owned());
     }
     if !names.is_empty() {
-        setters.push(named("container", &names));
+        offenders.push(noun_with_names("container", &names));
     }
-    if setters.is_empty() {
+    if offenders.is_empty() {
         return None;
     }
     let pod_and_containers = || std::iter::once(&pod_level).chain(pod.containers());
-    let forbidden_types: Vec<String> =
-        distinct(pod_and_containers().map(|o| option(o, "type")).filter(|t| !types.contains(&t.as_str())).collect());
+    let forbidden_types: Vec<String> = distinct(
+        pod_and_containers()
+            .map(|holder| option(holder, "type"))
+            .filter(|t| !allowed_types.contains(&t.as_str()))
+            .collect(),
+    );
     let mut options = Vec::new();
     if !forbidden_types.is_empty() {
         options.push(format!(
@@ -181,18 +194,19 @@ fn check_se_linux(pod: &Pod<'_>, types: &[&str]) -> Option<Finding> {
         ));
     }
     for key in ["user", "role"] {
-        if pod_and_containers().any(|o| !option(o, key).is_empty()) {
+        if pod_and_containers().any(|holder| !option(holder, key).is_empty()) {
             options.push(format!("{key} may not be set"));
         }
     }
     let detail =
-        format!("{} set forbidden securityContext.seLinuxOptions: {}", setters.join(" and "), options.join("; "));
+        format!("{} set forbidden securityContext.seLinuxOptions: {}", offenders.join(" and "), options.join("; "));
     Some(Finding { reason: "seLinuxOptions", detail })
 }
 
 /// Checks the seccomp annotations, which were the way to set profiles before v1.19.
 pub(super) fn seccomp_annotations(pod: &Pod<'_>) -> Option<Finding> {
-    let annotations = [SECCOMP, SECCOMP_CONTAINER].into_iter().flat_map(|prefix| pod.annotations(prefix));
+    let annotations =
+        [SECCOMP_POD_PREFIX, SECCOMP_CONTAINER_PREFIX].into_iter().flat_map(|prefix| pod.annotations(prefix));
     let forbidden =
         annotations.filter(|(_, value)| *value == "unconfined").map(|(key, value)| format!("{key}=\"{value}\""));
     let forbidden: Vec<String> = forbidden.collect();
@@ -257,14 +271,15 @@ fn sysctls(pod: &Pod<'_>, safe: &[&str]) -> Option<Finding> {
 pub(super) fn windows_host_process(pod: &Pod<'_>) -> Option<Finding> {
     let path = "/securityContext/windowsOptions/hostProcess";
     let names = pod.containers_where(|c| c.pointer(path) == Some(&Value::Bool(true)));
-    let mut setters = Vec::new();
+    let mut offenders = Vec::new();
     if pod.is_true(path) {
-        setters.push("pod".to_owned());
+        offenders.push("pod".to_owned());
     }
     if !names.is_empty() {
-        setters.push(named("container", &names));
+        offenders.push(noun_with_names("container", &names));
     }
-    let message = || format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters.join(" and "));
-    let details = if setters.is_empty() { Vec::new() } else { vec![message()] };
+    let message =
+        || format!("{} must not set securityContext.windowsOptions.hostProcess=true", offenders.join(" and "));
+    let details = if offenders.is_empty() { Vec::new() } else { vec![message()] };
     finding("hostProcess", details, "")
 }

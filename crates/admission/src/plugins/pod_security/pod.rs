@@ -5,10 +5,10 @@ use kybern_api::tree;
 use serde_json::Value;
 
 /// Prefix of the legacy annotations that set a container's AppArmor profile.
-pub(super) const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
+pub(super) const APPARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 /// Prefixes of the legacy annotations that set seccomp profiles.
-pub(super) const SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/";
-pub(super) const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
+pub(super) const SECCOMP_POD_PREFIX: &str = "seccomp.security.alpha.kubernetes.io/";
+pub(super) const SECCOMP_CONTAINER_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
 /// A pod or a pod template.
 pub(super) struct Pod<'a> {
@@ -56,7 +56,7 @@ impl<'a> Pod<'a> {
 }
 
 /// Returns `container "a"` or `containers "a", "b"`.
-pub(super) fn named(noun: &str, names: &[&str]) -> String {
+pub(super) fn noun_with_names(noun: &str, names: &[&str]) -> String {
     format!("{noun}{} {}", if names.len() == 1 { "" } else { "s" }, quoted(names.iter()))
 }
 
@@ -66,8 +66,8 @@ pub(super) fn quoted<T: std::fmt::Display>(words: impl Iterator<Item = T>) -> St
 }
 
 /// Sorts the values and removes duplicates.
-pub(super) fn distinct<T: Ord>(mut all: Vec<T>) -> Vec<T> {
-    all.sort();
-    all.dedup();
-    all
+pub(super) fn distinct<T: Ord>(mut values: Vec<T>) -> Vec<T> {
+    values.sort();
+    values.dedup();
+    values
 }

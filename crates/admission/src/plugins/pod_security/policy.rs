@@ -7,11 +7,11 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::fmt;
 
-const PREFIX: &str = "pod-security.kubernetes.io/";
+const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
 /// The modes: reject a pod, add an audit annotation, or warn the client.
 const MODES: [&str; 3] = ["enforce", "audit", "warn"];
 /// The minor version that `latest` stands for.
-const LATEST: u32 = 36;
+const LATEST_MINOR_VERSION: u32 = 36;
 
 /// A level of the Pod Security Standards. Each level includes the restrictions of the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -54,7 +54,7 @@ pub(super) struct Standard {
 impl Standard {
     /// Returns the minor version whose checks apply.
     pub(super) fn minor(&self) -> u32 {
-        self.version.unwrap_or(LATEST)
+        self.version.unwrap_or(LATEST_MINOR_VERSION)
     }
 }
 
@@ -78,7 +78,8 @@ pub(super) struct Policy {
 impl Policy {
     /// Returns the policy that a stored namespace's labels select.
     pub(super) fn for_namespace(namespace: &Object, defaults: &Self) -> Self {
-        let mut policy_labels = namespace.metadata.labels.iter().filter(|(key, _)| key.starts_with(PREFIX)).peekable();
+        let mut policy_labels =
+            namespace.metadata.labels.iter().filter(|(key, _)| key.starts_with(LABEL_PREFIX)).peekable();
         if policy_labels.peek().is_none() {
             return *defaults;
         }
@@ -90,9 +91,9 @@ impl Policy {
     /// counts as restricted for `enforce`, and as privileged for `audit` and `warn`.
     pub(super) fn from_labels(labels: Option<&Value>, defaults: &Self) -> Self {
         let mut policy = Self {
-            enforce: standard(labels, "enforce", Level::Restricted, defaults.enforce),
-            audit: standard(labels, "audit", Level::Privileged, defaults.audit),
-            warn: standard(labels, "warn", Level::Privileged, defaults.warn),
+            enforce: standard_for_mode(labels, "enforce", Level::Restricted, defaults.enforce),
+            audit: standard_for_mode(labels, "audit", Level::Privileged, defaults.audit),
+            warn: standard_for_mode(labels, "warn", Level::Privileged, defaults.warn),
         };
         // Clients that create workloads are warned if the pods would be rejected.
         let enforce_level = label(labels, "enforce").and_then(Level::parse);
@@ -107,7 +108,7 @@ impl Policy {
 
     /// Returns the default policy from a configuration, whose keys are the label keys without the prefix.
     pub(super) fn from_defaults(defaults: &BTreeMap<String, String>) -> Result<Self, String> {
-        let unrestricted = MODES.map(|mode| (format!("{PREFIX}{mode}"), Level::default().as_str().into()));
+        let unrestricted = MODES.map(|mode| (format!("{LABEL_PREFIX}{mode}"), Level::default().as_str().into()));
         let mut labels = Map::from_iter(unrestricted);
         for (key, text) in defaults {
             let (mode, is_valid) = match key.strip_suffix("-version") {
@@ -123,7 +124,7 @@ impl Policy {
                      and a version must be latest or v1.x"
                 ));
             }
-            labels.insert(format!("{PREFIX}{key}"), text.as_str().into());
+            labels.insert(format!("{LABEL_PREFIX}{key}"), text.as_str().into());
         }
         Ok(Self::from_labels(Some(&Value::Object(labels)), &Self::default()))
     }
@@ -138,15 +139,15 @@ impl Policy {
     }
 }
 
-fn standard(labels: Option<&Value>, mode: &str, if_invalid: Level, default: Standard) -> Standard {
+fn standard_for_mode(labels: Option<&Value>, mode: &str, if_invalid: Level, default: Standard) -> Standard {
     let level = label(labels, mode).map_or(default.level, |text| Level::parse(text).unwrap_or(if_invalid));
     let version =
         label(labels, &format!("{mode}-version")).map_or(default.version, |text| parse_version(text).ok().flatten());
     Standard { level, version }
 }
 
-fn label<'a>(labels: Option<&'a Value>, mode: &str) -> Option<&'a str> {
-    labels?.get(format!("{PREFIX}{mode}"))?.as_str()
+fn label<'a>(labels: Option<&'a Value>, key_suffix: &str) -> Option<&'a str> {
+    labels?.get(format!("{LABEL_PREFIX}{key_suffix}"))?.as_str()
 }
 
 /// Parses a version. Returns `None` for `latest`.
@@ -164,10 +165,10 @@ pub(super) fn validate_labels(namespace: &Field<'_, '_>) -> Causes {
     let (metadata, mut causes) = (namespace.field("metadata"), Causes::new());
     let labels = metadata.field("labels");
     for mode in MODES {
-        let (level, version_label) = (format!("{PREFIX}{mode}"), format!("{PREFIX}{mode}-version"));
-        let (level, version_label) = (labels.entry(&level), labels.entry(&version_label));
-        if level.is_present() && Level::parse(level.text()).is_none() {
-            level.invalid("must be one of privileged, baseline, restricted", &mut causes);
+        let (level_label, version_label) = (format!("{LABEL_PREFIX}{mode}"), format!("{LABEL_PREFIX}{mode}-version"));
+        let (level_label, version_label) = (labels.entry(&level_label), labels.entry(&version_label));
+        if level_label.is_present() && Level::parse(level_label.text()).is_none() {
+            level_label.invalid("must be one of privileged, baseline, restricted", &mut causes);
         }
         if version_label.is_present() && parse_version(version_label.text()).is_err() {
             version_label.invalid("must be \"latest\" or \"v1.x\"", &mut causes);

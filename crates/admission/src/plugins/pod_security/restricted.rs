@@ -2,7 +2,7 @@
 
 use super::baseline::{containers, disallowed_capabilities, finding, unconfined};
 use super::checks::Finding;
-use super::pod::{Pod, distinct, named, quoted};
+use super::pod::{Pod, distinct, noun_with_names, quoted};
 use crate::paths::{list, text};
 use serde_json::Value;
 
@@ -31,7 +31,7 @@ pub(super) fn capabilities_linux(pod: &Pod<'_>) -> Option<Finding> {
 }
 
 /// Volume types that do not give access to the node.
-const VOLUMES: [&str; 9] = [
+const ALLOWED_VOLUME_TYPES: [&str; 9] = [
     "configMap",
     "csi",
     "downwardAPI",
@@ -46,7 +46,7 @@ const VOLUMES: [&str; 9] = [
 pub(super) fn volumes(pod: &Pod<'_>) -> Option<Finding> {
     let kind = |v: &Value| -> Option<String> {
         let source = v.as_object()?.iter().find(|(key, value)| *key != "name" && !value.is_null())?;
-        (!VOLUMES.contains(&source.0.as_str())).then(|| source.0.clone())
+        (!ALLOWED_VOLUME_TYPES.contains(&source.0.as_str())).then(|| source.0.clone())
     };
     let forbidden: Vec<(&str, String)> =
         pod.list("/volumes").iter().filter_map(|v| Some((text(v, "/name"), kind(v)?))).collect();
@@ -54,10 +54,14 @@ pub(super) fn volumes(pod: &Pod<'_>) -> Option<Finding> {
         return None;
     }
     let names: Vec<&str> = forbidden.iter().map(|(name, _)| *name).collect();
-    let kinds = distinct(forbidden.iter().map(|(_, kind)| kind.as_str()).collect());
+    let volume_types = distinct(forbidden.iter().map(|(_, kind)| kind.as_str()).collect());
     let verb = if names.len() == 1 { "uses" } else { "use" };
-    let noun = if kinds.len() == 1 { "type" } else { "types" };
-    let detail = format!("{} {verb} restricted volume {noun} {}", named("volume", &names), quoted(kinds.iter()));
+    let noun = if volume_types.len() == 1 { "type" } else { "types" };
+    let detail = format!(
+        "{} {verb} restricted volume {noun} {}",
+        noun_with_names("volume", &names),
+        quoted(volume_types.iter())
+    );
     Some(Finding { reason: "restricted volume types", detail })
 }
 
@@ -73,10 +77,16 @@ pub(super) fn run_as_non_root(pod: &Pod<'_>) -> Option<Finding> {
         details.push("pod must not set securityContext.runAsNonRoot=false".to_owned());
     }
     if !set_to_false.is_empty() {
-        details.push(format!("{} must not set securityContext.runAsNonRoot=false", named("container", &set_to_false)));
+        details.push(format!(
+            "{} must not set securityContext.runAsNonRoot=false",
+            noun_with_names("container", &set_to_false)
+        ));
     }
     if pod_value.is_none() && !unset.is_empty() {
-        details.push(format!("pod or {} must set securityContext.runAsNonRoot=true", named("container", &unset)));
+        details.push(format!(
+            "pod or {} must set securityContext.runAsNonRoot=true",
+            noun_with_names("container", &unset)
+        ));
     }
     finding("runAsNonRoot != true", details, "; ")
 }
@@ -98,7 +108,7 @@ pub(super) fn seccomp(pod: &Pod<'_>) -> Option<Finding> {
     if pod.text(path).is_empty() && !unset.is_empty() {
         details.push(format!(
             "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
-            named("container", &unset)
+            noun_with_names("container", &unset)
         ));
     }
     finding("seccompProfile", details, "; ")

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-const GROUP: &str = "pod-security.admission.config.k8s.io/";
+const API_VERSION_PREFIX: &str = "pod-security.admission.config.k8s.io/";
 
 /// The default levels of namespaces, and the exemptions.
 #[derive(Debug, Clone, Default)]
@@ -40,10 +40,10 @@ pub fn pod_security(configuration: &Value) -> Result<PodSecuritySettings, String
         exemptions: Exemptions,
     }
     let parsed = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
-    let version = parsed.api_version.strip_prefix(GROUP).unwrap_or_default();
+    let version = parsed.api_version.strip_prefix(API_VERSION_PREFIX).unwrap_or_default();
     // The versions only differ in their names.
     if !["v1", "v1beta1", "v1alpha1"].contains(&version) || parsed.kind != "PodSecurityConfiguration" {
-        return Err(format!("must be PodSecurityConfiguration of {GROUP}v1"));
+        return Err(format!("must be PodSecurityConfiguration of {API_VERSION_PREFIX}v1"));
     }
     let defaults = Policy::from_defaults(&parsed.defaults).map_err(|error| format!("defaults.{error}"))?;
     Ok(PodSecuritySettings { defaults, exemptions: parsed.exemptions })

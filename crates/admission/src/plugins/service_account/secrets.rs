@@ -11,7 +11,7 @@ const ENFORCE_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 
 /// Checks every reference to a Secret in a pod, including ephemeral containers (CVE-2023-2728) and `envFrom`
 /// (CVE-2024-3177).
-pub(super) fn check(req: &Request<'_>, pod: &Value, name: &str, account: &AccountView) -> Result<(), Status> {
+pub(super) fn check(req: &Request<'_>, pod: &Value, account_name: &str, account: &AccountView) -> Result<(), Status> {
     if !account
         .metadata
         .annotations
@@ -26,7 +26,7 @@ pub(super) fn check(req: &Request<'_>, pod: &Value, name: &str, account: &Accoun
     let is_unlisted = |secret: &str| !secret.is_empty() && !is_listed(&account.secrets, secret);
     let deny = |subject: String, secret: &str, kind: &str| {
         let phrase = "is not allowed because service account";
-        Err(req.forbidden(&format!("{subject}=\"{secret}\" {phrase} {name} does not reference that {kind}")))
+        Err(req.forbidden(&format!("{subject}=\"{secret}\" {phrase} {account_name} does not reference that {kind}")))
     };
     for volume in list(pod, "/spec/volumes") {
         let secret = text(volume, "/secret/secretName");
@@ -34,12 +34,12 @@ pub(super) fn check(req: &Request<'_>, pod: &Value, name: &str, account: &Accoun
             return deny("volume with secret.secretName".into(), secret, "secret");
         }
     }
-    let kinds = [
+    let container_lists = [
         ("initContainers", "init container"),
         ("containers", "container"),
         ("ephemeralContainers", "ephemeral container"),
     ];
-    for (field, kind) in kinds {
+    for (field, kind) in container_lists {
         for container in list(pod, &format!("/spec/{field}")) {
             if let Some((reference, secret)) = find_unlisted_secret(container, is_unlisted) {
                 let container_name = text(container, "/name");

@@ -29,7 +29,7 @@ impl<'a> Envelope<'a> {
             let (number, raw) = field?;
             let content = raw.bytes().unwrap_or_default();
             match number {
-                number::TYPE_META => envelope.type_meta(content)?,
+                number::TYPE_META => envelope.read_type_meta(content)?,
                 number::RAW => envelope.message = content,
                 number::CONTENT_ENCODING if !content.is_empty() => return Err(ProtobufError::Content),
                 number::CONTENT_TYPE if !content.is_empty() && content != MEDIA_TYPE.as_bytes() => {
@@ -41,7 +41,7 @@ impl<'a> Envelope<'a> {
         Ok(envelope)
     }
 
-    fn type_meta(&mut self, bytes: &'a [u8]) -> Result<(), ProtobufError> {
+    fn read_type_meta(&mut self, bytes: &'a [u8]) -> Result<(), ProtobufError> {
         for field in Reader(bytes) {
             let (number, raw) = field?;
             let text = std::str::from_utf8(raw.bytes().unwrap_or_default()).map_err(|_| ProtobufError::Utf8)?;
@@ -57,15 +57,15 @@ impl<'a> Envelope<'a> {
 
 /// Decodes the message of a definition. Unknown fields are skipped.
 pub(in crate::codec) fn object(bytes: &[u8], definition: &Definition) -> Result<Value, ProtobufError> {
-    DepthLimit(MAX_DEPTH).object(bytes, definition)
+    Decoder(MAX_DEPTH).object(bytes, definition)
 }
 
 /// Remaining levels of nested messages.
 #[derive(Clone, Copy)]
-struct DepthLimit(usize);
+struct Decoder(usize);
 
-impl DepthLimit {
-    fn deeper(self) -> Result<Self, ProtobufError> {
+impl Decoder {
+    fn nested(self) -> Result<Self, ProtobufError> {
         self.0.checked_sub(1).map(Self).ok_or(ProtobufError::Depth)
     }
 
@@ -73,7 +73,7 @@ impl DepthLimit {
         let mut object = Map::new();
         match table::find(&definition.name) {
             Some(message) if definition.free_form => return self.free_form(bytes, message),
-            Some(message) => self.deeper()?.fields(bytes, message, definition, &mut object)?,
+            Some(message) => self.nested()?.fields(bytes, message, definition, &mut object)?,
             None => {}
         }
         Ok(Value::Object(object))
@@ -91,7 +91,7 @@ impl DepthLimit {
             match message.field_by_number(number).map(|s| &s.kind) {
                 Some(FieldKind::Inline(name)) => {
                     if let (Some(inner), Some(bytes)) = (table::find(name), raw.bytes()) {
-                        self.deeper()?.fields(bytes, inner, definition, object)?;
+                        self.nested()?.fields(bytes, inner, definition, object)?;
                     }
                 }
                 Some(FieldKind::Field(json_field)) => {
@@ -185,10 +185,10 @@ impl DepthLimit {
 
     /// Decodes a list that is wrapped in a message.
     fn wrapped(self, bytes: &[u8], item: &SchemaNode) -> Result<Value, ProtobufError> {
-        let (level, mut list) = (self.deeper()?, Vec::new());
+        let (nested_decoder, mut list) = (self.nested()?, Vec::new());
         for field in Reader(bytes) {
             if let (number::ONLY_FIELD, raw) = field? {
-                level.item(raw, item, &mut list)?;
+                nested_decoder.item(raw, item, &mut list)?;
             }
         }
         Ok(Value::Array(list))
@@ -197,21 +197,23 @@ impl DepthLimit {
     /// Decodes a value that has several alternative forms. Go always writes the boolean, so it is ignored when another
     /// form is present.
     fn free_form(self, bytes: &[u8], message: &Message) -> Result<Value, ProtobufError> {
-        let (level, mut found) = (self.deeper()?, Value::Null);
+        let (nested_decoder, mut found) = (self.nested()?, Value::Null);
         for field in Reader(bytes) {
             let (number, raw) = field?;
             let Some(FieldKind::Value(node)) = message.field_by_number(number).map(|s| &s.kind) else {
                 continue;
             };
             match (&node.ty, &mut found) {
-                (Type::List(item), Value::Array(list)) => level.item(raw, item, list)?,
+                (Type::List(item), Value::Array(list)) => nested_decoder.item(raw, item, list)?,
                 (Type::List(item), _) => {
                     let mut list = Vec::new();
-                    level.item(raw, item, &mut list)?;
+                    nested_decoder.item(raw, item, &mut list)?;
                     found = Value::Array(list);
                 }
                 (Type::Any, _) if raw == Raw::Bytes(&[]) => {}
-                (Type::Boolean, Value::Null) | (Type::Any | Type::Object(_), _) => found = level.value(raw, node)?,
+                (Type::Boolean, Value::Null) | (Type::Any | Type::Object(_), _) => {
+                    found = nested_decoder.value(raw, node)?
+                }
                 _ => {}
             }
         }

@@ -130,9 +130,9 @@ impl ChunkedMessage {
 }
 
 /// Encodes a frame of a watch stream: a four-byte length, followed by an event with `body` as its object.
-pub fn watch_frame(event: &str, body: &[u8]) -> Vec<u8> {
+pub fn watch_frame(event_type: &str, body: &[u8]) -> Vec<u8> {
     let mut out = Writer::default();
-    out.bytes(number::EVENT_TYPE, event.as_bytes());
+    out.bytes(number::EVENT_TYPE, event_type.as_bytes());
     infallible_message(&mut out, number::EVENT_OBJECT, |object| object.bytes(number::ONLY_FIELD, body));
     let length = u32::try_from(out.0.len()).unwrap_or(u32::MAX);
     [&length.to_be_bytes()[..], &out.0].concat()
@@ -150,17 +150,17 @@ fn infallible_message(out: &mut Writer, field_number: u32, write: impl FnOnce(&m
 pub(super) fn object(out: &mut Writer, layout: &Layout, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     match layout {
         Layout::Nothing => reader.raw().map(drop),
-        Layout::Fields(members) => fields(out, members, reader),
-        Layout::OneOf(alternatives) => one_of(out, alternatives, reader),
+        Layout::Fields(members) => write_fields(out, members, reader),
+        Layout::OneOf(alternatives) => write_one_of(out, alternatives, reader),
     }
 }
 
-fn fields(out: &mut Writer, members: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+fn write_fields(out: &mut Writer, members: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     let mut next = 0;
     reader.object()?;
     while let Some(name) = reader.member()? {
         match find_member(members, &mut next, &name) {
-            Some(member) => nested_message(out, &member.path, |out| field(out, member, reader))?,
+            Some(member) => nested_message(out, &member.path, |out| write_field(out, member, reader))?,
             None => drop(reader.raw()?),
         }
     }
@@ -177,7 +177,7 @@ fn find_member<'a>(members: &'a [Member], next: &mut usize, name: &str) -> Optio
 }
 
 /// Writes the first alternative form that matches the value.
-fn one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+fn write_one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     let first = reader.peek().unwrap_or_default();
     let fits = |alternative: &&Member| match &alternative.node.ty {
         Type::Any => true,
@@ -186,7 +186,7 @@ fn one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonReader<'_>
         _ => first == b'{',
     };
     let alternative = alternatives.iter().find(fits).ok_or_else(|| reader.error("one of the allowed types"))?;
-    field(out, alternative, reader)
+    write_field(out, alternative, reader)
 }
 
 /// Calls `write` inside the nested messages whose field numbers are in `path`. Decoders merge repeated occurrences of a
@@ -203,7 +203,7 @@ fn nested_message<E>(
 }
 
 /// Writes a field of an object; null is omitted.
-fn field(out: &mut Writer, member: &Member, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+fn write_field(out: &mut Writer, member: &Member, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     match &member.node.ty {
         _ if reader.null() => Ok(()),
         Type::List(node) if !member.wrapped => items(out, member.number, node, reader),
@@ -226,7 +226,7 @@ fn items(
 }
 
 /// Writes the entries of a map, each as a message with key and value.
-fn entries(
+fn write_map_entries(
     out: &mut Writer,
     field_number: u32,
     node: &SchemaNode,
@@ -253,7 +253,7 @@ pub(super) fn value(
         Type::Any => out.bytes(field_number, reader.raw()?.as_bytes()),
         Type::Object(link) => return out.message(field_number, |out| object(out, table::layout(link), reader)),
         Type::List(node) => return out.message(field_number, |out| items(out, number::ONLY_FIELD, node, reader)),
-        Type::Map(node) => return entries(out, field_number, node, reader),
+        Type::Map(node) => return write_map_entries(out, field_number, node, reader),
         Type::String => out.bytes(field_number, reader.string()?.as_bytes()),
         Type::Int32 | Type::Int64 => out.integer(field_number, reader.scalar("an integer")?),
         Type::Number => out.double(field_number, reader.scalar("a number")?),

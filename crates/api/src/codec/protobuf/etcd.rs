@@ -13,7 +13,7 @@ use crate::schema::{Definition, SchemaNode, Type};
 use std::borrow::Cow;
 
 /// The only struct field that JSON omits when it is zero.
-const OMITTED_STRUCT: &str = "creationTimestamp";
+const OMITTED_STRUCT_FIELD: &str = "creationTimestamp";
 
 /// The name of an object's member and the JSON of its value.
 type Member<'a> = (Cow<'a, str>, &'a str);
@@ -37,11 +37,11 @@ fn object(out: &mut Writer, definition: &Definition, reader: &mut JsonReader<'_>
     if definition.free_form {
         return encode::object(out, table::layout_of(&definition.name), reader);
     }
-    fields(out, message, definition, &members(reader)?)
+    write_fields(out, message, definition, &read_members(reader)?)
 }
 
 /// Reads the members of an object that are not null.
-fn members<'a>(reader: &mut JsonReader<'a>) -> Result<Vec<Member<'a>>, ParseError> {
+fn read_members<'a>(reader: &mut JsonReader<'a>) -> Result<Vec<Member<'a>>, ParseError> {
     let mut members = Vec::new();
     reader.object()?;
     while let Some(name) = reader.member()? {
@@ -52,7 +52,7 @@ fn members<'a>(reader: &mut JsonReader<'a>) -> Result<Vec<Member<'a>>, ParseErro
     Ok(members)
 }
 
-fn fields(
+fn write_fields(
     out: &mut Writer,
     message: &Message,
     definition: &Definition,
@@ -62,7 +62,7 @@ fn fields(
         match &message_field.kind {
             FieldKind::Inline(inner) => {
                 if let Some(inner) = table::find(inner) {
-                    out.message(message_field.number, |out| fields(out, inner, definition, members))?;
+                    out.message(message_field.number, |out| write_fields(out, inner, definition, members))?;
                 }
             }
             FieldKind::Field(json_field) => {
@@ -84,11 +84,13 @@ fn field(
     members: &[Member<'_>],
 ) -> Result<(), ParseError> {
     let present = members.iter().find(|(name, _)| name == json_field.name);
-    let Some(json) = present.map_or_else(|| zero(json_field, &node.ty), |(_, json)| Some(*json)) else { return Ok(()) };
+    let Some(json) = present.map_or_else(|| zero_json(json_field, &node.ty), |(_, json)| Some(*json)) else {
+        return Ok(());
+    };
     let mut reader = JsonReader::from_raw(json);
     match &node.ty {
         _ if json.is_empty() => out.bytes(field_number, b""),
-        Type::List(item) if !json_field.wrapped => items(out, field_number, item, &mut reader)?,
+        Type::List(item) if !json_field.wrapped => write_items(out, field_number, item, &mut reader)?,
         _ => value(out, field_number, node, &mut reader)?,
     }
     Ok(())
@@ -96,8 +98,8 @@ fn field(
 
 /// Returns the zero value, as JSON, that Go writes to the message for a field that is absent from the JSON object. An
 /// empty string stands for an empty message. Returns None if Go writes nothing, as for pointers.
-fn zero(json_field: &JsonField, ty: &Type) -> Option<&'static str> {
-    let is_pointer = !json_field.always && !json_field.omit_empty && json_field.name != OMITTED_STRUCT;
+fn zero_json(json_field: &JsonField, ty: &Type) -> Option<&'static str> {
+    let is_pointer = !json_field.always && !json_field.omit_empty && json_field.name != OMITTED_STRUCT_FIELD;
     match ty {
         _ if is_pointer => None,
         Type::Any | Type::Bytes | Type::List(_) | Type::Map(_) => None,
@@ -111,7 +113,7 @@ fn zero(json_field: &JsonField, ty: &Type) -> Option<&'static str> {
     }
 }
 
-fn items(
+fn write_items(
     out: &mut Writer,
     field_number: u32,
     node: &SchemaNode,
@@ -132,9 +134,9 @@ fn value(
 ) -> Result<(), ParseError> {
     match &node.ty {
         Type::Object(link) => out.message(field_number, |out| object(out, link.definition(), reader)),
-        Type::List(item) => out.message(field_number, |out| items(out, number::ONLY_FIELD, item, reader)),
+        Type::List(item) => out.message(field_number, |out| write_items(out, number::ONLY_FIELD, item, reader)),
         Type::Map(node) => {
-            let mut entries = members(reader)?;
+            let mut entries = read_members(reader)?;
             entries.sort_unstable();
             entries.iter().try_for_each(|(key, json)| {
                 out.message(field_number, |entry| {

@@ -52,10 +52,9 @@ impl Message {
     pub(super) fn field_by_number(&self, number: u32) -> Option<&MessageField> {
         // Most messages number their fields without gaps.
         let guess = usize::try_from(number).ok()?.checked_sub(1)?;
-        self.fields
-            .get(guess)
-            .filter(|s| s.number == number)
-            .or_else(|| self.fields.binary_search_by_key(&number, |s| s.number).ok().map(|index| &self.fields[index]))
+        self.fields.get(guess).filter(|field| field.number == number).or_else(|| {
+            self.fields.binary_search_by_key(&number, |field| field.number).ok().map(|index| &self.fields[index])
+        })
     }
 }
 
@@ -132,18 +131,23 @@ impl Layout {
             return Self::OneOf(message.fields.iter().filter_map(alternative).collect());
         }
         let mut members = Vec::new();
-        Self::add(&mut members, &[], message, definition);
+        Self::collect_members(&mut members, &[], message, definition);
         members.sort_unstable_by_key(|m| m.name);
         Self::Fields(members)
     }
 
-    fn add(members: &mut Vec<Member>, path: &[u32], message: &'static Message, definition: &'static Definition) {
+    fn collect_members(
+        members: &mut Vec<Member>,
+        path: &[u32],
+        message: &'static Message,
+        definition: &'static Definition,
+    ) {
         for message_field in &message.fields {
             let number = message_field.number;
             match &message_field.kind {
                 FieldKind::Inline(name) => {
                     if let Some(inner) = find(name) {
-                        Self::add(members, &[path, &[number]].concat(), inner, definition);
+                        Self::collect_members(members, &[path, &[number]].concat(), inner, definition);
                     }
                 }
                 FieldKind::Field(JsonField { name, omit_empty, always, wrapped }) => {

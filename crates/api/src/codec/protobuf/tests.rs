@@ -24,23 +24,23 @@ fn definition(name: &str) -> &'static Definition {
     schema::find(name).unwrap_or_else(|| panic!("{name} is not a definition"))
 }
 
-fn kind_of(tree: &Value) -> &'static Definition {
+fn definition_of(tree: &Value) -> &'static Definition {
     let text = |key: &str| tree[key].as_str().unwrap_or_default();
     let (group, version) = text("apiVersion").split_once('/').unwrap_or(("", text("apiVersion")));
     schema::find_kind(group, version, text("kind")).expect("a kind")
 }
 
 /// Decodes a body as the kind and version of `example`.
-fn read(bytes: &[u8], example: &Value) -> Result<Value, Status> {
+fn decode_as(bytes: &[u8], example: &Value) -> Result<Value, Status> {
     let expected = ExpectedType {
-        definition: &kind_of(example).name,
+        definition: &definition_of(example).name,
         api_version: example["apiVersion"].as_str(),
         kind: example["kind"].as_str().unwrap_or_default(),
     };
     decode_definition(BodyType::Protobuf, bytes, expected, FieldValidation::Strict).map(|d| d.tree)
 }
 
-fn without_type(tree: &Value) -> Value {
+fn without_type_meta(tree: &Value) -> Value {
     let mut tree = tree.clone();
     let object = tree.as_object_mut().expect("an object");
     object.remove("kind");
@@ -127,7 +127,7 @@ fn populated_object(definition: &Definition, depth: usize) -> Option<Value> {
     Some(Value::Object(members.collect::<Map<_, _>>()))
 }
 
-fn body(definition: &'static Definition, tree: &Value) -> Vec<u8> {
+fn encode_body(definition: &'static Definition, tree: &Value) -> Vec<u8> {
     ChunkedMessage { definition, api_version: "v1".into(), kind: "K".into() }
         .message(tree.to_string().as_bytes())
         .expect("a body")
@@ -137,7 +137,7 @@ fn body(definition: &'static Definition, tree: &Value) -> Vec<u8> {
 fn every_definition_round_trips() {
     for definition in schema::all().iter().filter(|d| table::find(&d.name).is_some()) {
         for tree in (0..3).filter_map(|depth| populated_object(definition, depth)) {
-            let bytes = body(definition, &tree);
+            let bytes = encode_body(definition, &tree);
             let envelope = super::Envelope::open(&bytes).expect("an envelope");
             assert_eq!((envelope.api_version, envelope.kind), ("v1", "K"));
             assert_eq!(object(envelope.message, definition), Ok(tree), "{}", definition.name);
@@ -146,15 +146,15 @@ fn every_definition_round_trips() {
 }
 
 #[test]
-fn kubectl_bodies_equal_their_json() {
+fn kubectl_bodies_decode_to_the_expected_json() {
     assert!(kubectl_bodies().count() > 8);
     for (bytes, tree) in kubectl_bodies() {
-        assert_eq!(read(&bytes, &tree), Ok(without_type(&tree)));
+        assert_eq!(decode_as(&bytes, &tree), Ok(without_type_meta(&tree)));
         // The encoder needs fewer bytes than Go, which also writes empty values.
         let encoded =
             to_protobuf(tree.to_string().as_bytes()).expect("the object matches its schema").expect("a message");
         assert!(encoded.len() <= bytes.len());
-        assert_eq!(read(&encoded, &tree), Ok(without_type(&tree)));
+        assert_eq!(decode_as(&encoded, &tree), Ok(without_type_meta(&tree)));
     }
 }
 
@@ -162,12 +162,12 @@ fn kubectl_bodies_equal_their_json() {
 fn truncated_and_corrupted_messages_decode_or_fail_with_400() {
     for (bytes, tree) in kubectl_bodies() {
         for end in 0..bytes.len() {
-            let truncated = read(&bytes[..end], &tree);
+            let truncated = decode_as(&bytes[..end], &tree);
             assert!(truncated.is_ok() || truncated.is_err_and(|s| s.code == 400), "{end}");
             for byte in [0, 0x7f, 0xff] {
                 let mut changed = bytes.clone();
                 changed[end] = byte;
-                assert!(read(&changed, &tree).map_or_else(|s| s.code == 400, |t| t.is_object()));
+                assert!(decode_as(&changed, &tree).map_or_else(|s| s.code == 400, |t| t.is_object()));
             }
         }
     }
@@ -195,7 +195,7 @@ fn free_form_values_round_trip_in_every_form() {
         json!({"additionalProperties": {"type": "object"}, "enum": ["a", 1, {"b": false}], "dependencies": {"a": ["b"]}}),
     ];
     for tree in trees {
-        let bytes = body(schema, &tree);
+        let bytes = encode_body(schema, &tree);
         let envelope = super::Envelope::open(&bytes).expect("an envelope");
         assert_eq!(object(envelope.message, schema), Ok(tree));
     }
@@ -205,7 +205,7 @@ fn free_form_values_round_trip_in_every_form() {
 }
 
 #[test]
-fn unknown_fields_are_skipped_and_packed_numbers_read() {
+fn unknown_fields_are_skipped_and_packed_numbers_are_read() {
     let container = definition("io.k8s.api.core.v1.Container");
     let bytes = [0xf8, 0x3f, 1, 0xf9, 0x3f, 0, 0, 0, 0, 0, 0, 0, 0, 0xfd, 0x3f, 0, 0, 0, 0, 0x0a, 1, b'a'];
     assert_eq!(object(&bytes, container), Ok(json!({"name": "a"})));
@@ -228,7 +228,7 @@ fn malformed_messages_return_specific_errors() {
     for (bytes, error) in cases {
         assert_eq!(object(bytes, container), Err(error));
     }
-    let status = read(b"{}", &json!({"kind": "Pod", "apiVersion": "v1"})).expect_err("no prefix");
+    let status = decode_as(b"{}", &json!({"kind": "Pod", "apiVersion": "v1"})).expect_err("no prefix");
     assert!(status.message.contains("expected prefix [107 56 115 0]"), "{}", status.message);
 }
 
@@ -250,7 +250,7 @@ fn nesting_is_bounded() {
 #[test]
 fn wrong_kind_is_rejected_and_named_in_the_error() {
     let (bytes, _) = kubectl_bodies().next().expect("a body");
-    let status = read(&bytes, &json!({"kind": "Pod", "apiVersion": "v1"})).expect_err("another kind");
+    let status = decode_as(&bytes, &json!({"kind": "Pod", "apiVersion": "v1"})).expect_err("another kind");
     assert_eq!(
         (status.code, status.message.as_str()),
         (400, r#"Deployment in version "v1" cannot be handled as a Pod"#)
@@ -258,7 +258,7 @@ fn wrong_kind_is_rejected_and_named_in_the_error() {
 }
 
 #[test]
-fn events_are_framed_with_their_length() {
+fn watch_events_are_framed_with_their_length() {
     let frame = watch_frame("ADDED", b"k8s\0");
     assert_eq!(frame, b"\0\0\0\x0f\x0a\x05ADDED\x12\x06\x0a\x04k8s\0");
 }
@@ -277,7 +277,7 @@ fn chunked_list_decodes_to_the_whole_list() {
     let [before, after] = encoder.envelope(message.len());
     let whole = json!({"kind": "PodList", "apiVersion": "v1", "metadata": {"resourceVersion": "7"},
         "items": [named("a"), named("b"), named("c")]});
-    assert_eq!(read(&[before, message, after].concat(), &whole), Ok(without_type(&whole)));
+    assert_eq!(decode_as(&[before, message, after].concat(), &whole), Ok(without_type_meta(&whole)));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::ProtobufError;
 
 const VARINT: u64 = 0;
 const FIXED64: u64 = 1;
-const LENGTH: u64 = 2;
+const LENGTH_DELIMITED: u64 = 2;
 const FIXED32: u64 = 5;
 
 /// The payload of a field, before its type is known.
@@ -54,7 +54,7 @@ impl<'a> Reader<'a> {
             VARINT => Raw::Varint(self.varint()?),
             FIXED64 => Raw::Fixed(self.fixed::<8>().map(u64::from_le_bytes)?),
             FIXED32 => Raw::Fixed(self.fixed::<4>().map(|b| u32::from_le_bytes(b).into())?),
-            LENGTH => {
+            LENGTH_DELIMITED => {
                 let length = usize::try_from(self.varint()?).map_err(|_| ProtobufError::Truncated)?;
                 let (taken, rest) = self.0.split_at_checked(length).ok_or(ProtobufError::Truncated)?;
                 self.0 = rest;
@@ -108,7 +108,7 @@ impl Writer {
     }
     /// Writes the tag and the length of a string or message of `length` bytes.
     pub(super) fn head(&mut self, number: u32, length: usize) {
-        self.tag(number, LENGTH);
+        self.tag(number, LENGTH_DELIMITED);
         self.push(length as u64);
     }
     pub(super) fn bytes(&mut self, number: u32, bytes: &[u8]) {
@@ -117,7 +117,7 @@ impl Writer {
     }
     /// Writes a nested message.
     pub(super) fn message<E>(&mut self, number: u32, write: impl FnOnce(&mut Self) -> Result<(), E>) -> Result<(), E> {
-        self.tag(number, LENGTH);
+        self.tag(number, LENGTH_DELIMITED);
         let start = self.0.len();
         write(self)?;
         // Appends the length, then rotates it in front of the payload. Most lengths take one or two bytes.
