@@ -1,6 +1,6 @@
-//! Checks that the packages needed to build Kybern's C and C++ dependencies are installed, because the errors of those
-//! dependencies do not name the missing package. The check is in this crate because most other crates depend on it, so
-//! cargo schedules it early, before the build scripts of those dependencies.
+//! Checks that the system packages needed to build Kybern's C and C++ dependencies are installed. Without them, those
+//! dependencies fail with errors that do not name the missing package. The check is in this crate because most other
+//! crates depend on it, so cargo schedules it early, before the build scripts of those dependencies.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,8 @@ use std::process::{Command, Stdio};
 
 /// Environment variables that list additional directories in which bindgen searches for libclang.
 const LIBRARY_PATH_VARIABLES: [&str; 2] = ["LD_LIBRARY_PATH", "LIBRARY_PATH"];
-/// The depth at which distributions install libclang, as in /usr/lib/llvm-14/lib.
+/// How many directory levels to search below a library directory such as /usr/lib. Distributions install libclang in
+/// places like /usr/lib/llvm-14/lib.
 const MAX_DEPTH: usize = 2;
 
 fn main() {
@@ -26,7 +27,7 @@ fn main() {
     if !missing.is_empty() {
         let packages = missing.join(" ");
         println!(
-            "cargo::error=the build needs packages that are not installed: run `apt-get install {packages}`, or install them with the package manager of your distribution"
+            "cargo::error=the build needs packages that are not installed: run `apt-get install {packages}`, or install them with your distribution's package manager"
         );
     }
 }

@@ -9,7 +9,7 @@ use kybern_api::error::Status;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Plugins that have no effect without a configuration.
+/// Names of the plugins that can only be enabled together with their configuration.
 const EVENT_RATE_LIMIT: &str = "EventRateLimit";
 const IMAGE_POLICY_WEBHOOK: &str = "ImagePolicyWebhook";
 
@@ -25,25 +25,25 @@ pub enum Error {
     NotConfigured(&'static str),
 }
 
-/// Options of the chain. A plugin that is both enabled and disabled is disabled.
+/// Selects and configures the plugins in a chain. A plugin that is listed in both `enable` and `disable` is disabled.
 #[derive(Debug, Clone, Default)]
 pub struct ChainOptions {
     /// Names of plugins to enable.
     pub enable: Vec<String>,
     /// Names of plugins to disable.
     pub disable: Vec<String>,
-    /// The limits of EventRateLimit.
+    /// The rate limits that the EventRateLimit plugin enforces.
     pub event_limits: Vec<EventLimit>,
-    /// The webhook of ImagePolicyWebhook.
+    /// The webhook that the ImagePolicyWebhook plugin calls.
     pub image_policy: Option<ImagePolicy>,
-    /// The default levels and the exemptions of PodSecurity.
+    /// The default levels and the exemptions for the PodSecurity plugin.
     pub pod_security: PodSecuritySettings,
 }
 
 /// The enabled plugins in order.
 ///
-/// A request goes through [`Chain::mutate`] and then the webhooks. If a webhook changed the object, `mutate` runs
-/// again. Finally, [`Chain::validate`] checks the resulting object.
+/// A request goes through [`Chain::mutate`] and then the mutating webhooks. If a webhook changed the object, `mutate`
+/// runs again. Finally, [`Chain::validate`] checks the resulting object.
 pub struct Chain {
     plugins: Vec<Arc<dyn Plugin>>,
 }
@@ -91,7 +91,7 @@ impl Chain {
         self.plugins.iter().map(|plugin| plugin.name()).collect()
     }
 
-    /// Returns true if the plugin with this name is enabled.
+    /// Returns true if the plugin called `name` is enabled.
     pub fn is_enabled(&self, name: &str) -> bool {
         self.plugins.iter().any(|plugin| plugin.name() == name)
     }
@@ -99,7 +99,7 @@ impl Chain {
     /// Runs the mutating phase of every plugin.
     ///
     /// # Errors
-    /// The first rejection.
+    /// The error from the first plugin that rejects the request.
     pub fn mutate(
         &self,
         req: &Request<'_>,
@@ -112,7 +112,7 @@ impl Chain {
     /// Runs the validating phase of every plugin.
     ///
     /// # Errors
-    /// The first rejection.
+    /// The error from the first plugin that rejects the request.
     pub fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
         self.plugins.iter().try_for_each(|plugin| plugin.validate(req, obj, env))
     }

@@ -1,11 +1,13 @@
-//! Admission control: plugins that run in Kubernetes' order between authorization and the store.
+//! Admission control: plugins that change or reject a request after it has been authorized and before it reaches the
+//! store. They run in the same order as in Kubernetes.
 //!
 //! This crate depends on neither HTTP nor the store. It reads objects through [`kybern_api::environment::Lister`].
 //!
 //! Entry points: [`Chain::new`], [`Chain::mutate`], [`Chain::validate`].
 //!
-//! Invariants: mutation is idempotent, so it can run again after a webhook has changed the object. Validation
-//! does not rely on mutation. Plugins receive the object as it will be stored.
+//! Invariants: mutation is idempotent, so it can run again after a webhook has changed the object. A plugin's
+//! validating phase does not assume that its mutating phase has run. Plugins receive the object in the form in which it
+//! will be stored.
 
 mod chain;
 mod paths;

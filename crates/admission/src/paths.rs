@@ -13,8 +13,8 @@ pub(crate) fn list<'a>(tree: &'a Value, pointer: &str) -> &'a [Value] {
     tree::pointer(tree, pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// Returns a member as an object, and creates it if it is missing or null. Returns `None` if it has another
-/// type, which validation rejects.
+/// Returns the field `key` as a JSON object, and creates it if it is missing or null. Returns `None` if the field has
+/// another type, which validation rejects later.
 pub(crate) fn object_mut<'a>(tree: &'a mut Value, key: &str) -> Option<&'a mut Map<String, Value>> {
     let slot = tree.as_object_mut()?.entry(key).or_insert(Value::Null);
     if slot.is_null() {
@@ -23,7 +23,7 @@ pub(crate) fn object_mut<'a>(tree: &'a mut Value, key: &str) -> Option<&'a mut M
     slot.as_object_mut()
 }
 
-/// Returns a member as a list, and creates it if it is missing or null.
+/// Returns the field `key` as a list, and creates it if it is missing or null.
 pub(crate) fn list_mut<'a>(object: &'a mut Map<String, Value>, key: &str) -> Option<&'a mut Vec<Value>> {
     let slot = object.entry(key).or_insert(Value::Null);
     if slot.is_null() {

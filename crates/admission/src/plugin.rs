@@ -1,4 +1,4 @@
-//! The trait of admission plugins and its parameters.
+//! The trait that admission plugins implement, and the types that its methods receive.
 
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::{IdGenerator, Lister};
@@ -7,7 +7,7 @@ use kybern_api::external::ExternalCall;
 use kybern_api::kind::KindDef;
 use serde_json::Value;
 
-/// The operation of a request.
+/// The operation that a request performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     /// A create request.
@@ -23,7 +23,7 @@ pub enum Operation {
 /// A request that is being admitted. Its objects are in the storage version.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
-    /// The user who sends the request.
+    /// The user who sent the request.
     pub user: &'a UserInfo,
     /// The requested operation.
     pub operation: Operation,
@@ -35,7 +35,7 @@ pub struct Request<'a> {
     pub namespace: &'a str,
     /// The object's name. With generateName, it is empty until the name has been generated.
     pub name: &'a str,
-    /// The stored object, for update, delete and eviction.
+    /// The currently stored object. Set for updates, deletions and evictions.
     pub old: Option<&'a Value>,
     /// True if nothing will be stored.
     pub dry_run: bool,
@@ -48,7 +48,7 @@ impl Request<'_> {
     pub fn is(&self, group: &str, plural: &str) -> bool {
         self.def.group == group && self.def.plural == plural
     }
-    /// Returns true if the request is for this resource (not a subresource) and has one of these operations.
+    /// Returns true if the request is for the main resource (not for a subresource) and performs one of `operations`.
     pub fn is_main(&self, group: &str, plural: &str, operations: &[Operation]) -> bool {
         self.subresource.is_empty() && self.is(group, plural) && operations.contains(&self.operation)
     }
@@ -67,8 +67,8 @@ pub struct AdmissionContext<'a> {
     pub ids: &'a dyn IdGenerator,
     /// Returns true if the authorizer allows a request with these attributes.
     pub is_allowed: &'a (dyn Fn(&Attributes) -> bool + Sync),
-    /// Requests an external call, for example to a webhook. The plugin's current result is then ignored, and the plugin
-    /// is called again when the external call has finished.
+    /// Asks the API server to make an external call, for example to a webhook. The result that the plugin returns this
+    /// time is then ignored, and the plugin runs again when the external call has finished.
     pub call_external: &'a (dyn Fn(ExternalCall<'static>) + Sync),
     /// Signals that the plugin rejected the request because a controller has not yet created a required object. The
     /// plugin is retried until the object exists, for about a second at most.
@@ -91,14 +91,14 @@ impl std::fmt::Debug for AdmissionContext<'_> {
 pub trait Plugin: Send + Sync + 'static {
     /// Returns the plugin's name in Kubernetes, for example `NamespaceLifecycle`.
     fn name(&self) -> &'static str;
-    /// Changes the object, which is `None` for delete and connect. Must be idempotent.
+    /// Mutates the object, which is `None` for delete and connect requests. Must be idempotent.
     ///
     /// # Errors
     /// Returns the reason if the request is rejected.
     fn mutate(&self, _req: &Request<'_>, _obj: Option<&mut Value>, _env: &AdmissionContext<'_>) -> Result<(), Status> {
         Ok(())
     }
-    /// Validates the resulting object.
+    /// Validates the object after all mutations.
     ///
     /// # Errors
     /// Returns the reason if the request is rejected.

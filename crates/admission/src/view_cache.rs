@@ -6,10 +6,10 @@ use serde::de::DeserializeOwned;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Maximum number of views. A full cache is cleared.
+/// Maximum number of cached views. When the cache is full, it is cleared.
 const MAX_VIEWS: usize = 256;
 
-/// The recently decoded views of one type. Nearly all pods depend on the same few objects, which rarely change.
+/// A cache of recently decoded views of type `T`. Nearly all pods depend on the same few objects, which rarely change.
 ///
 /// The address of an object's bytes identifies a version of that object. The cache holds a reference to the bytes, so
 /// the address cannot be reused.
@@ -36,7 +36,7 @@ impl<T: DeserializeOwned> ViewCache<T> {
     /// Returns the view of an object, decoding it on first use.
     ///
     /// # Errors
-    /// If the object does not match the view.
+    /// If the object cannot be deserialised as `T`.
     pub(crate) fn read(&self, object: &Object) -> Result<Arc<T>, serde_json::Error> {
         let identity = (object.bytes.as_ptr() as usize, object.bytes.len());
         if let Some(Entry { view, .. }) = self.0.lock().get(&identity) {

@@ -1,4 +1,4 @@
-//! The user and the attributes of a request: the input of authorisation and admission.
+//! The user who sent a request and the request's attributes, which are the input to authorisation and admission.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,11 +26,11 @@ impl UserInfo {
     pub fn is_in(&self, group: &str) -> bool {
         self.groups.iter().any(|g| g == group)
     }
-    /// Returns the node's name, when this is a node's identity (`system:node:NAME` in group `system:nodes`).
+    /// Returns the node's name if this user is a node (`system:node:NAME` in the group `system:nodes`).
     pub fn node_name(&self) -> Option<&str> {
         self.name.strip_prefix("system:node:").filter(|_| self.is_in("system:nodes"))
     }
-    /// Returns a service account's identity, for in-process components.
+    /// Returns the user name and groups of a service account.
     pub fn service_account(namespace: &str, name: &str) -> Self {
         Self {
             name: format!("system:serviceaccount:{namespace}:{name}"),
@@ -44,7 +44,7 @@ impl UserInfo {
     }
 }
 
-/// The attributes of one request for the authoriser.
+/// The attributes that the authoriser uses to decide on a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Attributes {
     /// The user.
@@ -66,9 +66,9 @@ pub struct Attributes {
     pub name: String,
     /// The URL path of a non-resource request; empty for a resource request.
     pub path: String,
-    /// The field selector of a list, watch or deletecollection request as sent, or empty.
+    /// The field selector exactly as the client sent it in a list, watch or deletecollection request, or empty.
     pub field_selector: String,
-    /// The label selector of such a request as sent, or empty.
+    /// The label selector exactly as the client sent it in a list, watch or deletecollection request, or empty.
     pub label_selector: String,
 }
 

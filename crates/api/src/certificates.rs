@@ -1,4 +1,4 @@
-//! The protocol by which servers and nodes rotate certificates while the cluster runs.
+//! Names and timing that servers and nodes must agree on to rotate certificates while the cluster is running.
 
 use jiff::Timestamp;
 
@@ -7,28 +7,29 @@ pub const NAMESPACE: &str = "kube-system";
 /// The ConfigMap in which the leader publishes the state of the rotation to servers and nodes. It contains no secrets;
 /// nodes may read it.
 pub const CONFIG_MAP: &str = "kybern-certificates";
-/// The ConfigMap key that holds the CAs of the server certificates, in PEM format.
+/// The ConfigMap key that holds the CA certificates for verifying servers, in PEM format.
 pub const CA_KEY: &str = "ca.crt";
-/// The ConfigMap key that holds the number of the current rotation step.
+/// The ConfigMap key that holds the current generation: the number of the step that the rotation has reached.
 pub const GENERATION_KEY: &str = "generation";
 /// The ConfigMap key that holds the rotation step in which node certificates (the leaf certificates) were last
 /// invalidated. Certificates from earlier steps must be replaced.
 pub const MIN_GENERATION_KEY: &str = "leaves";
 /// The ConfigMap in [`NAMESPACE`] that holds the CAs that extension API servers trust.
 pub const CLIENT_CA_CONFIG_MAP: &str = "extension-apiserver-authentication";
-/// The key of that ConfigMap that holds the CAs of client and kubelet serving certificates, in PEM format.
+/// The key in `CLIENT_CA_CONFIG_MAP` that holds the CA certificates for verifying client certificates and kubelet
+/// serving certificates, in PEM format.
 pub const CLIENT_CA_KEY: &str = "client-ca-file";
-/// The annotation in which a Node reports the step that it has completed.
+/// The annotation in which a Node reports the last rotation step that it has completed.
 pub const GENERATION_ANNOTATION: &str = "kybern.io/certificates";
-/// The group of a node whose certificate has expired. Its only permission is to request a new certificate.
+/// The user group for nodes whose certificate has expired. Its members may only request a new certificate.
 pub const EXPIRED_NODES: &str = "kybern:expired-nodes";
-/// The group with which servers authenticate to each other. Nodes accept requests from its members without further
-/// authorisation.
+/// The user group that servers use to authenticate to each other. Nodes accept requests from its members without
+/// further authorisation.
 pub const SERVERS: &str = "kybern:servers";
 /// Groups that a certificate request can never obtain, because their members bypass authorisation.
 pub const FORBIDDEN_GROUPS: [&str; 2] = ["system:masters", SERVERS];
 
-/// Returns the renewal time of something valid from `from` until `until`: after 80 % of its lifetime.
+/// Returns when to renew a credential that is valid between `from` and `until`: after 80% of its lifetime.
 pub fn renew_at(from: Timestamp, until: Timestamp) -> Timestamp {
     from + until.duration_since(from) * 8 / 10
 }

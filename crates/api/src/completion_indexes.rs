@@ -1,8 +1,8 @@
-//! Sets of completion indexes of a Job, and the text they are stored as: `1,3-5,7`.
+//! Sets of Job completion indexes, and the text format in which they are stored: `1,3-5,7`.
 
 use std::fmt;
 
-/// A set of indexes as ordered intervals that neither overlap nor touch.
+/// A set of indexes, stored as sorted, inclusive intervals that neither overlap nor are adjacent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Indexes(Vec<(u32, u32)>);
 
@@ -24,7 +24,7 @@ impl Indexes {
     /// Parses a list that a user wrote.
     ///
     /// # Errors
-    /// When it is not a strictly increasing list of indexes below `completions`.
+    /// When `text` is not a strictly increasing list of indexes below `completions`.
     pub fn parse(text: &str, completions: i64) -> Result<Self, String> {
         let mut set = Self::default();
         let mut last: Option<i64> = None;
@@ -49,7 +49,7 @@ impl Indexes {
         Ok(set)
     }
 
-    /// Appends an interval that begins after all others, or merges it with the last one.
+    /// Appends an interval, which must not begin before the last one. Merges the two if they overlap or are adjacent.
     fn push(&mut self, first: u32, last: u32) {
         match self.0.last_mut() {
             Some(previous) if first <= previous.1.saturating_add(1) => previous.1 = previous.1.max(last),

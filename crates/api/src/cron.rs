@@ -1,4 +1,4 @@
-//! CronJob schedules: parses a schedule and computes its times.
+//! CronJob schedules: parses a schedule and computes when it is next due.
 //!
 //! The syntax is the same as in Kubernetes: five fields (minute, hour, day of month, month, day of week) with lists,
 //! ranges, steps and names, the descriptors `@hourly` to `@yearly`, and `@every DURATION`. Time zones come from the tz
@@ -11,19 +11,20 @@ use jiff::{SignedDuration, Timestamp};
 
 /// How many years ahead to search. This bounds the search for schedules that never match (31 February).
 const MAX_YEARS: i16 = 5;
-/// Marks a field written as `*`. If either day field has this bit, both must match; otherwise one match is enough.
+/// Marks a field written as `*`. If the day of month or the day of week is `*`, a date must match both fields;
+/// otherwise it only needs to match one of them.
 const STAR_BIT: u64 = 1 << 63;
 
 /// A parsed schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Schedule {
-    /// The minutes that match the five fields.
+    /// Due at every minute that matches the five cron fields.
     Fields(Fields),
-    /// An interval in seconds.
+    /// Due at a fixed interval, given in seconds.
     Every(i64),
 }
 
-/// Allowed values of each field, one bit each.
+/// The values that each cron field matches, as a bit set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fields {
     minute: u64,
@@ -33,7 +34,7 @@ pub struct Fields {
     weekday: u64,
 }
 
-/// The allowed values of a field.
+/// The range of valid values for a cron field, and their names if they have any.
 struct Bounds {
     min: u32,
     max: u32,
@@ -54,7 +55,7 @@ impl Schedule {
     /// Parses a schedule.
     ///
     /// # Errors
-    /// Kubernetes' message.
+    /// If the schedule is invalid. The message is the same as in Kubernetes.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Err("empty spec string".into());
@@ -77,7 +78,7 @@ impl Schedule {
 
     /// Returns the first scheduled time after `after`, or None if there is none within `MAX_YEARS` years.
     ///
-    /// Times that a daylight saving change skips do not occur, and times that it repeats occur twice.
+    /// A local time that a daylight saving change skips is never due, and one that it repeats is due twice.
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match self {
             Self::Every(seconds) => Timestamp::from_second(after.as_second().checked_add(*seconds)?).ok(),
@@ -213,7 +214,7 @@ fn parse_integer(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Returns a time zone by its exact name in the tz database; the empty name is UTC.
+/// Looks up a time zone by its exact name in the tz database. An empty name means UTC.
 ///
 /// # Errors
 /// `unknown time zone NAME`.

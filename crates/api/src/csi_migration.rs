@@ -1,7 +1,8 @@
-//! Translates PersistentVolumes of the in-tree cloud plugins that Kubernetes has removed. The CSI drivers that replace
-//! the plugins handle these volumes, including new volumes provisioned from StorageClasses that still name a plugin.
+//! Translates PersistentVolumes that use one of the in-tree cloud volume plugins that Kubernetes has removed. The CSI
+//! drivers that replace those plugins manage such volumes, including new ones provisioned from StorageClasses that
+//! still name an in-tree plugin.
 //!
-//! Each driver expects the handle and the attributes that Kubernetes derives from the old fields.
+//! Each driver expects the same volume handle and attributes that Kubernetes derives from the in-tree volume source.
 
 use k8s_openapi::api::core::v1::{
     AWSElasticBlockStoreVolumeSource, AzureDiskVolumeSource, AzureFilePersistentVolumeSource,
@@ -28,7 +29,7 @@ const PROVISIONERS: [(&str, &str); 7] = [
     ("kubernetes.io/vsphere-volume", VSPHERE),
 ];
 
-/// Labels with the zones of a disk. Several zones are separated by [`ZONE_SEPARATOR`].
+/// Labels that hold a disk's zones. Multiple zones are separated by [`ZONE_SEPARATOR`].
 const ZONE_LABELS: [&str; 2] = ["failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"];
 const ZONE_SEPARATOR: &str = "__";
 /// Placeholder for a part of a GCE disk's handle that the driver determines itself.
@@ -45,8 +46,8 @@ pub fn migrated_driver(provisioner: &str) -> Option<&'static str> {
     PROVISIONERS.iter().find(|(name, _)| *name == provisioner).map(|(_, driver)| *driver)
 }
 
-/// Returns a copy of a removed plugin's volume with the equivalent CSI source added. Returns None for all other
-/// volumes.
+/// If the volume uses a removed in-tree plugin, returns a copy with the equivalent CSI source added. Returns None for
+/// all other volumes.
 ///
 /// # Errors
 /// The reason why the driver cannot handle the volume.
@@ -177,7 +178,8 @@ fn azure_file_source(
     })
 }
 
-/// Returns the account in `azure-storage-account-ACCOUNT-secret`, or the whole name if it has another form.
+/// Returns the ACCOUNT part of a Secret name such as `azure-storage-account-ACCOUNT-secret`, or the whole name if it
+/// has another form.
 fn storage_account(secret: &str) -> &str {
     let account = secret.split_once("azure-storage-account-").and_then(|(_, rest)| rest.rsplit_once("-secret"));
     account.map(|(account, _)| account).filter(|account| !account.is_empty()).unwrap_or(secret)
@@ -221,7 +223,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    /// Translates a volume with these labels, annotations and spec. Returns the source for the driver.
+    /// Translates a volume with these labels, annotations and spec, and returns the resulting CSI source.
     fn translated_source(labels: Value, annotations: Value, spec: Value) -> Result<Value, String> {
         let metadata = json!({"name": "v", "labels": labels, "annotations": annotations});
         let volume = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a volume");

@@ -1,4 +1,5 @@
-//! The schema, defaulting and conversion of a custom resource. Built-in kinds get these from the schema table instead.
+//! The schema, defaulting and conversion for custom resources. Built-in kinds use their compiled-in definitions
+//! instead.
 
 use crate::schema::{self, Definition, DefinitionRef, Field, SchemaNode, Type};
 use serde_json::Value;
@@ -7,13 +8,13 @@ use std::sync::{Arc, LazyLock};
 
 /// One version of a custom resource.
 pub trait CustomVersion: fmt::Debug + Send + Sync {
-    /// Returns the schema for apply and field ownership.
+    /// Returns the schema that is used for server-side apply and for tracking field ownership.
     fn node(&self) -> &SchemaNode;
     /// Removes undeclared fields and reports the path of each.
     fn prune(&self, obj: &mut Value, report: &mut dyn FnMut(&str));
     /// Sets defaults.
     fn set_defaults(&self, obj: &mut Value);
-    /// True when objects of this version are stored unchanged.
+    /// True if objects in this version are stored without conversion.
     fn is_stored_form(&self) -> bool;
     /// Converts the stored form to this version.
     fn convert_from_stored(&self, obj: &mut Value);
@@ -23,12 +24,12 @@ pub trait CustomVersion: fmt::Debug + Send + Sync {
     fn refresh(&self, obj: &mut Value);
     /// Returns the name of the stored version.
     fn stored_version(&self) -> &str;
-    /// Returns the published schema, as OpenAPI v3 or v2.
+    /// Returns the published schema: as OpenAPI v3 if `v3` is true, and otherwise as v2.
     fn openapi(&self, v3: bool) -> Value;
 }
 
-/// Returns the schema with which a body is decoded before its kind's schema is applied: metadata is type-checked, and
-/// everything else is kept as it is.
+/// Returns the generic schema for the first pass over a custom resource's body, before the schema from its CRD is
+/// applied: metadata is type-checked, and everything else is kept as it is.
 ///
 /// A field of the wrong type in a custom resource therefore causes a 422 that names the field, not a decoding error.
 pub(crate) fn body_schema() -> &'static SchemaNode {

@@ -1,9 +1,9 @@
 //! Names and addresses shared by the components of the cluster DNS.
 
-/// Namespace and name of the ConfigMap with stub domains and hosts, the same as in k3s.
+/// Namespace and name of the ConfigMap in which users configure stub domains and hosts. k3s uses the same name.
 pub const CUSTOM_CONFIG_MAP: (&str, &str) = ("kube-system", "coredns-custom");
 
-/// Namespace and name of the DNS Service, by which users and tools find it.
+/// Namespace and name of the DNS Service. Users and tools expect to find it under this name.
 pub const SERVICE: (&str, &str) = ("kube-system", "kube-dns");
 
 /// The index of the DNS Service's cluster IP within the service CIDR.

@@ -1,5 +1,5 @@
-//! EndpointSlices for the components that route traffic to pods: the service proxy, DNS, Ingress, and the API server's
-//! proxy.
+//! The EndpointSlice fields that are read by the components that route traffic to pods: the service proxy, DNS,
+//! Ingress, and the API server's proxy.
 
 use serde::{Deserialize, Deserializer};
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ pub struct EndpointSlice {
     /// The endpoints.
     #[serde(deserialize_with = "or_default")]
     pub endpoints: Vec<Endpoint>,
-    /// The ports of all endpoints.
+    /// The ports, which apply to every endpoint in the slice.
     #[serde(deserialize_with = "or_default")]
     pub ports: Vec<Port>,
 }
@@ -70,11 +70,11 @@ pub struct HintTarget {
     pub name: String,
 }
 
-/// A port, of a slice or of a Service.
+/// A port in an EndpointSlice or in a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Port {
-    /// The name; empty for a Service's only port.
+    /// The port's name; may be empty if it is the Service's only port.
     #[serde(deserialize_with = "or_default")]
     pub name: String,
     /// The protocol; empty means TCP.
@@ -110,7 +110,7 @@ impl Endpoint {
     pub fn is_ready(&self) -> bool {
         self.conditions.ready.unwrap_or(true)
     }
-    /// True when the endpoint still serves while it terminates. Such endpoints are used when none is ready.
+    /// True if the endpoint is terminating but still serving. Such endpoints are used when no endpoint is ready.
     pub fn is_serving_terminating(&self) -> bool {
         self.conditions.terminating == Some(true) && self.conditions.serving == Some(true)
     }
@@ -120,8 +120,8 @@ impl Endpoint {
     }
 }
 
-/// True when traffic may be sent to the address. Users can write slices too, so an endpoint must not point to the local
-/// machine or to a link-local address.
+/// True if traffic may be sent to the address. Users can create EndpointSlices themselves, so an endpoint must not be
+/// allowed to point to the local machine or to a link-local address.
 pub fn is_valid_endpoint_ip(ip: &IpAddr) -> bool {
     let ip = ip.to_canonical();
     let link_local = match &ip {

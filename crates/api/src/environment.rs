@@ -1,5 +1,5 @@
-//! Interfaces that are injected into pure code, which must not directly read clocks, generate random numbers or IDs, or
-//! look up other objects.
+//! Traits for reading clocks, generating random IDs and looking up other objects. Code that must stay deterministic
+//! does not do these things directly, but is given an implementation of these traits.
 
 use crate::object::Object;
 use std::time::{Duration, Instant};
@@ -43,7 +43,7 @@ impl FixedClock {
     pub fn new(at: jiff::Timestamp) -> Self {
         Self { start: Instant::now(), state: std::sync::Mutex::new((at, Duration::ZERO)) }
     }
-    /// Advances both clocks by `duration`.
+    /// Advances both the wall clock and the monotonic clock by `duration`.
     pub fn advance(&self, duration: Duration) {
         let mut state = self.state.lock().unwrap_or_else(|e| e.into_inner());
         state.1 += duration;
@@ -65,7 +65,7 @@ impl Clock for FixedClock {
 pub trait IdGenerator: Send + Sync + 'static {
     /// Returns a random UUID (version 4), lower case.
     fn uid(&self) -> String;
-    /// Returns five characters of `bcdfghjklmnpqrstvwxz2456789`, as `generateName` appends.
+    /// Returns five random characters from `SUFFIX_ALPHABET`: the suffix that is appended to a `generateName`.
     fn name_suffix(&self) -> String;
 }
 
@@ -93,14 +93,16 @@ impl IdGenerator for SystemIdGenerator {
 
 /// Reads other objects from the local watch cache. Synchronous: a lookup is a memory read.
 ///
-/// `resource` and `group` name a resource (`"pods"`, `""`). An unknown kind has no objects. Implementations never
-/// block: when a request would be rejected because an object is missing, the caller (the request pipeline) repeats the
-/// decision once after a read barrier.
+/// `group` and `resource` identify a resource, for example `""` and `"pods"`. An unknown resource has no objects.
+/// Implementations never block, so the cache can be slightly stale. If a request would be rejected because an object is
+/// missing, the API server waits for the cache to catch up with the store (a read barrier) and makes the decision once
+/// more.
 pub trait Lister: Send + Sync {
     /// Returns one object; `namespace` is empty for cluster-scoped kinds.
     fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Object>;
-    /// Returns all objects of a resource, in one namespace or (None) in all.
+    /// Returns all objects of a resource in `namespace`, or in all namespaces if it is `None`.
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Object>;
-    /// Returns the revision of the last change to this resource. Derived indexes use it to detect when to rebuild.
+    /// Returns the revision of the last change to this resource. Indexes that are built from its objects use this to
+    /// detect when they must be rebuilt.
     fn last_revision(&self, group: &str, resource: &str) -> u64;
 }

@@ -1,9 +1,9 @@
-//! Kubernetes' `Status`: one enum of reasons, and their mapping to HTTP codes.
+//! Kubernetes' `Status` error type, the reasons that it can have, and their HTTP status codes.
 
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 
-/// Machine-readable reason of a failed request (`metav1.StatusReason`).
+/// The machine-readable reason why a request failed (`metav1.StatusReason`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Reason {
     /// 400
@@ -36,7 +36,7 @@ pub enum Reason {
     TooManyRequests,
     /// 500
     InternalError,
-    /// 500, an internal error that is not a Status (empty reason on the wire)
+    /// 500, what Kubernetes returns for an unclassified error (the reason is empty on the wire)
     #[serde(rename = "")]
     Unknown,
     /// 503
@@ -94,7 +94,7 @@ pub struct Details {
     /// API group.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub group: String,
-    /// Resource (or kind, for Invalid).
+    /// The resource name, such as `pods`. For the reason `Invalid`, it is the kind instead.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub kind: String,
     /// UID of the object.
@@ -120,7 +120,7 @@ pub struct Status {
     pub message: String,
     /// The object and the causes.
     pub details: Option<Box<Details>>,
-    /// metadata.continue of an Expired list response.
+    /// The continue token (`metadata.continue`) that is sent when a list request fails with `Expired`.
     pub continue_token: Option<String>,
 }
 
@@ -142,8 +142,8 @@ impl Status {
     pub fn unauthorized() -> Self {
         Self::new(Reason::Unauthorized, "Unauthorized")
     }
-    /// Creates a 404 for an object. `resource` is the plural; the message follows Kubernetes' `pods "x" not
-    /// found`.
+    /// Creates a 404 for an object. `resource` is the plural name. As in Kubernetes, the message has the form `pods "x"
+    /// not found`.
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
         Self::for_object(
             Reason::NotFound,
@@ -173,8 +173,8 @@ impl Status {
         };
         Self::for_object(Reason::Forbidden, group, resource, name, message)
     }
-    /// Creates a 422 with causes. `kind` is the Kind, as in `Pod "x" is invalid: ...`. The message contains
-    /// each cause once.
+    /// Creates a 422 with causes. It takes a kind instead of a resource, as in `Pod "x" is invalid: ...`. Duplicate
+    /// causes appear only once in the message.
     pub fn invalid(group: &str, kind: &str, name: &str, causes: Vec<Cause>) -> Self {
         let mut seen = HashSet::new();
         let list: Vec<String> = causes
@@ -211,7 +211,7 @@ impl Status {
         let document = WireStatus {
             kind: KIND.into(),
             api_version: "v1".into(),
-            metadata: ListMeta { next: self.continue_token.clone().unwrap_or_default() },
+            metadata: ListMeta { continue_token: self.continue_token.clone().unwrap_or_default() },
             status: "Failure".into(),
             message: self.message.clone(),
             reason: Some(self.reason).filter(|reason| *reason != Reason::Unknown),
@@ -261,11 +261,11 @@ struct WireStatus {
 #[derive(Serialize, Deserialize)]
 struct ListMeta {
     #[serde(rename = "continue", default, skip_serializing_if = "String::is_empty")]
-    next: String,
+    continue_token: String,
 }
 
-/// Serialises a Status tree, such as the response to a deletion, in Kubernetes' field order. Returns None for other
-/// kinds.
+/// Serialises a Status that is given as a JSON value, such as the response to a deletion, in Kubernetes' field order.
+/// Returns None for other kinds.
 pub fn status_text(tree: &serde_json::Value) -> Option<Vec<u8>> {
     let document = WireStatus::deserialize(tree).ok().filter(|document| document.kind == KIND)?;
     serde_json::to_vec(&document).ok()

@@ -43,8 +43,8 @@ fn applies_to(req: &Request<'_>) -> bool {
         && matches!(req.operation, Operation::Create | Operation::Update)
 }
 
-/// Returns false for a pod update that adds no new image, because the pull policy of an existing container is
-/// immutable.
+/// Returns true if the pod is new or the update adds a new image. Other updates are left alone, because the pull policy
+/// of an existing container is immutable.
 fn has_new_image(req: &Request<'_>, pod: &Value) -> bool {
     let Some(old) = req.old.filter(|_| req.operation == Operation::Update) else { return true };
     let old_images: Vec<&Value> = images(old).collect();

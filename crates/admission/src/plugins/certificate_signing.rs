@@ -29,8 +29,8 @@ impl Plugin for CertificateSigning {
     }
 }
 
-/// Checks that the user is allowed `verb` on the signer of the stored CSR, either by the signer's name or by its domain
-/// (`example.com/*`).
+/// Checks that the user may perform `verb` on the signer that the stored CSR names. The permission can be for the
+/// signer's name or for its whole domain (`example.com/*`).
 pub(crate) fn authorize_for_signer(req: &Request<'_>, verb: &str, env: &AdmissionContext<'_>) -> Result<(), Status> {
     // Uses the stored object, because the new one could name another signer.
     let signer = req.old.map(|old| text(old, "/spec/signerName")).unwrap_or_default();

@@ -22,7 +22,8 @@ impl Plugin for DefaultStorageClass {
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_create = req.is_main("", "persistentvolumeclaims", &[Operation::Create]);
         let Some(claim) = obj.filter(|_| is_create) else { return Ok(()) };
-        // The annotation is the old form of the field. An empty name explicitly requests no class.
+        // The annotation is the deprecated form of `storageClassName`. An empty class name explicitly requests no
+        // class.
         let annotated = claim.pointer("/metadata/annotations/volume.beta.kubernetes.io~1storage-class").is_some();
         if annotated || claim.pointer("/spec/storageClassName").is_some_and(|class| !class.is_null()) {
             return Ok(());
@@ -59,7 +60,7 @@ impl Plugin for DefaultIngressClass {
     }
 }
 
-/// Returns the classes that one of these annotations marks as default.
+/// Returns the classes that are marked as default by an annotation with one of `annotation_keys`.
 fn list_default_classes(
     env: &AdmissionContext<'_>,
     group: &str,
@@ -82,7 +83,7 @@ fn list_default_classes(
     env.objects.list(group, resource, None).into_iter().filter(is_default).collect()
 }
 
-/// Returns the newest class, or the first by name if several are equally new, like Kubernetes.
+/// Returns the name of the newest class. As in Kubernetes, ties go to the name that sorts first.
 fn newest_class_name(classes: Vec<Object>) -> Option<String> {
     let order = |class: &Object| (std::cmp::Reverse(class.metadata.creation_timestamp), class.metadata.name.clone());
     classes.iter().min_by_key(|class| order(class)).map(|class| class.metadata.name.to_string())

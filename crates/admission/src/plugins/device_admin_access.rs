@@ -1,6 +1,6 @@
-//! DeviceAdminAccess: allows admin access to devices only for claims in namespaces with the admin-access label, because
-//! such access includes devices that pods in other namespaces use. Kubernetes checks this in the registry, not in an
-//! admission plugin.
+//! DeviceAdminAccess: a ResourceClaim may only request admin access to devices if its namespace has the admin-access
+//! label, because such access includes devices that pods in other namespaces use. Kubernetes makes this check in the
+//! resource's REST storage code, not in an admission plugin.
 
 use crate::paths::{list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};

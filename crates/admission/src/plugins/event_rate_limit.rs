@@ -10,11 +10,12 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::collections::HashMap;
 
-/// Default number of buckets for each limit.
+/// Default for the maximum number of token buckets that each limit keeps.
 const DEFAULT_CACHE_SIZE: usize = 4096;
 const API_VERSION: &str = "eventratelimit.admission.k8s.io/v1alpha1";
 
-/// The scope of a limit: one bucket for the whole server, or one per namespace, user, or source and object.
+/// The scope of a limit: one token bucket for the whole server, or one for each namespace, each user, or each pair of
+/// event source and involved object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 enum LimitType {
     Server,
@@ -34,7 +35,7 @@ pub struct EventLimit {
     cache_size: usize,
 }
 
-/// Returns the limits of the plugin's `Configuration`.
+/// Parses the plugin's `Configuration` object and returns the limits in it.
 ///
 /// # Errors
 /// The path of the invalid field and the reason.
@@ -48,7 +49,7 @@ pub fn event_limits(configuration: &Value) -> Result<Vec<EventLimit>, String> {
     }
     let parsed = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
     if parsed.api_version != API_VERSION || parsed.kind != "Configuration" {
-        return Err(format!("must be Configuration of {API_VERSION}"));
+        return Err(format!("must be a Configuration with apiVersion {API_VERSION}"));
     }
     if parsed.limits.is_empty() {
         return Err("limits: at least one is required".into());
@@ -65,7 +66,7 @@ pub fn event_limits(configuration: &Value) -> Result<Vec<EventLimit>, String> {
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
     tokens: f64,
-    at: Timestamp,
+    refilled_at: Timestamp,
 }
 
 #[derive(Debug)]
@@ -77,9 +78,9 @@ struct Limiter {
 impl Limiter {
     /// Returns the bucket after adding the tokens that have accrued up to `now`.
     fn refill(&self, bucket: Bucket, now: Timestamp) -> Bucket {
-        let elapsed = now.duration_since(bucket.at).as_secs_f64().max(0.0);
+        let elapsed = now.duration_since(bucket.refilled_at).as_secs_f64().max(0.0);
         let tokens = (bucket.tokens + elapsed * f64::from(self.limit.qps)).min(f64::from(self.limit.burst));
-        Bucket { tokens, at: now.max(bucket.at) }
+        Bucket { tokens, refilled_at: now.max(bucket.refilled_at) }
     }
 
     fn try_take(&self, key: &str, now: Timestamp) -> bool {
@@ -87,15 +88,15 @@ impl Limiter {
         let max_buckets = if self.limit.cache_size == 0 { DEFAULT_CACHE_SIZE } else { self.limit.cache_size };
         let mut buckets = self.buckets.lock();
         if buckets.len() >= max_buckets && !buckets.contains_key(key) {
-            // A full bucket is equivalent to a new one.
+            // Full buckets can be evicted without losing anything, because a new bucket starts out full.
             buckets.retain(|_, b| self.refill(*b, now).tokens < capacity);
             if buckets.len() >= max_buckets
-                && let Some(oldest) = buckets.iter().min_by_key(|(_, b)| b.at).map(|(k, _)| k.clone())
+                && let Some(oldest) = buckets.iter().min_by_key(|(_, b)| b.refilled_at).map(|(k, _)| k.clone())
             {
                 buckets.remove(&oldest);
             }
         }
-        let bucket = buckets.entry(key.to_owned()).or_insert(Bucket { tokens: capacity, at: now });
+        let bucket = buckets.entry(key.to_owned()).or_insert(Bucket { tokens: capacity, refilled_at: now });
         *bucket = self.refill(*bucket, now);
         let has_token = bucket.tokens >= 1.0;
         if has_token {
@@ -110,7 +111,8 @@ impl Limiter {
             LimitType::Namespace => req.namespace.to_owned(),
             LimitType::User => req.user.name.clone(),
             LimitType::SourceAndObject => {
-                // The two versions of Event have different source fields, so both sets are listed.
+                // Events from the core API and from `events.k8s.io` name their source in different fields, so both sets
+                // of fields are listed.
                 let parts = [
                     "/source/component",
                     "/source/host",

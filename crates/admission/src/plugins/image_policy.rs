@@ -11,14 +11,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Domain of the pod annotations that are sent to the webhook.
+/// Only pod annotations whose key contains this domain are sent to the webhook.
 const ANNOTATION_DOMAIN: &str = ".image-policy.k8s.io/";
 /// Prefix of the webhook's audit annotations.
 const AUDIT_PREFIX: &str = "imagepolicywebhook.image-policy.k8s.io/";
 /// Maximum time for which responses are cached, in seconds.
 const MAX_TTL_SECONDS: i64 = 30 * 60;
 
-/// The settings of the webhook.
+/// The settings for calling the image policy webhook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImagePolicySettings {
     /// Path of the kubeconfig with the webhook's address and credentials.
@@ -31,7 +31,7 @@ pub struct ImagePolicySettings {
     default_allow: bool,
 }
 
-/// Parses the plugin's configuration.
+/// Parses the plugin's configuration into the webhook's settings.
 ///
 /// # Errors
 /// The path of the invalid field and the reason.
@@ -55,7 +55,7 @@ pub fn image_policy(configuration: &Value) -> Result<ImagePolicySettings, String
         default_allow: bool,
     }
     let Configuration { image_policy: raw } = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
-    // 0 means Kubernetes' default. -1 disables the cache.
+    // 0 selects Kubernetes' default. For the two TTLs, -1 disables caching.
     let resolve = |field: &str, value: i64, default: i64, max: i64| match value {
         -1 if field != "retryBackoff" => Ok(0),
         0 => Ok(default),
@@ -85,7 +85,7 @@ struct Webhook {
     responses: ExpiringCache<ReviewStatus>,
 }
 
-/// The webhook's decision, or the default after a failure.
+/// The webhook's decision, or the configured default decision if the call failed.
 #[derive(Debug, Clone, Default)]
 struct ReviewStatus {
     allowed: bool,
@@ -127,7 +127,7 @@ impl Webhook {
                 let annotations =
                     if self.settings.default_allow { vec![("failed-open".into(), "true".into())] } else { Vec::new() };
                 let reason = "cannot call the webhook".to_owned();
-                // The result is only valid for the current request.
+                // With a TTL of 0, the default decision is only used for the current request.
                 (
                     ReviewStatus {
                         allowed: self.settings.default_allow,

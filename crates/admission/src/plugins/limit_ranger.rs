@@ -1,4 +1,5 @@
-//! LimitRanger: sets a namespace's default resources on containers, and enforces its minimum and maximum.
+//! LimitRanger: applies the default requests and limits from a namespace's LimitRanges to containers, and enforces the
+//! minimums and maximums in those LimitRanges.
 
 use crate::paths::{list, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
@@ -42,11 +43,12 @@ impl Plugin for LimitRanger {
             || (req.is("", "pods") && req.subresource == "resize" && req.operation == Operation::Update);
         let is_claim = req.is_main("", "persistentvolumeclaims", &[Operation::Create, Operation::Update]);
         let Some(object) = obj.filter(|_| is_pod || is_claim) else { return Ok(()) };
-        // The finalizers of a deleted object must be removable even if the LimitRange has changed since its creation.
+        // It must be possible to remove the finalizers from an object that is being deleted, even if the LimitRange has
+        // changed since the object was created.
         if req.old.is_some_and(|old| !text(old, "/metadata/deletionTimestamp").is_empty()) {
             return Ok(());
         }
-        let check_bounds = if is_pod { bounds::pod } else { bounds::claim };
+        let check_bounds = if is_pod { bounds::pod_violations } else { bounds::claim_violations };
         let violations: Vec<String> =
             limit_range_items(req, env).iter().flat_map(|limit| check_bounds(object, limit)).collect();
         match violations.as_slice() {
@@ -57,7 +59,7 @@ impl Plugin for LimitRanger {
     }
 }
 
-/// Returns the limits of all LimitRanges of the namespace.
+/// Returns the items in `spec.limits` of all LimitRanges in the request's namespace.
 fn limit_range_items(req: &Request<'_>, env: &AdmissionContext<'_>) -> Vec<Value> {
     let ranges = env.objects.list("", "limitranges", Some(req.namespace));
     let trees = ranges.iter().filter_map(|range| {
@@ -69,7 +71,7 @@ fn limit_range_items(req: &Request<'_>, env: &AdmissionContext<'_>) -> Vec<Value
     trees.flat_map(|tree| list(&tree, "/spec/limits").to_vec()).collect()
 }
 
-/// Sets the container's missing requests and limits. Returns the text for the annotation.
+/// Sets the container's missing requests and limits. Returns notes on what was set, for the pod's annotation.
 fn apply_defaults(container: &mut Value, limit: &Value, container_type: &str) -> Vec<String> {
     let name = text(container, "/name").to_owned();
     let mut notes = Vec::new();

@@ -15,7 +15,8 @@ impl Plugin for NamespaceLifecycle {
         "NamespaceLifecycle"
     }
 
-    // Runs in the mutating phase, because the other plugins look up objects in the namespace.
+    // This check changes nothing, but runs in the mutating phase so that it precedes the other plugins, which look up
+    // objects in the namespace.
     fn mutate(&self, req: &Request<'_>, _obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
         if req.is_main("", "namespaces", &[Operation::Delete]) && UNDELETABLE_NAMESPACES.contains(&req.name) {
             return Err(req.forbidden("this namespace may not be deleted"));

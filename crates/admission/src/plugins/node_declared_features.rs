@@ -39,7 +39,7 @@ impl Plugin for NodeDeclaredFeatureValidator {
         }
         let node = node_of(pod, req, env)?;
         let declared = list(&node, "/status/declaredFeatures");
-        // Agents from older releases declare no features, although they support them.
+        // Node agents from older releases declare no features, although they support them.
         if declared.is_empty() {
             return Ok(());
         }
@@ -52,7 +52,7 @@ impl Plugin for NodeDeclaredFeatureValidator {
     }
 }
 
-/// Returns the node of a running pod.
+/// Returns the node that the pod is bound to.
 ///
 /// # Errors
 /// 403 if the node does not exist.

@@ -1,5 +1,5 @@
-//! NodeRestriction: a node may only write certain fields of its own Node, its own lease and the pods that are bound to
-//! it.
+//! NodeRestriction: a node may only write to its own Node and Lease and to the pods that are bound to it, and may only
+//! change certain fields.
 
 use crate::paths::{is_mirror_pod, list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
@@ -17,7 +17,7 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 #[derive(Debug)]
 pub(crate) struct NodeRestriction;
 
-/// A node's request.
+/// An API request that was sent by a node.
 struct NodeRequest<'a> {
     req: &'a Request<'a>,
     env: &'a AdmissionContext<'a>,
@@ -42,11 +42,11 @@ impl Plugin for NodeRestriction {
         };
         let node_request = NodeRequest { req, env, node };
         if req.is("", "pods") {
-            node_request.pod(obj)
+            node_request.check_pod(obj)
         } else if req.is("", "nodes") {
-            node_request.node(obj)
+            node_request.check_node(obj)
         } else if req.is("", "serviceaccounts") && req.subresource == "token" {
-            node_request.token(obj)
+            node_request.check_token_request(obj)
         } else if req.is("coordination.k8s.io", "leases") {
             node_request.check_lease(obj)
         } else if req.is("storage.k8s.io", "csinodes") {
@@ -54,7 +54,7 @@ impl Plugin for NodeRestriction {
         } else if req.is("certificates.k8s.io", "certificatesigningrequests") {
             node_request.check_certificate_request(obj)
         } else if req.is("", "persistentvolumeclaims") {
-            node_request.claim(obj)
+            node_request.check_claim(obj)
         } else {
             Ok(())
         }
@@ -66,7 +66,7 @@ impl NodeRequest<'_> {
         Err(self.req.forbidden(&format!("node \"{}\" {reason}", self.node)))
     }
 
-    /// Returns the name of the object, from the request or, for a create, from the object.
+    /// Returns the object's name. It comes from the request or, if the request has none (as in a create), from `obj`.
     fn object_name<'b>(&'b self, obj: Option<&'b Value>) -> &'b str {
         match obj {
             Some(obj) if self.req.name.is_empty() => text(obj, "/metadata/name"),
@@ -102,7 +102,7 @@ impl NodeRequest<'_> {
         }
     }
 
-    /// Returns the stored pod if it is bound to the node.
+    /// Returns the stored pod called `name` if it is bound to the requesting node.
     fn bound_pod(&self, name: &str) -> Option<Value> {
         let pod = self.env.objects.get("", "pods", self.req.namespace, name)?.tree().ok()?;
         (text(&pod, "/spec/nodeName") == self.node).then_some(pod)

@@ -43,7 +43,7 @@ impl Plugin for PodResizeValidator {
         }
         let message = format!("node didn't have enough allocatable resources: {}", excess.join("; "));
         let mut status = req.forbidden(&message);
-        // Autoscalers recognise this error by its cause.
+        // Autoscalers recognise this error by the entry in `details.causes`.
         let cause = Cause { reason: "NodeCapacity".into(), ..Cause::default() };
         status.details.get_or_insert_default().causes.push(cause);
         Err(status)

@@ -2,7 +2,7 @@
 //!
 //! The `enforce` mode rejects pods. The `audit_violations` (audit log) and `warn_about_violations` modes also check the pod templates of workloads.
 //! The module `policy` parses the labels, `settings` parses the cluster's defaults, and `checks` lists all checks with
-//! the versions that introduced them.
+//! the Kubernetes versions that introduced them.
 
 mod baseline;
 mod checks;
@@ -56,8 +56,8 @@ impl Plugin for PodSecurity {
     }
 }
 
-/// Returns true if the request changes fields that the standards check. This excludes status and bindings, and
-/// updates of fields that may change on a running pod.
+/// Returns true if the request changes fields that the standards check. Returns false for status updates, for bindings,
+/// and for updates that only change fields such as tolerations, which the checks ignore.
 fn needs_check(req: &Request<'_>, pod: &Value) -> bool {
     match req.subresource {
         "ephemeralcontainers" => true,
@@ -112,12 +112,12 @@ impl PodSecurity {
         warn_about_violations(&policy.warn, &pod, env);
     }
 
-    /// Checks a namespace: its labels must be valid, and the client is warned if existing pods violate a
-    /// stricter level.
+    /// Checks a namespace: its Pod Security labels must be valid. If an update changes the enforced standard, the
+    /// client is warned about existing pods that violate the new one.
     fn check_namespace(&self, req: &Request<'_>, object: &Value, env: &AdmissionContext<'_>) -> Result<(), Status> {
         let (labels, name) = (object.pointer("/metadata/labels"), text(object, "/metadata/name"));
         let errors = policy::validate_labels(&Field::root(object));
-        // Existing errors do not prevent other updates.
+        // If the stored namespace already has the same label errors, they do not block the update.
         if !errors.is_empty() && req.old.is_none_or(|old| policy::validate_labels(&Field::root(old)) != errors) {
             return Err(Status::invalid(&req.def.group, &req.def.kind, name, errors));
         }
@@ -136,7 +136,7 @@ impl PodSecurity {
     }
 }
 
-/// Returns the description of a pod's violations.
+/// Returns a message that lists a pod's violations, or `None` if it has none.
 fn describe_violations(standard: &Standard, pod: &Pod<'_>) -> Option<String> {
     let findings = evaluate(standard, pod);
     (!findings.is_empty()).then(|| format!("would violate PodSecurity \"{standard}\": {}", findings.join(", ")))
@@ -152,7 +152,7 @@ fn audit_violations(standard: &Standard, pod: &Pod<'_>, env: &AdmissionContext<'
         .for_each(|message| (env.add_annotation)(format!("{ANNOTATION_PREFIX}audit-violations"), message));
 }
 
-/// Warns about violations by existing pods, grouped by kind of violation.
+/// Warns about existing pods that violate `standard`. Pods with the same violations share one warning.
 fn warn_about_existing_pods(standard: &Standard, namespace: &str, env: &AdmissionContext<'_>) {
     let mut groups: Vec<(Vec<String>, String, usize)> = Vec::new();
     for object in env.objects.list("", "pods", Some(namespace)).into_iter().take(MAX_EXISTING_PODS) {

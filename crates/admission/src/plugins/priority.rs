@@ -26,7 +26,7 @@ struct ClassView {
     preemption_policy: Option<String>,
 }
 
-/// The priority that a pod receives.
+/// The class name, priority value and preemption policy that a pod receives.
 struct ResolvedPriority {
     name: String,
     value: i32,
@@ -78,7 +78,7 @@ fn is_default(class: &Value) -> bool {
     class.get("globalDefault").and_then(Value::as_bool).unwrap_or_default()
 }
 
-/// Keeps the computed fields if an update omits them, as older clients do.
+/// Keeps the pod's `priority` and `preemptionPolicy` if an update omits them, as older clients do.
 fn preserve_priority(pod: &mut Value, old: &Value) {
     let Some(spec) = object_mut(pod, "spec") else { return };
     for field in ["priority", "preemptionPolicy"] {
@@ -97,7 +97,7 @@ impl Priority {
         if is_mirror_pod(pod) && name.is_empty() && tree::at(pod, "spec.priority").is_some() {
             return Ok(());
         }
-        let class = if name.is_empty() { Some(self.default_class(env)) } else { self.find(&name, env) };
+        let class = if name.is_empty() { Some(self.default_class(env)) } else { self.find_class(&name, env) };
         let class = class.ok_or_else(|| req.forbidden(&format!("no PriorityClass with name {name} was found")))?;
         let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
         if let Some(specified) = spec.get("priority").and_then(Value::as_i64)
@@ -126,16 +126,16 @@ impl Priority {
         Ok(())
     }
 
-    fn class(&self, object: &Object) -> Option<ResolvedPriority> {
+    fn read_class(&self, object: &Object) -> Option<ResolvedPriority> {
         let view = self.classes.read(object).ok()?;
         let policy = view.preemption_policy.as_deref().unwrap_or(DEFAULT_PREEMPTION_POLICY).to_owned();
         Some(ResolvedPriority { name: object.metadata.name.to_string(), value: view.value, policy })
     }
 
-    fn find(&self, name: &str, env: &AdmissionContext<'_>) -> Option<ResolvedPriority> {
-        let stored = env.objects.get(GROUP, "priorityclasses", "", name).and_then(|object| self.class(&object));
+    fn find_class(&self, name: &str, env: &AdmissionContext<'_>) -> Option<ResolvedPriority> {
+        let stored = env.objects.get(GROUP, "priorityclasses", "", name).and_then(|object| self.read_class(&object));
         let built_in = || {
-            // These classes exist in every cluster, even before their objects are created.
+            // The system priority classes can be used in every cluster, even before their objects are created.
             let (_, value) = SYSTEM_PRIORITIES.iter().find(|(system_name, _)| *system_name == name)?;
             Some(ResolvedPriority {
                 name: name.to_owned(),
@@ -153,7 +153,7 @@ impl Priority {
         classes
             .iter()
             .filter(|class| self.classes.read(class).is_ok_and(|view| view.global_default))
-            .filter_map(|class| self.class(class))
+            .filter_map(|class| self.read_class(class))
             .min_by(|a, b| a.value.cmp(&b.value))
             .unwrap_or_else(|| ResolvedPriority {
                 name: String::new(),

@@ -1,6 +1,7 @@
 //! ResourceQuota: pods must specify the resources that a quota limits.
 //!
-//! If this plugin is enabled, the quota's usage is updated in the transaction that writes the object.
+//! This plugin does not track usage. If it is enabled, a quota's usage is updated later, in the transaction that writes
+//! the object.
 
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;

@@ -1,5 +1,5 @@
-//! ServiceAccount: every pod has a service account and, unless disabled, mounts its token. An annotation on the
-//! service account can restrict the pod's Secrets to those that the account lists.
+//! ServiceAccount: assigns a service account to every pod and, unless automounting is disabled, mounts the account's
+//! token. An annotation on the service account can restrict the pod's Secrets to those that the account lists.
 
 mod secrets;
 
@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// Lifetime of the token. Kubernetes uses this unusual value to distinguish generated volumes from user-defined ones.
+/// Lifetime of the token. Kubernetes uses this unusual value to tell the token volumes that it adds from user-defined
+/// ones.
 const TOKEN_LIFETIME_SECONDS: u32 = 3607;
 /// The service account that a controller creates in every namespace, a moment after the namespace itself.
 const DEFAULT_ACCOUNT: &str = "default";
@@ -52,9 +53,9 @@ impl Plugin for ServiceAccount {
         let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
         let specified_name = spec.get("serviceAccountName").and_then(Value::as_str).unwrap_or_default();
         let name = if specified_name.is_empty() { DEFAULT_ACCOUNT.to_owned() } else { specified_name.to_owned() };
-        let account = self.find(req, &name, env)?;
+        let account = self.find_account(req, &name, env)?;
         spec.insert("serviceAccountName".into(), name.clone().into());
-        // The deprecated field has the same value.
+        // `serviceAccount` is a deprecated alias for `serviceAccountName`.
         spec.insert("serviceAccount".into(), name.into());
         let automount = spec.get("automountServiceAccountToken").and_then(Value::as_bool);
         if automount.or(account.automount_service_account_token).unwrap_or(true) {
@@ -78,7 +79,7 @@ impl Plugin for ServiceAccount {
             return Ok(());
         }
         if is_ephemeral_update || !is_mirror_pod(pod) {
-            let account = self.find(req, name, env)?;
+            let account = self.find_account(req, name, env)?;
             return secrets::check(req, pod, name, &account);
         }
         if !name.is_empty() {
@@ -95,7 +96,12 @@ impl Plugin for ServiceAccount {
 }
 
 impl ServiceAccount {
-    fn find(&self, req: &Request<'_>, name: &str, env: &AdmissionContext<'_>) -> Result<Arc<AccountView>, Status> {
+    fn find_account(
+        &self,
+        req: &Request<'_>,
+        name: &str,
+        env: &AdmissionContext<'_>,
+    ) -> Result<Arc<AccountView>, Status> {
         let lookup_error = |reason: &str| {
             req.forbidden(&format!("error looking up service account {}/{name}: {reason}", req.namespace))
         };

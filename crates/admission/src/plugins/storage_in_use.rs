@@ -6,7 +6,7 @@ use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use serde_json::Value;
 
-/// Group, resource and finalizer.
+/// The API group and resource name of each protected kind, and the finalizer that it gets.
 const FINALIZERS: [(&str, &str, &str); 3] = [
     ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),
     ("", "persistentvolumes", "kubernetes.io/pv-protection"),

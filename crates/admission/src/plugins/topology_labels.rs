@@ -1,4 +1,5 @@
-//! PodTopologyLabels: copies the zone and region labels of the node to a pod, for the downward API.
+//! PodTopologyLabels: copies a node's zone and region labels to the pods that are bound to it, so that they can read
+//! the labels through the downward API.
 
 use crate::paths::{object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};

@@ -1,4 +1,4 @@
-//! Tests of the plugin order and of the chain's options.
+//! Tests for the plugin order and the chain's options.
 
 use kybern_admission::{Chain, ChainOptions, Error};
 

@@ -1,4 +1,4 @@
-//! Tests of storage, ingress and runtime classes, and of image pull policies.
+//! Tests for the plugins that handle storage, ingress and runtime classes and image pull policies.
 
 use crate::support::{Call, FakeLister};
 use kybern_admission::{ChainOptions, Operation};
@@ -60,7 +60,7 @@ fn an_ingress_without_a_class_gets_the_default() {
     let admitted_class =
         |ingress: Value| call().send(&lister(), ingress).expect("admitted")["spec"]["ingressClassName"].clone();
     assert_eq!(admitted_class(json!({ "spec": {} })), json!("web"));
-    assert_eq!(admitted_class(json!({ "spec": { "ingressClassName": "own" } })), json!("own"));
+    assert_eq!(admitted_class(json!({ "spec": { "ingressClassName": "custom" } })), json!("custom"));
     let annotated = json!({ "metadata": { "annotations": { "kubernetes.io/ingress.class": "old" } }, "spec": {} });
     assert_eq!(admitted_class(annotated), Value::Null);
     assert_eq!(call().send(&FakeLister::new(), json!({ "spec": {} })).expect("admitted"), json!({ "spec": {} }));
@@ -74,8 +74,9 @@ fn new_storage_objects_get_a_protection_finalizer() {
         ("storage.k8s.io", "volumeattributesclasses", "", "kubernetes.io/vac-protection"),
     ] {
         let call = Call { group, resource, namespace, ..Call::default() };
-        let stored = call.send(&FakeLister::new(), json!({ "metadata": { "finalizers": ["own"] } })).expect("admitted");
-        assert_eq!(stored["metadata"]["finalizers"], json!(["own", finalizer]));
+        let stored =
+            call.send(&FakeLister::new(), json!({ "metadata": { "finalizers": ["custom"] } })).expect("admitted");
+        assert_eq!(stored["metadata"]["finalizers"], json!(["custom", finalizer]));
         let update = Call { operation: Operation::Update, old: Some(json!({})), ..call };
         let stored = update.send(&FakeLister::new(), json!({ "metadata": {} })).expect("admitted");
         assert!(stored["metadata"]["finalizers"].is_null(), "an update may remove the finalizer");
@@ -85,7 +86,7 @@ fn new_storage_objects_get_a_protection_finalizer() {
 #[test]
 fn claim_can_be_expanded_only_if_its_class_allows_it() {
     let mut lister = FakeLister::new();
-    for (name, expandable) in [("elastic", true), ("stiff", false)] {
+    for (name, expandable) in [("expandable", true), ("fixed-size", false)] {
         lister.put("storage.k8s.io", "storageclasses", "", name, json!({ "allowVolumeExpansion": expandable }));
     }
     let claim = |class: &str, size: &str, phase: &str| {
@@ -97,11 +98,11 @@ fn claim_can_be_expanded_only_if_its_class_allows_it() {
         let call = Call { resource: "persistentvolumeclaims", operation: Operation::Update, old, ..Call::default() };
         call.send(&lister, claim(class, size, phase)).map(drop).map_err(|status| status.message)
     };
-    assert_eq!(resize("elastic", "Bound", "3Gi"), Ok(()));
-    assert_eq!(resize("stiff", "Bound", "2048Mi"), Ok(()), "the same size");
-    let error = resize("stiff", "Bound", "3Gi").expect_err("refused");
+    assert_eq!(resize("expandable", "Bound", "3Gi"), Ok(()));
+    assert_eq!(resize("fixed-size", "Bound", "2048Mi"), Ok(()), "the same size");
+    let error = resize("fixed-size", "Bound", "3Gi").expect_err("refused");
     assert!(error.contains("only dynamically provisioned pvc can be resized"), "{error}");
-    let error = resize("elastic", "Pending", "3Gi").expect_err("refused");
+    let error = resize("expandable", "Pending", "3Gi").expect_err("refused");
     assert!(error.contains("Only bound persistent volume claims can be expanded"), "{error}");
 }
 

@@ -1,4 +1,4 @@
-//! Tests of DeviceAdminAccess.
+//! Tests for the DeviceAdminAccess plugin.
 
 use crate::support::{Call, FakeLister};
 use kybern_admission::Operation;

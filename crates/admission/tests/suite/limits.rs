@@ -1,4 +1,4 @@
-//! Tests of LimitRanger.
+//! Tests for the LimitRanger and ResourceQuota plugins.
 
 use crate::support::{Call, FakeLister};
 use kybern_admission::Operation;
@@ -33,7 +33,8 @@ fn defaults_fill_in_missing_requests_and_limits() {
     assert!(stored["metadata"]["annotations"].is_null() && stored["spec"]["containers"][0]["resources"].is_null());
 }
 
-/// Each case has a LimitRange item, the CPU of two containers as `REQUEST/LIMIT`, and the expected error.
+/// Each case has a LimitRange item, the CPU amounts for two containers as `REQUEST/LIMIT` (`-` means unset), and the
+/// expected error.
 #[test]
 fn resources_outside_the_limit_range_are_rejected() {
     let cases = [
@@ -103,7 +104,7 @@ fn an_init_container_counts_together_with_the_sidecars_that_start_before_it() {
         Call::default().send(&lister, new_pod)
     };
     assert!(create_pod(json!([init, sidecar])).is_ok());
-    let error = create_pod(json!([sidecar, init])).expect_err("the sidecar runs beside the init container");
+    let error = create_pod(json!([sidecar, init])).expect_err("the sidecar runs alongside the init container");
     assert!(error.message.ends_with("maximum cpu usage per Pod is 2, but limit is 3"), "{}", error.message);
 }
 

@@ -1,4 +1,4 @@
-//! Tests of admission control.
+//! Tests for admission control.
 
 mod chain;
 mod classes;

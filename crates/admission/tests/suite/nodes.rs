@@ -1,6 +1,6 @@
-//! Tests of NodeRestriction.
+//! Tests for the NodeRestriction plugin.
 
-use crate::plugins::request;
+use crate::plugins::signing_request;
 use crate::support::{Call, FakeLister};
 use kybern_admission::Operation::{self, Create, Delete, Update};
 use serde_json::{Value, json};
@@ -124,10 +124,10 @@ fn node_may_only_change_the_expansion_fields_in_a_claim_status() {
         new
     };
     for (case, subresource, new, allowed) in [
-        ("its size", "status", with_field("/status/capacity", json!({ "storage": "2Gi" })), true),
-        ("its phase", "status", with_field("/status/phase", json!("Lost")), false),
-        ("its labels", "status", with_field("/metadata", json!({ "name": "data", "labels": { "a": "b" } })), false),
-        ("the claim itself", "", with_field("/status/capacity", json!({ "storage": "2Gi" })), false),
+        ("the capacity", "status", with_field("/status/capacity", json!({ "storage": "2Gi" })), true),
+        ("the phase", "status", with_field("/status/phase", json!("Lost")), false),
+        ("the labels", "status", with_field("/metadata", json!({ "name": "data", "labels": { "a": "b" } })), false),
+        ("not through the status subresource", "", with_field("/status/capacity", json!({ "storage": "2Gi" })), false),
     ] {
         let (resource, operation, old) = ("persistentvolumeclaims", Update, Some(old.clone()));
         let call = Call { resource, subresource, name: "data", operation, old, ..Call::default() };
@@ -201,7 +201,7 @@ fn node_may_only_create_mirror_pods_without_references() {
             false,
         ),
         (
-            "a variable from its own fields",
+            "a variable from a pod field",
             |p| {
                 p["spec"]["containers"][0]["env"][0] =
                     json!({ "name": "A", "valueFrom": { "fieldRef": { "fieldPath": "metadata.name" } } });
@@ -234,7 +234,8 @@ fn node_may_only_write_pods_bound_to_it() {
             ("mine", None, own_pod_allowed && subresource != "status"),
             ("other", None, other_pod_allowed),
             ("ghost", None, false),
-            // The check uses the request's stored pod, not another pod with the same name.
+            // The check uses the request's `old` pod (bound to n2), not the pod with the same name in the lister (bound
+            // to n1).
             ("mine", Some(stored("n2")), false),
         ];
         for (name, old, allowed) in cases {
@@ -259,7 +260,7 @@ fn pod_status_update_cannot_change_labels_or_resource_claims() {
     assert_eq!(update_field("/status", json!({ "phase": "Running" })), Ok(()));
     assert!(update_field("/metadata/labels", json!({ "a": "c" })).is_err());
     assert!(update_field("/metadata", json!({})).is_err(), "labels removed");
-    // CVE-2025-4563: a claim in the status would give the node access to it.
+    // CVE-2025-4563: by adding a ResourceClaim to the status, the node would gain access to that claim.
     assert!(update_field("/status", json!({ "resourceClaimStatuses": [{ "name": "r" }] })).is_err());
     assert!(update_field("/status", json!({ "extendedResourceClaimStatus": { "resourceClaimName": "r" } })).is_err());
 }
@@ -268,13 +269,13 @@ fn pod_status_update_cannot_change_labels_or_resource_claims() {
 fn node_may_only_request_tokens_that_its_pods_use() {
     let token_request = |kind: &str, name: &str, uid: &str, audiences: Value| json!({ "spec": { "boundObjectRef": { "kind": kind, "apiVersion": "v1", "name": name, "uid": uid }, "audiences": audiences } });
     for (case, account, object, allowed) in [
-        ("its pod", "web", token_request("Pod", "mine", "u", json!(["vault"])), true),
+        ("a pod on the node", "web", token_request("Pod", "mine", "u", json!(["vault"])), true),
         ("an audience that the pod does not use", "web", token_request("Pod", "mine", "u", json!(["api"])), false),
         ("API server", "web", token_request("Pod", "mine", "u", json!([])), true),
         ("API server, not projected by the pod", "web", token_request("Pod", "no-api-token", "u", json!([])), false),
         ("another audience of that pod", "web", token_request("Pod", "no-api-token", "u", json!(["vault"])), true),
-        ("for its inline volume", "web", token_request("Pod", "mine", "u", json!(["files"])), true),
-        ("for its claim's volume", "web", token_request("Pod", "mine", "u", json!(["disks"])), true),
+        ("the driver of an inline CSI volume", "web", token_request("Pod", "mine", "u", json!(["files"])), true),
+        ("the driver of a claimed CSI volume", "web", token_request("Pod", "mine", "u", json!(["disks"])), true),
         ("two audiences", "web", token_request("Pod", "mine", "u", json!(["vault", ""])), false),
         ("another node's pod", "web", token_request("Pod", "other", "u", json!([])), false),
         ("a pod that is gone", "web", token_request("Pod", "ghost", "u", json!([])), false),
@@ -316,7 +317,7 @@ fn node_may_only_write_its_own_lease_and_certificate_requests() {
             namespace: "",
             ..Call::default()
         };
-        send(call, request(subject, signer)).is_ok()
+        send(call, signing_request(subject, signer)).is_ok()
     };
     assert!(create_csr("/O=system:nodes/CN=system:node:n1", "kube-apiserver-client-kubelet"));
     assert!(!create_csr("/O=system:nodes/CN=system:node:n2", "kube-apiserver-client-kubelet"));

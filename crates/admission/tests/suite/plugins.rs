@@ -1,4 +1,4 @@
-//! Tests of the plugins that have no test file of their own. Each test runs the whole chain.
+//! Tests for the plugins that have no test file of their own. Each test runs the whole chain.
 
 use crate::support::{Call, FakeLister};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -14,7 +14,7 @@ fn plain_pod() -> Value {
     pod(json!({ "containers": [{ "name": "c", "image": "i" }] }))
 }
 
-/// Creates a pod and returns its spec.
+/// Sends a request to create the pod, and returns its spec after admission.
 fn admitted_spec(lister: &FakeLister, pod: Value) -> Value {
     Call::default().send(lister, pod).expect("admitted")["spec"].clone()
 }
@@ -77,12 +77,15 @@ fn a_pod_gets_the_default_account_and_its_token() {
 #[test]
 fn token_is_mounted_unless_automount_is_disabled_or_the_path_is_in_use() {
     let mut lister = FakeLister::new();
-    lister.put("", "serviceaccounts", "ns", "quiet", json!({ "automountServiceAccountToken": false }));
-    lister.put("", "serviceaccounts", "ns", "pulls", json!({ "imagePullSecrets": [{ "name": "reg" }] }));
+    lister.put("", "serviceaccounts", "ns", "no-automount", json!({ "automountServiceAccountToken": false }));
+    lister.put("", "serviceaccounts", "ns", "with-pull-secret", json!({ "imagePullSecrets": [{ "name": "reg" }] }));
     // Each case has the service account, the pod's automount field, and whether the token is mounted.
-    for (account, automount, mounted) in
-        [("default", None, true), ("default", Some(false), false), ("quiet", None, false), ("quiet", Some(true), true)]
-    {
+    for (account, automount, mounted) in [
+        ("default", None, true),
+        ("default", Some(false), false),
+        ("no-automount", None, false),
+        ("no-automount", Some(true), true),
+    ] {
         let mut pod = plain_pod();
         pod["spec"]["serviceAccountName"] = account.into();
         if let Some(automount) = automount {
@@ -93,7 +96,7 @@ fn token_is_mounted_unless_automount_is_disabled_or_the_path_is_in_use() {
     let path = "/var/run/secrets/kubernetes.io/serviceaccount";
     let custom_mounts = json!([{ "name": "mine", "mountPath": path }]);
     let spec_of = |containers: Value| {
-        admitted_spec(&lister, pod(json!({ "containers": containers, "serviceAccountName": "pulls" })))
+        admitted_spec(&lister, pod(json!({ "containers": containers, "serviceAccountName": "with-pull-secret" })))
     };
     let all_custom = spec_of(json!([{ "name": "a", "volumeMounts": custom_mounts.clone() }]));
     assert!(all_custom["volumes"].is_null(), "no container needs the token volume: {all_custom}");
@@ -103,7 +106,7 @@ fn token_is_mounted_unless_automount_is_disabled_or_the_path_is_in_use() {
     assert_eq!(one_custom["containers"][1]["volumeMounts"][0]["mountPath"], path);
     let mut pod = plain_pod();
     pod["spec"]["imagePullSecrets"] = json!([{ "name": "own" }]);
-    pod["spec"]["serviceAccountName"] = "pulls".into();
+    pod["spec"]["serviceAccountName"] = "with-pull-secret".into();
     assert_eq!(admitted_spec(&lister, pod)["imagePullSecrets"], json!([{ "name": "own" }]));
 }
 
@@ -137,7 +140,7 @@ fn lister_with_priority_classes() -> FakeLister {
     lister.put("scheduling.k8s.io", "priorityclasses", "", "high", class(1000, false));
     let mut non_preempting = class(500, false);
     non_preempting["preemptionPolicy"] = "Never".into();
-    lister.put("scheduling.k8s.io", "priorityclasses", "", "polite", non_preempting);
+    lister.put("scheduling.k8s.io", "priorityclasses", "", "non-preempting", non_preempting);
     lister
 }
 
@@ -163,7 +166,7 @@ fn priority_is_resolved_from_the_priority_class() {
     let cases = [
         (json!({}), Ok((0, "PreemptLowerPriority"))),
         (json!({ "priorityClassName": "high" }), Ok((1000, "PreemptLowerPriority"))),
-        (json!({ "priorityClassName": "polite" }), Ok((500, "Never"))),
+        (json!({ "priorityClassName": "non-preempting" }), Ok((500, "Never"))),
         (json!({ "priorityClassName": "system-node-critical" }), Ok((2_000_001_000, "PreemptLowerPriority"))),
         (json!({ "priorityClassName": "high", "priority": 1000 }), Ok((1000, "PreemptLowerPriority"))),
         (json!({ "priorityClassName": "high", "priority": 1 }), Err("must not be provided")),
@@ -187,22 +190,22 @@ fn priority_is_resolved_from_the_priority_class() {
         }
     }
     let mut lister = lister_with_priority_classes();
-    lister.put("scheduling.k8s.io", "priorityclasses", "", "usual", json!({ "value": 7, "globalDefault": true }));
+    lister.put("scheduling.k8s.io", "priorityclasses", "", "normal", json!({ "value": 7, "globalDefault": true }));
     let defaulted = admitted_spec(&lister, plain_pod());
-    assert_eq!((&defaulted["priority"], &defaulted["priorityClassName"]), (&json!(7), &json!("usual")));
+    assert_eq!((&defaulted["priority"], &defaulted["priorityClassName"]), (&json!(7), &json!("normal")));
 }
 
 #[test]
 fn second_default_priority_class_is_rejected() {
     let mut lister = FakeLister::new();
     let default = json!({ "value": 7, "globalDefault": true });
-    lister.put("scheduling.k8s.io", "priorityclasses", "", "usual", default.clone());
+    lister.put("scheduling.k8s.io", "priorityclasses", "", "normal", default.clone());
     let send = |name: &'static str| {
         let call =
             Call { group: "scheduling.k8s.io", resource: "priorityclasses", namespace: "", name, ..Call::default() };
         call.send(&lister, default.clone())
     };
-    assert!(send("usual").is_ok());
+    assert!(send("normal").is_ok());
     assert_eq!(send("other").expect_err("refused").code, 403);
 }
 
@@ -284,8 +287,8 @@ fn approving_and_signing_require_permission_on_the_signer() {
     }
 }
 
-/// Returns a CertificateSigningRequest for this subject, created by openssl.
-pub fn request(subject: &str, signer: &str) -> Value {
+/// Returns a CertificateSigningRequest for this subject. Runs `openssl` to generate the request.
+pub fn signing_request(subject: &str, signer: &str) -> Value {
     let dir = tempfile::tempdir().expect("dir");
     let out = std::process::Command::new("openssl")
         .current_dir(dir.path())
@@ -303,31 +306,31 @@ fn client_csr_for_the_masters_or_servers_group_is_rejected() {
         Call { group: CSR.0, resource: CSR.1, namespace: "", ..Call::default() }.send(&FakeLister::new(), object)
     };
     let signer = "kube-apiserver-client";
-    assert!(send(request("/O=dev/CN=jane", signer)).is_ok());
+    assert!(send(signing_request("/O=dev/CN=jane", signer)).is_ok());
     for subject in [
         "/O=system:masters/CN=jane",
         "/O=dev/O=system:masters/CN=jane",
         "/O=dev+O=system:masters/CN=jane",
         "/O=dev/O=kybern:servers/CN=jane",
     ] {
-        assert_eq!(send(request(subject, signer)).expect_err(subject).code, 403, "{subject}");
+        assert_eq!(send(signing_request(subject, signer)).expect_err(subject).code, 403, "{subject}");
     }
-    assert!(send(request("/O=system:masters/CN=jane", "legacy-unknown")).is_ok());
+    assert!(send(signing_request("/O=system:masters/CN=jane", "legacy-unknown")).is_ok());
     for broken in ["", "!", "eA=="] {
         let object = json!({ "spec": { "signerName": "kubernetes.io/kube-apiserver-client", "request": broken } });
         assert!(send(object).is_err(), "{broken}");
     }
 }
 
-/// CVE-2023-2728, CVE-2024-3177: some references to Secrets were not checked.
+/// Regression test for CVE-2023-2728 and CVE-2024-3177, in which Kubernetes did not check some references to Secrets.
 #[test]
 fn enforce_mountable_secrets_applies_to_every_secret_reference() {
     let mut lister = FakeLister::new();
     let account = json!({
         "metadata": { "annotations": { "kubernetes.io/enforce-mountable-secrets": "true" } },
-        "secrets": [{ "name": "own" }], "imagePullSecrets": [{ "name": "pull" }],
+        "secrets": [{ "name": "listed" }], "imagePullSecrets": [{ "name": "pull" }],
     });
-    lister.put("", "serviceaccounts", "ns", "bounded", account);
+    lister.put("", "serviceaccounts", "ns", "restricted", account);
     let env = |secret: &str| json!({ "env": [{ "name": "E", "valueFrom": { "secretKeyRef": { "name": secret, "key": "k" } } }] });
     let env_from = |secret: &str| json!({ "envFrom": [{ "secretRef": { "name": secret } }] });
     let container = |mut fields: Value| {
@@ -336,7 +339,7 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
         fields
     };
     let pod_with = |field: &str, value: Value| {
-        let mut spec = json!({ "serviceAccountName": "bounded", "containers": [{ "name": "m", "image": "i" }] });
+        let mut spec = json!({ "serviceAccountName": "restricted", "containers": [{ "name": "m", "image": "i" }] });
         spec[field] = value;
         pod(spec)
     };
@@ -349,13 +352,13 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
             pod_with("initContainers", json!([container(env_from(secret))])),
         ]
     };
-    for (listed, unlisted) in pods_using("own").into_iter().zip(pods_using("foreign")) {
+    for (listed, unlisted) in pods_using("listed").into_iter().zip(pods_using("unlisted")) {
         Call::default().send(&lister, listed.clone()).unwrap_or_else(|e| panic!("{listed}: {e}"));
         let error = Call::default().send(&lister, unlisted.clone()).expect_err("refused");
         assert_eq!(error.code, 403, "{unlisted}");
-        assert!(error.message.contains("service account bounded does not reference that secret"), "{error}");
+        assert!(error.message.contains("service account restricted does not reference that secret"), "{error}");
     }
-    for debug_container in [env("foreign"), env_from("foreign")] {
+    for debug_container in [env("unlisted"), env_from("unlisted")] {
         let call = Call {
             subresource: "ephemeralcontainers",
             operation: Operation::Update,
@@ -367,10 +370,11 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
             .expect_err("refused");
         assert!(error.message.contains("ephemeral container c with env"), "{error}");
     }
-    let pull_error =
-        Call::default().send(&lister, pod_with("imagePullSecrets", json!([{ "name": "own" }]))).expect_err("refused");
-    assert!(pull_error.message.contains("imagePullSecrets[0].name=\"own\" is not allowed"), "{pull_error}");
-    let mut unrestricted = pods_using("foreign")[2].clone();
+    let pull_error = Call::default()
+        .send(&lister, pod_with("imagePullSecrets", json!([{ "name": "listed" }])))
+        .expect_err("refused");
+    assert!(pull_error.message.contains("imagePullSecrets[0].name=\"listed\" is not allowed"), "{pull_error}");
+    let mut unrestricted = pods_using("unlisted")[2].clone();
     unrestricted["spec"]["serviceAccountName"] = "default".into();
     Call::default().send(&lister, unrestricted).expect("another account is not restricted");
 }

@@ -1,4 +1,4 @@
-//! Tests of NodeDeclaredFeatureValidator and PodResizeValidator.
+//! Tests for the NodeDeclaredFeatureValidator and PodResizeValidator plugins.
 
 use crate::support::{Call, FakeLister};
 use kybern_admission::Operation;
@@ -13,7 +13,7 @@ fn lister() -> FakeLister {
     lister
 }
 
-/// Returns a guaranteed pod with an init container.
+/// Returns a pod in the Guaranteed QoS class that has one container and one init container.
 fn pod(node: &str, cpu: &str, init_cpu: &str) -> Value {
     let container = |cpu: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu, "memory": "256Mi"}}});
     json!({
@@ -48,7 +48,7 @@ fn resize_is_rejected_if_the_node_lacks_a_required_feature() {
     assert_eq!(resize("new", "1", "2"), missing_features_error("InPlacePodVerticalScalingInitContainers", "new"));
     assert_eq!(resize("static-cpus", "2", "1"), missing_features_error("GuaranteedQoSPodCPUResize", "static-cpus"));
     assert_eq!(resize("static-cpus", "1000m", "2"), Ok(()));
-    assert_eq!(resize("old", "2", "2"), Ok(()), "agents of older releases declare no features");
+    assert_eq!(resize("old", "2", "2"), Ok(()), "node agents from older releases declare no features");
     assert_eq!(resize("", "2", "2"), Ok(()), "the pod has no node yet");
     assert_eq!(resize("gone", "2", "1"), Err(("node \"gone\" not found".to_owned(), Vec::new())));
 }

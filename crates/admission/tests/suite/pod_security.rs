@@ -1,4 +1,4 @@
-//! Tests of PodSecurity with `cases/pod-security.yaml`, and of its labels and settings.
+//! Tests for the PodSecurity plugin: its checks (with the cases in `cases/pod-security.yaml`), labels and settings.
 
 use crate::support::{Call, FakeLister};
 use kybern_admission::{ChainOptions, Operation};
@@ -19,7 +19,8 @@ struct Case {
     baseline: String,
     #[serde(default)]
     restricted: String,
-    /// The expected findings, keyed by `level:version`.
+    /// The expected findings for older versions, keyed by `level:version`. `baseline` and `restricted` hold those for
+    /// the latest version.
     #[serde(default)]
     at: BTreeMap<String, String>,
 }
@@ -59,7 +60,7 @@ fn pod(case: &Case) -> Value {
     pod
 }
 
-/// A lister whose namespace `ns` has these labels.
+/// Returns a lister whose namespace `ns` has these labels, each prefixed with `pod-security.kubernetes.io/`.
 fn lister_with_labels(labels: &Value) -> FakeLister {
     let mut lister = FakeLister::new();
     let labels: serde_json::Map<String, Value> = labels
@@ -180,7 +181,7 @@ fn namespace_labels_must_have_valid_levels_and_versions() {
         assert!(error.message.contains(part), "{}", error.message);
     }
     let update = Call { operation: Operation::Update, old: Some(invalid.clone()), ..create() };
-    update.send(&FakeLister::new(), invalid).expect("existing errors may stay");
+    update.send(&FakeLister::new(), invalid).expect("labels that were already invalid do not block an update");
     for good in ["latest", "v1.0", "v1.36", "v1.99"] {
         let labels = json!({key("enforce"): "restricted", key("enforce-version"): good});
         create().send(&FakeLister::new(), namespace(&labels)).expect(good);

@@ -17,8 +17,8 @@ type Key = (String, String, String, String);
 pub struct FakeLister(BTreeMap<Key, Object>);
 
 impl FakeLister {
-    /// Creates the namespaces `ns`, `kube-system` and `default`, each with its default service account, and the
-    /// terminating namespace `dying`.
+    /// Creates a lister that contains the namespaces `ns`, `kube-system` and `default`, each with its default service
+    /// account, and the terminating namespace `dying`.
     pub fn new() -> Self {
         let mut lister = Self::default();
         for namespace in ["ns", "kube-system", "default"] {
@@ -71,7 +71,8 @@ impl IdGenerator for FixedIds {
     }
 }
 
-/// A request. By default `jane` creates an object in `ns`.
+/// A test request, and the side effects that the plugins produce for it. By default, the user `jane` creates the pod
+/// `x` in the namespace `ns`.
 pub struct Call<'a> {
     pub user: &'a str,
     pub operation: Operation,
@@ -83,9 +84,9 @@ pub struct Call<'a> {
     pub old: Option<Value>,
     /// The user's permissions on signers, each as `VERB NAME`.
     pub permissions: &'a [&'a str],
-    /// The warnings for the client.
+    /// The warnings that the plugins have sent to the client.
     pub warnings: Mutex<Vec<String>>,
-    /// The audit annotations.
+    /// The audit annotations that the plugins have added.
     pub annotations: Mutex<BTreeMap<String, String>>,
     /// Set if a plugin has called `await_object`.
     pub awaits_object: AtomicBool,
@@ -111,7 +112,8 @@ impl Default for Call<'_> {
 }
 
 impl Call<'_> {
-    /// Sends the request through the default chain, running the mutating phase twice. Returns the object to be stored.
+    /// Sends the request through the default chain, running the mutating phase twice to check that it is idempotent.
+    /// Returns the object to be stored.
     pub fn send(&self, lister: &FakeLister, object: Value) -> Result<Value, Status> {
         self.send_with_options(&ChainOptions::default(), lister, object)
     }

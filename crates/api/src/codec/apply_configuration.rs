@@ -1,4 +1,4 @@
-//! The configuration that a client sends for a server-side apply.
+//! Decodes apply configurations: the partial objects that clients send in server-side apply requests.
 
 use super::check::Seed;
 use super::decode::{
@@ -15,12 +15,13 @@ use serde::de::DeserializeSeed;
 use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
-/// Checks the configuration of a server-side apply against the served version. The configuration is YAML or JSON, and
-/// must contain `kind` and `apiVersion`.
+/// Decodes an apply configuration and checks it against the schema of the served version. The configuration is YAML or
+/// JSON, and must contain `kind` and `apiVersion`.
 ///
-/// The tree contains everything that the client owns. Values are made canonical and nulls are removed, but empty lists,
-/// empty maps, zeros and false are kept. The tree is neither converted nor defaulted, so the merged object must go
-/// through [`super::decode_tree`], which omits the values that Kubernetes does not store.
+/// The resulting JSON tree contains every field that the client wants to own. Values are made canonical and nulls are
+/// removed, but empty lists, empty maps, zeros and false are kept. The tree is neither converted nor defaulted, so
+/// after it has been merged into the stored object, the result must go through [`super::decode_tree`], which omits the
+/// values that Kubernetes does not store.
 ///
 /// # Errors
 /// - 400 for a configuration that cannot be parsed, is of another kind, or has managedFields.
@@ -50,7 +51,7 @@ pub fn decode_config(
     }
     let (inapplicable, duplicates): (Vec<_>, Vec<_>) =
         findings.problems.into_iter().partition(Problem::is_inapplicable);
-    // Duplicate fields have their own error message, see below.
+    // `lenient` keeps `finish` from rejecting duplicate fields, because they get their own error message below.
     let mut decoded =
         finish(tree, duplicates, expected, validation.lenient(), |message| cannot_be_handled(expected, &message))?;
     if !decoded.has_type_meta {
@@ -73,7 +74,8 @@ pub fn decode_config(
     Ok(decoded)
 }
 
-/// Checks a configuration that an admission policy has created. `definition` is the name of its kind's schema.
+/// Checks an apply configuration that a MutatingAdmissionPolicy has produced. `definition` is the name of the OpenAPI
+/// definition for the object's kind.
 ///
 /// # Errors
 /// Returns Kubernetes' message for values of the wrong type, unknown fields, and list items with duplicate keys.
@@ -95,7 +97,7 @@ fn type_error(bytes: &[u8], node: &SchemaNode, def: &KindDef, served: &ServedVer
     (!findings.problems.is_empty()).then(|| typed_patch_error(&tree, def, served, &findings.problems))
 }
 
-/// Parses YAML without a schema. Returns None if it has aliases, since they can expand exponentially.
+/// Parses YAML without a schema. Returns None if the document has aliases, since they can expand exponentially.
 fn yaml_tree(bytes: &[u8]) -> Option<Value> {
     let options = serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true, with_snippet: false,

@@ -1,5 +1,5 @@
-//! Searches JSON text in blocks of 64 bytes. The result for a block is a bit mask with one bit for each byte, the first
-//! byte in the lowest bit.
+//! Searches JSON text in blocks of 64 bytes. The result for a block is a bit mask with one bit for each byte; the
+//! lowest bit stands for the first byte.
 
 use wide::u8x16;
 
@@ -17,13 +17,13 @@ impl Block {
         Self(std::array::from_fn(|i| u8x16::new(lanes[i])))
     }
 
-    /// Returns the positions of this byte.
+    /// Returns a mask of the positions at which `byte` occurs.
     pub(super) fn positions_of(&self, byte: u8) -> u64 {
         self.matches(byte, |lanes| lanes)
     }
 
-    /// Returns the positions of a brace and of the corresponding bracket: `{` and `[`, or `}` and `]`. The two differ
-    /// only in bit 0x20.
+    /// Returns a mask of the positions at which `brace` or the corresponding bracket occurs: `{` and `[`, or `}` and
+    /// `]`. A brace and its bracket differ only in bit 0x20.
     pub(super) fn positions_of_brace_or_bracket(&self, brace: u8) -> u64 {
         self.matches(brace, |lanes| lanes | u8x16::splat(0x20))
     }
@@ -54,15 +54,15 @@ pub(super) fn find(text: &[u8], mut search: impl FnMut(&Block) -> u64) -> Option
 /// Tracks across blocks which bytes are inside JSON strings.
 #[derive(Debug, Default)]
 pub(super) struct StringTracker {
-    /// All bits are set when the last block ended inside a string.
+    /// All ones if the previous block ended inside a string, and zero otherwise.
     ended_in_string: u64,
-    /// The lowest bit is set when the last block ended with a backslash that escapes the next byte.
+    /// 1 if the previous block ended with a backslash that escapes the next byte, and zero otherwise.
     pending_escape: u64,
 }
 
 impl StringTracker {
-    /// Returns the positions in the next block that are inside strings, including opening quotes and excluding closing
-    /// ones.
+    /// Returns a mask of the positions in `block` that are inside strings, including opening quotes and excluding
+    /// closing ones. Blocks must be passed in order.
     pub(super) fn string_mask(&mut self, block: &Block) -> u64 {
         let mut escaped = std::mem::take(&mut self.pending_escape);
         let mut backslashes = block.positions_of(b'\\') & !escaped;

@@ -12,8 +12,8 @@ pub(super) fn quantity(text: &str) -> Option<Cow<'_, str>> {
     text.parse::<Quantity>().ok().map(|q| Cow::Owned(q.to_string()))
 }
 
-/// Recognises the common forms that need no parsing: a small number that no larger suffix could shorten,
-/// followed by nothing, `m`, or a binary suffix.
+/// Recognises common quantities that are already canonical, without parsing them: a small number that no larger suffix
+/// could shorten, followed by nothing, `m`, or a binary suffix.
 fn is_canonical_quantity(text: &str) -> bool {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, suffix) = text.split_at(digits);
@@ -27,7 +27,7 @@ fn is_canonical_quantity(text: &str) -> bool {
     }
 }
 
-/// Returns a time in whole seconds, UTC; None for an invalid time.
+/// Returns an RFC 3339 time in UTC, truncated to whole seconds; None for an invalid time.
 pub(super) fn seconds(text: &str) -> Option<Cow<'_, str>> {
     if has_shape(text, b"0000-00-00T00:00:00Z") && time::parse(text).is_some() {
         return Some(Cow::Borrowed(text));
@@ -35,8 +35,8 @@ pub(super) fn seconds(text: &str) -> Option<Cow<'_, str>> {
     time::parse(text).map(|t| Cow::Owned(time::rfc3339(t)))
 }
 
-/// Returns a time in microseconds, UTC. Returns None if the time is invalid or does not have exactly six fractional
-/// digits, which Kubernetes requires.
+/// Returns an RFC 3339 time in UTC with microsecond precision. Returns None if the time is invalid or does not have
+/// exactly six fractional digits, which Kubernetes requires.
 pub(super) fn micros(text: &str) -> Option<Cow<'_, str>> {
     let (date, zone) = text.split_at_checked(MICRO_TIME_SHAPE.len())?;
     if !has_shape(date, MICRO_TIME_SHAPE) || zone.starts_with(|c: char| c.is_ascii_digit()) {

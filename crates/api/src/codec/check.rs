@@ -1,5 +1,6 @@
-//! Decodes a parser's output into a tree in one pass: drops and records unknown fields, checks types, removes
-//! nulls and makes values canonical. Works with every serde data format, and with trees.
+//! Builds a JSON tree from a parser's output and checks it against a schema, in one pass: drops and records unknown
+//! fields, checks types, removes nulls and makes values canonical. The input can be in any serde data format, or
+//! another JSON tree.
 
 use super::findings::{Findings, Mismatch};
 use super::{canonical, list_keys, untyped};
@@ -9,7 +10,7 @@ use serde_json::{Map, Number, Value};
 use std::borrow::Cow;
 use std::fmt;
 
-/// Decodes a tree that was derived from `old`. Since `old` has already been checked, unchanged parts are skipped.
+/// Decodes `new`, a modified copy of `old`. Since `old` has already been checked, unchanged parts are skipped.
 pub(super) fn read_changed(
     node: &SchemaNode,
     old: &Value,
@@ -49,7 +50,7 @@ pub(super) fn read_changed(
     Ok(Value::Object(map))
 }
 
-/// Deserialises a value and checks it against the schema `node`.
+/// A `DeserializeSeed` that deserialises a value and checks it against the schema `node`.
 pub(super) struct Seed<'a> {
     pub(super) node: &'a SchemaNode,
     pub(super) findings: &'a mut Findings,
@@ -78,7 +79,7 @@ impl Seed<'_> {
         Err(E::custom("malformed value"))
     }
 
-    fn canonical<E: serde::de::Error>(self, text: Cow<'_, str>) -> Result<Value, E> {
+    fn canonicalize<E: serde::de::Error>(self, text: Cow<'_, str>) -> Result<Value, E> {
         let canonical_text = match self.node.ty {
             Type::Quantity => canonical::quantity(&text),
             Type::Time => canonical::seconds(&text),
@@ -99,7 +100,7 @@ impl Seed<'_> {
     fn check_string<E: serde::de::Error>(self, text: Cow<'_, str>) -> Result<Value, E> {
         match self.node.ty {
             Type::String | Type::IntOrString => Ok(Value::String(text.into_owned())),
-            Type::Quantity | Type::Time | Type::MicroTime | Type::Bytes => self.canonical(text),
+            Type::Quantity | Type::Time | Type::MicroTime | Type::Bytes => self.canonicalize(text),
             _ => self.type_error("string"),
         }
     }
@@ -110,13 +111,13 @@ impl Seed<'_> {
             Type::Int32 | Type::IntOrString => integer.is_some_and(|i| i32::try_from(i).is_ok()),
             Type::Int64 => integer.is_some(),
             Type::Number => true,
-            Type::Quantity => return self.canonical(Cow::Owned(number.to_string())),
+            Type::Quantity => return self.canonicalize(Cow::Owned(number.to_string())),
             _ => return self.type_error("number"),
         };
         if fits { Ok(Value::Number(number)) } else { self.type_error(format!("number {number}")) }
     }
 
-    /// Reads an object with named fields.
+    /// Reads an object whose fields are declared in `definition`.
     fn read_object<'de, A: MapAccess<'de>>(self, definition: &Definition, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         let mut seen = SeenFields::default();
@@ -124,7 +125,7 @@ impl Seed<'_> {
             let (index, field) = match key {
                 Key::Known(index) => (index, &definition.fields[index]),
                 Key::Unknown(name) if definition.free_form => {
-                    untyped::member(self.findings, &mut map, name, &mut access)?;
+                    untyped::read_member(self.findings, &mut map, name, &mut access)?;
                     continue;
                 }
                 Key::Unknown(name) => {
@@ -258,7 +259,7 @@ enum Key {
     Unknown(String),
 }
 
-/// Looks up a field without copying its name.
+/// Deserialises an object key by looking it up in the definition, so that the names of known fields are not copied.
 struct FieldSeed<'a>(&'a Definition);
 
 impl<'de> DeserializeSeed<'de> for FieldSeed<'_> {
@@ -279,7 +280,7 @@ impl Visitor<'_> for FieldSeed<'_> {
 }
 
 impl Definition {
-    /// True for an empty list or map in a field that Go marks `omitempty`.
+    /// True if `value` is an empty list or map that Go would omit, because `field` is tagged `omitempty`.
     pub(super) fn omits_empty(&self, field: &Field, value: &Value) -> bool {
         self.omit_empty
             && !field.required
@@ -288,7 +289,8 @@ impl Definition {
     }
 }
 
-/// The only list that is defaulted when absent but rejected when empty.
+/// The definition and field name of the only list that is defaulted when absent but rejected when empty. It must not be
+/// omitted when empty, so that validation can reject it.
 const REJECTED_IF_EMPTY: (&str, &str) = ("HPAScalingRules", "policies");
 
 fn is_empty_collection(node: &SchemaNode, value: &Value) -> bool {
@@ -324,7 +326,7 @@ fn malformed_value_message(ty: &Type, text: &str) -> String {
     }
 }
 
-/// Returns the type's name in Kubernetes' error messages.
+/// Returns the Go name of the type, as it appears in Kubernetes' error messages.
 fn go_type(node: &SchemaNode) -> String {
     match &node.ty {
         Type::String | Type::Quantity | Type::Time | Type::MicroTime => "string".into(),

@@ -1,4 +1,4 @@
-//! Decodes request bodies, patched trees and stored bytes into trees.
+//! Decodes request bodies, patch results and stored bytes into JSON trees (`serde_json::Value`).
 
 use super::check::{Seed, read_changed};
 use super::findings::{FieldValidation, Findings, Mismatch, Problem, problem_messages};
@@ -21,7 +21,7 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 /// the object's structure a few levels further down, so a deeper object could not be read back.
 pub const MAX_DEPTH: usize = 100;
 
-/// Returns the nesting depth of a value: its levels of lists and objects.
+/// Returns how many levels of lists and objects are nested in a value.
 pub fn depth(value: &Value) -> usize {
     // This runs on every body, so it avoids a recursive call for scalars, which make up most of a tree.
     let max_depth = |deepest: usize, child: &Value| match child {
@@ -62,9 +62,10 @@ pub struct Decoded {
 pub struct ExpectedType<'a> {
     /// Full name of the OpenAPI definition.
     pub definition: &'a str,
-    /// `v1`, `apps/v1`; None if any version is valid (for options that every group version has).
+    /// The apiVersion, such as `v1` or `apps/v1`. None accepts any version, which is needed for types such as
+    /// DeleteOptions that exist in every group version.
     pub api_version: Option<&'a str>,
-    /// Kind.
+    /// The kind, such as `Pod`.
     pub kind: &'a str,
 }
 
@@ -72,8 +73,8 @@ pub struct ExpectedType<'a> {
 /// version and sets defaults.
 ///
 /// # Errors
-/// 400 for a body that cannot be parsed, is of another kind, or (if strict) has unknown or duplicate fields; 415
-/// for protobuf of a kind without a protobuf message.
+/// 400 for a body that cannot be parsed, is of another kind, or (with strict validation) has unknown or duplicate
+/// fields; 415 for a protobuf body if the kind has no protobuf message.
 pub fn decode_body(
     body_type: BodyType,
     bytes: &[u8],
@@ -88,8 +89,8 @@ pub fn decode_body(
     Ok(decoded)
 }
 
-/// Decodes a body whose type is not in the table of kinds: options, statuses, reviews, scales, bindings. It is
-/// checked like any other body, but gets no defaults.
+/// Decodes a body whose type has an OpenAPI definition but no `KindDef`: options, statuses, reviews, scales, bindings.
+/// It is checked like any other body, but gets no defaults.
 ///
 /// # Errors
 /// The same as for [`decode_body`].
@@ -150,7 +151,7 @@ pub(super) fn read_body(
 /// `before` is the object before the patch, with its defaults already set; unchanged parts are not checked again.
 ///
 /// # Errors
-/// 422 on field `patch`.
+/// 422 if the result is invalid. The error names `patch` as the invalid field.
 pub fn decode_tree(
     mut tree: Value,
     before: Option<&Value>,
@@ -192,8 +193,8 @@ fn take_unchanged_spec(def: &KindDef, tree: &mut Value, before: &Value) -> Optio
     if is_unchanged { tree::remove(tree, "spec") } else { None }
 }
 
-/// Decodes stored bytes into the form in which this release stores objects: zero values are omitted or written as
-/// in Go, and defaults that were introduced later are set.
+/// Decodes stored bytes into the form in which this release stores objects: zero values are omitted or written out as
+/// Go would do it, and defaults that were introduced after the object was stored are set.
 ///
 /// # Errors
 /// 500 if the bytes are not JSON, which indicates a bug in the store.
@@ -205,7 +206,8 @@ pub fn decode_stored(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
     Ok(tree)
 }
 
-/// Sets the initial status of a new object, `{}` or a few zeros, or removes it if the kind has no status.
+/// Resets a new object's status to its zero value (`{}` plus any fields that Go always writes), or removes the status
+/// if the kind has none.
 pub fn reset_status(def: &KindDef, tree: &mut Value) {
     let status = stored_node(def).and_then(|node| zeros::zero(node.member("status")?));
     if let Some(object) = tree.as_object_mut() {
@@ -218,9 +220,9 @@ pub fn reset_status(def: &KindDef, tree: &mut Value) {
 
 /// Keeps the stored pod template if the template in `tree` differs from it only in zero values.
 ///
-/// Older releases stored zero values that this release omits. During a rolling upgrade of the servers, controllers of
-/// the older release compare templates literally. They would treat a normalised template as changed and replace its
-/// pods.
+/// Older Kybern releases stored zero values that this release omits. During a rolling upgrade of the servers,
+/// controllers from the older release compare templates literally. They would treat a normalised template as changed
+/// and replace its pods.
 pub fn keep_stored_template(def: &KindDef, tree: &mut Value, stored: &[u8]) {
     let Some(pointer) = def.pod_template else { return };
     let path = pointer.trim_start_matches('/').replace('/', ".");
@@ -317,7 +319,8 @@ fn read_protobuf(
     Ok(tree)
 }
 
-/// Checks and removes `kind` and `apiVersion`, and converts problems to warnings or an error.
+/// The last step in decoding: checks the nesting depth, checks and removes `kind` and `apiVersion`, and turns
+/// `problems` into warnings or an error, depending on `validation`.
 pub(super) fn finish(
     mut tree: Value,
     problems: Vec<Problem>,
@@ -371,7 +374,7 @@ pub(super) fn mismatch_text(mismatch: &Mismatch) -> String {
     }
 }
 
-/// Returns a 422 error on field `patch`.
+/// Returns a 422 error that names `patch` as the invalid field.
 fn invalid_patch(def: &KindDef, name: &str, message: &str) -> Status {
     let cause = Cause {
         reason: "FieldValueInvalid".into(),

@@ -1,4 +1,4 @@
-//! Finds duplicate keys in the configuration of a server-side apply. Kubernetes reports them with line numbers.
+//! Finds duplicate keys in the body of a server-side apply request. Kubernetes reports them with line numbers.
 
 use super::findings::MAX_PROBLEMS;
 use serde::Deserialize;
@@ -7,8 +7,8 @@ use serde_saphyr::{DuplicateKeyPolicy, Spanned};
 use std::collections::HashSet;
 use std::fmt;
 
-/// Returns a message such as `line 9: key "foo" already set in map` for each duplicate key of a YAML document; none if
-/// the document cannot be read.
+/// Returns a message such as `line 9: key "foo" already set in map` for each duplicate key in a YAML document. Returns
+/// an empty list if the document cannot be parsed.
 pub(super) fn duplicate_keys(yaml: &[u8]) -> Vec<String> {
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins, with_snippet: false };
     let found = serde_saphyr::with_deserializer_from_slice_with_options(yaml, options, |parser| {
@@ -18,7 +18,7 @@ pub(super) fn duplicate_keys(yaml: &[u8]) -> Vec<String> {
     found.unwrap_or_default()
 }
 
-/// The messages for a value and its descendants.
+/// The messages about duplicate keys in a value and its descendants.
 #[derive(Default)]
 struct Messages(Vec<String>);
 

@@ -1,4 +1,4 @@
-//! Encodes trees into stored bytes, and stored bytes into responses.
+//! Encodes JSON trees into the bytes that are stored, and stored bytes into responses.
 
 use super::managed_fields::{expand_managed_fields, packed_list};
 use super::object_meta::object_meta;
@@ -25,7 +25,7 @@ pub struct Encoded {
     pub head: ObjectMeta,
 }
 
-/// Serialises a tree.
+/// Serialises an object for the store, leaving a gap for the revision, which `stamp` fills in.
 pub fn encode(def: &KindDef, tree: &Value) -> Encoded {
     let head = object_meta(def, tree);
     Encoded { bytes: stored_bytes(tree, ""), stamp: STORED_PREFIX.len() as u32, head }
@@ -71,7 +71,7 @@ fn write_key(out: &mut Vec<u8>, key: &str) {
 }
 
 /// Serialises the object for clients in the served version: `kind` and `apiVersion`, followed by the stored bytes. The
-/// object is only decoded and re-encoded if that version differs from the stored one.
+/// object is only decoded and re-encoded if the served version differs from the stored one.
 ///
 /// # Errors
 /// 500 when the stored bytes are not JSON, which indicates a bug in the store.
@@ -96,8 +96,8 @@ fn convert_to(served: &ServedVersion, tree: &mut Value) {
     }
 }
 
-/// Converts a tree in the stored version to a complete object of the served version, for patches, webhooks and
-/// other readers of trees.
+/// Converts a tree in the stored version to a complete object in the served version, including `kind` and `apiVersion`.
+/// Used for patches, webhooks and other code that needs a tree instead of bytes.
 pub fn served_tree(def: &KindDef, served: &ServedVersion, mut tree: Value) -> Value {
     expand_managed_fields(&mut tree);
     if !served.is_stored_form() {
@@ -110,8 +110,8 @@ pub fn served_tree(def: &KindDef, served: &ServedVersion, mut tree: Value) -> Va
     tree
 }
 
-/// Returns the start of a list response, up to and including `"items":[`. The stored bytes of the items follow,
-/// separated by commas, then `]}`.
+/// Returns the start of a list response, up to and including `"items":[`. The caller appends the items' stored bytes,
+/// separated by commas, and then `]}`.
 pub fn list_header(
     def: &KindDef,
     served: &ServedVersion,
@@ -134,7 +134,7 @@ pub fn list_header(
 /// Converts JSON to YAML.
 ///
 /// # Errors
-/// 500 when the value cannot be serialised, which cannot happen for a tree.
+/// 500 when the value cannot be serialised, which cannot happen for a JSON value.
 pub fn to_yaml(value: &impl Serialize) -> Result<String, Status> {
     serde_saphyr::to_string(value).map_err(|e| Status::internal(e.to_string()))
 }

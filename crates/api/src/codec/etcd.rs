@@ -12,8 +12,8 @@ use serde_json::{Map, Value};
 /// Groups whose kinds kube-apiserver stores as JSON although they have protobuf messages.
 const JSON_GROUPS: [&str; 2] = ["apiextensions.k8s.io/", "apiregistration.k8s.io/"];
 
-/// API versions that kube-apiserver stores or used to store, each with the kinds whose fields are the same as in the
-/// version that Kybern serves.
+/// Older API versions that kube-apiserver stores or used to store. Each is listed with the kinds that have the same
+/// fields in that version as in the version that Kybern serves.
 const COMPATIBLE_VERSIONS: &[(&str, &[&str])] = &[
     ("admissionregistration.k8s.io/v1alpha1", &["MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding"]),
     (
@@ -34,10 +34,10 @@ const COMPATIBLE_VERSIONS: &[(&str, &[&str])] = &[
     ("storage.k8s.io/v1beta1", &["VolumeAttributesClass"]),
 ];
 
-/// Returns an object's value in etcd. `stored` is the object's decrypted bytes from the store, in version
-/// `api_version`.
+/// Returns the value that kube-apiserver would store in etcd for an object. `stored` is the object's decrypted bytes
+/// from Kybern's store, in version `api_version`.
 ///
-/// Custom resources become JSON, as do their definitions and APIServices; everything else becomes protobuf. The
+/// Custom resources, CustomResourceDefinitions and APIServices become JSON; everything else becomes protobuf. The
 /// revision is left out, because kube-apiserver takes it from etcd.
 ///
 /// # Errors
@@ -103,8 +103,8 @@ mod tests {
     use crate::kinds;
     use serde_json::json;
 
-    /// Returns etcd values, each with the same object as JSON. They come from stored objects and from request bodies of
-    /// kubectl, which uses the same encoder as kube-apiserver.
+    /// Returns recorded etcd values, each with the same object as JSON text and as parsed JSON. They come from stored
+    /// objects and from request bodies sent by kubectl, which uses the same encoder as kube-apiserver.
     fn golden_values() -> Vec<(Vec<u8>, &'static str, Value)> {
         let files = [include_str!("protobuf/sent.txt"), include_str!("protobuf/stored.txt")];
         let lines = files.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#'));

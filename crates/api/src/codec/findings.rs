@@ -19,8 +19,8 @@ pub enum FieldValidation {
 }
 
 impl FieldValidation {
-    /// Downgrades `Strict` to `Warn`. Used for a step whose problems are reported together with the problems of other
-    /// steps.
+    /// Downgrades `Strict` to `Warn`. Used for a decoding step that must not fail the request on its own, because its
+    /// problems are reported later, together with those from other steps.
     pub fn lenient(self) -> Self {
         if self == Self::Strict { Self::Warn } else { self }
     }
@@ -38,7 +38,7 @@ pub struct Problem {
 enum ProblemKind {
     UnknownField,
     DuplicateField,
-    /// Prevents the configuration from being applied.
+    /// A problem that makes a server-side apply impossible. Holds the error message.
     Inapplicable(Cow<'static, str>),
 }
 
@@ -66,27 +66,27 @@ pub(super) struct Mismatch {
     pub(super) found: String,
     /// The Go type that the field has in Kubernetes, such as `int32` or `[]v1.Container`.
     pub(super) expected: String,
-    /// The type of the innermost object, such as `DeploymentSpec`.
+    /// The Go type of the innermost object that contains the field, such as `DeploymentSpec`.
     pub(super) owner: String,
     /// Path of the field without list indexes.
     pub(super) path: String,
-    /// Replaces the usual message (invalid quantities, times, base64).
+    /// A message to use instead of the usual "cannot unmarshal" one, for invalid quantities, times and base64.
     pub(super) text: Option<String>,
 }
 
-/// The problems of one body.
+/// The problems that were found while decoding one body.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub(super) problems: Vec<Problem>,
     pub(super) mismatch: Option<Mismatch>,
-    /// True for the configuration of a server-side apply. Empty lists and maps are then kept, since the manager
-    /// owns them, and problems that prevent an apply are recorded.
+    /// True if the body is a server-side apply configuration. Empty lists and maps are then kept, since the field
+    /// manager owns them, and problems that prevent an apply are recorded.
     pub(super) applied: bool,
 }
 
 /// Maximum number of problems reported for one body, as in Kubernetes.
 pub const MAX_PROBLEMS: usize = 100;
-/// Maximum length in bytes of a reported path. It exceeds every path whose keys have a valid length.
+/// Maximum length in bytes of a reported path. Longer paths can only occur if a key is invalidly long.
 const MAX_PATH_BYTES: usize = 4096;
 
 /// Truncates a path to `MAX_PATH_BYTES` bytes.
@@ -94,7 +94,7 @@ fn truncate_path(path: &str) -> &str {
     &path[..path.floor_char_boundary(MAX_PATH_BYTES)]
 }
 
-/// Returns the messages of the problems, without duplicates.
+/// Returns a message for each distinct problem.
 pub(super) fn problem_messages(problems: &[Problem]) -> Vec<String> {
     let mut seen = HashSet::with_capacity(problems.len());
     problems.iter().filter(|problem| seen.insert(*problem)).map(ToString::to_string).collect()
@@ -120,7 +120,7 @@ impl Findings {
         self.record(ProblemKind::DuplicateField, name);
     }
 
-    /// Records a problem of the current value that prevents an apply.
+    /// Records a problem with the current value that makes a server-side apply impossible.
     pub(super) fn inapplicable(&mut self, message: String) {
         self.record(ProblemKind::Inapplicable(message.into()), "");
     }
@@ -131,8 +131,8 @@ impl Findings {
         !value.is_null() && (self.applied || !definition.omits_empty(field, value))
     }
 
-    /// Prepends a segment to the paths of the problems from index `from` onwards. Paths are built from the inside out
-    /// and only for problems, so a valid body costs nothing.
+    /// Prepends `segment` to the path of each problem in `problems[from..]`. Paths are built from the inside out and
+    /// only for problems, so a valid body costs nothing.
     pub(super) fn prefix(&mut self, from: usize, segment: &str, is_index: bool) {
         let segment = truncate_path(segment);
         for problem in &mut self.problems[from..] {
@@ -146,8 +146,8 @@ impl Findings {
 }
 
 impl Findings {
-    /// Adds the field's location to the problems from index `from` onwards, and to the error that aborted decoding, if
-    /// any.
+    /// Prepends the field's name to the path of each problem in `problems[from..]`, and to the path of the error that
+    /// aborted decoding, if any. Returns `result` unchanged.
     pub(super) fn add_location<T, E>(
         &mut self,
         from: usize,

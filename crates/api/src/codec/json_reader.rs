@@ -1,9 +1,9 @@
-//! Reads JSON that this server has written, without building trees.
+//! Reads JSON that this server has written, without parsing it into a `serde_json::Value`.
 //!
 //! Most of an object is skipped when a value is looked up or when the object is sent in another format: managedFields
-//! alone make up half of it. A general parser examines every byte; this one skips 64 at a time. It does not validate,
-//! because external input has already been parsed by serde_json. Invalid JSON is either rejected or misread, but always
-//! in linear time.
+//! alone make up half of it. A general parser examines every byte; this one skips 64 bytes at a time. It does not
+//! validate the JSON, because external input has already been parsed by serde_json. Invalid JSON is either rejected or
+//! misread, but always in linear time.
 
 use super::block::{self, StringTracker};
 use crate::error::Status;
@@ -27,7 +27,7 @@ impl<'a> JsonReader<'a> {
     /// Creates a reader for a whole JSON document.
     ///
     /// # Errors
-    /// When it is not UTF-8.
+    /// When `json` is not UTF-8.
     pub(super) fn new(json: &'a [u8]) -> Result<Self, ParseError> {
         std::str::from_utf8(json)
             .map(Self)
@@ -57,7 +57,7 @@ impl<'a> JsonReader<'a> {
         self.0.as_bytes().first().copied()
     }
 
-    fn take(&mut self, byte: u8) -> bool {
+    fn consume(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == Some(byte);
         if is_next {
             self.0 = self.0.get(1..).unwrap_or_default();
@@ -73,38 +73,38 @@ impl<'a> JsonReader<'a> {
 
     /// Consumes the opening brace of an object. Call [`Self::member`] next.
     pub(super) fn object(&mut self) -> Result<(), ParseError> {
-        self.take(b'{').then_some(()).ok_or_else(|| self.error("an object"))
+        self.consume(b'{').then_some(()).ok_or_else(|| self.error("an object"))
     }
 
     /// Returns the name of the next member, whose value must be read next; None at the end of the object.
     pub(super) fn member(&mut self) -> Result<Option<Cow<'a, str>>, ParseError> {
-        if self.take(b'}') {
+        if self.consume(b'}') {
             return Ok(None);
         }
-        self.take(b',');
+        self.consume(b',');
         let name = self.string()?;
-        self.take(b':').then_some(Some(name)).ok_or_else(|| self.error("a colon"))
+        self.consume(b':').then_some(Some(name)).ok_or_else(|| self.error("a colon"))
     }
 
     /// Consumes the opening bracket of a list. Call [`Self::item`] next.
     pub(super) fn list(&mut self) -> Result<(), ParseError> {
-        self.take(b'[').then_some(()).ok_or_else(|| self.error("a list"))
+        self.consume(b'[').then_some(()).ok_or_else(|| self.error("a list"))
     }
 
-    /// True when there is another item, which must be read next.
+    /// Moves to the next item in a list, which the caller must then read. Returns false at the end of the list.
     pub(super) fn item(&mut self) -> bool {
-        let at_end = self.take(b']');
-        self.take(b',');
+        let at_end = self.consume(b']');
+        self.consume(b',');
         !at_end
     }
 
-    /// Consumes a null, if there is one.
+    /// Consumes the next value and returns true if it is null. Otherwise consumes nothing and returns false.
     pub(super) fn null(&mut self) -> bool {
         let is_next = self.peek() == Some(b'n');
         is_next && self.raw().is_ok()
     }
 
-    /// Reads a string without its quotes and escapes.
+    /// Reads a string, removing its quotes and resolving its escape sequences.
     pub(super) fn string(&mut self) -> Result<Cow<'a, str>, ParseError> {
         const EXPECTED: &str = "a string";
         if self.peek() != Some(b'"') {
@@ -137,7 +137,8 @@ impl<'a> JsonReader<'a> {
     }
 }
 
-/// Returns the first value in JSON that this server has written, and ignores the rest.
+/// Returns the text of the first value in `json`, which this server must have written. Ignores anything after that
+/// value.
 ///
 /// # Errors
 /// 500 when there is no value, which indicates a bug in the store.
@@ -147,14 +148,14 @@ pub fn first_value(json: &[u8]) -> Result<&str, Status> {
         .map_err(|e| Status::internal(format!("a stored object: {e}")))
 }
 
-/// Returns the JSON of each item of a list that this server has written. Yields nothing if `json` is not a list.
+/// Returns the JSON text of each item in a list that this server has written. Yields nothing if `json` is not a list.
 pub fn items(json: &str) -> impl Iterator<Item = &str> {
     let mut reader = JsonReader::from_raw(json);
     let is_list = reader.list().is_ok();
     std::iter::from_fn(move || if is_list && reader.item() { reader.raw().ok() } else { None })
 }
 
-/// A member of an object.
+/// A member (a name and its value) of a JSON object.
 #[derive(Debug)]
 pub struct Member<'a> {
     /// The member's name.
@@ -180,8 +181,8 @@ fn next_member<'a>(reader: &mut JsonReader<'a>) -> Option<Member<'a>> {
     Some(Member { name, value, text: member.strip_prefix(',').unwrap_or(member) })
 }
 
-/// Splits a stored object into the object without its managed fields and the JSON of those fields. Returns `None` if it
-/// has no managed fields.
+/// Splits a stored object into two parts: the object without `metadata.managedFields`, and the JSON text of that field.
+/// Returns `None` if the object has no managed fields.
 pub(super) fn split_managed_fields(json: &[u8]) -> Option<(Vec<u8>, &str)> {
     let mut reader = JsonReader::new(json).ok()?;
     reader.object().ok()?;
@@ -205,7 +206,8 @@ pub(crate) fn without_managed_fields(json: &[u8]) -> Option<Vec<u8>> {
     split_managed_fields(json).map(|(rest, _)| rest)
 }
 
-/// Returns the length of the string at the start of `text`, and whether it has no escapes.
+/// Returns the length of the JSON string at the start of `text`, including its quotes, and whether it is free of
+/// escapes.
 fn string_length(text: &[u8]) -> Option<(usize, bool)> {
     let (mut at, mut is_plain) = (1, true);
     loop {
@@ -232,7 +234,8 @@ fn container_length(text: &[u8]) -> Option<usize> {
     .map(|end| end + 1)
 }
 
-/// Returns the bit of `closed` that closes the outermost value; `depth` is the nesting before this block.
+/// Returns the bit in `closed` that closes the outermost value, or 0 if there is none. `opened` and `closed` mark the
+/// opening and closing brackets in a block, and `depth` is the nesting depth before that block.
 fn outermost_close(depth: u32, opened: u64, mut closed: u64) -> u64 {
     let mut count = 0;
     while closed != 0 {

@@ -1,8 +1,7 @@
-//! Writes trees as compact JSON, byte for byte as serde_json does.
+//! Writes JSON values as compact text, byte for byte as serde_json does.
 //!
-//! Every stored object and its managed fields are written here. A general serialiser examines each byte of a
-//! string separately; nearly all strings of an object need no escapes, which this module detects many bytes at
-//! a time.
+//! Every stored object and its managed fields are written here. A general serialiser examines each byte of a string
+//! separately. Nearly all strings in an object need no escaping, and this module checks for that many bytes at a time.
 
 use serde_json::Value;
 

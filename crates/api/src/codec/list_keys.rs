@@ -5,8 +5,8 @@ use crate::schema::{ANY, ListType, SchemaNode};
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Returns the path element of an item in the notation of structured-merge-diff: `[name="c"]`, `[="x"]`. Returns None
-/// for atomic lists, and for an item that has none of the key fields.
+/// Returns the path segment that identifies a list item, in the notation of Kubernetes' structured-merge-diff library:
+/// `[name="c"]`, `[="x"]`. Returns None for atomic lists, and for an item that has none of the key fields.
 pub(super) fn element(list: &SchemaNode, item: &Value) -> Option<String> {
     let keys = match &list.rules().list_type {
         ListType::Atomic => return None,

@@ -1,9 +1,9 @@
-//! Keeps `managedFields` as unparsed JSON while an object is being written.
+//! Keeps `managedFields` as unparsed ("packed") JSON while an object is being written.
 //!
-//! Managed fields make up as much as half of an object, and a write leaves most of them unchanged. In a tree, each of
-//! their keys would be allocated, copied, compared and freed. So in the tree of an object that is being written,
-//! `metadata.managedFields` is a single string with the list's JSON, which `encode` copies verbatim. Clients cannot
-//! send such a string, because the schema requires a list.
+//! Managed fields make up as much as half of an object, and a write leaves most of them unchanged. If they were parsed,
+//! each of their keys would be allocated, copied, compared and freed. So in the JSON tree of an object that is being
+//! written, `metadata.managedFields` is a single string with the list's JSON, which `encode` copies verbatim. Clients
+//! cannot send such a string, because the schema requires a list.
 
 use super::decode::decode_stored;
 use super::json_reader::split_managed_fields;
@@ -28,7 +28,7 @@ pub fn decode_for_update(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
     Ok(tree)
 }
 
-/// Parses the managed fields of a tree into a list, the form that clients see.
+/// Parses an object's packed managed fields into a list, the form that clients see.
 pub fn expand_managed_fields(tree: &mut Value) {
     let Some(value) = metadata_mut(tree).and_then(|metadata| metadata.get_mut(MANAGED_FIELDS)) else { return };
     if let Some(list) = value.as_str().and_then(|json| serde_json::from_str(json).ok()) {
@@ -36,7 +36,7 @@ pub fn expand_managed_fields(tree: &mut Value) {
     }
 }
 
-/// Serialises the managed fields of a tree back to a JSON string.
+/// Packs an object's managed fields: replaces the list with a string that holds its JSON.
 pub fn pack_managed_fields(tree: &mut Value) {
     let Some(value) = metadata_mut(tree).and_then(|metadata| metadata.get_mut(MANAGED_FIELDS)) else { return };
     if value.is_array() {
@@ -44,9 +44,10 @@ pub fn pack_managed_fields(tree: &mut Value) {
     }
 }
 
-/// Returns the JSON text in `value` if the metadata field `name` holds the packed managed fields.
+/// Returns the JSON text of the packed managed fields, if the metadata field with this `name` and `value` holds them.
 pub(super) fn packed_list<'a>(name: &str, value: &'a Value) -> Option<&'a str> {
-    // Objects from etcd are not checked against the schema, so the field may hold an arbitrary string.
+    // Objects that were imported from etcd are not checked against the schema, so the field may hold an arbitrary
+    // string.
     value.as_str().filter(|json| name == MANAGED_FIELDS && is_stored_list(json))
 }
 

@@ -1,10 +1,11 @@
 //! Decodes bytes into JSON trees and encodes them again, according to a schema.
 //!
-//! Inside the server, a tree is a JSON object in the stored version, without `kind` and `apiVersion`, that is pruned,
-//! type-checked, canonical and defaulted. [`decode_body`] builds one from a request body, [`decode_tree`] from a
-//! patched tree, and [`decode_stored`] from stored bytes; [`encode`] turns it into the bytes that are stored, listed
-//! and watched. Defaults are set here and nowhere else. [`decode_config`] decodes the body of a server-side apply.
-//! Writes decode the stored object with [`decode_for_update`], which leaves the managed fields unparsed.
+//! Inside the server, an object is handled as a "tree": a `serde_json::Value` in the stored version, without `kind` and
+//! `apiVersion`, that is pruned, type-checked, canonical and defaulted. [`decode_body`] builds a tree from a request
+//! body, [`decode_tree`] from the result of a patch, and [`decode_stored`] from stored bytes; [`encode`] turns it into
+//! the bytes that are stored, listed and watched. Defaults are set here and nowhere else. [`decode_config`] decodes the
+//! body of a server-side apply. Writes decode the stored object with [`decode_for_update`], which leaves the managed
+//! fields unparsed.
 
 mod apply_configuration;
 mod block;

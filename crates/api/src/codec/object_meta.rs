@@ -1,4 +1,4 @@
-//! The parsed metadata of an object.
+//! Extracts an object's `ObjectMeta` from its JSON tree or from its stored bytes.
 
 use super::json_reader::{JsonReader, ParseError};
 use super::paths::Paths;
@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use smol_str::SmolStr;
 use std::sync::Arc;
 
-/// Returns the parsed metadata of a tree.
+/// Extracts the metadata from an object's JSON tree.
 pub fn object_meta(def: &KindDef, tree: &Value) -> ObjectMeta {
     let empty = Map::new();
     let meta = tree.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
@@ -22,7 +22,7 @@ pub fn object_meta(def: &KindDef, tree: &Value) -> ObjectMeta {
         generation: meta.get("generation").and_then(Value::as_i64).unwrap_or_default(),
         creation_timestamp: time::parse_value(meta.get("creationTimestamp")).unwrap_or_default(),
         deletion_timestamp: time::parse_value(meta.get("deletionTimestamp")),
-        labels: meta.get("labels").and_then(Value::as_object).map(pairs).unwrap_or_default(),
+        labels: meta.get("labels").and_then(Value::as_object).map(label_pairs).unwrap_or_default(),
         owner_references: items(meta.get("ownerReferences")).iter().map(owner_ref).collect(),
         finalizers: items(meta.get("finalizers")).iter().map(|v| text(Some(v))).collect(),
         selectable_fields: def.selectable_fields.iter().map(|s| s.value(tree)).collect(),
@@ -30,9 +30,9 @@ pub fn object_meta(def: &KindDef, tree: &Value) -> ObjectMeta {
     }
 }
 
-/// Parses metadata from the stored bytes of one kind, with the same result as [`object_meta`] gives for a tree. Every
-/// server does this for every change, so it builds a tree only for the selectable fields, and skips managedFields,
-/// which make up half of an object.
+/// Parses the metadata from the stored bytes of objects of one kind, with the same result that [`object_meta`] gives
+/// for a JSON tree. Every server does this for every change, so the reader builds a tree only for the fields that field
+/// selectors can use, and skips managedFields, which make up half of an object.
 #[derive(Debug)]
 pub struct ObjectMetaReader {
     def: Arc<KindDef>,
@@ -52,7 +52,7 @@ impl ObjectMetaReader {
         &self.def
     }
 
-    /// Parses the metadata of stored bytes.
+    /// Parses the metadata from an object's stored bytes.
     ///
     /// # Errors
     /// 500 when the bytes are not JSON, which indicates a bug in the store.
@@ -66,9 +66,11 @@ impl ObjectMetaReader {
         reader.object()?;
         while let Some(name) = reader.member()? {
             let is_metadata = name == "metadata";
-            match self.selectable.within(&name) {
-                Some(paths) if is_metadata => drop(selected.insert(name.into(), paths.value(&mut reader.clone())?)),
-                Some(paths) => drop(selected.insert(name.into(), paths.value(reader)?)),
+            match self.selectable.child(&name) {
+                Some(paths) if is_metadata => {
+                    drop(selected.insert(name.into(), paths.read_value(&mut reader.clone())?))
+                }
+                Some(paths) => drop(selected.insert(name.into(), paths.read_value(reader)?)),
                 None if is_metadata => {}
                 None => drop(reader.raw()?),
             }
@@ -128,7 +130,7 @@ fn read_labels(reader: &mut JsonReader<'_>) -> Result<Vec<(SmolStr, SmolStr)>, P
         labels.push((SmolStr::new(key), read_text(reader)?));
     }
     labels.sort_by(|(a, _), (b, _)| a.cmp(b));
-    // The labels stay in memory for as long as the object does.
+    // The labels stay in memory for as long as the object does, so spare capacity would be wasted.
     labels.shrink_to_fit();
     Ok(labels)
 }
@@ -147,8 +149,9 @@ fn items(value: Option<&Value>) -> &[Value] {
     value.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Returns the pairs of a map. A JSON map iterates in key order, which is the order of [`ObjectMeta::labels`].
-fn pairs(map: &Map<String, Value>) -> Vec<(SmolStr, SmolStr)> {
+/// Returns a map's keys and values. A JSON map iterates in key order, which is the order that [`ObjectMeta::labels`]
+/// requires.
+fn label_pairs(map: &Map<String, Value>) -> Vec<(SmolStr, SmolStr)> {
     map.iter().map(|(k, v)| (SmolStr::new(k), text(Some(v)))).collect()
 }
 
@@ -193,7 +196,7 @@ mod tests {
             ["name", "uid", "generation", "creationTimestamp", "deletionTimestamp", "labels", "ownerReferences"];
         let reader = ObjectMetaReader::new(Arc::new(def.clone()));
         for rotation in 0..values.len() {
-            // Every field gets every value.
+            // The values rotate through the fields, so that every field gets every value once.
             let value = |index: usize| values[(rotation + index) % values.len()].clone();
             let mut metadata: Map<String, Value> =
                 names.iter().enumerate().map(|(index, name)| ((*name).to_owned(), value(index))).collect();

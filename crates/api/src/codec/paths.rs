@@ -1,5 +1,5 @@
-//! Reads the values at a few field paths of a JSON document and skips the rest, since the parsed metadata needs only a
-//! small part of an object.
+//! Reads the values at a few field paths in a JSON document and skips everything else. Callers such as
+//! `ObjectMetaReader` need only a small part of an object.
 
 use super::json_reader::{JsonReader, ParseError};
 use serde_json::{Map, Value};
@@ -18,12 +18,12 @@ impl Paths {
     pub(super) fn new<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
         let mut root = Self::default();
         for path in paths {
-            path.split('.').fold(&mut root, Self::member).whole = true;
+            path.split('.').fold(&mut root, Self::child_or_insert).whole = true;
         }
         root
     }
 
-    fn member(&mut self, name: &str) -> &mut Self {
+    fn child_or_insert(&mut self, name: &str) -> &mut Self {
         let index = self.children.iter().position(|(n, _)| **n == *name).unwrap_or_else(|| {
             self.children.push((name.into(), Self::default()));
             self.children.len() - 1
@@ -31,19 +31,19 @@ impl Paths {
         &mut self.children[index].1
     }
 
-    /// Returns a tree that contains only the values at these paths. Lists and scalars are read whole when a
-    /// path leads into them.
+    /// Returns a JSON tree that contains only the values at the selected paths. If a path continues into a list or a
+    /// scalar, that value is read whole.
     pub(super) fn read(&self, bytes: &[u8]) -> Result<Value, ParseError> {
-        self.value(&mut JsonReader::new(bytes)?)
+        self.read_value(&mut JsonReader::new(bytes)?)
     }
 
     /// Returns the nested selection for a member, or None if no part of the member is selected.
-    pub(super) fn within(&self, name: &str) -> Option<&Self> {
+    pub(super) fn child(&self, name: &str) -> Option<&Self> {
         self.children.iter().find(|(key, _)| **key == *name).map(|(_, paths)| paths)
     }
 
     /// Reads the next value like [`Self::read`].
-    pub(super) fn value(&self, reader: &mut JsonReader<'_>) -> Result<Value, ParseError> {
+    pub(super) fn read_value(&self, reader: &mut JsonReader<'_>) -> Result<Value, ParseError> {
         if self.whole || reader.peek() != Some(b'{') {
             return serde_json::from_str(reader.raw()?).map_err(|_| reader.error("a valid value"));
         }
@@ -51,7 +51,7 @@ impl Paths {
         reader.object()?;
         while let Some(name) = reader.member()? {
             match self.children.iter().find(|(key, _)| **key == *name) {
-                Some((key, paths)) => drop(map.insert(key.to_string(), paths.value(reader)?)),
+                Some((key, paths)) => drop(map.insert(key.to_string(), paths.read_value(reader)?)),
                 None => drop(reader.raw()?),
             }
         }

@@ -1,4 +1,4 @@
-//! Tests the codec with a test kind: a Deployment with a default.
+//! Tests the codec with a simplified Deployment kind, whose only default is `replicas: 1`.
 
 use super::*;
 use crate::kind::{KindDef, NameRule, Scope, SelectableField, ServedVersion, Strategy, StrategyRef, Support};
@@ -187,14 +187,14 @@ fn skipping_unchanged_parts_does_not_change_the_result_of_a_patch() {
         with_value("/kind", "Pod".into()),
         with_value("/metadata/labels", json!({"x": "2", "y": null})),
         with_value("/metadata/labels", json!({})),
-        with_value("/metadata", "no object".into()),
+        with_value("/metadata", "not an object".into()),
         with_value("/spec", Value::Null),
         with_value("/spec/replicas", "x".into()),
         with_value("/spec/replicas", Value::Null),
-        with_value("/spec/unheard-of", json!({"a": 1})),
-        with_value("/spec/template/spec/what", 1.into()),
+        with_value("/spec/unknown", json!({"a": 1})),
+        with_value("/spec/template/spec/unknown", 1.into()),
         with_container(json!({"name": "c", "image": 5})),
-        with_container(json!({"name": "c", "resources": {"limits": {"cpu": "1000m"}}, "who": 1})),
+        with_container(json!({"name": "c", "resources": {"limits": {"cpu": "1000m"}}, "unknown": 1})),
         json!([]),
     ];
     for tree in cases {

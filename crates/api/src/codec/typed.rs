@@ -1,5 +1,6 @@
-//! Checks the types in an apply configuration. Kubernetes converts the configuration to a typed object before decoding
-//! it, so errors use the messages of structured-merge-diff and format values as Go does.
+//! Checks the types of the values in a server-side apply configuration. Kubernetes converts the configuration to a
+//! typed object with its structured-merge-diff library before decoding it, so errors use that library's messages and
+//! format values as Go does.
 
 use super::findings::Findings;
 use super::list_keys;
@@ -10,7 +11,7 @@ use std::fmt;
 /// Fields of a custom resource that `check_custom` skips, because they are checked when the body is read.
 const METADATA_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// Records all undeclared fields, values of the wrong type, and list items that cannot be identified.
+/// Records all undeclared fields, values of the wrong type, and list items with missing or duplicate keys.
 pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
     match (&node.ty, value) {
         (_, Value::Null) => {}
@@ -45,7 +46,7 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
     }
 }
 
-/// Checks a custom resource except its metadata.
+/// Like `check`, but for a custom resource. Skips `METADATA_FIELDS`.
 pub(super) fn check_custom(node: &SchemaNode, object: &Value, findings: &mut Findings) {
     let fields = object.as_object().into_iter().flatten();
     for (name, value) in fields.filter(|(name, _)| !METADATA_FIELDS.contains(&name.as_str())) {
@@ -140,7 +141,7 @@ fn go_number(number: &Number) -> String {
     }
 }
 
-/// Returns the type of a value in Go.
+/// Returns the name of the Go type that this JSON value is decoded into.
 fn go_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "<nil>",

@@ -1,4 +1,4 @@
-//! Decodes values without a schema: everything is kept. Duplicate fields are recorded, and the last one wins.
+//! Decodes values without a schema, so no fields are dropped. Duplicate fields are recorded, and the last one wins.
 
 use super::findings::{Findings, problem_messages};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
@@ -11,7 +11,7 @@ use std::fmt;
 pub struct Parsed {
     /// The value.
     pub value: Value,
-    /// Messages like `duplicate field "data.a"`, without repetitions.
+    /// One message such as `duplicate field "data.a"` for each field that occurs more than once.
     pub duplicates: Vec<String>,
 }
 
@@ -34,7 +34,7 @@ pub(super) fn json_text(bytes: &[u8]) -> Cow<'_, str> {
     str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
-/// Reads any value.
+/// A `DeserializeSeed` that reads any value and records its duplicate fields.
 pub(super) struct Untyped<'a>(pub(super) &'a mut Findings);
 
 impl<'de> DeserializeSeed<'de> for Untyped<'_> {
@@ -94,14 +94,14 @@ impl<'de> Visitor<'de> for Untyped<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(key) = access.next_key::<String>()? {
-            member(self.0, &mut map, key, &mut access)?;
+            read_member(self.0, &mut map, key, &mut access)?;
         }
         Ok(Value::Object(map))
     }
 }
 
 /// Reads the value of `key` into `map`.
-pub(super) fn member<'de, A: MapAccess<'de>>(
+pub(super) fn read_member<'de, A: MapAccess<'de>>(
     findings: &mut Findings,
     map: &mut Map<String, Value>,
     key: String,

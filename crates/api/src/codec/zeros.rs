@@ -1,8 +1,8 @@
-//! Normalises zero values like Go's JSON encoder for Kubernetes' types.
+//! Omits or adds zero values in the same way as Go's JSON encoder does for Kubernetes' types.
 //!
 //! A non-pointer field with `omitempty` is omitted when it is zero, and a field without `omitempty` is always written;
 //! only pointers distinguish zero from absent. A Go client that reads an object and writes it back normalises it in
-//! this way. Objects are stored in the normalised form, so such a write changes nothing and starts no rollout.
+//! this way. Objects are stored in the normalised form, so such a write changes nothing and does not trigger a rollout.
 
 use super::protobuf::{Layout, Member, layout};
 use crate::schema::{SchemaNode, Type, compare_names};
@@ -56,8 +56,8 @@ fn normalize_fields(members: &[Member], map: &mut Map<String, Value>) {
     }
 }
 
-/// Returns the value of an unset field that is always written. None for lists, maps and times: Go writes them
-/// as null, which every reader treats as absent.
+/// Returns the zero value for a field that is unset but that Go always writes. Returns None for lists, maps and times:
+/// Go writes them as null, which every reader treats as absent.
 pub(super) fn zero(node: &SchemaNode) -> Option<Value> {
     Some(match &node.ty {
         Type::String => Value::String(String::new()),

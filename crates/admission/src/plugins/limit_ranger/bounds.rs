@@ -1,4 +1,5 @@
-//! Checks resources against the minimum, maximum and ratio of a LimitRange.
+//! Checks requests and limits against the bounds in a LimitRange: the minimum, the maximum and the maximum
+//! limit-to-request ratio.
 
 use crate::paths::{list, text};
 use kybern_api::meta::quantity::Quantity;
@@ -23,8 +24,8 @@ impl Usage {
     }
 }
 
-/// Returns the violations of a pod for one item of a LimitRange.
-pub(super) fn pod(pod: &Value, limit: &Value) -> Vec<String> {
+/// Returns a message for each way in which a pod violates `limit`, which is one item in a LimitRange.
+pub(super) fn pod_violations(pod: &Value, limit: &Value) -> Vec<String> {
     match text(limit, "/type") {
         "Container" => {
             let containers =
@@ -40,13 +41,13 @@ pub(super) fn pod(pod: &Value, limit: &Value) -> Vec<String> {
     }
 }
 
-/// Returns the violations of a claim for one item of a LimitRange.
-pub(super) fn claim(claim: &Value, limit: &Value) -> Vec<String> {
+/// Returns a message for each way in which a claim violates `limit`, which is one item in a LimitRange.
+pub(super) fn claim_violations(claim: &Value, limit: &Value) -> Vec<String> {
     let limit_type = text(limit, "/type");
     if limit_type != "PersistentVolumeClaim" {
         return Vec::new();
     }
-    // Only the requests of a claim count, so Kubernetes ignores its limits and the limit to request ratio.
+    // As in Kubernetes, only a claim's requests are checked. Its limits and the limit-to-request ratio are ignored.
     let usage = Usage { requests: amounts(claim, "/spec/resources/requests"), limits: ResourceList::new() };
     let minimum = amounts(limit, "/min").into_iter().filter_map(|(r, bound)| below_min(&usage, &r, bound, limit_type));
     let maximum =
@@ -54,8 +55,8 @@ pub(super) fn claim(claim: &Value, limit: &Value) -> Vec<String> {
     minimum.chain(maximum).collect()
 }
 
-/// Returns a pod's effective resources: the pod-level amounts where they are set, and otherwise the peak usage of its
-/// containers. Unlike in a quota, the pod's overhead does not count.
+/// Returns a pod's effective resources: the pod-level amounts where they are set, and otherwise the most that its
+/// containers need at the same time. Unlike for a ResourceQuota, the pod's overhead does not count.
 fn pod_usage(pod: &Value) -> Usage {
     let effective_amounts = |list_name: &str| {
         let mut pod_level = amounts(pod, &format!("/spec/resources/{list_name}"));
@@ -117,7 +118,7 @@ fn above_ratio(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str)
     (ratio > bound.milli() as f64 / 1000.0).then(|| format!("{rule}, but provided ratio is {ratio:.6}"))
 }
 
-/// Returns the quantities at `pointer`. Skips invalid quantities, which the kind's validation rejects.
+/// Returns the quantities at `pointer`. Skips invalid quantities, because the object's validation rejects them.
 fn amounts(tree: &Value, pointer: &str) -> ResourceList {
     resource_list(tree.pointer(pointer))
 }

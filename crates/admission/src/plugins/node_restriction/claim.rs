@@ -1,4 +1,4 @@
-//! Restrictions for the claims of the node's pods.
+//! Restricts how a node may change the PersistentVolumeClaims that its pods use.
 
 use super::NodeRequest;
 use crate::plugin::Operation;
@@ -9,7 +9,7 @@ use serde_json::Value;
 const EXPANSION_FIELDS: [&str; 4] = ["capacity", "conditions", "allocatedResources", "allocatedResourceStatuses"];
 
 impl NodeRequest<'_> {
-    pub(super) fn claim(&self, obj: Option<&Value>) -> Result<(), Status> {
+    pub(super) fn check_claim(&self, obj: Option<&Value>) -> Result<(), Status> {
         let updates_status = self.req.subresource == "status" && self.req.operation == Operation::Update;
         let (Some(new), Some(old)) = (obj.filter(|_| updates_status), self.req.old) else {
             return self.deny("may only update PVC status");

@@ -1,4 +1,4 @@
-//! Restrictions for the node's own Node object.
+//! Restricts how a node may change its own Node object.
 
 use super::{NodeRequest, text};
 use crate::plugin::Operation;
@@ -26,7 +26,7 @@ const ALLOWED_LABELS: [&str; 12] = [
 const ALLOWED_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
 impl NodeRequest<'_> {
-    pub(super) fn node(&self, obj: Option<&Value>) -> Result<(), Status> {
+    pub(super) fn check_node(&self, obj: Option<&Value>) -> Result<(), Status> {
         if self.object_name(obj) != self.node {
             return self.deny(&format!("is not allowed to modify node \"{}\"", self.object_name(obj)));
         }
@@ -37,11 +37,11 @@ impl NodeRequest<'_> {
             Operation::Update => self.req.old.unwrap_or(&empty),
             Operation::Delete | Operation::Connect => return Ok(()),
         };
-        self.labels(new, old)?;
+        self.check_labels(new, old)?;
         if self.req.operation == Operation::Create {
             return Ok(());
         }
-        // A node that removed its taints would receive pods that must not run on it.
+        // If a node could remove its taints, it would receive pods that must not run on it.
         if differs(new, old, "/spec/taints") {
             return self.deny("is not allowed to modify taints");
         }
@@ -52,7 +52,7 @@ impl NodeRequest<'_> {
         Ok(())
     }
 
-    fn labels(&self, new: &Value, old: &Value) -> Result<(), Status> {
+    fn check_labels(&self, new: &Value, old: &Value) -> Result<(), Status> {
         let forbidden_labels: Vec<&str> =
             changed_labels(new, old).into_iter().filter(|label| !may_set_label(label)).collect();
         if forbidden_labels.is_empty() {
@@ -100,7 +100,8 @@ pub(super) fn stored_uid(node_request: &NodeRequest<'_>) -> Option<String> {
     node_request.env.objects.get("", "nodes", "", node_request.node).map(|node| node.metadata.uid.to_string())
 }
 
-/// Returns true if the reference is to the node itself, as required for the owner of a mirror pod.
+/// Returns true if `owner` is the owner reference that a mirror pod must have: it points to the requesting node, marks
+/// it as the controller, and does not block its deletion.
 pub(super) fn is_self(node_request: &NodeRequest<'_>, owner: &Value) -> bool {
     let flag = |key: &str| owner.get(key).and_then(Value::as_bool).unwrap_or_default();
     text(owner, "/apiVersion") == "v1"

@@ -1,4 +1,4 @@
-//! Restrictions for pods on the node.
+//! Restricts which pods a node may create, update and delete.
 
 use super::node::{changed_labels, differs, is_self};
 use super::{NodeRequest, is_mirror_pod, list, text};
@@ -7,7 +7,7 @@ use kybern_api::error::Status;
 use serde_json::Value;
 
 impl NodeRequest<'_> {
-    pub(super) fn pod(&self, obj: Option<&Value>) -> Result<(), Status> {
+    pub(super) fn check_pod(&self, obj: Option<&Value>) -> Result<(), Status> {
         match (self.req.subresource, self.req.operation) {
             ("", Operation::Create) => obj.map_or(Ok(()), |pod| self.check_mirror_pod(pod)),
             ("", Operation::Delete) | ("eviction", Operation::Create) => self.require_bound_to_node(),
@@ -32,7 +32,8 @@ impl NodeRequest<'_> {
         }
     }
 
-    /// Nodes may only create mirror pods for their static pods, and these must not refer to other objects.
+    /// The only pods that a node may create are the mirror pods for its static pods, and these must not refer to other
+    /// API objects.
     fn check_mirror_pod(&self, pod: &Value) -> Result<(), Status> {
         if !is_mirror_pod(pod) {
             return self.deny("can only create mirror pods");
@@ -58,7 +59,7 @@ impl NodeRequest<'_> {
         if differs(pod, old, "/metadata/ownerReferences") {
             return self.deny("cannot update ownerReferences through pod status");
         }
-        // A claim in the status would give the node access to it (CVE-2025-4563).
+        // By adding a ResourceClaim to the status, the node would gain access to that claim (CVE-2025-4563).
         if differs(pod, old, "/status/resourceClaimStatuses") {
             return self.deny("cannot update resource claim statuses");
         }
@@ -69,7 +70,8 @@ impl NodeRequest<'_> {
     }
 }
 
-/// Returns the kind of the first object that the pod refers to. Such a reference would give the node access to it.
+/// If the pod refers to another API object, describes the first such object for the error message, as in "secrets".
+/// Such a reference would give the node access to the object.
 fn forbidden_reference(pod: &Value) -> Option<&'static str> {
     if !text(pod, "/spec/serviceAccountName").is_empty() {
         return Some("a service account");
@@ -86,8 +88,8 @@ fn forbidden_reference(pod: &Value) -> Option<&'static str> {
     from_volume.or_else(|| containers.find_map(env_reference))
 }
 
-/// Returns the kind of object that a volume refers to, or `None` if the volume only contains data that the node already
-/// has.
+/// Describes the objects that a volume refers to, as in "config maps". Returns `None` if the volume only contains data
+/// that the node already has.
 fn volume_reference(volume: &Value) -> Option<&'static str> {
     let harmless = ["name", "hostPath", "emptyDir", "downwardAPI", "image"];
     let sources = volume.as_object()?.iter().filter(|(_, value)| !value.is_null());

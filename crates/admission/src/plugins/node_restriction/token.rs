@@ -1,4 +1,4 @@
-//! Restrictions for tokens of service accounts that the node's pods use.
+//! Restricts which service account tokens a node may request.
 
 use super::{NodeRequest, list, text};
 use kybern_api::error::Status;
@@ -6,7 +6,7 @@ use kybern_api::ingress::{NAMESPACE, SERVICE_ACCOUNT};
 use serde_json::Value;
 
 impl NodeRequest<'_> {
-    pub(super) fn token(&self, obj: Option<&Value>) -> Result<(), Status> {
+    pub(super) fn check_token_request(&self, obj: Option<&Value>) -> Result<(), Status> {
         let Some(request) = obj else { return Ok(()) };
         let bound_ref = |key: &str| text(request, &format!("/spec/boundObjectRef/{key}"));
         if (self.req.namespace, self.req.name) == (NAMESPACE, SERVICE_ACCOUNT) && bound_ref("kind") == "Node" {
@@ -39,8 +39,8 @@ impl NodeRequest<'_> {
 }
 
 impl NodeRequest<'_> {
-    /// Checks a token request for the Ingress proxy. The token must be bound to the node and valid only for the API
-    /// server.
+    /// Checks a token request for Kybern's built-in Ingress proxy. The token must be bound to the requesting node and
+    /// valid only for the API server.
     fn check_ingress_proxy_token(&self, request: &Value, node: &str) -> Result<(), Status> {
         if node != self.node {
             return self.deny("requested token bound to a different node");
@@ -63,7 +63,7 @@ impl NodeRequest<'_> {
         list(pod, "/spec/volumes").iter().filter_map(|volume| self.csi_driver(pod, volume)).any(requests_audience)
     }
 
-    /// Returns the driver of a volume that the pod uses directly or through a claim.
+    /// Returns the name of the CSI driver for a volume that the pod defines inline or uses through a claim.
     fn csi_driver(&self, pod: &Value, volume: &Value) -> Option<String> {
         let inline_driver = text(volume, "/csi/driver");
         if !inline_driver.is_empty() {

@@ -7,14 +7,14 @@ use super::pod::{
 use crate::paths::{list, text};
 use serde_json::Value;
 
-/// Returns a finding, or `None` if there are no details.
+/// Returns a finding whose detail is `details` joined by `separator`, or `None` if `details` is empty.
 pub(super) fn finding(reason: &'static str, details: Vec<String>, separator: &str) -> Option<Finding> {
     (!details.is_empty()).then(|| Finding { reason, detail: details.join(separator) })
 }
 
-/// Returns the detail `container "a" <requirement>` for the containers that satisfy `predicate`, or an empty list if
-/// none does.
-pub(super) fn containers(pod: &Pod<'_>, requirement: &str, predicate: impl Fn(&Value) -> bool) -> Vec<String> {
+/// Returns a list with one detail, `container "a" <requirement>`, that names the containers that satisfy `predicate`.
+/// Returns an empty list if none does.
+pub(super) fn container_details(pod: &Pod<'_>, requirement: &str, predicate: impl Fn(&Value) -> bool) -> Vec<String> {
     let names = pod.containers_where(predicate);
     if names.is_empty() { Vec::new() } else { vec![format!("{} {requirement}", noun_with_names("container", &names))] }
 }
@@ -26,10 +26,10 @@ pub(super) fn host_namespaces(pod: &Pod<'_>) -> Option<Finding> {
 
 pub(super) fn privileged(pod: &Pod<'_>) -> Option<Finding> {
     let predicate = |c: &Value| c.pointer("/securityContext/privileged") == Some(&Value::Bool(true));
-    finding("privileged", containers(pod, "must not set securityContext.privileged=true", predicate), "")
+    finding("privileged", container_details(pod, "must not set securityContext.privileged=true", predicate), "")
 }
 
-/// The default capabilities of containers.
+/// The capabilities that containers have by default. The baseline level allows adding only these.
 const DEFAULT_CAPABILITIES: [&str; 13] = [
     "AUDIT_WRITE",
     "CHOWN",
@@ -59,7 +59,7 @@ pub(super) fn disallowed_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Vec<St
     };
     let capabilities = distinct(pod.containers().flat_map(disallowed).collect());
     let requirement = format!("must not include {} in securityContext.capabilities.add", quoted(capabilities.iter()));
-    containers(pod, &requirement, |c| !disallowed(c).is_empty())
+    container_details(pod, &requirement, |c| !disallowed(c).is_empty())
 }
 
 pub(super) fn host_paths(pod: &Pod<'_>) -> Option<Finding> {
@@ -87,7 +87,7 @@ pub(super) fn host_ports(pod: &Pod<'_>) -> Option<Finding> {
     finding("hostPort", details, "")
 }
 
-/// JSON pointers to the hosts of probes and lifecycle hooks.
+/// JSON pointers to the `host` fields in a container's probes and lifecycle hooks.
 const PROBE_HOSTS: [&str; 10] = [
     "/livenessProbe/httpGet/host",
     "/livenessProbe/tcpSocket/host",
@@ -126,7 +126,7 @@ pub(super) fn app_armor(pod: &Pod<'_>) -> Option<Finding> {
         details.push("pod must not set AppArmor profile type to \"Unconfined\"".to_owned());
     }
     let unconfined = |c: &Value| text(c, "/securityContext/appArmorProfile/type") == "Unconfined";
-    details.extend(containers(pod, "must not set AppArmor profile type to \"Unconfined\"", unconfined));
+    details.extend(container_details(pod, "must not set AppArmor profile type to \"Unconfined\"", unconfined));
     let allowed = |value: &str| value.is_empty() || value == "runtime/default" || value.starts_with("localhost/");
     let forbidden: Vec<String> = pod
         .annotations(APPARMOR_PREFIX)
@@ -147,14 +147,14 @@ pub(super) fn proc_mount(pod: &Pod<'_>) -> Option<Finding> {
     let is_forbidden = |value: &String| !value.is_empty() && value != "Default";
     let forbidden_types = distinct(pod.containers().map(mount_type).filter(is_forbidden).collect());
     let requirement = format!("must not set securityContext.procMount to {}", quoted(forbidden_types.iter()));
-    finding("procMount", containers(pod, &requirement, |c| is_forbidden(&mount_type(c))), "")
+    finding("procMount", container_details(pod, &requirement, |c| is_forbidden(&mount_type(c))), "")
 }
 
 pub(super) fn se_linux(pod: &Pod<'_>) -> Option<Finding> {
     check_se_linux(pod, &["", "container_t", "container_init_t", "container_kvm_t"])
 }
 
-pub(super) fn se_linux_with_engines(pod: &Pod<'_>) -> Option<Finding> {
+pub(super) fn se_linux_v31(pod: &Pod<'_>) -> Option<Finding> {
     check_se_linux(pod, &["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"])
 }
 
@@ -216,22 +216,24 @@ pub(super) fn seccomp_annotations(pod: &Pod<'_>) -> Option<Finding> {
 }
 
 pub(super) fn seccomp(pod: &Pod<'_>) -> Option<Finding> {
-    finding("seccompProfile", unconfined(pod), ", ")
+    finding("seccompProfile", unconfined_seccomp_details(pod), ", ")
 }
 
 /// Returns the details of a finding if the pod or any of its containers disables seccomp.
-pub(super) fn unconfined(pod: &Pod<'_>) -> Vec<String> {
+pub(super) fn unconfined_seccomp_details(pod: &Pod<'_>) -> Vec<String> {
     let requirement = "must not set securityContext.seccompProfile.type to \"Unconfined\"";
     let mut details = Vec::new();
     if pod.text("/securityContext/seccompProfile/type") == "Unconfined" {
         details.push(format!("pod {requirement}"));
     }
-    details.extend(containers(pod, requirement, |c| text(c, "/securityContext/seccompProfile/type") == "Unconfined"));
+    details.extend(container_details(pod, requirement, |c| {
+        text(c, "/securityContext/seccompProfile/type") == "Unconfined"
+    }));
     details
 }
 
-/// Safe sysctls, which only affect the pod. They are ordered by the version that added them, so that each function
-/// below can use a prefix of the list.
+/// Safe sysctls, which only affect the pod that sets them. They are ordered by the Kubernetes version that added them,
+/// so that each function below can use a prefix of the list (`sysctls_v27` is for v1.27 and later).
 const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",

@@ -1,5 +1,5 @@
-//! The table of all checks, with their levels and the versions that introduced them. Findings are reported in the order
-//! of the table.
+//! The table of all Pod Security checks, with their levels and the Kubernetes versions that introduced them. Findings
+//! are reported in the order of the table.
 
 use super::pod::Pod;
 use super::policy::{Level, Standard};
@@ -11,12 +11,12 @@ pub(super) struct Finding {
     pub(super) detail: String,
 }
 
-/// The function of a check. Returns `None` if the pod passes.
+/// A function that performs a check. Returns `None` if the pod passes.
 pub(super) type CheckFn = fn(&Pod<'_>) -> Option<Finding>;
 
 struct Check {
     level: Level,
-    /// The variants of the check, oldest first, each with the first minor version that it applies to.
+    /// The variants of the check, oldest first, each with the first minor version of Kubernetes that it applies to.
     versions: &'static [(u32, CheckFn)],
     /// The stricter check that replaces this one at the restricted level.
     replaced_by: Option<&'static [(u32, CheckFn)]>,
@@ -30,7 +30,7 @@ const CAPABILITIES: &[(u32, CheckFn)] = &[(22, restricted::capabilities), (25, r
 const SECCOMP: &[(u32, CheckFn)] = &[(19, restricted::seccomp), (25, restricted::seccomp_linux)];
 const VOLUMES: &[(u32, CheckFn)] = &[(0, restricted::volumes)];
 
-/// In Kubernetes' order: by level, then by name.
+/// All checks, in the same order as in Kubernetes: by level, then by name.
 const CHECKS: &[Check] = &[
     new_check(Level::Baseline, &[(0, baseline::app_armor)]),
     Check { replaced_by: Some(CAPABILITIES), ..new_check(Level::Baseline, &[(0, baseline::capabilities)]) },
@@ -40,7 +40,7 @@ const CHECKS: &[Check] = &[
     new_check(Level::Baseline, &[(34, baseline::probe_hosts)]),
     new_check(Level::Baseline, &[(0, baseline::privileged)]),
     new_check(Level::Baseline, &[(0, baseline::proc_mount)]),
-    new_check(Level::Baseline, &[(0, baseline::se_linux), (31, baseline::se_linux_with_engines)]),
+    new_check(Level::Baseline, &[(0, baseline::se_linux), (31, baseline::se_linux_v31)]),
     Check {
         replaced_by: Some(SECCOMP),
         ..new_check(Level::Baseline, &[(0, baseline::seccomp_annotations), (19, baseline::seccomp)])
@@ -66,7 +66,7 @@ const CHECKS: &[Check] = &[
     new_check(Level::Restricted, SECCOMP),
 ];
 
-/// Returns the variant of a check for a version.
+/// Returns the variant of a check that applies to Kubernetes v1.`minor`, or `None` if the check is newer than that.
 fn variant_for_version(versions: &[(u32, CheckFn)], minor: u32) -> Option<CheckFn> {
     versions.iter().rev().find(|(since, _)| *since <= minor).map(|(_, check)| *check)
 }
@@ -83,14 +83,14 @@ fn findings<'a>(standard: &'a Standard, pod: &'a Pod<'_>) -> impl Iterator<Item 
         .filter_map(move |check| variant_for_version(check.versions, minor)?(pod))
 }
 
-/// Returns all violations of a pod as `reason (detail)`.
+/// Returns each of the pod's violations as `reason (detail)`.
 pub(super) fn evaluate(standard: &Standard, pod: &Pod<'_>) -> Vec<String> {
     let describe =
         |f: Finding| if f.detail.is_empty() { f.reason.to_owned() } else { format!("{} ({})", f.reason, f.detail) };
     findings(standard, pod).map(describe).collect()
 }
 
-/// Returns the reasons of all violations without details.
+/// Returns only the reason for each of the pod's violations, without the details.
 pub(super) fn reasons(standard: &Standard, pod: &Pod<'_>) -> Vec<String> {
     findings(standard, pod).map(|f| f.reason.to_owned()).collect()
 }

@@ -1,4 +1,4 @@
-//! Access to the fields of a pod for the checks.
+//! Helpers that the Pod Security checks use to read a pod's fields and to format their findings.
 
 use crate::paths::{list, text};
 use kybern_api::tree;
@@ -20,7 +20,7 @@ impl<'a> Pod<'a> {
     pub(super) fn new(object: &'a Value) -> Self {
         Self { object, spec: object.get("spec").unwrap_or(&Value::Null) }
     }
-    /// Returns a value of the spec by JSON pointer.
+    /// Returns the value at a JSON pointer within the spec.
     pub(super) fn at(&self, pointer: &str) -> Option<&'a Value> {
         tree::pointer(self.spec, pointer).filter(|v| !v.is_null())
     }
@@ -55,12 +55,12 @@ impl<'a> Pod<'a> {
     }
 }
 
-/// Returns `container "a"` or `containers "a", "b"`.
+/// Returns the noun followed by the quoted names, such as `container "a"` or `containers "a", "b"`.
 pub(super) fn noun_with_names(noun: &str, names: &[&str]) -> String {
     format!("{noun}{} {}", if names.len() == 1 { "" } else { "s" }, quoted(names.iter()))
 }
 
-/// Returns `"a", "b"`.
+/// Quotes and joins the words, as in `"a", "b"`.
 pub(super) fn quoted<T: std::fmt::Display>(words: impl Iterator<Item = T>) -> String {
     words.map(|w| format!("\"{w}\"")).collect::<Vec<_>>().join(", ")
 }

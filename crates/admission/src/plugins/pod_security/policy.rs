@@ -1,4 +1,4 @@
-//! The levels and versions that a namespace's labels select.
+//! The Pod Security levels and versions that a namespace's labels select.
 
 use kybern_api::kind::Causes;
 use kybern_api::object::Object;
@@ -10,7 +10,7 @@ use std::fmt;
 const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
 /// The modes: reject a pod, add an audit annotation, or warn the client.
 const MODES: [&str; 3] = ["enforce", "audit", "warn"];
-/// The minor version that `latest` stands for.
+/// The minor version of Kubernetes that `latest` stands for.
 const LATEST_MINOR_VERSION: u32 = 36;
 
 /// A level of the Pod Security Standards. Each level includes the restrictions of the previous ones.
@@ -67,7 +67,7 @@ impl fmt::Display for Standard {
     }
 }
 
-/// The standards of a namespace for each mode.
+/// The standard that applies to a namespace in each mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Policy {
     pub(super) enforce: Standard,
@@ -87,7 +87,7 @@ impl Policy {
         Self::from_labels(Some(&Value::Object(labels)), defaults)
     }
 
-    /// Returns the policy from a namespace's labels, and from the defaults for missing labels. An invalid level
+    /// Returns the policy that a namespace's labels select, using `defaults` where a label is missing. An invalid level
     /// counts as restricted for `enforce`, and as privileged for `audit` and `warn`.
     pub(super) fn from_labels(labels: Option<&Value>, defaults: &Self) -> Self {
         let mut policy = Self {
@@ -95,7 +95,8 @@ impl Policy {
             audit: standard_for_mode(labels, "audit", Level::Privileged, defaults.audit),
             warn: standard_for_mode(labels, "warn", Level::Privileged, defaults.warn),
         };
-        // Clients that create workloads are warned if the pods would be rejected.
+        // Without a `warn` label, `warn` is raised to the `enforce` level, so that clients that create workloads are
+        // warned if the pods would be rejected.
         let enforce_level = label(labels, "enforce").and_then(Level::parse);
         if label(labels, "warn").is_none() && enforce_level.is_some_and(|level| level > policy.warn.level) {
             policy.warn.level = policy.enforce.level;
@@ -106,7 +107,8 @@ impl Policy {
         policy
     }
 
-    /// Returns the default policy from a configuration, whose keys are the label keys without the prefix.
+    /// Returns the default policy from the configuration's `defaults` map, whose keys are the label keys without
+    /// `LABEL_PREFIX`.
     pub(super) fn from_defaults(defaults: &BTreeMap<String, String>) -> Result<Self, String> {
         let unrestricted = MODES.map(|mode| (format!("{LABEL_PREFIX}{mode}"), Level::default().as_str().into()));
         let mut labels = Map::from_iter(unrestricted);
@@ -150,7 +152,7 @@ fn label<'a>(labels: Option<&'a Value>, key_suffix: &str) -> Option<&'a str> {
     labels?.get(format!("{LABEL_PREFIX}{key_suffix}"))?.as_str()
 }
 
-/// Parses a version. Returns `None` for `latest`.
+/// Parses a version such as `v1.30` and returns its minor version, or `None` for `latest`.
 fn parse_version(text: &str) -> Result<Option<u32>, ()> {
     if text == "latest" {
         return Ok(None);

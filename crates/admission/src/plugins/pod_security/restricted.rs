@@ -1,6 +1,6 @@
 //! The checks that the restricted level adds.
 
-use super::baseline::{containers, disallowed_capabilities, finding, unconfined};
+use super::baseline::{container_details, disallowed_capabilities, finding, unconfined_seccomp_details};
 use super::checks::Finding;
 use super::pod::{Pod, distinct, noun_with_names, quoted};
 use crate::paths::{list, text};
@@ -9,7 +9,7 @@ use serde_json::Value;
 pub(super) fn privilege_escalation(pod: &Pod<'_>) -> Option<Finding> {
     let path = "/securityContext/allowPrivilegeEscalation";
     let requirement = "must set securityContext.allowPrivilegeEscalation=false";
-    let details = containers(pod, requirement, |c| c.pointer(path) != Some(&Value::Bool(false)));
+    let details = container_details(pod, requirement, |c| c.pointer(path) != Some(&Value::Bool(false)));
     finding("allowPrivilegeEscalation != false", details, "")
 }
 
@@ -21,7 +21,7 @@ pub(super) fn privilege_escalation_linux(pod: &Pod<'_>) -> Option<Finding> {
 pub(super) fn capabilities(pod: &Pod<'_>) -> Option<Finding> {
     let drops_all = |c: &Value| list(c, "/securityContext/capabilities/drop").iter().any(|d| d == "ALL");
     let requirement = "must set securityContext.capabilities.drop=[\"ALL\"]";
-    let mut details = containers(pod, requirement, |c| !drops_all(c));
+    let mut details = container_details(pod, requirement, |c| !drops_all(c));
     details.extend(disallowed_capabilities(pod, &["NET_BIND_SERVICE"]));
     finding("unrestricted capabilities", details, "; ")
 }
@@ -44,17 +44,17 @@ const ALLOWED_VOLUME_TYPES: [&str; 9] = [
 ];
 
 pub(super) fn volumes(pod: &Pod<'_>) -> Option<Finding> {
-    let kind = |v: &Value| -> Option<String> {
+    let forbidden_type = |v: &Value| -> Option<String> {
         let source = v.as_object()?.iter().find(|(key, value)| *key != "name" && !value.is_null())?;
         (!ALLOWED_VOLUME_TYPES.contains(&source.0.as_str())).then(|| source.0.clone())
     };
     let forbidden: Vec<(&str, String)> =
-        pod.list("/volumes").iter().filter_map(|v| Some((text(v, "/name"), kind(v)?))).collect();
+        pod.list("/volumes").iter().filter_map(|v| Some((text(v, "/name"), forbidden_type(v)?))).collect();
     if forbidden.is_empty() {
         return None;
     }
     let names: Vec<&str> = forbidden.iter().map(|(name, _)| *name).collect();
-    let volume_types = distinct(forbidden.iter().map(|(_, kind)| kind.as_str()).collect());
+    let volume_types = distinct(forbidden.iter().map(|(_, volume_type)| volume_type.as_str()).collect());
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let noun = if volume_types.len() == 1 { "type" } else { "types" };
     let detail = format!(
@@ -97,13 +97,15 @@ pub(super) fn run_as_user(pod: &Pod<'_>) -> Option<Finding> {
     if pod.at(path).and_then(Value::as_i64) == Some(0) {
         details.push("pod must not set runAsUser=0".to_owned());
     }
-    details.extend(containers(pod, "must not set runAsUser=0", |c| c.pointer(path).and_then(Value::as_i64) == Some(0)));
+    details.extend(container_details(pod, "must not set runAsUser=0", |c| {
+        c.pointer(path).and_then(Value::as_i64) == Some(0)
+    }));
     finding("runAsUser=0", details, " and ")
 }
 
 pub(super) fn seccomp(pod: &Pod<'_>) -> Option<Finding> {
     let path = "/securityContext/seccompProfile/type";
-    let mut details = unconfined(pod);
+    let mut details = unconfined_seccomp_details(pod);
     let unset = pod.containers_where(|c| text(c, path).is_empty());
     if pod.text(path).is_empty() && !unset.is_empty() {
         details.push(format!(

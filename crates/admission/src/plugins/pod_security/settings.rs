@@ -1,4 +1,4 @@
-//! The cluster's settings, from Kubernetes' PodSecurityConfiguration.
+//! The cluster-wide settings for the PodSecurity plugin, read from a PodSecurityConfiguration as in Kubernetes.
 
 use super::policy::Policy;
 use crate::paths::text;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 const API_VERSION_PREFIX: &str = "pod-security.admission.config.k8s.io/";
 
-/// The default levels of namespaces, and the exemptions.
+/// The default levels for namespaces without Pod Security labels, and the exemptions from the checks.
 #[derive(Debug, Clone, Default)]
 pub struct PodSecuritySettings {
     pub(super) defaults: Policy,
@@ -41,9 +41,9 @@ pub fn pod_security(configuration: &Value) -> Result<PodSecuritySettings, String
     }
     let parsed = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
     let version = parsed.api_version.strip_prefix(API_VERSION_PREFIX).unwrap_or_default();
-    // The versions only differ in their names.
+    // All three API versions have the same fields.
     if !["v1", "v1beta1", "v1alpha1"].contains(&version) || parsed.kind != "PodSecurityConfiguration" {
-        return Err(format!("must be PodSecurityConfiguration of {API_VERSION_PREFIX}v1"));
+        return Err(format!("must be a PodSecurityConfiguration with apiVersion {API_VERSION_PREFIX}v1"));
     }
     let defaults = Policy::from_defaults(&parsed.defaults).map_err(|error| format!("defaults.{error}"))?;
     Ok(PodSecuritySettings { defaults, exemptions: parsed.exemptions })

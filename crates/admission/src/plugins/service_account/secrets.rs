@@ -1,4 +1,4 @@
-//! Restricts the Secrets that pods of an annotated service account may use.
+//! Restricts which Secrets a pod may use if its service account has the `enforce-mountable-secrets` annotation.
 
 use super::AccountView;
 use crate::paths::{list, text};
@@ -6,7 +6,7 @@ use crate::plugin::Request;
 use kybern_api::error::Status;
 use serde_json::Value;
 
-/// If true on a service account, its pods may only use the Secrets that it lists.
+/// If a service account sets this annotation to true, its pods may only use the Secrets that the account lists.
 const ENFORCE_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 
 /// Checks every reference to a Secret in a pod, including ephemeral containers (CVE-2023-2728) and `envFrom`

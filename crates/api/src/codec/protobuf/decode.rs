@@ -1,4 +1,4 @@
-//! Decodes protobuf messages into trees.
+//! Decodes protobuf messages into JSON trees.
 
 use super::table::{self, FieldKind, JsonField, Message};
 use super::wire::{Raw, Reader};
@@ -10,14 +10,14 @@ use base64::Engine as _;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-/// The envelope of a body, before its message is decoded.
+/// The envelope (`runtime.Unknown` in Kubernetes) that wraps the message in a protobuf body.
 #[derive(Debug, Default)]
 pub(in crate::codec) struct Envelope<'a> {
-    /// `apps/v1`, or empty.
+    /// The apiVersion, such as `apps/v1`, or empty.
     pub(in crate::codec) api_version: &'a str,
     /// The kind, or empty.
     pub(in crate::codec) kind: &'a str,
-    /// The message.
+    /// The wrapped message, not yet decoded.
     pub(in crate::codec) message: &'a [u8],
 }
 
@@ -55,12 +55,12 @@ impl<'a> Envelope<'a> {
     }
 }
 
-/// Decodes the message of a definition. Unknown fields are skipped.
+/// Decodes a message whose type is `definition`. Unknown fields are skipped.
 pub(in crate::codec) fn object(bytes: &[u8], definition: &Definition) -> Result<Value, ProtobufError> {
     Decoder(MAX_DEPTH).object(bytes, definition)
 }
 
-/// Remaining levels of nested messages.
+/// Decodes messages, and holds the number of nesting levels that are still allowed.
 #[derive(Clone, Copy)]
 struct Decoder(usize);
 
@@ -136,7 +136,7 @@ impl Decoder {
         }
     }
 
-    /// Decodes one item of a list, or all items of packed numbers.
+    /// Decodes one list item, or all the items in a packed repeated field.
     fn item(self, raw: Raw<'_>, node: &SchemaNode, list: &mut Vec<Value>) -> Result<(), ProtobufError> {
         match (&node.ty, raw) {
             (Type::Int32 | Type::Int64 | Type::Boolean, Raw::Bytes(packed)) => {
@@ -150,7 +150,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Decodes a map entry. A missing key or value is zero.
+    /// Decodes a map entry. A missing key or value decodes as the zero value of its type.
     fn entry(self, raw: Raw<'_>, node: &SchemaNode) -> Result<(String, Value), ProtobufError> {
         let (mut key, mut value) = (String::new(), Raw::Bytes(&[]));
         for field in Reader(raw.bytes().ok_or(ProtobufError::Tag)?) {
@@ -194,8 +194,8 @@ impl Decoder {
         Ok(Value::Array(list))
     }
 
-    /// Decodes a value that has several alternative forms. Go always writes the boolean, so it is ignored when another
-    /// form is present.
+    /// Decodes a value that has several alternative forms, such as JSONSchemaPropsOrBool. Go always writes the boolean
+    /// alternative, so it is ignored when another form is present.
     fn free_form(self, bytes: &[u8], message: &Message) -> Result<Value, ProtobufError> {
         let (nested_decoder, mut found) = (self.nested()?, Value::Null);
         for field in Reader(bytes) {

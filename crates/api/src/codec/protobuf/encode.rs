@@ -13,7 +13,7 @@ use smol_str::SmolStr;
 use std::borrow::Cow;
 use std::convert::Infallible;
 
-/// True when objects of this definition have a protobuf form.
+/// True if objects with this OpenAPI definition can be encoded as protobuf.
 pub fn has_protobuf(definition: &str) -> bool {
     table::find(definition).is_some()
 }
@@ -53,8 +53,8 @@ impl<'a> TypeMeta<'a> {
     }
 }
 
-/// Encodes the message of a large list in chunks. In protobuf, concatenating messages that each contain some of the
-/// fields is equivalent to one message with all of them.
+/// Encodes a message in chunks, which is needed for large lists. In protobuf, concatenating messages that each contain
+/// some of the fields is equivalent to one message with all of them.
 #[derive(Debug, Clone)]
 pub struct ChunkedMessage {
     pub(super) definition: &'static Definition,
@@ -63,10 +63,11 @@ pub struct ChunkedMessage {
 }
 
 impl ChunkedMessage {
-    /// Creates an encoder for a built-in kind; None when it has no message.
+    /// Creates an encoder for a built-in kind. Returns None if the kind has no protobuf message.
     pub fn new(api_version: &str, kind: &str) -> Option<Self> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-        // PartialObjectMetadata is encoded like any object or list in which only the metadata is set.
+        // PartialObjectMetadata has the same encoding as any object (or list) in which only the metadata is set, so
+        // ConfigMap stands in for it.
         let definition = match (group, kind) {
             ("meta.k8s.io", "PartialObjectMetadata") => schema::find_kind("", "v1", "ConfigMap"),
             ("meta.k8s.io", "PartialObjectMetadataList") => schema::find_kind("", "v1", "ConfigMapList"),
@@ -108,7 +109,7 @@ impl ChunkedMessage {
         Ok(out.0)
     }
 
-    /// Encodes the body of an object in a single chunk.
+    /// Encodes a whole object as a single chunk and wraps it in the envelope.
     pub(super) fn message(&self, json: &[u8]) -> Result<Vec<u8>, Status> {
         let message = self.chunk(json)?;
         let [before, after] = self.envelope(message.len());
@@ -129,7 +130,7 @@ impl ChunkedMessage {
     }
 }
 
-/// Encodes a frame of a watch stream: a four-byte length, followed by an event with `body` as its object.
+/// Encodes one frame in a watch stream: a four-byte length, followed by a watch event with `body` as its object.
 pub fn watch_frame(event_type: &str, body: &[u8]) -> Vec<u8> {
     let mut out = Writer::default();
     out.bytes(number::EVENT_TYPE, event_type.as_bytes());
@@ -167,7 +168,8 @@ fn write_fields(out: &mut Writer, members: &[Member], reader: &mut JsonReader<'_
     Ok(())
 }
 
-/// Returns the member with this name. Keys and members are usually sorted, so the search starts at `next`.
+/// Returns the member called `name`. JSON keys usually come in the same order as `members`, so the search starts at the
+/// index `next`, just after the previous match.
 fn find_member<'a>(members: &'a [Member], next: &mut usize, name: &str) -> Option<&'a Member> {
     let has_name = |m: &Member| m.name == name;
     let ahead = members.get(*next..).unwrap_or_default().iter().position(has_name).map(|i| *next + i);
@@ -189,8 +191,8 @@ fn write_one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonRead
     write_field(out, alternative, reader)
 }
 
-/// Calls `write` inside the nested messages whose field numbers are in `path`. Decoders merge repeated occurrences of a
-/// message.
+/// Calls `write` inside the nested messages whose field numbers are in `path`. The same message may be opened again for
+/// each of its fields, because decoders merge repeated occurrences of a message.
 fn nested_message<E>(
     out: &mut Writer,
     path: &[u32],
@@ -206,13 +208,13 @@ fn nested_message<E>(
 fn write_field(out: &mut Writer, member: &Member, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     match &member.node.ty {
         _ if reader.null() => Ok(()),
-        Type::List(node) if !member.wrapped => items(out, member.number, node, reader),
+        Type::List(node) if !member.wrapped => write_items(out, member.number, node, reader),
         _ => value(out, member.number, member.node, reader),
     }
 }
 
 /// Writes the items of a list as a repeated field.
-fn items(
+fn write_items(
     out: &mut Writer,
     field_number: u32,
     node: &SchemaNode,
@@ -252,7 +254,7 @@ pub(super) fn value(
     match &node.ty {
         Type::Any => out.bytes(field_number, reader.raw()?.as_bytes()),
         Type::Object(link) => return out.message(field_number, |out| object(out, table::layout(link), reader)),
-        Type::List(node) => return out.message(field_number, |out| items(out, number::ONLY_FIELD, node, reader)),
+        Type::List(node) => return out.message(field_number, |out| write_items(out, number::ONLY_FIELD, node, reader)),
         Type::Map(node) => return write_map_entries(out, field_number, node, reader),
         Type::String => out.bytes(field_number, reader.string()?.as_bytes()),
         Type::Int32 | Type::Int64 => out.integer(field_number, reader.scalar("an integer")?),

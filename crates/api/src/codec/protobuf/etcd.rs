@@ -1,7 +1,8 @@
 //! Encodes messages byte for byte like Go's generated code, whose output kube-apiserver stores in etcd.
 //!
 //! Go writes fields in the order of their numbers and map entries in the order of their keys. It also writes zero
-//! values, except for pointer fields. Responses need none of this and use the cheaper [`super::encode`].
+//! values, except for pointer fields. API responses need not match Go's bytes, so they use the cheaper
+//! [`super::encode`].
 
 use super::encode::{self, ChunkedMessage};
 use super::number;
@@ -12,13 +13,13 @@ use crate::error::Status;
 use crate::schema::{Definition, SchemaNode, Type};
 use std::borrow::Cow;
 
-/// The only struct field that JSON omits when it is zero.
+/// The only field with a (non-pointer) struct type that Go omits from JSON when it is zero.
 const OMITTED_STRUCT_FIELD: &str = "creationTimestamp";
 
 /// The name of an object's member and the JSON of its value.
 type Member<'a> = (Cow<'a, str>, &'a str);
 
-/// Encodes an object with its envelope. Returns None when its kind has no message.
+/// Encodes an object with its envelope. Returns None if its kind has no protobuf message.
 ///
 /// # Errors
 /// 500 when the object does not match its schema.
@@ -40,7 +41,7 @@ fn object(out: &mut Writer, definition: &Definition, reader: &mut JsonReader<'_>
     write_fields(out, message, definition, &read_members(reader)?)
 }
 
-/// Reads the members of an object that are not null.
+/// Reads an object's members, skipping those that are null.
 fn read_members<'a>(reader: &mut JsonReader<'a>) -> Result<Vec<Member<'a>>, ParseError> {
     let mut members = Vec::new();
     reader.object()?;
@@ -67,7 +68,7 @@ fn write_fields(
             }
             FieldKind::Field(json_field) => {
                 if let Some(declared) = definition.field(json_field.name) {
-                    field(out, message_field.number, json_field, &declared.node, members)?;
+                    write_field(out, message_field.number, json_field, &declared.node, members)?;
                 }
             }
             FieldKind::Value(_) => {}
@@ -76,7 +77,7 @@ fn write_fields(
     Ok(())
 }
 
-fn field(
+fn write_field(
     out: &mut Writer,
     field_number: u32,
     json_field: &JsonField,

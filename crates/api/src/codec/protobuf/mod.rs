@@ -1,7 +1,8 @@
 //! Kubernetes' protobuf encoding: a fixed prefix, an envelope with the kind, and a proto2 message.
 //!
-//! Messages are decoded into the same trees as JSON, and encoded from JSON. The schema defines the type of a field, and
-//! the [`table`] defines its number and what its absence means. No code in this module is specific to a kind.
+//! Messages are decoded into the same JSON trees as JSON bodies are, and are encoded from JSON text. The OpenAPI schema
+//! defines a field's type, and the [`table`] defines its field number and what its absence means. No code in this
+//! module is specific to a kind.
 
 mod decode;
 mod encode;
@@ -18,7 +19,7 @@ pub(super) use table::{Layout, Member, layout};
 
 use thiserror::Error;
 
-/// The media type.
+/// The media type for protobuf bodies.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
 /// The prefix of every body.
@@ -27,7 +28,7 @@ pub(super) const MAGIC: &[u8] = b"k8s\0";
 /// Maximum nesting of messages, as in the JSON parser.
 const MAX_DEPTH: usize = 128;
 
-/// Field numbers of the envelope and of messages that encode a single value.
+/// Field numbers in the envelope (the first four) and in the small helper messages, such as times and map entries.
 mod number {
     pub(super) const TYPE_META: u32 = 1;
     pub(super) const RAW: u32 = 2;
@@ -39,13 +40,13 @@ mod number {
     pub(super) const KIND: u32 = 2;
     /// In messages with a single field, such as a Quantity or a wrapped list.
     pub(super) const ONLY_FIELD: u32 = 1;
-    /// In entries of maps.
+    /// In map entries.
     pub(super) const KEY: u32 = 1;
-    /// In entries of maps.
+    /// In map entries.
     pub(super) const VALUE: u32 = 2;
-    /// In times.
+    /// In Time and MicroTime.
     pub(super) const SECONDS: u32 = 1;
-    /// In times.
+    /// In Time and MicroTime.
     pub(super) const NANOS: u32 = 2;
     /// In IntOrString: 0 for the integer, 1 for the string.
     pub(super) const INT_OR_STRING_TYPE: u32 = 1;
@@ -59,7 +60,7 @@ mod number {
     pub(super) const EVENT_OBJECT: u32 = 2;
 }
 
-/// Errors of decoding and encoding.
+/// An error from decoding protobuf.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub(super) enum ProtobufError {
     /// The body has no protobuf prefix.
@@ -71,7 +72,7 @@ pub(super) enum ProtobufError {
     /// The input ends in the middle of a field.
     #[error("unexpected EOF")]
     Truncated,
-    /// A number of more than 64 bits.
+    /// A varint has more than 64 bits.
     #[error("proto: integer overflow")]
     Overflow,
     /// An invalid field tag.
@@ -86,7 +87,7 @@ pub(super) enum ProtobufError {
     /// A time outside the years 0 to 9999.
     #[error("time is out of range")]
     Time,
-    /// A free-form value is not JSON.
+    /// A field that should hold arbitrary JSON does not contain valid JSON.
     #[error("a free-form value is not JSON")]
     Json,
     /// Messages are nested more than [`MAX_DEPTH`] levels deep.

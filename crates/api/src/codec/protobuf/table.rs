@@ -8,7 +8,7 @@ static TEXT: &str = include_str!("../../../schema/v1.36.protobuf");
 
 static MESSAGES: LazyLock<Vec<Message>> = LazyLock::new(|| parse(TEXT));
 
-/// A message.
+/// A protobuf message type.
 #[derive(Debug)]
 pub(super) struct Message {
     pub(super) name: &'static str,
@@ -23,18 +23,19 @@ pub(super) struct MessageField {
     pub(super) kind: FieldKind,
 }
 
-/// The JSON counterpart of a message's field.
+/// What a protobuf field corresponds to in JSON.
 #[derive(Debug)]
 pub(super) enum FieldKind {
-    /// A field of the object.
+    /// A field in the JSON object.
     Field(JsonField),
     /// The name of an embedded message whose fields are inlined into the JSON object.
     Inline(&'static str),
-    /// One alternative form of the whole value. For `Type::Any`, the field holds JSON text.
+    /// One of the forms that the whole JSON value can take, such as the boolean in JSONSchemaPropsOrBool. For
+    /// `Type::Any`, the field holds JSON text.
     Value(SchemaNode),
 }
 
-/// A field of an object.
+/// A field in a JSON object.
 #[derive(Debug)]
 pub(super) struct JsonField {
     /// The name in JSON.
@@ -43,7 +44,7 @@ pub(super) struct JsonField {
     pub(super) omit_empty: bool,
     /// True when JSON always contains the field, even if it is zero.
     pub(super) always: bool,
-    /// True when the list is wrapped in a message.
+    /// True for a list that protobuf wraps in a message of its own.
     pub(super) wrapped: bool,
 }
 
@@ -58,10 +59,10 @@ impl Message {
     }
 }
 
-/// The mapping from a definition's JSON to its message.
+/// How the JSON form of an OpenAPI definition maps to its protobuf message.
 #[derive(Debug)]
 pub(in crate::codec) enum Layout {
-    /// There is no message, or an empty one.
+    /// The definition has no protobuf message, or an empty one.
     Nothing,
     /// A message with these fields, sorted by name.
     Fields(Vec<Member>),
@@ -69,7 +70,7 @@ pub(in crate::codec) enum Layout {
     OneOf(Vec<Member>),
 }
 
-/// A field of an object or an alternative form of a value, and its position in the message.
+/// A field in a JSON object (or one alternative form of a value), and where it goes in the protobuf message.
 #[derive(Debug)]
 pub(in crate::codec) struct Member {
     /// The name in JSON; for an alternative form, the name in the message.
@@ -90,7 +91,7 @@ pub(in crate::codec) struct Member {
 /// The layouts of all built-in definitions, in the schema's order.
 static LAYOUTS: LazyLock<Vec<Layout>> = LazyLock::new(|| schema::all().iter().map(Layout::new).collect());
 
-/// Returns the layout of the definition that a link points to.
+/// Returns the layout for the definition that `link` refers to.
 pub(in crate::codec) fn layout(link: &DefinitionRef) -> &'static Layout {
     match link {
         DefinitionRef::Builtin(index) => &LAYOUTS[usize::from(*index)],
@@ -98,7 +99,7 @@ pub(in crate::codec) fn layout(link: &DefinitionRef) -> &'static Layout {
     }
 }
 
-/// Returns the layout of a built-in definition.
+/// Returns the layout for the built-in definition with this name.
 pub(super) fn layout_of(definition: &str) -> &'static Layout {
     let found = schema::all().binary_search_by(|d| d.name.as_str().cmp(definition));
     found.map_or(&Layout::Nothing, |index| &LAYOUTS[index])
@@ -163,7 +164,7 @@ impl Layout {
     }
 }
 
-/// Returns the message of a definition. Definitions without fields have none.
+/// Returns the protobuf message for the definition called `name`. Definitions without fields have none.
 pub(super) fn find(name: &str) -> Option<&'static Message> {
     MESSAGES.binary_search_by(|m| m.name.cmp(name)).ok().map(|index| &MESSAGES[index])
 }

@@ -1,4 +1,5 @@
-//! Tests the table against the schema, the round trip of every definition, and bodies sent by kubectl.
+//! Tests that the table of field numbers matches the schema, that every definition round-trips through protobuf, and
+//! that bodies sent by kubectl are decoded correctly.
 
 use super::table::{self, FieldKind};
 use super::{ChunkedMessage, ProtobufError, object};
@@ -49,10 +50,10 @@ fn without_type_meta(tree: &Value) -> Value {
 }
 
 /// Returns the JSON names of a message's fields.
-fn names(message: &table::Message) -> BTreeSet<&str> {
+fn json_field_names(message: &table::Message) -> BTreeSet<&str> {
     let json_names = |field: &'static table::MessageField| match &field.kind {
         FieldKind::Field(json_field) => BTreeSet::from([json_field.name]),
-        FieldKind::Inline(inner) => names(table::find(inner).expect("an inner message")),
+        FieldKind::Inline(inner) => json_field_names(table::find(inner).expect("an inner message")),
         FieldKind::Value(node) => {
             assert!(node.ty != Type::Any || message.fields.len() == 1, "{}", message.name);
             BTreeSet::new()
@@ -64,12 +65,12 @@ fn names(message: &table::Message) -> BTreeSet<&str> {
 #[test]
 fn every_field_of_the_schema_has_a_number() {
     for definition in schema::all() {
-        // Served only at /version, which supports only JSON.
+        // `Info` is only served at /version, which supports only JSON.
         if definition.fields.is_empty() || definition.short_name() == "Info" {
             continue;
         }
         let message = table::find(&definition.name).unwrap_or_else(|| panic!("no message {}", definition.name));
-        let numbered_fields = names(message);
+        let numbered_fields = json_field_names(message);
         let missing: Vec<_> = definition.fields.iter().filter(|f| !numbered_fields.contains(f.name.as_str())).collect();
         // `kind` and `apiVersion` are in the envelope.
         assert!(missing.iter().all(|f| matches!(f.name.as_str(), "kind" | "apiVersion")), "{}", definition.name);
@@ -121,7 +122,7 @@ fn populated_object(definition: &Definition, depth: usize) -> Option<Value> {
     if definition.free_form {
         return Some(json!({"type": "x"}));
     }
-    let numbered_fields = table::find(&definition.name).map(names).unwrap_or_default();
+    let numbered_fields = table::find(&definition.name).map(json_field_names).unwrap_or_default();
     let fields = definition.fields.iter().filter(|f| numbered_fields.contains(f.name.as_str()));
     let members = fields.filter_map(|f| Some((f.name.to_string(), populated(&f.node, depth)?)));
     Some(Value::Object(members.collect::<Map<_, _>>()))
@@ -150,7 +151,7 @@ fn kubectl_bodies_decode_to_the_expected_json() {
     assert!(kubectl_bodies().count() > 8);
     for (bytes, tree) in kubectl_bodies() {
         assert_eq!(decode_as(&bytes, &tree), Ok(without_type_meta(&tree)));
-        // The encoder needs fewer bytes than Go, which also writes empty values.
+        // Kybern's encoder needs fewer bytes than Go's, which also writes empty values.
         let encoded =
             to_protobuf(tree.to_string().as_bytes()).expect("the object matches its schema").expect("a message");
         assert!(encoded.len() <= bytes.len());
@@ -176,12 +177,12 @@ fn truncated_and_corrupted_messages_decode_or_fail_with_400() {
 #[test]
 fn absent_and_empty_are_distinguished_as_in_go() {
     let claim = definition("io.k8s.api.core.v1.PersistentVolumeClaimSpec");
-    // storageClassName (5) is a pointer, volumeName (3) is not.
+    // In Go, storageClassName (field 5) is a pointer and volumeName (field 3) is not.
     assert_eq!(object(&[0x2a, 0, 0x1a, 0], claim), Ok(json!({"storageClassName": ""})));
     let deployment = definition("io.k8s.api.apps.v1.DeploymentSpec");
-    // replicas (1) is a pointer, minReadySeconds (5) is not; strategy (4) is present and empty.
+    // replicas (field 1) is a pointer and minReadySeconds (field 5) is not; strategy (field 4) is present and empty.
     assert_eq!(object(&[8, 0, 0x28, 0, 0x22, 0], deployment), Ok(json!({"replicas": 0, "strategy": {}})));
-    // The name (1) of a container is always written, its image (2) is not.
+    // A container's name (field 1) is kept in JSON even if it is empty, but its image (field 2) is not.
     let container = definition("io.k8s.api.core.v1.Container");
     assert_eq!(object(&[0x0a, 0, 0x12, 0], container), Ok(json!({"name": ""})));
 }
@@ -210,7 +211,7 @@ fn unknown_fields_are_skipped_and_packed_numbers_are_read() {
     let bytes = [0xf8, 0x3f, 1, 0xf9, 0x3f, 0, 0, 0, 0, 0, 0, 0, 0, 0xfd, 0x3f, 0, 0, 0, 0, 0x0a, 1, b'a'];
     assert_eq!(object(&bytes, container), Ok(json!({"name": "a"})));
     let security = definition("io.k8s.api.core.v1.PodSecurityContext");
-    // supplementalGroups (4): two packed values and a single one.
+    // supplementalGroups (field 4): two packed values, followed by an unpacked one.
     assert_eq!(object(&[0x22, 3, 1, 0x80, 1, 0x20, 7], security), Ok(json!({"supplementalGroups": [1, 128, 7]})));
 }
 
@@ -235,7 +236,7 @@ fn malformed_messages_return_specific_errors() {
 #[test]
 fn nesting_is_bounded() {
     let schema = definition("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps");
-    // Nests the field `not` (28) in itself.
+    // Nests the field `not` (field 28) in itself.
     let nest = |depth: usize| {
         (0..depth).fold(Vec::new(), |inner: Vec<u8>, _| {
             let mut out = super::wire::Writer::default();
@@ -285,7 +286,7 @@ fn kinds_without_a_protobuf_message_are_not_encoded_or_decoded() {
     let pod = ChunkedMessage::new("v1", "Pod").expect("a kind with a message");
     assert_eq!(pod.items(&[]).map_err(|s| s.code), Err(500), "a Pod is not a list");
     for tree in
-        [json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1"}), json!({"kind": "Own", "apiVersion": "a.b/v1"})]
+        [json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1"}), json!({"kind": "Custom", "apiVersion": "a.b/v1"})]
     {
         assert_eq!(to_protobuf(tree.to_string().as_bytes()), Ok(None));
     }

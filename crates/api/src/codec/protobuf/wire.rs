@@ -7,7 +7,7 @@ const FIXED64: u64 = 1;
 const LENGTH_DELIMITED: u64 = 2;
 const FIXED32: u64 = 5;
 
-/// The payload of a field, before its type is known.
+/// A field's payload as it appears on the wire, before the schema gives it a type.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Raw<'a> {
     Varint(u64),
@@ -96,7 +96,7 @@ pub(super) struct Writer(pub(super) Vec<u8>);
 impl Writer {
     pub(super) fn varint(&mut self, number: u32, value: u64) {
         self.tag(number, VARINT);
-        self.push(value);
+        self.push_varint(value);
     }
     /// Writes an integer as 64-bit two's complement, which protobuf also uses for smaller types.
     pub(super) fn integer(&mut self, number: u32, value: i64) {
@@ -109,7 +109,7 @@ impl Writer {
     /// Writes the tag and the length of a string or message of `length` bytes.
     pub(super) fn head(&mut self, number: u32, length: usize) {
         self.tag(number, LENGTH_DELIMITED);
-        self.push(length as u64);
+        self.push_varint(length as u64);
     }
     pub(super) fn bytes(&mut self, number: u32, bytes: &[u8]) {
         self.head(number, bytes.len());
@@ -122,17 +122,17 @@ impl Writer {
         write(self)?;
         // Appends the length, then rotates it in front of the payload. Most lengths take one or two bytes.
         let end = self.0.len();
-        self.push((end - start) as u64);
+        self.push_varint((end - start) as u64);
         let length_bytes = self.0.len() - end;
         self.0[start..].rotate_right(length_bytes);
         Ok(())
     }
 
     fn tag(&mut self, number: u32, wire_type: u64) {
-        self.push(u64::from(number) << 3 | wire_type);
+        self.push_varint(u64::from(number) << 3 | wire_type);
     }
 
-    fn push(&mut self, mut value: u64) {
+    fn push_varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.0.push((value & 0x7f) as u8 | 0x80);
             value >>= 7;
