@@ -27,7 +27,8 @@ fn main() {
     if !missing.is_empty() {
         let packages = missing.join(" ");
         println!(
-            "cargo::error=the build needs packages that are not installed: run `apt-get install {packages}`, or install them with your distribution's package manager"
+            "cargo::error=the build needs packages that are not installed: run `apt-get install {packages}`, \
+             or install them with your distribution's package manager"
         );
     }
 }

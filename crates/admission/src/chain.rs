@@ -104,17 +104,17 @@ impl Chain {
         &self,
         req: &Request<'_>,
         mut obj: Option<&mut Value>,
-        env: &AdmissionContext<'_>,
+        ctx: &AdmissionContext<'_>,
     ) -> Result<(), Status> {
-        self.plugins.iter().try_for_each(|plugin| plugin.mutate(req, obj.as_deref_mut(), env))
+        self.plugins.iter().try_for_each(|plugin| plugin.mutate(req, obj.as_deref_mut(), ctx))
     }
 
     /// Runs the validating phase of every plugin.
     ///
     /// # Errors
     /// The error from the first plugin that rejects the request.
-    pub fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        self.plugins.iter().try_for_each(|plugin| plugin.validate(req, obj, env))
+    pub fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
+        self.plugins.iter().try_for_each(|plugin| plugin.validate(req, obj, ctx))
     }
 }
 

@@ -95,14 +95,14 @@ pub trait Plugin: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns the reason if the request is rejected.
-    fn mutate(&self, _req: &Request<'_>, _obj: Option<&mut Value>, _env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, _req: &Request<'_>, _obj: Option<&mut Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         Ok(())
     }
     /// Validates the object after all mutations.
     ///
     /// # Errors
     /// Returns the reason if the request is rejected.
-    fn validate(&self, _req: &Request<'_>, _obj: Option<&Value>, _env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, _req: &Request<'_>, _obj: Option<&Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ impl Plugin for AlwaysPullImages {
         "AlwaysPullImages"
     }
 
-    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|pod| applies_to(req) && has_new_image(req, pod)) else { return Ok(()) };
         let is_ephemeral_update = req.subresource == "ephemeralcontainers";
         for list in CONTAINER_LISTS.iter().filter(|list| !is_ephemeral_update || **list == "ephemeralContainers") {

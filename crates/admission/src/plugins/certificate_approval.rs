@@ -13,10 +13,10 @@ impl Plugin for CertificateApproval {
         "CertificateApproval"
     }
 
-    fn validate(&self, req: &Request<'_>, _obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, _obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let applies = req.is("certificates.k8s.io", "certificatesigningrequests")
             && req.operation == Operation::Update
             && req.subresource == "approval";
-        if applies { authorize_for_signer(req, "approve", env) } else { Ok(()) }
+        if applies { authorize_for_signer(req, "approve", ctx) } else { Ok(()) }
     }
 }

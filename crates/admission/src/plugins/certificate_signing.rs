@@ -16,7 +16,7 @@ impl Plugin for CertificateSigning {
         "CertificateSigning"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let applies = req.is(GROUP, "certificatesigningrequests")
             && req.operation == Operation::Update
             && req.subresource == "status";
@@ -25,18 +25,18 @@ impl Plugin for CertificateSigning {
         if is_unchanged("/status/certificate") && is_unchanged("/status/conditions") {
             return Ok(());
         }
-        authorize_for_signer(req, "sign", env)
+        authorize_for_signer(req, "sign", ctx)
     }
 }
 
 /// Checks that the user may perform `verb` on the signer that the stored CSR names. The permission can be for the
 /// signer's name or for its whole domain (`example.com/*`).
-pub(crate) fn authorize_for_signer(req: &Request<'_>, verb: &str, env: &AdmissionContext<'_>) -> Result<(), Status> {
+pub(crate) fn authorize_for_signer(req: &Request<'_>, verb: &str, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
     // Uses the stored object, because the new one could name another signer.
     let signer = req.old.map(|old| text(old, "/spec/signerName")).unwrap_or_default();
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     let allowed = [Some(signer.to_owned()), domain].into_iter().flatten().any(|name| {
-        (env.is_allowed)(&Attributes {
+        (ctx.is_allowed)(&Attributes {
             user: req.user.clone(),
             verb: verb.into(),
             group: GROUP.into(),

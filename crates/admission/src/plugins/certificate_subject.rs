@@ -17,7 +17,7 @@ impl Plugin for CertificateSubjectRestriction {
         "CertificateSubjectRestriction"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, _env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(csr) =
             obj.filter(|_| req.is_main("certificates.k8s.io", "certificatesigningrequests", &[Operation::Create]))
         else {

@@ -14,7 +14,7 @@ impl Plugin for PersistentVolumeClaimResize {
         "PersistentVolumeClaimResize"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_update = req.is_main("", "persistentvolumeclaims", &[Operation::Update]);
         let (Some(claim), Some(old)) = (obj.filter(|_| is_update), req.old) else { return Ok(()) };
         let size = |claim: &Value| {
@@ -27,7 +27,7 @@ impl Plugin for PersistentVolumeClaimResize {
         if text(old, "/status/phase") != "Bound" {
             return Err(req.forbidden("Only bound persistent volume claims can be expanded"));
         }
-        let class = env.objects.get("storage.k8s.io", "storageclasses", "", text(claim, "/spec/storageClassName"));
+        let class = ctx.objects.get("storage.k8s.io", "storageclasses", "", text(claim, "/spec/storageClassName"));
         let class = class.and_then(|c| c.tree().ok()).unwrap_or_default();
         if class.get("allowVolumeExpansion").and_then(Value::as_bool) == Some(true) {
             return Ok(());

@@ -19,7 +19,7 @@ impl Plugin for DefaultStorageClass {
         "DefaultStorageClass"
     }
 
-    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_create = req.is_main("", "persistentvolumeclaims", &[Operation::Create]);
         let Some(claim) = obj.filter(|_| is_create) else { return Ok(()) };
         // The annotation is the deprecated form of `storageClassName`. An empty class name explicitly requests no
@@ -28,7 +28,7 @@ impl Plugin for DefaultStorageClass {
         if annotated || claim.pointer("/spec/storageClassName").is_some_and(|class| !class.is_null()) {
             return Ok(());
         }
-        let defaults = list_default_classes(env, "storage.k8s.io", "storageclasses", &DEFAULT_CLASS_ANNOTATIONS);
+        let defaults = list_default_classes(ctx, "storage.k8s.io", "storageclasses", &DEFAULT_CLASS_ANNOTATIONS);
         if let (Some(class), Some(spec)) = (newest_class_name(defaults), object_mut(claim, "spec")) {
             spec.insert("storageClassName".into(), class.into());
         }
@@ -44,7 +44,7 @@ impl Plugin for DefaultIngressClass {
         "DefaultIngressClass"
     }
 
-    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_create = req.is_main("networking.k8s.io", "ingresses", &[Operation::Create]);
         let Some(ingress) = obj.filter(|_| is_create) else { return Ok(()) };
         let annotated = ingress.pointer("/metadata/annotations/kubernetes.io~1ingress.class").is_some();
@@ -52,7 +52,7 @@ impl Plugin for DefaultIngressClass {
             return Ok(());
         }
         let defaults =
-            list_default_classes(env, "networking.k8s.io", "ingressclasses", &[DEFAULT_INGRESS_CLASS_ANNOTATION]);
+            list_default_classes(ctx, "networking.k8s.io", "ingressclasses", &[DEFAULT_INGRESS_CLASS_ANNOTATION]);
         if let (Some(class), Some(spec)) = (newest_class_name(defaults), object_mut(ingress, "spec")) {
             spec.insert("ingressClassName".into(), class.into());
         }
@@ -62,7 +62,7 @@ impl Plugin for DefaultIngressClass {
 
 /// Returns the classes that are marked as default by an annotation with one of `annotation_keys`.
 fn list_default_classes(
-    env: &AdmissionContext<'_>,
+    ctx: &AdmissionContext<'_>,
     group: &str,
     resource: &str,
     annotation_keys: &[&str],
@@ -80,7 +80,7 @@ fn list_default_classes(
         let Ok(view) = class.deserialize::<View>() else { return false };
         annotation_keys.iter().any(|key| view.metadata.annotations.get(*key).is_some_and(|v| v == "true"))
     };
-    env.objects.list(group, resource, None).into_iter().filter(is_default).collect()
+    ctx.objects.list(group, resource, None).into_iter().filter(is_default).collect()
 }
 
 /// Returns the name of the newest class. As in Kubernetes, ties go to the name that sorts first.

@@ -16,7 +16,7 @@ impl Plugin for DefaultTolerationSeconds {
         "DefaultTolerationSeconds"
     }
 
-    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let operations = [Operation::Create, Operation::Update];
         let Some(pod) = obj.filter(|_| req.is_main("", "pods", &operations)) else { return Ok(()) };
         let Some(tolerations) = object_mut(pod, "spec").and_then(|spec| list_mut(spec, "tolerations")) else {

@@ -18,7 +18,7 @@ impl Plugin for DeviceAdminAccess {
         "DeviceAdminAccess"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_claim = req.is(GROUP, "resourceclaims") || req.is(GROUP, "resourceclaimtemplates");
         let is_write = matches!(req.operation, Operation::Create | Operation::Update);
         let Some(obj) = obj.filter(|_| is_claim && is_write) else { return Ok(()) };
@@ -27,14 +27,15 @@ impl Plugin for DeviceAdminAccess {
         else {
             return Ok(());
         };
-        let namespace = env.objects.get("", "namespaces", "", req.namespace);
+        let namespace = ctx.objects.get("", "namespaces", "", req.namespace);
         if namespace
             .is_some_and(|n| n.metadata.labels.iter().any(|(key, value)| key == ADMIN_ACCESS_LABEL && value == "true"))
         {
             return Ok(());
         }
         let message = format!(
-            "Forbidden: admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace"
+            "Forbidden: admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing \
+             namespace"
         );
         let cause = Cause { reason: "FieldValueForbidden".into(), message, field };
         Err(Status::invalid(&req.def.group, &req.def.kind, text(obj, "/metadata/name"), vec![cause]))

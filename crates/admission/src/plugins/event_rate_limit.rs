@@ -144,7 +144,7 @@ impl Plugin for EventRateLimit {
         "EventRateLimit"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_counted = matches!(req.operation, Operation::Create | Operation::Update) && req.subresource.is_empty();
         let Some(event) = obj.filter(|_| is_counted && !req.dry_run && req.def.kind == "Event") else { return Ok(()) };
         // Every event counts towards all limits, even if another limit rejects it.
@@ -154,7 +154,7 @@ impl Plugin for EventRateLimit {
             .filter_map(|limiter| {
                 let key = limiter.bucket_key(req, event);
                 let message = || format!("limit reached on type {:?} for key {key}", limiter.limit.r#type);
-                (!limiter.try_take(&key, env.now)).then(message)
+                (!limiter.try_take(&key, ctx.now)).then(message)
             })
             .collect();
         match violations.as_slice() {

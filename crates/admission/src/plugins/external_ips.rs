@@ -14,7 +14,7 @@ impl Plugin for DenyServiceExternalIPs {
         "DenyServiceExternalIPs"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, _env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let operations = [Operation::Create, Operation::Update];
         let Some(service) = obj.filter(|_| req.is_main("", "services", &operations)) else { return Ok(()) };
         let path = "/spec/externalIPs";

@@ -35,7 +35,7 @@ pub struct ImagePolicySettings {
 ///
 /// # Errors
 /// The path of the invalid field and the reason.
-pub fn image_policy(configuration: &Value) -> Result<ImagePolicySettings, String> {
+pub fn parse_image_policy_settings(configuration: &Value) -> Result<ImagePolicySettings, String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct Configuration {
@@ -173,20 +173,20 @@ impl Plugin for ImagePolicyWebhook {
         "ImagePolicyWebhook"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let applies = req.is("", "pods")
             && ["", "ephemeralcontainers"].contains(&req.subresource)
             && matches!(req.operation, Operation::Create | Operation::Update);
         let (Some(pod), Some(ImagePolicy(webhook))) = (obj.filter(|_| applies), &self.0) else { return Ok(()) };
         let spec = review_spec(req, pod);
-        let now = env.now.as_second();
+        let now = ctx.now.as_second();
         let Some(status) = webhook.responses.get(&spec, now) else {
             let webhook = webhook.clone();
-            (env.call_external)(Box::pin(async move { webhook.review_and_cache(&spec, now).await }));
+            (ctx.call_external)(Box::pin(async move { webhook.review_and_cache(&spec, now).await }));
             return Err(req.forbidden("the image policy webhook has not been called yet"));
         };
         for (key, value) in status.annotations {
-            (env.add_annotation)(format!("{AUDIT_PREFIX}{key}"), value);
+            (ctx.add_annotation)(format!("{AUDIT_PREFIX}{key}"), value);
         }
         match (status.allowed, status.reason.as_str()) {
             (true, _) => Ok(()),
@@ -224,7 +224,7 @@ mod tests {
         let read = |overrides: Value| {
             let mut settings = json!({"kubeConfigFile": "/hook"});
             settings.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
-            image_policy(&json!({"imagePolicy": settings}))
+            parse_image_policy_settings(&json!({"imagePolicy": settings}))
         };
         let defaults = read(json!({})).expect("valid settings");
         assert_eq!(
@@ -242,6 +242,6 @@ mod tests {
         ] {
             assert!(read(overrides).expect_err("invalid settings").contains(field));
         }
-        assert!(image_policy(&json!({})).is_err());
+        assert!(parse_image_policy_settings(&json!({})).is_err());
     }
 }

@@ -18,9 +18,9 @@ impl Plugin for LimitRanger {
         "LimitRanger"
     }
 
-    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|_| req.is_main("", "pods", &[Operation::Create])) else { return Ok(()) };
-        let limits = limit_range_items(req, env);
+        let limits = limit_range_items(req, ctx);
         let mut notes = Vec::new();
         for limit in limits.iter().filter(|limit| text(limit, "/type") == "Container") {
             for (list_name, container_type) in [("containers", "container"), ("initContainers", "init container")] {
@@ -38,7 +38,7 @@ impl Plugin for LimitRanger {
         Ok(())
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_pod = req.is_main("", "pods", &[Operation::Create])
             || (req.is("", "pods") && req.subresource == "resize" && req.operation == Operation::Update);
         let is_claim = req.is_main("", "persistentvolumeclaims", &[Operation::Create, Operation::Update]);
@@ -50,7 +50,7 @@ impl Plugin for LimitRanger {
         }
         let check_bounds = if is_pod { bounds::pod_violations } else { bounds::claim_violations };
         let violations: Vec<String> =
-            limit_range_items(req, env).iter().flat_map(|limit| check_bounds(object, limit)).collect();
+            limit_range_items(req, ctx).iter().flat_map(|limit| check_bounds(object, limit)).collect();
         match violations.as_slice() {
             [] => Ok(()),
             [violation] => Err(req.forbidden(violation)),
@@ -60,8 +60,8 @@ impl Plugin for LimitRanger {
 }
 
 /// Returns the items in `spec.limits` of all LimitRanges in the request's namespace.
-fn limit_range_items(req: &Request<'_>, env: &AdmissionContext<'_>) -> Vec<Value> {
-    let ranges = env.objects.list("", "limitranges", Some(req.namespace));
+fn limit_range_items(req: &Request<'_>, ctx: &AdmissionContext<'_>) -> Vec<Value> {
+    let ranges = ctx.objects.list("", "limitranges", Some(req.namespace));
     let trees = ranges.iter().filter_map(|range| {
         range
             .tree()

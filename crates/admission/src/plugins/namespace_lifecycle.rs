@@ -17,7 +17,7 @@ impl Plugin for NamespaceLifecycle {
 
     // This check changes nothing, but runs in the mutating phase so that it precedes the other plugins, which look up
     // objects in the namespace.
-    fn mutate(&self, req: &Request<'_>, _obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, req: &Request<'_>, _obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         if req.is_main("", "namespaces", &[Operation::Delete]) && UNDELETABLE_NAMESPACES.contains(&req.name) {
             return Err(req.forbidden("this namespace may not be deleted"));
         }
@@ -25,7 +25,7 @@ impl Plugin for NamespaceLifecycle {
         if !is_write || !req.def.namespaced() || req.is("authorization.k8s.io", "localsubjectaccessreviews") {
             return Ok(());
         }
-        let Some(namespace) = env.objects.get("", "namespaces", "", req.namespace) else {
+        let Some(namespace) = ctx.objects.get("", "namespaces", "", req.namespace) else {
             return Err(Status::not_found("", "namespaces", req.namespace));
         };
         if req.operation == Operation::Create && namespace.metadata.deletion_timestamp.is_some() {

@@ -25,7 +25,7 @@ impl Plugin for NodeDeclaredFeatureValidator {
         "NodeDeclaredFeatureValidator"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_update = req.is("", "pods") && req.operation == Operation::Update;
         let is_update = is_update && matches!(req.subresource, "" | "resize");
         let (Some(pod), Some(old)) = (obj.filter(|_| is_update), req.old) else { return Ok(()) };
@@ -37,7 +37,7 @@ impl Plugin for NodeDeclaredFeatureValidator {
         if needed.is_empty() {
             return Ok(());
         }
-        let node = node_of(pod, req, env)?;
+        let node = node_of(pod, req, ctx)?;
         let declared = list(&node, "/status/declaredFeatures");
         // Node agents from older releases declare no features, although they support them.
         if declared.is_empty() {
@@ -56,9 +56,9 @@ impl Plugin for NodeDeclaredFeatureValidator {
 ///
 /// # Errors
 /// 403 if the node does not exist.
-pub(super) fn node_of(pod: &Value, req: &Request<'_>, env: &AdmissionContext<'_>) -> Result<Value, Status> {
+pub(super) fn node_of(pod: &Value, req: &Request<'_>, ctx: &AdmissionContext<'_>) -> Result<Value, Status> {
     let name = text(pod, "/spec/nodeName");
-    let node = env.objects.get("", "nodes", "", name).and_then(|node| node.tree().ok());
+    let node = ctx.objects.get("", "nodes", "", name).and_then(|node| node.tree().ok());
     node.ok_or_else(|| req.forbidden(&format!("node {name:?} not found")))
 }
 

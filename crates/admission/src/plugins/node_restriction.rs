@@ -20,7 +20,7 @@ pub(crate) struct NodeRestriction;
 /// An API request that was sent by a node.
 struct NodeRequest<'a> {
     req: &'a Request<'a>,
-    env: &'a AdmissionContext<'a>,
+    ctx: &'a AdmissionContext<'a>,
     /// The name of the requesting node.
     node: &'a str,
 }
@@ -30,7 +30,7 @@ impl Plugin for NodeRestriction {
         "NodeRestriction"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         if !req.user.is_in("system:nodes") {
             return Ok(());
         }
@@ -40,7 +40,7 @@ impl Plugin for NodeRestriction {
                 req.user.name
             )));
         };
-        let node_request = NodeRequest { req, env, node };
+        let node_request = NodeRequest { req, ctx, node };
         if req.is("", "pods") {
             node_request.check_pod(obj)
         } else if req.is("", "nodes") {
@@ -104,7 +104,7 @@ impl NodeRequest<'_> {
 
     /// Returns the stored pod called `name` if it is bound to the requesting node.
     fn bound_pod(&self, name: &str) -> Option<Value> {
-        let pod = self.env.objects.get("", "pods", self.req.namespace, name)?.tree().ok()?;
+        let pod = self.ctx.objects.get("", "pods", self.req.namespace, name)?.tree().ok()?;
         (text(&pod, "/spec/nodeName") == self.node).then_some(pod)
     }
 }

@@ -21,13 +21,13 @@ impl Plugin for PodResizeValidator {
         "PodResizeValidator"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_resize = req.is("", "pods") && req.subresource == "resize" && req.operation == Operation::Update;
         let (Some(pod), Some(old)) = (obj.filter(|_| is_resize), req.old) else { return Ok(()) };
         if text(pod, "/spec/nodeName").is_empty() || pod["spec"] == old["spec"] {
             return Ok(());
         }
-        let node = node_of(pod, req, env)?;
+        let node = node_of(pod, req, ctx)?;
         let (requested, allocatable) =
             (pod_resources(&pod["spec"], "requests"), resource_list(tree::at(&node, "status.allocatable")));
         let excess = RESIZABLE.into_iter().filter_map(|name| {

@@ -1,6 +1,6 @@
 //! PodSecurity: enforces the Pod Security Standards that a namespace's labels select (KEP-2579).
 //!
-//! The `enforce` mode rejects pods. The `audit_violations` (audit log) and `warn_about_violations` modes also check the pod templates of workloads.
+//! The `enforce` mode rejects pods. The `audit` (audit log) and `warn` modes also check the pod templates of workloads.
 //! The module `policy` parses the labels, `settings` parses the cluster's defaults, and `checks` lists all checks with
 //! the Kubernetes versions that introduced them.
 
@@ -11,7 +11,7 @@ mod policy;
 mod restricted;
 mod settings;
 
-pub use settings::{PodSecuritySettings, pod_security};
+pub use settings::{PodSecuritySettings, parse_pod_security_settings};
 
 use crate::paths::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
@@ -37,20 +37,20 @@ impl Plugin for PodSecurity {
         "PodSecurity"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(object) = obj.filter(|_| matches!(req.operation, Operation::Create | Operation::Update)) else {
             return Ok(());
         };
         if req.is("", "namespaces") {
-            return if req.subresource.is_empty() { self.check_namespace(req, object, env) } else { Ok(()) };
+            return if req.subresource.is_empty() { self.check_namespace(req, object, ctx) } else { Ok(()) };
         }
         if req.is("", "pods") {
-            return if needs_check(req, object) { self.check_pod(req, object, env) } else { Ok(()) };
+            return if needs_check(req, object) { self.check_pod(req, object, ctx) } else { Ok(()) };
         }
         if req.subresource.is_empty()
             && let Some(template) = req.def.pod_template.and_then(|at| object.pointer(at))
         {
-            self.check_template(req, template, env);
+            self.check_template(req, template, ctx);
         }
         Ok(())
     }
@@ -79,42 +79,42 @@ fn evaluated_fields(pod: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 impl PodSecurity {
     /// Returns the policy for a pod. For an exempt pod, adds an audit annotation and returns `None`.
-    fn policy_for(&self, req: &Request<'_>, pod: &Value, env: &AdmissionContext<'_>) -> Option<Policy> {
+    fn policy_for(&self, req: &Request<'_>, pod: &Value, ctx: &AdmissionContext<'_>) -> Option<Policy> {
         if let Some(reason) = self.0.exemption_reason(req, pod) {
-            (env.add_annotation)(format!("{ANNOTATION_PREFIX}exempt"), reason.to_owned());
+            (ctx.add_annotation)(format!("{ANNOTATION_PREFIX}exempt"), reason.to_owned());
             return None;
         }
-        let namespace = env.objects.get("", "namespaces", "", req.namespace);
+        let namespace = ctx.objects.get("", "namespaces", "", req.namespace);
         Some(namespace.map_or(self.0.defaults, |namespace| Policy::for_namespace(&namespace, &self.0.defaults)))
     }
 
-    /// Checks a pod: rejects it, or admits it with warnings. In both cases, violations of the `audit_violations` standard are
+    /// Checks a pod: rejects it, or admits it with warnings. In both cases, violations of the `audit` standard are
     /// added to the audit event.
-    fn check_pod(&self, req: &Request<'_>, object: &Value, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let Some(policy) = self.policy_for(req, object, env) else { return Ok(()) };
+    fn check_pod(&self, req: &Request<'_>, object: &Value, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
+        let Some(policy) = self.policy_for(req, object, ctx) else { return Ok(()) };
         let pod = Pod::new(object);
-        (env.add_annotation)(format!("{ANNOTATION_PREFIX}enforce-policy"), policy.enforce.to_string());
-        audit_violations(&policy.audit, &pod, env);
+        (ctx.add_annotation)(format!("{ANNOTATION_PREFIX}enforce-policy"), policy.enforce.to_string());
+        audit_violations(&policy.audit, &pod, ctx);
         let findings = evaluate(&policy.enforce, &pod);
         if !findings.is_empty() {
             let message = format!("violates PodSecurity \"{}\": {}", policy.enforce, findings.join(", "));
             return Err(req.forbidden(&message));
         }
-        warn_about_violations(&policy.warn, &pod, env);
+        warn_about_violations(&policy.warn, &pod, ctx);
         Ok(())
     }
 
     /// Checks the pod template of a workload. Workloads are never rejected, but the client receives warnings.
-    fn check_template(&self, req: &Request<'_>, template: &Value, env: &AdmissionContext<'_>) {
-        let Some(policy) = self.policy_for(req, template, env) else { return };
+    fn check_template(&self, req: &Request<'_>, template: &Value, ctx: &AdmissionContext<'_>) {
+        let Some(policy) = self.policy_for(req, template, ctx) else { return };
         let pod = Pod::new(template);
-        audit_violations(&policy.audit, &pod, env);
-        warn_about_violations(&policy.warn, &pod, env);
+        audit_violations(&policy.audit, &pod, ctx);
+        warn_about_violations(&policy.warn, &pod, ctx);
     }
 
     /// Checks a namespace: its Pod Security labels must be valid. If an update changes the enforced standard, the
     /// client is warned about existing pods that violate the new one.
-    fn check_namespace(&self, req: &Request<'_>, object: &Value, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn check_namespace(&self, req: &Request<'_>, object: &Value, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let (labels, name) = (object.pointer("/metadata/labels"), text(object, "/metadata/name"));
         let errors = policy::validate_labels(&Field::root(object));
         // If the stored namespace already has the same label errors, they do not block the update.
@@ -127,10 +127,10 @@ impl PodSecurity {
             let policy = new.describe(labels);
             if !policy.is_empty() {
                 let phrase = "is exempt from Pod Security, and the policy";
-                (env.warn)(format!("namespace \"{name}\" {phrase} ({policy}) will be ignored"));
+                (ctx.warn)(format!("namespace \"{name}\" {phrase} ({policy}) will be ignored"));
             }
         } else if req.old.is_some() && new.enforce != old.enforce && new.enforce.level != Level::Privileged {
-            warn_about_existing_pods(&new.enforce, name, env);
+            warn_about_existing_pods(&new.enforce, name, ctx);
         }
         Ok(())
     }
@@ -142,20 +142,20 @@ fn describe_violations(standard: &Standard, pod: &Pod<'_>) -> Option<String> {
     (!findings.is_empty()).then(|| format!("would violate PodSecurity \"{standard}\": {}", findings.join(", ")))
 }
 
-fn warn_about_violations(standard: &Standard, pod: &Pod<'_>, env: &AdmissionContext<'_>) {
-    describe_violations(standard, pod).into_iter().for_each(|message| (env.warn)(message));
+fn warn_about_violations(standard: &Standard, pod: &Pod<'_>, ctx: &AdmissionContext<'_>) {
+    describe_violations(standard, pod).into_iter().for_each(|message| (ctx.warn)(message));
 }
 
-fn audit_violations(standard: &Standard, pod: &Pod<'_>, env: &AdmissionContext<'_>) {
+fn audit_violations(standard: &Standard, pod: &Pod<'_>, ctx: &AdmissionContext<'_>) {
     describe_violations(standard, pod)
         .into_iter()
-        .for_each(|message| (env.add_annotation)(format!("{ANNOTATION_PREFIX}audit-violations"), message));
+        .for_each(|message| (ctx.add_annotation)(format!("{ANNOTATION_PREFIX}audit-violations"), message));
 }
 
 /// Warns about existing pods that violate `standard`. Pods with the same violations share one warning.
-fn warn_about_existing_pods(standard: &Standard, namespace: &str, env: &AdmissionContext<'_>) {
+fn warn_about_existing_pods(standard: &Standard, namespace: &str, ctx: &AdmissionContext<'_>) {
     let mut groups: Vec<(Vec<String>, String, usize)> = Vec::new();
-    for object in env.objects.list("", "pods", Some(namespace)).into_iter().take(MAX_EXISTING_PODS) {
+    for object in ctx.objects.list("", "pods", Some(namespace)).into_iter().take(MAX_EXISTING_PODS) {
         let Ok(tree) = object.tree() else { continue };
         let findings = checks::reasons(standard, &Pod::new(&tree));
         if findings.is_empty() {
@@ -176,7 +176,7 @@ fn warn_about_existing_pods(standard: &Standard, namespace: &str, env: &Admissio
         return;
     }
     groups.sort_by(|a, b| a.1.cmp(&b.1));
-    (env.warn)(format!(
+    (ctx.warn)(format!(
         "existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \"{standard}\""
     ));
     for (findings, first_pod_name, count) in groups {
@@ -185,6 +185,6 @@ fn warn_about_existing_pods(standard: &Standard, namespace: &str, env: &Admissio
             2 => " (and 1 other pod)".to_owned(),
             n => format!(" (and {} other pods)", n - 1),
         };
-        (env.warn)(format!("{first_pod_name}{others}: {}", findings.join(", ")));
+        (ctx.warn)(format!("{first_pod_name}{others}: {}", findings.join(", ")));
     }
 }

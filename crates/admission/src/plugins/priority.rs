@@ -38,10 +38,10 @@ impl Plugin for Priority {
         "Priority"
     }
 
-    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|_| req.is("", "pods") && req.subresource.is_empty()) else { return Ok(()) };
         match (req.operation, req.old) {
-            (Operation::Create, _) => self.assign_priority(req, pod, env),
+            (Operation::Create, _) => self.assign_priority(req, pod, ctx),
             (Operation::Update, Some(old)) => {
                 preserve_priority(pod, old);
                 Ok(())
@@ -50,7 +50,7 @@ impl Plugin for Priority {
         }
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_system = SYSTEM_PRIORITIES.iter().any(|(name, _)| *name == req.name);
         if is_system && req.is_main(GROUP, "priorityclasses", &[Operation::Delete]) {
             return Err(req.forbidden("this is a system priority class and cannot be deleted"));
@@ -60,7 +60,7 @@ impl Plugin for Priority {
         if !is_default(class) {
             return Ok(());
         }
-        let classes = env.objects.list(GROUP, "priorityclasses", None);
+        let classes = ctx.objects.list(GROUP, "priorityclasses", None);
         let other = classes.iter().find(|other| {
             other.metadata.name != req.name && other.deserialize::<ClassView>().is_ok_and(|view| view.global_default)
         });
@@ -91,13 +91,13 @@ fn preserve_priority(pod: &mut Value, old: &Value) {
 }
 
 impl Priority {
-    fn assign_priority(&self, req: &Request<'_>, pod: &mut Value, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn assign_priority(&self, req: &Request<'_>, pod: &mut Value, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let name = text(pod, "/spec/priorityClassName").to_owned();
         // A mirror pod keeps the priority in its spec, because the node is already running the pod.
         if is_mirror_pod(pod) && name.is_empty() && tree::at(pod, "spec.priority").is_some() {
             return Ok(());
         }
-        let class = if name.is_empty() { Some(self.default_class(env)) } else { self.find_class(&name, env) };
+        let class = if name.is_empty() { Some(self.default_class(ctx)) } else { self.find_class(&name, ctx) };
         let class = class.ok_or_else(|| req.forbidden(&format!("no PriorityClass with name {name} was found")))?;
         let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
         if let Some(specified) = spec.get("priority").and_then(Value::as_i64)
@@ -132,8 +132,8 @@ impl Priority {
         Some(ResolvedPriority { name: object.metadata.name.to_string(), value: view.value, policy })
     }
 
-    fn find_class(&self, name: &str, env: &AdmissionContext<'_>) -> Option<ResolvedPriority> {
-        let stored = env.objects.get(GROUP, "priorityclasses", "", name).and_then(|object| self.read_class(&object));
+    fn find_class(&self, name: &str, ctx: &AdmissionContext<'_>) -> Option<ResolvedPriority> {
+        let stored = ctx.objects.get(GROUP, "priorityclasses", "", name).and_then(|object| self.read_class(&object));
         let built_in = || {
             // The system priority classes can be used in every cluster, even before their objects are created.
             let (_, value) = SYSTEM_PRIORITIES.iter().find(|(system_name, _)| *system_name == name)?;
@@ -148,8 +148,8 @@ impl Priority {
 
     /// Returns the default class, or the one with the lowest value if there are several. If there is no default class,
     /// the priority is 0.
-    fn default_class(&self, env: &AdmissionContext<'_>) -> ResolvedPriority {
-        let classes = env.objects.list(GROUP, "priorityclasses", None);
+    fn default_class(&self, ctx: &AdmissionContext<'_>) -> ResolvedPriority {
+        let classes = ctx.objects.list(GROUP, "priorityclasses", None);
         classes
             .iter()
             .filter(|class| self.classes.read(class).is_ok_and(|view| view.global_default))

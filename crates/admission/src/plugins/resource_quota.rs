@@ -16,10 +16,10 @@ impl Plugin for ResourceQuota {
         "ResourceQuota"
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let applies = req.operation == Operation::Create && req.subresource.is_empty() && !req.namespace.is_empty();
         let Some(object) = obj.filter(|_| applies && req.def.strategy.usage_varies()) else { return Ok(()) };
-        for stored in env.objects.list("", "resourcequotas", Some(req.namespace)) {
+        for stored in ctx.objects.list("", "resourcequotas", Some(req.namespace)) {
             let tree = stored.tree().map_err(|e| Status::internal(e.to_string()))?;
             let quota = Quota::from_object(&tree);
             if !quota.matches_scopes(req.def, object) {

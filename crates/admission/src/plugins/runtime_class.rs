@@ -13,9 +13,9 @@ impl Plugin for RuntimeClass {
         "RuntimeClass"
     }
 
-    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|_| req.is_main("", "pods", &[Operation::Create])) else { return Ok(()) };
-        let Some(class) = class_of(req, pod, env)? else { return Ok(()) };
+        let Some(class) = class_of(req, pod, ctx)? else { return Ok(()) };
         let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
         if let Some(overhead) = class.pointer("/overhead/podFixed") {
             match spec.get("overhead").filter(|pod_overhead| !pod_overhead.is_null()) {
@@ -35,9 +35,9 @@ impl Plugin for RuntimeClass {
         Ok(())
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|_| req.is_main("", "pods", &[Operation::Create])) else { return Ok(()) };
-        let class_overhead = class_of(req, pod, env)?.and_then(|class| class.pointer("/overhead/podFixed").cloned());
+        let class_overhead = class_of(req, pod, ctx)?.and_then(|class| class.pointer("/overhead/podFixed").cloned());
         let pod_overhead = pod.pointer("/spec/overhead").filter(|value| !value.is_null());
         if pod_overhead.is_some() && pod_overhead != class_overhead.as_ref() {
             return Err(
@@ -49,13 +49,13 @@ impl Plugin for RuntimeClass {
 }
 
 /// Returns the pod's runtime class, or `None` if the pod does not specify one.
-fn class_of(req: &Request<'_>, pod: &Value, env: &AdmissionContext<'_>) -> Result<Option<Value>, Status> {
+fn class_of(req: &Request<'_>, pod: &Value, ctx: &AdmissionContext<'_>) -> Result<Option<Value>, Status> {
     let name = text(pod, "/spec/runtimeClassName");
     if name.is_empty() {
         return Ok(None);
     }
     let missing = || req.forbidden(&format!("pod rejected: RuntimeClass \"{name}\" not found"));
-    let object = env.objects.get("node.k8s.io", "runtimeclasses", "", name).ok_or_else(missing)?;
+    let object = ctx.objects.get("node.k8s.io", "runtimeclasses", "", name).ok_or_else(missing)?;
     object.tree().map(Some).map_err(|e| Status::internal(e.to_string()))
 }
 

@@ -45,7 +45,7 @@ impl Plugin for ServiceAccount {
         "ServiceAccount"
     }
 
-    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|_| req.is_main("", "pods", &[Operation::Create])) else { return Ok(()) };
         if is_mirror_pod(pod) {
             return Ok(());
@@ -53,13 +53,13 @@ impl Plugin for ServiceAccount {
         let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
         let specified_name = spec.get("serviceAccountName").and_then(Value::as_str).unwrap_or_default();
         let name = if specified_name.is_empty() { DEFAULT_ACCOUNT.to_owned() } else { specified_name.to_owned() };
-        let account = self.find_account(req, &name, env)?;
+        let account = self.find_account(req, &name, ctx)?;
         spec.insert("serviceAccountName".into(), name.clone().into());
         // `serviceAccount` is a deprecated alias for `serviceAccountName`.
         spec.insert("serviceAccount".into(), name.into());
         let automount = spec.get("automountServiceAccountToken").and_then(Value::as_bool);
         if automount.or(account.automount_service_account_token).unwrap_or(true) {
-            mount_token(spec, env);
+            mount_token(spec, ctx);
         }
         if spec.get("imagePullSecrets").and_then(Value::as_array).is_none_or(Vec::is_empty)
             && let Some(secrets) = account.image_pull_secrets.as_ref().filter(|secrets| !secrets.is_empty())
@@ -69,7 +69,7 @@ impl Plugin for ServiceAccount {
         Ok(())
     }
 
-    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_ephemeral_update =
             req.is("", "pods") && req.subresource == "ephemeralcontainers" && req.operation == Operation::Update;
         let applies = is_ephemeral_update || req.is_main("", "pods", &[Operation::Create]);
@@ -79,7 +79,7 @@ impl Plugin for ServiceAccount {
             return Ok(());
         }
         if is_ephemeral_update || !is_mirror_pod(pod) {
-            let account = self.find_account(req, name, env)?;
+            let account = self.find_account(req, name, ctx)?;
             return secrets::check(req, pod, name, &account);
         }
         if !name.is_empty() {
@@ -100,14 +100,14 @@ impl ServiceAccount {
         &self,
         req: &Request<'_>,
         name: &str,
-        env: &AdmissionContext<'_>,
+        ctx: &AdmissionContext<'_>,
     ) -> Result<Arc<AccountView>, Status> {
         let lookup_error = |reason: &str| {
             req.forbidden(&format!("error looking up service account {}/{name}: {reason}", req.namespace))
         };
-        let Some(account) = env.objects.get("", "serviceaccounts", req.namespace, name) else {
+        let Some(account) = ctx.objects.get("", "serviceaccounts", req.namespace, name) else {
             if name == DEFAULT_ACCOUNT {
-                (env.await_object)();
+                (ctx.await_object)();
             }
             return Err(lookup_error(&format!("serviceaccount \"{name}\" not found")));
         };
@@ -117,7 +117,7 @@ impl ServiceAccount {
 
 /// Mounts a projected volume with the token, the CA certificate and the namespace into every container that has no
 /// mount at `MOUNT_PATH` yet.
-fn mount_token(spec: &mut Map<String, Value>, env: &AdmissionContext<'_>) {
+fn mount_token(spec: &mut Map<String, Value>, ctx: &AdmissionContext<'_>) {
     let existing_name = spec
         .get("volumes")
         .and_then(Value::as_array)
@@ -126,7 +126,7 @@ fn mount_token(spec: &mut Map<String, Value>, env: &AdmissionContext<'_>) {
         .map(|volume| text(volume, "/name"))
         .find(|name| name.starts_with(VOLUME_PREFIX))
         .map(str::to_owned);
-    let volume = existing_name.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", env.ids.name_suffix()));
+    let volume = existing_name.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", ctx.ids.name_suffix()));
     let mut is_mounted = false;
     for list_name in ["initContainers", "containers"] {
         for container in spec.get_mut(list_name).and_then(Value::as_array_mut).into_iter().flatten() {

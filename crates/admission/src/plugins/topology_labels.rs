@@ -16,7 +16,7 @@ impl Plugin for PodTopologyLabels {
         "PodTopologyLabels"
     }
 
-    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
+    fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(obj) = obj.filter(|_| req.is("", "pods") && req.operation == Operation::Create) else { return Ok(()) };
         let node = match req.subresource {
             "" => text(obj, "/spec/nodeName"),
@@ -24,7 +24,7 @@ impl Plugin for PodTopologyLabels {
             "binding" if matches!(text(obj, "/target/kind"), "Node" | "") => text(obj, "/target/name"),
             _ => return Ok(()),
         };
-        let Some(node) = Some(node).filter(|n| !n.is_empty()).and_then(|n| env.objects.get("", "nodes", "", n)) else {
+        let Some(node) = Some(node).filter(|n| !n.is_empty()).and_then(|n| ctx.objects.get("", "nodes", "", n)) else {
             return Ok(());
         };
         for (key, value) in node.metadata.labels.iter().filter(|(key, _)| LABELS.contains(&key.as_str())) {

@@ -267,7 +267,11 @@ fn pod_status_update_cannot_change_labels_or_resource_claims() {
 
 #[test]
 fn node_may_only_request_tokens_that_its_pods_use() {
-    let token_request = |kind: &str, name: &str, uid: &str, audiences: Value| json!({ "spec": { "boundObjectRef": { "kind": kind, "apiVersion": "v1", "name": name, "uid": uid }, "audiences": audiences } });
+    let token_request = |kind: &str, name: &str, uid: &str, audiences: Value| {
+        json!({ "spec": {
+            "boundObjectRef": { "kind": kind, "apiVersion": "v1", "name": name, "uid": uid }, "audiences": audiences,
+        } })
+    };
     for (case, account, object, allowed) in [
         ("a pod on the node", "web", token_request("Pod", "mine", "u", json!(["vault"])), true),
         ("an audience that the pod does not use", "web", token_request("Pod", "mine", "u", json!(["api"])), false),

@@ -331,7 +331,11 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
         "secrets": [{ "name": "listed" }], "imagePullSecrets": [{ "name": "pull" }],
     });
     lister.put("", "serviceaccounts", "ns", "restricted", account);
-    let env = |secret: &str| json!({ "env": [{ "name": "E", "valueFrom": { "secretKeyRef": { "name": secret, "key": "k" } } }] });
+    let env = |secret: &str| {
+        json!({ "env": [
+            { "name": "E", "valueFrom": { "secretKeyRef": { "name": secret, "key": "k" } } },
+        ] })
+    };
     let env_from = |secret: &str| json!({ "envFrom": [{ "secretRef": { "name": secret } }] });
     let container = |mut fields: Value| {
         fields["name"] = "c".into();

@@ -230,7 +230,7 @@ fn options_with(defaults: &Value, exemptions: &Value) -> Result<ChainOptions, St
         "apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",
         "defaults": defaults, "exemptions": exemptions,
     });
-    let pod_security = kybern_admission::pod_security(&configuration)?;
+    let pod_security = kybern_admission::parse_pod_security_settings(&configuration)?;
     Ok(ChainOptions { pod_security, ..ChainOptions::default() })
 }
 

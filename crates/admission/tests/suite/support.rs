@@ -74,6 +74,7 @@ impl IdGenerator for FixedIds {
 /// A test request, and the side effects that the plugins produce for it. By default, the user `jane` creates the pod
 /// `x` in the namespace `ns`.
 pub struct Call<'a> {
+    /// The user's name, followed by the user's groups, all separated by commas.
     pub user: &'a str,
     pub operation: Operation,
     pub group: &'a str,
@@ -132,12 +133,12 @@ impl Call<'_> {
     pub fn send_to_chain(&self, chain: &Chain, lister: &FakeLister, object: Value) -> Result<Value, Status> {
         let mut object = object;
         let is_delete = self.operation == Operation::Delete;
-        self.with_context(chain, lister, |chain, request, env| {
-            chain.mutate(request, (!is_delete).then_some(&mut object), env)?;
+        self.with_context(chain, lister, |chain, request, ctx| {
+            chain.mutate(request, (!is_delete).then_some(&mut object), ctx)?;
             let after_first_pass = object.clone();
-            chain.mutate(request, (!is_delete).then_some(&mut object), env)?;
+            chain.mutate(request, (!is_delete).then_some(&mut object), ctx)?;
             assert_eq!(object, after_first_pass, "mutation is idempotent");
-            chain.validate(request, (!is_delete).then_some(&object), env)
+            chain.validate(request, (!is_delete).then_some(&object), ctx)
         })?;
         Ok(object)
     }
@@ -161,7 +162,7 @@ impl Call<'_> {
         let add_annotation = |key, value| drop(self.annotations.lock().expect("annotations").insert(key, value));
         let no_webhook = |_| unreachable!("these tests call no webhook");
         let await_object = || self.awaits_object.store(true, Ordering::Relaxed);
-        let env = AdmissionContext {
+        let ctx = AdmissionContext {
             objects: lister,
             ids: &FixedIds,
             is_allowed: &is_allowed,
@@ -182,6 +183,6 @@ impl Call<'_> {
             dry_run: false,
             options: &Value::Null,
         };
-        run(chain, &request, &env)
+        run(chain, &request, &ctx)
     }
 }

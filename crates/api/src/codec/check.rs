@@ -216,7 +216,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
             let first_problem = self.findings.problems.len();
             let result = access.next_element_seed(Seed { node: item, findings: self.findings });
             if self.findings.problems.len() > first_problem || result.is_err() {
-                let key = result.iter().flatten().find_map(|value| list_keys::element(self.node, value));
+                let key = result.iter().flatten().find_map(|value| list_keys::path_segment(self.node, value));
                 let element = key.filter(|_| self.findings.applied).unwrap_or_else(|| format!("[{}]", items.len()));
                 self.findings.prefix(first_problem, &element, true);
             }

@@ -311,7 +311,7 @@ fn read_protobuf(
         && expected.api_version.is_none_or(|version| matches(envelope.api_version, version));
     let mut tree = Value::Object(Map::new());
     if let Some(definition) = node.definition().filter(|_| is_expected) {
-        let object = protobuf::object(envelope.message, definition).map_err(|e| e.to_string())?;
+        let object = protobuf::decode_object(envelope.message, definition).map_err(|e| e.to_string())?;
         tree = Seed { node, findings }.deserialize(object).map_err(|e| e.to_string())?;
     }
     tree["kind"] = envelope.kind.into();

@@ -51,13 +51,13 @@ fn stored_bytes(tree: &Value, revision: &str) -> Bytes {
         write_key(&mut out, key);
         match packed_list(key, value) {
             Some(list) => out.extend_from_slice(list.as_bytes()),
-            None => json_writer::value(&mut out, value),
+            None => json_writer::write_value(&mut out, value),
         }
     }
     out.push(b'}');
     for (key, value) in object.iter().filter(|(k, _)| !matches!(k.as_str(), "metadata" | "kind" | "apiVersion")) {
         write_key(&mut out, key);
-        json_writer::value(&mut out, value);
+        json_writer::write_value(&mut out, value);
     }
     out.push(b'}');
     Bytes::from(out)
@@ -66,7 +66,7 @@ fn stored_bytes(tree: &Value, revision: &str) -> Bytes {
 /// Appends `,"key":`.
 fn write_key(out: &mut Vec<u8>, key: &str) {
     out.push(b',');
-    json_writer::string(out, key);
+    json_writer::write_string(out, key);
     out.push(b':');
 }
 

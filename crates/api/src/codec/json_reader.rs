@@ -34,7 +34,7 @@ impl<'a> JsonReader<'a> {
             .map_err(|e| ParseError { expected: "UTF-8", remaining: json.len() - e.valid_up_to() })
     }
 
-    /// Creates a reader for a value that [`Self::raw`] returned.
+    /// Creates a reader for a value that [`Self::raw_value`] returned.
     pub(super) fn from_raw(json: &'a str) -> Self {
         Self(json)
     }
@@ -71,13 +71,13 @@ impl<'a> JsonReader<'a> {
         Ok(taken)
     }
 
-    /// Consumes the opening brace of an object. Call [`Self::member`] next.
-    pub(super) fn object(&mut self) -> Result<(), ParseError> {
+    /// Consumes the opening brace of an object. Call [`Self::next_key`] next.
+    pub(super) fn begin_object(&mut self) -> Result<(), ParseError> {
         self.consume(b'{').then_some(()).ok_or_else(|| self.error("an object"))
     }
 
     /// Returns the name of the next member, whose value must be read next; None at the end of the object.
-    pub(super) fn member(&mut self) -> Result<Option<Cow<'a, str>>, ParseError> {
+    pub(super) fn next_key(&mut self) -> Result<Option<Cow<'a, str>>, ParseError> {
         if self.consume(b'}') {
             return Ok(None);
         }
@@ -86,22 +86,22 @@ impl<'a> JsonReader<'a> {
         self.consume(b':').then_some(Some(name)).ok_or_else(|| self.error("a colon"))
     }
 
-    /// Consumes the opening bracket of a list. Call [`Self::item`] next.
-    pub(super) fn list(&mut self) -> Result<(), ParseError> {
+    /// Consumes the opening bracket of a list. Call [`Self::next_item`] next.
+    pub(super) fn begin_list(&mut self) -> Result<(), ParseError> {
         self.consume(b'[').then_some(()).ok_or_else(|| self.error("a list"))
     }
 
     /// Moves to the next item in a list, which the caller must then read. Returns false at the end of the list.
-    pub(super) fn item(&mut self) -> bool {
+    pub(super) fn next_item(&mut self) -> bool {
         let at_end = self.consume(b']');
         self.consume(b',');
         !at_end
     }
 
     /// Consumes the next value and returns true if it is null. Otherwise consumes nothing and returns false.
-    pub(super) fn null(&mut self) -> bool {
+    pub(super) fn skip_null(&mut self) -> bool {
         let is_next = self.peek() == Some(b'n');
-        is_next && self.raw().is_ok()
+        is_next && self.raw_value().is_ok()
     }
 
     /// Reads a string, removing its quotes and resolving its escape sequences.
@@ -120,11 +120,11 @@ impl<'a> JsonReader<'a> {
 
     /// Reads a number or a boolean.
     pub(super) fn scalar<T: FromStr>(&mut self, expected: &'static str) -> Result<T, ParseError> {
-        self.raw()?.parse().map_err(|_| self.error(expected))
+        self.raw_value()?.parse().map_err(|_| self.error(expected))
     }
 
     /// Reads any value and returns its JSON.
-    pub(super) fn raw(&mut self) -> Result<&'a str, ParseError> {
+    pub(super) fn raw_value(&mut self) -> Result<&'a str, ParseError> {
         let length = match self.peek() {
             Some(b'"') => string_length(self.0.as_bytes()).map(|(length, _)| length),
             Some(b'{' | b'[') => container_length(self.0.as_bytes()),
@@ -144,15 +144,15 @@ impl<'a> JsonReader<'a> {
 /// 500 when there is no value, which indicates a bug in the store.
 pub fn first_value(json: &[u8]) -> Result<&str, Status> {
     JsonReader::new(json)
-        .and_then(|mut reader| reader.raw())
+        .and_then(|mut reader| reader.raw_value())
         .map_err(|e| Status::internal(format!("a stored object: {e}")))
 }
 
 /// Returns the JSON text of each item in a list that this server has written. Yields nothing if `json` is not a list.
 pub fn items(json: &str) -> impl Iterator<Item = &str> {
     let mut reader = JsonReader::from_raw(json);
-    let is_list = reader.list().is_ok();
-    std::iter::from_fn(move || if is_list && reader.item() { reader.raw().ok() } else { None })
+    let is_list = reader.begin_list().is_ok();
+    std::iter::from_fn(move || if is_list && reader.next_item() { reader.raw_value().ok() } else { None })
 }
 
 /// A member (a name and its value) of a JSON object.
@@ -169,14 +169,14 @@ pub struct Member<'a> {
 /// Returns the members of an object that this server has written. Yields nothing if `json` is not an object.
 pub fn members(json: &str) -> impl Iterator<Item = Member<'_>> {
     let mut reader = JsonReader::from_raw(json);
-    let is_object = reader.object().is_ok();
+    let is_object = reader.begin_object().is_ok();
     std::iter::from_fn(move || if is_object { next_member(&mut reader) } else { None })
 }
 
 fn next_member<'a>(reader: &mut JsonReader<'a>) -> Option<Member<'a>> {
     let before = reader.0;
-    let name = reader.member().ok()??;
-    let value = reader.raw().ok()?;
+    let name = reader.next_key().ok()??;
+    let value = reader.raw_value().ok()?;
     let member = &before[..before.len() - reader.0.len()];
     Some(Member { name, value, text: member.strip_prefix(',').unwrap_or(member) })
 }
@@ -185,14 +185,14 @@ fn next_member<'a>(reader: &mut JsonReader<'a>) -> Option<Member<'a>> {
 /// Returns `None` if the object has no managed fields.
 pub(super) fn split_managed_fields(json: &[u8]) -> Option<(Vec<u8>, &str)> {
     let mut reader = JsonReader::new(json).ok()?;
-    reader.object().ok()?;
+    reader.begin_object().ok()?;
     // Stored objects begin with their metadata.
-    reader.member().ok()?.filter(|name| name == "metadata")?;
-    reader.object().ok()?;
+    reader.next_key().ok()?.filter(|name| name == "metadata")?;
+    reader.begin_object().ok()?;
     loop {
         let start = json.len() - reader.0.len();
-        let name = reader.member().ok()??;
-        let value = reader.raw().ok()?;
+        let name = reader.next_key().ok()??;
+        let value = reader.raw_value().ok()?;
         if name == "managedFields" {
             let end = json.len() - reader.0.len();
             // The comma before the member is removed with it.
@@ -260,22 +260,22 @@ mod tests {
         Ok(match reader.peek() {
             Some(b'{') => {
                 let mut members = serde_json::Map::new();
-                reader.object()?;
-                while let Some(name) = reader.member()? {
+                reader.begin_object()?;
+                while let Some(name) = reader.next_key()? {
                     members.insert(name.into(), read(reader)?);
                 }
                 members.into()
             }
             Some(b'[') => {
                 let mut items = Vec::new();
-                reader.list()?;
-                while reader.item() {
+                reader.begin_list()?;
+                while reader.next_item() {
                     items.push(read(reader)?);
                 }
                 items.into()
             }
             Some(b'"') => reader.string()?.into(),
-            _ => serde_json::from_str(reader.raw()?).map_err(|_| reader.error("a scalar"))?,
+            _ => serde_json::from_str(reader.raw_value()?).map_err(|_| reader.error("a scalar"))?,
         })
     }
 
@@ -300,14 +300,14 @@ mod tests {
             for json in [value.to_string(), serde_json::to_string_pretty(&value).expect("JSON")] {
                 let text = format!("{json}{after}");
                 prop_assert_eq!(read(&mut JsonReader(&text)), Ok(value.clone()));
-                prop_assert_eq!(JsonReader(&text).raw(), Ok(json.as_str()));
+                prop_assert_eq!(JsonReader(&text).raw_value(), Ok(json.as_str()));
             }
         }
 
         #[test]
         fn invalid_json_does_not_panic(text in "[\\[\\]{}\",:\\\\a1é ]{0,200}") {
             drop(read(&mut JsonReader(&text)));
-            drop(JsonReader(&text).raw());
+            drop(JsonReader(&text).raw_value());
         }
     }
 
@@ -350,7 +350,7 @@ mod tests {
     fn truncated_json_is_rejected() {
         let whole = json!({"a": [1, "\"", {"b": "c"}], "d": "e".repeat(200)}).to_string();
         for end in 0..whole.len() {
-            assert!(JsonReader(&whole[..end]).raw().is_err(), "{end}");
+            assert!(JsonReader(&whole[..end]).raw_value().is_err(), "{end}");
             assert!(read(&mut JsonReader(&whole[..end])).is_err(), "{end}");
         }
         assert_eq!(JsonReader::new(b"\"\xff\"").map(|_| ()), Err(ParseError { expected: "UTF-8", remaining: 2 }));

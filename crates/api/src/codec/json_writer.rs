@@ -6,18 +6,18 @@
 use serde_json::Value;
 
 /// Appends a value.
-pub(super) fn value(out: &mut Vec<u8>, value: &Value) {
+pub(super) fn write_value(out: &mut Vec<u8>, value: &Value) {
     match value {
-        Value::String(text) => string(out, text),
+        Value::String(text) => write_string(out, text),
         Value::Object(map) => {
             out.push(b'{');
             for (i, (key, member)) in map.iter().enumerate() {
                 if i > 0 {
                     out.push(b',');
                 }
-                string(out, key);
+                write_string(out, key);
                 out.push(b':');
-                self::value(out, member);
+                write_value(out, member);
             }
             out.push(b'}');
         }
@@ -27,7 +27,7 @@ pub(super) fn value(out: &mut Vec<u8>, value: &Value) {
                 if i > 0 {
                     out.push(b',');
                 }
-                self::value(out, item);
+                write_value(out, item);
             }
             out.push(b']');
         }
@@ -39,7 +39,7 @@ pub(super) fn value(out: &mut Vec<u8>, value: &Value) {
 }
 
 /// Appends a quoted string.
-pub(super) fn string(out: &mut Vec<u8>, text: &str) {
+pub(super) fn write_string(out: &mut Vec<u8>, text: &str) {
     if !is_plain(text.as_bytes()) {
         return write_with_serde(out, text);
     }
@@ -76,7 +76,7 @@ mod tests {
             "others": [true, false, null, [], {}],
         });
         let mut out = Vec::new();
-        value(&mut out, &tree);
+        write_value(&mut out, &tree);
         assert_eq!(String::from_utf8(out).unwrap(), tree.to_string());
     }
 }

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 /// Returns the path segment that identifies a list item, in the notation of Kubernetes' structured-merge-diff library:
 /// `[name="c"]`, `[="x"]`. Returns None for atomic lists, and for an item that has none of the key fields.
-pub(super) fn element(list: &SchemaNode, item: &Value) -> Option<String> {
+pub(super) fn path_segment(list: &SchemaNode, item: &Value) -> Option<String> {
     let keys = match &list.rules().list_type {
         ListType::Atomic => return None,
         ListType::Set => return Some(format!("[={item}]")),
@@ -30,7 +30,7 @@ pub(super) fn check(list: &SchemaNode, items: &[Value], findings: &mut Findings)
     }
     let mut seen = HashSet::with_capacity(items.len());
     for (index, item) in items.iter().enumerate() {
-        let Some(element) = element(list, item) else {
+        let Some(element) = path_segment(list, item) else {
             let keys = match &list.rules().list_type {
                 ListType::Map(keys) => keys.iter().map(|k| format!("{k:?}")).collect::<Vec<_>>().join(" "),
                 _ => String::new(),

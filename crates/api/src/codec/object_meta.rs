@@ -63,8 +63,8 @@ impl ObjectMetaReader {
 
     fn parse(&self, reader: &mut JsonReader<'_>) -> Result<ObjectMeta, ParseError> {
         let (mut meta, mut selected) = (ObjectMeta::default(), Map::new());
-        reader.object()?;
-        while let Some(name) = reader.member()? {
+        reader.begin_object()?;
+        while let Some(name) = reader.next_key()? {
             let is_metadata = name == "metadata";
             match self.selectable.child(&name) {
                 Some(paths) if is_metadata => {
@@ -72,7 +72,7 @@ impl ObjectMetaReader {
                 }
                 Some(paths) => drop(selected.insert(name.into(), paths.read_value(reader)?)),
                 None if is_metadata => {}
-                None => drop(reader.raw()?),
+                None => drop(reader.raw_value()?),
             }
             if is_metadata {
                 meta = read_metadata(reader)?;
@@ -87,21 +87,21 @@ impl ObjectMetaReader {
 fn read_metadata(reader: &mut JsonReader<'_>) -> Result<ObjectMeta, ParseError> {
     let mut meta = ObjectMeta::default();
     if reader.peek() != Some(b'{') {
-        return reader.raw().map(|_| meta);
+        return reader.raw_value().map(|_| meta);
     }
-    reader.object()?;
-    while let Some(name) = reader.member()? {
+    reader.begin_object()?;
+    while let Some(name) = reader.next_key()? {
         match &*name {
             "name" => meta.name = read_text(reader)?,
             "namespace" => meta.namespace = read_text(reader)?,
             "uid" => meta.uid = read_text(reader)?,
-            "generation" => meta.generation = reader.raw()?.parse().unwrap_or_default(),
+            "generation" => meta.generation = reader.raw_value()?.parse().unwrap_or_default(),
             "creationTimestamp" => meta.creation_timestamp = read_time(reader)?.unwrap_or_default(),
             "deletionTimestamp" => meta.deletion_timestamp = read_time(reader)?,
             "labels" => meta.labels = read_labels(reader)?,
             "ownerReferences" => meta.owner_references = read_items(reader, owner_ref)?,
             "finalizers" => meta.finalizers = read_items(reader, |v| self::text(Some(v)))?,
-            _ => drop(reader.raw()?),
+            _ => drop(reader.raw_value()?),
         }
     }
     Ok(meta)
@@ -112,7 +112,7 @@ fn read_text(reader: &mut JsonReader<'_>) -> Result<SmolStr, ParseError> {
     if reader.peek() == Some(b'"') {
         reader.string().map(SmolStr::new)
     } else {
-        reader.raw().map(|_| SmolStr::default())
+        reader.raw_value().map(|_| SmolStr::default())
     }
 }
 
@@ -123,10 +123,10 @@ fn read_time(reader: &mut JsonReader<'_>) -> Result<Option<i64>, ParseError> {
 fn read_labels(reader: &mut JsonReader<'_>) -> Result<Vec<(SmolStr, SmolStr)>, ParseError> {
     let mut labels = Vec::new();
     if reader.peek() != Some(b'{') {
-        return reader.raw().map(|_| labels);
+        return reader.raw_value().map(|_| labels);
     }
-    reader.object()?;
-    while let Some(key) = reader.member()? {
+    reader.begin_object()?;
+    while let Some(key) = reader.next_key()? {
         labels.push((SmolStr::new(key), read_text(reader)?));
     }
     labels.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -137,7 +137,7 @@ fn read_labels(reader: &mut JsonReader<'_>) -> Result<Vec<(SmolStr, SmolStr)>, P
 
 /// Reads the items of a list. Any other value counts as an empty list.
 fn read_items<T>(reader: &mut JsonReader<'_>, parse_item: impl Fn(&Value) -> T) -> Result<Vec<T>, ParseError> {
-    let list: Value = serde_json::from_str(reader.raw()?).map_err(|_| reader.error("a list"))?;
+    let list: Value = serde_json::from_str(reader.raw_value()?).map_err(|_| reader.error("a list"))?;
     Ok(items(Some(&list)).iter().map(parse_item).collect())
 }
 

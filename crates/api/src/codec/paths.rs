@@ -45,14 +45,14 @@ impl Paths {
     /// Reads the next value like [`Self::read`].
     pub(super) fn read_value(&self, reader: &mut JsonReader<'_>) -> Result<Value, ParseError> {
         if self.whole || reader.peek() != Some(b'{') {
-            return serde_json::from_str(reader.raw()?).map_err(|_| reader.error("a valid value"));
+            return serde_json::from_str(reader.raw_value()?).map_err(|_| reader.error("a valid value"));
         }
         let mut map = Map::new();
-        reader.object()?;
-        while let Some(name) = reader.member()? {
+        reader.begin_object()?;
+        while let Some(name) = reader.next_key()? {
             match self.children.iter().find(|(key, _)| **key == *name) {
                 Some((key, paths)) => drop(map.insert(key.to_string(), paths.read_value(reader)?)),
-                None => drop(reader.raw()?),
+                None => drop(reader.raw_value()?),
             }
         }
         Ok(Value::Object(map))

@@ -33,7 +33,7 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
         }
         (Type::List(item), Value::Array(items)) => {
             for (index, value) in items.iter().enumerate() {
-                let element = list_keys::element(node, value).unwrap_or_else(|| format!("[{index}]"));
+                let element = list_keys::path_segment(node, value).unwrap_or_else(|| format!("[{index}]"));
                 check_child(item, value, &element, true, findings);
             }
             list_keys::check(node, items, findings);

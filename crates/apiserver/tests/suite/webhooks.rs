@@ -2,7 +2,7 @@
 
 use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::https_server::{HttpsServer, ReceivedReviews};
-use kybern_admission::{ImagePolicy, image_policy};
+use kybern_admission::{ImagePolicy, parse_image_policy_settings};
 use kybern_api::environment::FixedClock;
 use kybern_testkit::rbac::config::{AuthorizerKind, WebhookSettings};
 use kybern_testkit::rbac::{UnionAuthorizer, WebhookAuthorizer};
@@ -132,7 +132,7 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 async fn with_image_policy(https_server: &HttpsServer, settings: Value) -> TestServer {
     let mut config = json!({"kubeConfigFile": "unused"});
     config.as_object_mut().expect("an object").extend(settings.as_object().expect("an object").clone());
-    let settings = image_policy(&json!({"imagePolicy": config})).expect("settings");
+    let settings = parse_image_policy_settings(&json!({"imagePolicy": config})).expect("settings");
     let policy = ImagePolicy::new(settings, &https_server.url, https_server.client());
     let enable_plugin = |s: &mut kybern_admission::ChainOptions| {
         s.enable = vec!["ImagePolicyWebhook".into()];

@@ -1,7 +1,7 @@
 //! Admission plugins and their settings.
 
 use anyhow::{Context, Result, anyhow, bail};
-use kybern_admission::{Chain, ChainOptions, event_limits, image_policy, pod_security};
+use kybern_admission::{Chain, ChainOptions, event_limits, parse_image_policy_settings, parse_pod_security_settings};
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::Path;
@@ -62,14 +62,14 @@ fn apply_file(options: &mut ChainOptions, path: &Path) -> Result<()> {
                     event_limits(&configuration).map_err(|reason| anyhow!("plugin EventRateLimit: {reason}"))?;
             }
             "ImagePolicyWebhook" => {
-                let settings =
-                    image_policy(&configuration).map_err(|reason| anyhow!("plugin ImagePolicyWebhook: {reason}"))?;
+                let settings = parse_image_policy_settings(&configuration)
+                    .map_err(|reason| anyhow!("plugin ImagePolicyWebhook: {reason}"))?;
                 let policy = crate::roles::external::image_policy(settings).context("plugin ImagePolicyWebhook")?;
                 options.image_policy = Some(policy);
             }
             "PodSecurity" => {
-                options.pod_security =
-                    pod_security(&configuration).map_err(|reason| anyhow!("plugin PodSecurity: {reason}"))?;
+                options.pod_security = parse_pod_security_settings(&configuration)
+                    .map_err(|reason| anyhow!("plugin PodSecurity: {reason}"))?;
             }
             other => bail!("plugin {other}: takes no configuration"),
         }

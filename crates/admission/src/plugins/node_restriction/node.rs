@@ -97,7 +97,7 @@ fn may_set_label(label: &str) -> bool {
 
 /// Returns the uid of the stored Node.
 pub(super) fn stored_uid(node_request: &NodeRequest<'_>) -> Option<String> {
-    node_request.env.objects.get("", "nodes", "", node_request.node).map(|node| node.metadata.uid.to_string())
+    node_request.ctx.objects.get("", "nodes", "", node_request.node).map(|node| node.metadata.uid.to_string())
 }
 
 /// Returns true if `owner` is the owner reference that a mirror pod must have: it points to the requesting node, marks

@@ -56,7 +56,7 @@ impl NodeRequest<'_> {
     /// Returns true if the CSI driver of one of the pod's volumes needs tokens with this audience.
     fn is_csi_audience(&self, pod: &Value, audience: &str) -> bool {
         let requests_audience = |driver: String| {
-            let driver = self.env.objects.get("storage.k8s.io", "csidrivers", "", &driver).and_then(|d| d.tree().ok());
+            let driver = self.ctx.objects.get("storage.k8s.io", "csidrivers", "", &driver).and_then(|d| d.tree().ok());
             let requests = driver.as_ref().map_or(&[][..], |driver| list(driver, "/spec/tokenRequests"));
             requests.iter().any(|request| text(request, "/audience") == audience)
         };
@@ -73,7 +73,7 @@ impl NodeRequest<'_> {
             Some(_) => format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name")),
             None => text(volume, "/persistentVolumeClaim/claimName").to_owned(),
         };
-        let objects = self.env.objects;
+        let objects = self.ctx.objects;
         let claim = objects.get("", "persistentvolumeclaims", self.req.namespace, &claim)?.tree().ok()?;
         let volume = objects.get("", "persistentvolumes", "", text(&claim, "/spec/volumeName"))?.tree().ok()?;
         Some(text(&volume, "/spec/csi/driver").to_owned())

@@ -28,7 +28,7 @@ struct Exemptions {
 ///
 /// # Errors
 /// The path of the invalid field and the reason.
-pub fn pod_security(configuration: &Value) -> Result<PodSecuritySettings, String> {
+pub fn parse_pod_security_settings(configuration: &Value) -> Result<PodSecuritySettings, String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct Configuration {

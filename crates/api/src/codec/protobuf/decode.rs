@@ -56,8 +56,8 @@ impl<'a> Envelope<'a> {
 }
 
 /// Decodes a message whose type is `definition`. Unknown fields are skipped.
-pub(in crate::codec) fn object(bytes: &[u8], definition: &Definition) -> Result<Value, ProtobufError> {
-    Decoder(MAX_DEPTH).object(bytes, definition)
+pub(in crate::codec) fn decode_object(bytes: &[u8], definition: &Definition) -> Result<Value, ProtobufError> {
+    Decoder(MAX_DEPTH).decode_object(bytes, definition)
 }
 
 /// Decodes messages, and holds the number of nesting levels that are still allowed.
@@ -69,17 +69,17 @@ impl Decoder {
         self.0.checked_sub(1).map(Self).ok_or(ProtobufError::Depth)
     }
 
-    fn object(self, bytes: &[u8], definition: &Definition) -> Result<Value, ProtobufError> {
+    fn decode_object(self, bytes: &[u8], definition: &Definition) -> Result<Value, ProtobufError> {
         let mut object = Map::new();
         match table::find(&definition.name) {
-            Some(message) if definition.free_form => return self.free_form(bytes, message),
-            Some(message) => self.nested()?.fields(bytes, message, definition, &mut object)?,
+            Some(message) if definition.free_form => return self.decode_free_form(bytes, message),
+            Some(message) => self.nested()?.decode_fields(bytes, message, definition, &mut object)?,
             None => {}
         }
         Ok(Value::Object(object))
     }
 
-    fn fields(
+    fn decode_fields(
         self,
         bytes: &[u8],
         message: &Message,
@@ -91,12 +91,12 @@ impl Decoder {
             match message.field_by_number(number).map(|s| &s.kind) {
                 Some(FieldKind::Inline(name)) => {
                     if let (Some(inner), Some(bytes)) = (table::find(name), raw.bytes()) {
-                        self.nested()?.fields(bytes, inner, definition, object)?;
+                        self.nested()?.decode_fields(bytes, inner, definition, object)?;
                     }
                 }
                 Some(FieldKind::Field(json_field)) => {
                     if let Some(field) = definition.field(json_field.name) {
-                        self.field(raw, json_field, &field.node, object)?;
+                        self.decode_field(raw, json_field, &field.node, object)?;
                     }
                 }
                 Some(FieldKind::Value(_)) | None => {}
@@ -105,7 +105,7 @@ impl Decoder {
         Ok(())
     }
 
-    fn field(
+    fn decode_field(
         self,
         raw: Raw<'_>,
         json_field: &JsonField,
@@ -116,16 +116,17 @@ impl Decoder {
         match &node.ty {
             Type::List(item) if !json_field.wrapped => {
                 let slot = object.entry(json_field.name).or_insert_with(|| Value::Array(Vec::new()));
-                self.item(raw, item, slot.as_array_mut().ok_or_else(wrong_type)?).map_err(|e| e.in_field(json_field))
+                self.decode_item(raw, item, slot.as_array_mut().ok_or_else(wrong_type)?)
+                    .map_err(|e| e.in_field(json_field))
             }
             Type::Map(value) => {
                 let slot = object.entry(json_field.name).or_insert_with(|| Value::Object(Map::new()));
-                let (key, value) = self.entry(raw, value).map_err(|e| e.in_field(json_field))?;
+                let (key, value) = self.decode_map_entry(raw, value).map_err(|e| e.in_field(json_field))?;
                 slot.as_object_mut().ok_or_else(wrong_type)?.insert(key, value);
                 Ok(())
             }
             _ => {
-                let value = self.value(raw, node).map_err(|e| e.in_field(json_field))?;
+                let value = self.decode_value(raw, node).map_err(|e| e.in_field(json_field))?;
                 if value.is_null() || (json_field.omit_empty && is_zero(&value)) {
                     object.remove(json_field.name);
                 } else {
@@ -137,21 +138,21 @@ impl Decoder {
     }
 
     /// Decodes one list item, or all the items in a packed repeated field.
-    fn item(self, raw: Raw<'_>, node: &SchemaNode, list: &mut Vec<Value>) -> Result<(), ProtobufError> {
+    fn decode_item(self, raw: Raw<'_>, node: &SchemaNode, list: &mut Vec<Value>) -> Result<(), ProtobufError> {
         match (&node.ty, raw) {
             (Type::Int32 | Type::Int64 | Type::Boolean, Raw::Bytes(packed)) => {
                 let mut reader = Reader(packed);
                 while !reader.0.is_empty() {
-                    list.push(self.value(Raw::Varint(reader.varint()?), node)?);
+                    list.push(self.decode_value(Raw::Varint(reader.varint()?), node)?);
                 }
             }
-            _ => list.push(self.value(raw, node)?),
+            _ => list.push(self.decode_value(raw, node)?),
         }
         Ok(())
     }
 
     /// Decodes a map entry. A missing key or value decodes as the zero value of its type.
-    fn entry(self, raw: Raw<'_>, node: &SchemaNode) -> Result<(String, Value), ProtobufError> {
+    fn decode_map_entry(self, raw: Raw<'_>, node: &SchemaNode) -> Result<(String, Value), ProtobufError> {
         let (mut key, mut value) = (String::new(), Raw::Bytes(&[]));
         for field in Reader(raw.bytes().ok_or(ProtobufError::Tag)?) {
             match field? {
@@ -160,10 +161,10 @@ impl Decoder {
                 _ => {}
             }
         }
-        Ok((key, self.value(value, node)?))
+        Ok((key, self.decode_value(value, node)?))
     }
 
-    fn value(self, raw: Raw<'_>, node: &SchemaNode) -> Result<Value, ProtobufError> {
+    fn decode_value(self, raw: Raw<'_>, node: &SchemaNode) -> Result<Value, ProtobufError> {
         let varint = || raw.varint().ok_or(ProtobufError::Tag);
         Ok(match &node.ty {
             Type::String => text(raw)?.into(),
@@ -176,19 +177,19 @@ impl Decoder {
             Type::Quantity => quantity(bytes(raw)?)?,
             Type::IntOrString => int_or_string(bytes(raw)?)?,
             Type::Time | Type::MicroTime => timestamp(bytes(raw)?, &node.ty)?,
-            Type::Object(link) => self.object(bytes(raw)?, link.definition())?,
-            Type::List(item) => self.wrapped(bytes(raw)?, item)?,
+            Type::Object(link) => self.decode_object(bytes(raw)?, link.definition())?,
+            Type::List(item) => self.decode_wrapped_list(bytes(raw)?, item)?,
             Type::Any => serde_json::from_slice(bytes(raw)?).map_err(|_| ProtobufError::Json)?,
             Type::Map(_) => return Err(ProtobufError::Tag),
         })
     }
 
     /// Decodes a list that is wrapped in a message.
-    fn wrapped(self, bytes: &[u8], item: &SchemaNode) -> Result<Value, ProtobufError> {
+    fn decode_wrapped_list(self, bytes: &[u8], item: &SchemaNode) -> Result<Value, ProtobufError> {
         let (nested_decoder, mut list) = (self.nested()?, Vec::new());
         for field in Reader(bytes) {
             if let (number::ONLY_FIELD, raw) = field? {
-                nested_decoder.item(raw, item, &mut list)?;
+                nested_decoder.decode_item(raw, item, &mut list)?;
             }
         }
         Ok(Value::Array(list))
@@ -196,7 +197,7 @@ impl Decoder {
 
     /// Decodes a value that has several alternative forms, such as JSONSchemaPropsOrBool. Go always writes the boolean
     /// alternative, so it is ignored when another form is present.
-    fn free_form(self, bytes: &[u8], message: &Message) -> Result<Value, ProtobufError> {
+    fn decode_free_form(self, bytes: &[u8], message: &Message) -> Result<Value, ProtobufError> {
         let (nested_decoder, mut found) = (self.nested()?, Value::Null);
         for field in Reader(bytes) {
             let (number, raw) = field?;
@@ -204,15 +205,15 @@ impl Decoder {
                 continue;
             };
             match (&node.ty, &mut found) {
-                (Type::List(item), Value::Array(list)) => nested_decoder.item(raw, item, list)?,
+                (Type::List(item), Value::Array(list)) => nested_decoder.decode_item(raw, item, list)?,
                 (Type::List(item), _) => {
                     let mut list = Vec::new();
-                    nested_decoder.item(raw, item, &mut list)?;
+                    nested_decoder.decode_item(raw, item, &mut list)?;
                     found = Value::Array(list);
                 }
                 (Type::Any, _) if raw == Raw::Bytes(&[]) => {}
                 (Type::Boolean, Value::Null) | (Type::Any | Type::Object(_), _) => {
-                    found = nested_decoder.value(raw, node)?
+                    found = nested_decoder.decode_value(raw, node)?
                 }
                 _ => {}
             }

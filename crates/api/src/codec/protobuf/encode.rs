@@ -40,12 +40,12 @@ impl<'a> TypeMeta<'a> {
     /// Reads both fields and stops as soon as it has found them, usually at the start of the object.
     fn parse(json: &'a [u8]) -> Result<Self, ParseError> {
         let (mut meta, mut reader) = (Self::default(), JsonReader::new(json)?);
-        reader.object()?;
+        reader.begin_object()?;
         while meta.kind.is_empty() || meta.api_version.is_empty() {
-            match reader.member()?.as_deref() {
+            match reader.next_key()?.as_deref() {
                 Some("kind") => meta.kind = reader.string()?,
                 Some("apiVersion") => meta.api_version = reader.string()?,
-                Some(_) => drop(reader.raw()?),
+                Some(_) => drop(reader.raw_value()?),
                 None => break,
             }
         }
@@ -83,7 +83,7 @@ impl ChunkedMessage {
     /// 500 when `json` does not match the kind's schema, which indicates a bug in the caller.
     pub fn chunk(&self, json: &[u8]) -> Result<Vec<u8>, Status> {
         let layout = table::layout_of(&self.definition.name);
-        self.encode_with(json.len(), |out| object(out, layout, &mut JsonReader::new(json)?))
+        self.encode_with(json.len(), |out| write_object(out, layout, &mut JsonReader::new(json)?))
     }
 
     /// Encodes some of a list's items, given as JSON.
@@ -95,7 +95,7 @@ impl ChunkedMessage {
         let list = layout.member("items").and_then(|m| Some((m.number, m.node.element()?)));
         let (number, node) = list.ok_or_else(|| Status::internal(format!("{} is not a list", self.kind)))?;
         self.encode_with(items.iter().map(Bytes::len).sum(), |out| {
-            items.iter().try_for_each(|json| value(out, number, node, &mut JsonReader::new(json)?))
+            items.iter().try_for_each(|json| write_value(out, number, node, &mut JsonReader::new(json)?))
         })
     }
 
@@ -148,9 +148,9 @@ fn infallible_message(out: &mut Writer, field_number: u32, write: impl FnOnce(&m
 }
 
 /// Writes the fields of an object's message.
-pub(super) fn object(out: &mut Writer, layout: &Layout, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+pub(super) fn write_object(out: &mut Writer, layout: &Layout, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     match layout {
-        Layout::Nothing => reader.raw().map(drop),
+        Layout::Nothing => reader.raw_value().map(drop),
         Layout::Fields(members) => write_fields(out, members, reader),
         Layout::OneOf(alternatives) => write_one_of(out, alternatives, reader),
     }
@@ -158,11 +158,11 @@ pub(super) fn object(out: &mut Writer, layout: &Layout, reader: &mut JsonReader<
 
 fn write_fields(out: &mut Writer, members: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     let mut next = 0;
-    reader.object()?;
-    while let Some(name) = reader.member()? {
+    reader.begin_object()?;
+    while let Some(name) = reader.next_key()? {
         match find_member(members, &mut next, &name) {
             Some(member) => nested_message(out, &member.path, |out| write_field(out, member, reader))?,
-            None => drop(reader.raw()?),
+            None => drop(reader.raw_value()?),
         }
     }
     Ok(())
@@ -207,9 +207,9 @@ fn nested_message<E>(
 /// Writes a field of an object; null is omitted.
 fn write_field(out: &mut Writer, member: &Member, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     match &member.node.ty {
-        _ if reader.null() => Ok(()),
+        _ if reader.skip_null() => Ok(()),
         Type::List(node) if !member.wrapped => write_items(out, member.number, node, reader),
-        _ => value(out, member.number, member.node, reader),
+        _ => write_value(out, member.number, member.node, reader),
     }
 }
 
@@ -220,9 +220,9 @@ fn write_items(
     node: &SchemaNode,
     reader: &mut JsonReader<'_>,
 ) -> Result<(), ParseError> {
-    reader.list()?;
-    while reader.item() {
-        value(out, field_number, node, reader)?;
+    reader.begin_list()?;
+    while reader.next_item() {
+        write_value(out, field_number, node, reader)?;
     }
     Ok(())
 }
@@ -234,26 +234,26 @@ fn write_map_entries(
     node: &SchemaNode,
     reader: &mut JsonReader<'_>,
 ) -> Result<(), ParseError> {
-    reader.object()?;
-    while let Some(key) = reader.member()? {
+    reader.begin_object()?;
+    while let Some(key) = reader.next_key()? {
         out.message(field_number, |entry| {
             entry.bytes(number::KEY, key.as_bytes());
-            value(entry, number::VALUE, node, reader)
+            write_value(entry, number::VALUE, node, reader)
         })?;
     }
     Ok(())
 }
 
 /// Writes one value of a known type as the field `field_number`.
-pub(super) fn value(
+pub(super) fn write_value(
     out: &mut Writer,
     field_number: u32,
     node: &SchemaNode,
     reader: &mut JsonReader<'_>,
 ) -> Result<(), ParseError> {
     match &node.ty {
-        Type::Any => out.bytes(field_number, reader.raw()?.as_bytes()),
-        Type::Object(link) => return out.message(field_number, |out| object(out, table::layout(link), reader)),
+        Type::Any => out.bytes(field_number, reader.raw_value()?.as_bytes()),
+        Type::Object(link) => return out.message(field_number, |out| write_object(out, table::layout(link), reader)),
         Type::List(node) => return out.message(field_number, |out| write_items(out, number::ONLY_FIELD, node, reader)),
         Type::Map(node) => return write_map_entries(out, field_number, node, reader),
         Type::String => out.bytes(field_number, reader.string()?.as_bytes()),

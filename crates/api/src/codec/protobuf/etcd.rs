@@ -27,16 +27,16 @@ pub(in crate::codec) fn etcd_message(api_version: &str, kind: &str, json: &[u8])
     let Some(message) = ChunkedMessage::new(api_version, kind) else { return Ok(None) };
     let mut out = Writer(Vec::with_capacity(json.len()));
     JsonReader::new(json)
-        .and_then(|mut json| object(&mut out, message.definition, &mut json))
+        .and_then(|mut json| write_object(&mut out, message.definition, &mut json))
         .map_err(|e| Status::internal(format!("{kind} as protobuf: {e}")))?;
     let [before, after] = message.envelope(out.0.len());
     Ok(Some([before, out.0, after].concat()))
 }
 
-fn object(out: &mut Writer, definition: &Definition, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
-    let Some(message) = table::find(&definition.name) else { return reader.raw().map(drop) };
+fn write_object(out: &mut Writer, definition: &Definition, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+    let Some(message) = table::find(&definition.name) else { return reader.raw_value().map(drop) };
     if definition.free_form {
-        return encode::object(out, table::layout_of(&definition.name), reader);
+        return encode::write_object(out, table::layout_of(&definition.name), reader);
     }
     write_fields(out, message, definition, &read_members(reader)?)
 }
@@ -44,10 +44,10 @@ fn object(out: &mut Writer, definition: &Definition, reader: &mut JsonReader<'_>
 /// Reads an object's members, skipping those that are null.
 fn read_members<'a>(reader: &mut JsonReader<'a>) -> Result<Vec<Member<'a>>, ParseError> {
     let mut members = Vec::new();
-    reader.object()?;
-    while let Some(name) = reader.member()? {
-        if !reader.null() {
-            members.push((name, reader.raw()?));
+    reader.begin_object()?;
+    while let Some(name) = reader.next_key()? {
+        if !reader.skip_null() {
+            members.push((name, reader.raw_value()?));
         }
     }
     Ok(members)
@@ -92,7 +92,7 @@ fn write_field(
     match &node.ty {
         _ if json.is_empty() => out.bytes(field_number, b""),
         Type::List(item) if !json_field.wrapped => write_items(out, field_number, item, &mut reader)?,
-        _ => value(out, field_number, node, &mut reader)?,
+        _ => write_value(out, field_number, node, &mut reader)?,
     }
     Ok(())
 }
@@ -120,21 +120,21 @@ fn write_items(
     node: &SchemaNode,
     reader: &mut JsonReader<'_>,
 ) -> Result<(), ParseError> {
-    reader.list()?;
-    while reader.item() {
-        value(out, field_number, node, reader)?;
+    reader.begin_list()?;
+    while reader.next_item() {
+        write_value(out, field_number, node, reader)?;
     }
     Ok(())
 }
 
-fn value(
+fn write_value(
     out: &mut Writer,
     field_number: u32,
     node: &SchemaNode,
     reader: &mut JsonReader<'_>,
 ) -> Result<(), ParseError> {
     match &node.ty {
-        Type::Object(link) => out.message(field_number, |out| object(out, link.definition(), reader)),
+        Type::Object(link) => out.message(field_number, |out| write_object(out, link.definition(), reader)),
         Type::List(item) => out.message(field_number, |out| write_items(out, number::ONLY_FIELD, item, reader)),
         Type::Map(node) => {
             let mut entries = read_members(reader)?;
@@ -142,10 +142,10 @@ fn value(
             entries.iter().try_for_each(|(key, json)| {
                 out.message(field_number, |entry| {
                     entry.bytes(number::KEY, key.as_bytes());
-                    value(entry, number::VALUE, node, &mut JsonReader::from_raw(json))
+                    write_value(entry, number::VALUE, node, &mut JsonReader::from_raw(json))
                 })
             })
         }
-        _ => encode::value(out, field_number, node, reader),
+        _ => encode::write_value(out, field_number, node, reader),
     }
 }

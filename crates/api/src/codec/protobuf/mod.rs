@@ -12,7 +12,7 @@ mod table;
 mod tests;
 mod wire;
 
-pub(super) use decode::{Envelope, object};
+pub(super) use decode::{Envelope, decode_object};
 pub use encode::{ChunkedMessage, has_protobuf, to_protobuf, watch_frame};
 pub(super) use etcd::etcd_message;
 pub(super) use table::{Layout, Member, layout};

@@ -2,7 +2,7 @@
 //! that bodies sent by kubectl are decoded correctly.
 
 use super::table::{self, FieldKind};
-use super::{ChunkedMessage, ProtobufError, object};
+use super::{ChunkedMessage, ProtobufError, decode_object};
 use crate::codec::{BodyType, ExpectedType, FieldValidation, decode_definition, to_protobuf, watch_frame};
 use crate::error::Status;
 use crate::schema::{self, Definition, SchemaNode, Type};
@@ -141,7 +141,7 @@ fn every_definition_round_trips() {
             let bytes = encode_body(definition, &tree);
             let envelope = super::Envelope::open(&bytes).expect("an envelope");
             assert_eq!((envelope.api_version, envelope.kind), ("v1", "K"));
-            assert_eq!(object(envelope.message, definition), Ok(tree), "{}", definition.name);
+            assert_eq!(decode_object(envelope.message, definition), Ok(tree), "{}", definition.name);
         }
     }
 }
@@ -178,13 +178,13 @@ fn truncated_and_corrupted_messages_decode_or_fail_with_400() {
 fn absent_and_empty_are_distinguished_as_in_go() {
     let claim = definition("io.k8s.api.core.v1.PersistentVolumeClaimSpec");
     // In Go, storageClassName (field 5) is a pointer and volumeName (field 3) is not.
-    assert_eq!(object(&[0x2a, 0, 0x1a, 0], claim), Ok(json!({"storageClassName": ""})));
+    assert_eq!(decode_object(&[0x2a, 0, 0x1a, 0], claim), Ok(json!({"storageClassName": ""})));
     let deployment = definition("io.k8s.api.apps.v1.DeploymentSpec");
     // replicas (field 1) is a pointer and minReadySeconds (field 5) is not; strategy (field 4) is present and empty.
-    assert_eq!(object(&[8, 0, 0x28, 0, 0x22, 0], deployment), Ok(json!({"replicas": 0, "strategy": {}})));
+    assert_eq!(decode_object(&[8, 0, 0x28, 0, 0x22, 0], deployment), Ok(json!({"replicas": 0, "strategy": {}})));
     // A container's name (field 1) is kept in JSON even if it is empty, but its image (field 2) is not.
     let container = definition("io.k8s.api.core.v1.Container");
-    assert_eq!(object(&[0x0a, 0, 0x12, 0], container), Ok(json!({"name": ""})));
+    assert_eq!(decode_object(&[0x0a, 0, 0x12, 0], container), Ok(json!({"name": ""})));
 }
 
 #[test]
@@ -198,21 +198,24 @@ fn free_form_values_round_trip_in_every_form() {
     for tree in trees {
         let bytes = encode_body(schema, &tree);
         let envelope = super::Envelope::open(&bytes).expect("an envelope");
-        assert_eq!(object(envelope.message, schema), Ok(tree));
+        assert_eq!(decode_object(envelope.message, schema), Ok(tree));
     }
     // Go writes `allows` even when there is a schema.
     let props_or_bool = definition("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaPropsOrBool");
-    assert_eq!(object(&[8, 0, 0x12, 3, 0x2a, 1, b'x'], props_or_bool), Ok(json!({"type": "x"})));
+    assert_eq!(decode_object(&[8, 0, 0x12, 3, 0x2a, 1, b'x'], props_or_bool), Ok(json!({"type": "x"})));
 }
 
 #[test]
 fn unknown_fields_are_skipped_and_packed_numbers_are_read() {
     let container = definition("io.k8s.api.core.v1.Container");
     let bytes = [0xf8, 0x3f, 1, 0xf9, 0x3f, 0, 0, 0, 0, 0, 0, 0, 0, 0xfd, 0x3f, 0, 0, 0, 0, 0x0a, 1, b'a'];
-    assert_eq!(object(&bytes, container), Ok(json!({"name": "a"})));
+    assert_eq!(decode_object(&bytes, container), Ok(json!({"name": "a"})));
     let security = definition("io.k8s.api.core.v1.PodSecurityContext");
     // supplementalGroups (field 4): two packed values, followed by an unpacked one.
-    assert_eq!(object(&[0x22, 3, 1, 0x80, 1, 0x20, 7], security), Ok(json!({"supplementalGroups": [1, 128, 7]})));
+    assert_eq!(
+        decode_object(&[0x22, 3, 1, 0x80, 1, 0x20, 7], security),
+        Ok(json!({"supplementalGroups": [1, 128, 7]}))
+    );
 }
 
 #[test]
@@ -227,7 +230,7 @@ fn malformed_messages_return_specific_errors() {
         (&[0x00, 0x01], ProtobufError::Tag),
     ];
     for (bytes, error) in cases {
-        assert_eq!(object(bytes, container), Err(error));
+        assert_eq!(decode_object(bytes, container), Err(error));
     }
     let status = decode_as(b"{}", &json!({"kind": "Pod", "apiVersion": "v1"})).expect_err("no prefix");
     assert!(status.message.contains("expected prefix [107 56 115 0]"), "{}", status.message);
@@ -244,8 +247,8 @@ fn nesting_is_bounded() {
             out.0
         })
     };
-    assert!(object(&nest(100), schema).is_ok());
-    assert_eq!(object(&nest(5000), schema), Err(ProtobufError::Depth));
+    assert!(decode_object(&nest(100), schema).is_ok());
+    assert_eq!(decode_object(&nest(5000), schema), Err(ProtobufError::Depth));
 }
 
 #[test]

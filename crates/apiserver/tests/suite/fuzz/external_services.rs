@@ -2,7 +2,7 @@
 //! requests or review images. Every response leads to a decision, and none grants access by accident.
 
 use crate::oidc::Issuer;
-use kybern_admission::{ImagePolicy, image_policy};
+use kybern_admission::{ImagePolicy, parse_image_policy_settings};
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::FixedClock;
 use kybern_api::external::{HttpClient, HttpFuture};
@@ -81,7 +81,8 @@ const DISCOVERY: &str = "/.well-known/openid-configuration";
 impl Fixture {
     async fn new() -> Self {
         let (external_server, issuer) = (Arc::new(ExternalServer::default()), Issuer::start().await);
-        let settings = image_policy(&json!({"imagePolicy": {"kubeConfigFile": "unused"}})).expect("settings");
+        let settings =
+            parse_image_policy_settings(&json!({"imagePolicy": {"kubeConfigFile": "unused"}})).expect("settings");
         let policy = ImagePolicy::new(settings, "https://hook.example/images", external_server.clone());
         let enable_plugin = |s: &mut kybern_admission::ChainOptions| {
             s.enable = vec!["ImagePolicyWebhook".into()];
