@@ -24,7 +24,7 @@ const SPECIAL_PATHS: &[(&str, &str, &str)] = &[
 
 /// Built-in resources by path.
 static BY_PATH: LazyLock<HashMap<&'static str, &'static KindDef>> =
-    LazyLock::new(|| stored_kinds().map(|def| (path(def), def)).collect());
+    LazyLock::new(|| stored_kinds().map(|def| (key_path(def), def)).collect());
 
 /// An object's key, or the prefix of a resource's keys, split into its parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct EtcdKey<'a> {
 /// stored: for example, the events of `events.k8s.io` are stored under the core group.
 pub fn prefix(group: &str, plural: &str) -> String {
     match kinds::find(group, plural) {
-        Some(def) => format!("{ROOT}{}/", path(def)),
+        Some(def) => format!("{ROOT}{}/", key_path(def)),
         None => format!("{ROOT}{group}/{plural}/"),
     }
 }
@@ -68,7 +68,7 @@ fn stored_kinds() -> impl Iterator<Item = &'static KindDef> {
     kinds::table().iter().filter(is_stored)
 }
 
-fn path(def: &'static KindDef) -> &'static str {
+fn key_path(def: &'static KindDef) -> &'static str {
     let special = SPECIAL_PATHS.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
     special.map_or(def.plural.as_str(), |(_, _, path)| *path)
 }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_match_kube_apiserver() {
+    fn keys_match_those_of_kube_apiserver() {
         // From Kubernetes' own test of its keys, test/integration/etcd/data.go.
         let cases = [
             ("", "pods", "default/a", "/registry/pods/default/a"),
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_belong_to_no_resource() {
+    fn unrelated_keys_are_not_parsed() {
         for key in [
             "",
             "compact_rev_key",

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_keep_their_kind() {
+    fn type_name_distinguishes_integers_floats_and_null() {
         let document = serde_json::json!({"a": [1, 18_446_744_073_709_551_615_u64, 1.5], "b": null});
         let Some(Json::List(list)) = Json::from(&document).get("a") else { panic!("a list") };
         let names: Vec<_> = (0..list.len()).filter_map(|i| list.item(i)).map(Json::type_name).collect();

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_networks_and_single_addresses_are_read() {
+    fn ranges_networks_and_single_addresses_are_parsed() {
         assert_eq!(first_addresses("192.168.1.9 - 192.168.1.11"), ["192.168.1.9", "192.168.1.10", "192.168.1.11"]);
         assert_eq!(
             first_addresses("192.168.1.252/30"),

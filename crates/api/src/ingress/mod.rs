@@ -92,7 +92,7 @@ mod tests {
     use super::*;
     use std::sync::Arc;
 
-    fn object(annotations: &str, controller: &str) -> Object {
+    fn ingress_class(annotations: &str, controller: &str) -> Object {
         let bytes = format!(r#"{{"metadata":{{"annotations":{annotations}}},"spec":{{"controller":"{controller}"}}}}"#);
         Object {
             metadata: Arc::new(ObjectMeta { name: "c".into(), ..ObjectMeta::default() }),
@@ -106,15 +106,18 @@ mod tests {
 
     #[test]
     fn node_selector_and_node_label_determine_where_a_class_is_served() {
-        assert_eq!(ServedClass::from_object(&object("null", "k8s.io/ingress-nginx")), Ok(None));
-        let all = ServedClass::from_object(&object("null", CONTROLLER)).unwrap().unwrap();
-        assert!(all.is_served_by(&node(&[])) && all.is_served_by(&node(&[(NODE_LABEL, "true")])));
-        assert!(!all.is_served_by(&node(&[(NODE_LABEL, "false")])));
-        let edge = ServedClass::from_object(&object(r#"{"kybern.io/node-selector":"role in (edge)"}"#, CONTROLLER))
-            .unwrap()
-            .unwrap();
+        assert_eq!(ServedClass::from_object(&ingress_class("null", "k8s.io/ingress-nginx")), Ok(None));
+        let unrestricted = ServedClass::from_object(&ingress_class("null", CONTROLLER)).unwrap().unwrap();
+        assert!(unrestricted.is_served_by(&node(&[])) && unrestricted.is_served_by(&node(&[(NODE_LABEL, "true")])));
+        assert!(!unrestricted.is_served_by(&node(&[(NODE_LABEL, "false")])));
+        let edge =
+            ServedClass::from_object(&ingress_class(r#"{"kybern.io/node-selector":"role in (edge)"}"#, CONTROLLER))
+                .unwrap()
+                .unwrap();
         assert!(edge.is_served_by(&node(&[("role", "edge")])) && !edge.is_served_by(&node(&[])));
         assert!(!edge.is_served_by(&node(&[(NODE_LABEL, "false"), ("role", "edge")])));
-        assert!(ServedClass::from_object(&object(r#"{"kybern.io/node-selector":"in in in"}"#, CONTROLLER)).is_err());
+        assert!(
+            ServedClass::from_object(&ingress_class(r#"{"kybern.io/node-selector":"in in in"}"#, CONTROLLER)).is_err()
+        );
     }
 }

@@ -115,7 +115,7 @@ mod tests {
     use crate::ingress::Rule;
 
     #[test]
-    fn a_path_that_one_ingress_repeats_is_reported_as_a_duplicate() {
+    fn path_repeated_in_one_ingress_is_reported_as_a_duplicate() {
         let path = Path { kind: PathType::Prefix, path: "/x".to_owned(), backend: None };
         let rule = Rule { host: SmolStr::default(), paths: vec![path.clone(), path] };
         let ingress = Ingress { rules: vec![rule], ..Ingress::default() };

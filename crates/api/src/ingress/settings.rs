@@ -9,9 +9,9 @@ const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// The annotation with the rewrite target, without its prefix.
 pub const REWRITE: &str = "rewrite-target";
 /// Annotations that are also accepted with the prefix of ingress-nginx.
-const ALIASED: [&str; 4] = ["backend-protocol", "proxy-body-size", "ssl-redirect", REWRITE];
+const NGINX_COMPATIBLE: [&str; 4] = ["backend-protocol", "proxy-body-size", "ssl-redirect", REWRITE];
 /// Default time within which a backend must start its response.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum configurable timeout.
 const MAX_TIMEOUT_SECONDS: u64 = 24 * 3600;
 
@@ -60,7 +60,14 @@ impl Protocol {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { ssl_redirect: true, body_size: None, rewrite: None, sticky: false, timeout: TIMEOUT, protocol: None }
+        Self {
+            ssl_redirect: true,
+            body_size: None,
+            rewrite: None,
+            sticky: false,
+            timeout: DEFAULT_TIMEOUT,
+            protocol: None,
+        }
     }
 }
 
@@ -71,8 +78,9 @@ impl Settings {
         // When both spellings of a name are present, Kybern's takes precedence.
         let native = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(PREFIX)?, v)));
         let aliases = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(NGINX_PREFIX)?, v)));
-        let aliases = aliases
-            .filter(|(_, name, _)| ALIASED.contains(name) && !annotations.contains_key(&format!("{PREFIX}{name}")));
+        let aliases = aliases.filter(|(_, name, _)| {
+            NGINX_COMPATIBLE.contains(name) && !annotations.contains_key(&format!("{PREFIX}{name}"))
+        });
         for (key, name, value) in native.chain(aliases) {
             if let Err(reason) = settings.set(name, value) {
                 problems.push(format!("annotation {key}={value:?}: {reason}"));
@@ -83,25 +91,25 @@ impl Settings {
 
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         match name {
-            "proxy-body-size" => self.body_size = size(value)?,
-            "ssl-redirect" => self.ssl_redirect = flag(value)?,
+            "proxy-body-size" => self.body_size = parse_size(value)?,
+            "ssl-redirect" => self.ssl_redirect = parse_bool(value)?,
             REWRITE if value.starts_with('/') || value.starts_with('$') => self.rewrite = Some(value.to_owned()),
             REWRITE => return Err("must begin with / or a capture".to_owned()),
-            "sticky-sessions" => self.sticky = flag(value)?,
-            "proxy-timeout" => self.timeout = seconds(value)?,
-            "backend-protocol" => self.protocol = Some(protocol(value)?),
+            "sticky-sessions" => self.sticky = parse_bool(value)?,
+            "proxy-timeout" => self.timeout = parse_timeout(value)?,
+            "backend-protocol" => self.protocol = Some(parse_protocol(value)?),
             _ => return Err("there is no such Ingress annotation".to_owned()),
         }
         Ok(())
     }
 }
 
-fn flag(text: &str) -> Result<bool, String> {
+fn parse_bool(text: &str) -> Result<bool, String> {
     text.parse().map_err(|_| "must be true or false".to_owned())
 }
 
 /// Parses a protocol in the notation of ingress-nginx.
-fn protocol(text: &str) -> Result<Protocol, String> {
+fn parse_protocol(text: &str) -> Result<Protocol, String> {
     match text.to_ascii_uppercase().as_str() {
         "HTTP" => Ok(Protocol::Http1),
         "HTTPS" => Ok(Protocol::Https),
@@ -111,7 +119,7 @@ fn protocol(text: &str) -> Result<Protocol, String> {
     }
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
+fn parse_timeout(text: &str) -> Result<Duration, String> {
     match text.strip_suffix('s').unwrap_or(text).parse() {
         Ok(n @ 1..=MAX_TIMEOUT_SECONDS) => Ok(Duration::from_secs(n)),
         _ => Err(format!("must be a number of seconds between 1 and {MAX_TIMEOUT_SECONDS}")),
@@ -120,7 +128,7 @@ fn seconds(text: &str) -> Result<Duration, String> {
 
 /// Parses a size in the notation of ingress-nginx (`8m`, powers of two) or of Kubernetes (`8Mi`); 0 means no
 /// limit.
-fn size(text: &str) -> Result<Option<u64>, String> {
+fn parse_size(text: &str) -> Result<Option<u64>, String> {
     let invalid = || "must be a size such as 8m or 8Mi, or 0 for no limit".to_owned();
     let (number, shift) = match text.char_indices().next_back() {
         Some((index, 'k' | 'K')) => (&text[..index], 10),
@@ -148,7 +156,7 @@ mod tests {
 
     #[test]
     fn both_prefixes_are_accepted_and_the_kybern_prefix_wins() {
-        let (s, problems) = read(&[
+        let (settings, problems) = read(&[
             ("nginx.ingress.kubernetes.io/proxy-body-size", "8m"),
             ("nginx.ingress.kubernetes.io/ssl-redirect", "false"),
             ("nginx.ingress.kubernetes.io/rewrite-target", "/$2"),
@@ -164,7 +172,7 @@ mod tests {
         let protocol = Some(Protocol::H2);
         let expected =
             Settings { body_size: Some(8 << 20), rewrite, sticky: true, timeout, protocol, ..Settings::default() };
-        assert_eq!(s, expected);
+        assert_eq!(settings, expected);
         assert_eq!(problems, [""; 0]);
     }
 
@@ -180,7 +188,7 @@ mod tests {
 
     #[test]
     fn invalid_annotations_are_reported_and_ignored() {
-        let (s, problems) = read(&[
+        let (settings, problems) = read(&[
             ("kybern.io/proxy-body-size", "much"),
             ("kybern.io/proxy-timeout", "0"),
             ("kybern.io/rewrite-target", "elsewhere"),
@@ -188,7 +196,7 @@ mod tests {
             ("kybern.io/ssl-redirct", "false"),
             ("nginx.ingress.kubernetes.io/ssl-redirect", "no"),
         ]);
-        assert_eq!(s, Settings::default());
+        assert_eq!(settings, Settings::default());
         assert_eq!(problems.len(), 6, "{problems:?}");
         assert!(problems.iter().any(|p| p.contains("kybern.io/ssl-redirct=\"false\": there is no such")));
     }
@@ -205,7 +213,7 @@ mod tests {
             ("", None),
             ("99999999999g", None),
         ] {
-            assert_eq!(size(text).ok(), expected, "{text}");
+            assert_eq!(parse_size(text).ok(), expected, "{text}");
         }
     }
 }

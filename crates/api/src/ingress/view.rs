@@ -7,11 +7,11 @@ use smol_str::SmolStr;
 use std::collections::BTreeMap;
 
 /// The deprecated annotation that names the class.
-const LEGACY_CLASS: &str = "kubernetes.io/ingress.class";
+const LEGACY_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 /// Characters that make a path a regular expression.
 const REGEX_CHARACTERS: &[char] = &['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '^', '$', '\\'];
 /// Maximum size of a compiled expression, in bytes.
-const EXPRESSION_LIMIT: usize = 64 << 10;
+const REGEX_SIZE_LIMIT: usize = 64 << 10;
 
 /// An Ingress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl Path {
             return Ok(None);
         }
         let pattern = format!("^(?:{})", self.path);
-        RegexBuilder::new(&pattern).case_insensitive(true).size_limit(EXPRESSION_LIMIT).build().map(Some)
+        RegexBuilder::new(&pattern).case_insensitive(true).size_limit(REGEX_SIZE_LIMIT).build().map(Some)
     }
 }
 
@@ -119,14 +119,14 @@ impl Ingress {
         let view: View = object.deserialize()?;
         let annotations = view.metadata.annotations.unwrap_or_default();
         let spec = view.spec;
-        let legacy = || annotations.get(LEGACY_CLASS).map(SmolStr::new).unwrap_or_default();
+        let legacy = || annotations.get(LEGACY_CLASS_ANNOTATION).map(SmolStr::new).unwrap_or_default();
         Ok(Self {
             namespace: object.metadata.namespace.clone(),
             name: object.metadata.name.clone(),
             created: object.metadata.creation_timestamp,
             class: spec.ingress_class_name.filter(|c| !c.is_empty()).unwrap_or_else(legacy),
             rules: spec.rules.unwrap_or_default().into_iter().map(rule).collect(),
-            default: spec.default_backend.and_then(|b| b.read()),
+            default: spec.default_backend.and_then(|b| b.into_backend()),
             tls: spec.tls.unwrap_or_default().into_iter().map(tls).collect(),
             annotations,
         })
@@ -226,7 +226,7 @@ struct TlsView {
 }
 
 impl BackendView {
-    fn read(self) -> Option<Backend> {
+    fn into_backend(self) -> Option<Backend> {
         let ServiceView { name, port } = self.service?;
         let port = if port.name.is_empty() { Port::Number(port.number) } else { Port::Name(port.name) };
         Some(Backend { service: name, port })
@@ -237,7 +237,7 @@ fn rule(view: RuleView) -> Rule {
     let paths = view.http.unwrap_or_default().paths.into_iter().map(|p| Path {
         kind: p.path_type,
         path: if p.path.is_empty() { "/".to_owned() } else { p.path },
-        backend: p.backend.read(),
+        backend: p.backend.into_backend(),
     });
     Rule { host: lower(&view.host), paths: paths.collect() }
 }

@@ -129,14 +129,14 @@ impl KindDefBuilder {
     pub(crate) fn selectable_field(self, path: &str) -> Self {
         self.selectable_field_from(path, path)
     }
-    /// Adds a selectable field that has the value `missing` if it is absent.
-    pub(crate) fn selectable_field_or(mut self, path: &str, missing: &str) -> Self {
+    /// Adds a selectable field that has the value `default` if it is absent.
+    pub(crate) fn selectable_field_or(mut self, path: &str, default: &str) -> Self {
         self.0.selectable_fields.push(SelectableField {
             path: path.into(),
             alias: None,
             source: path.into(),
             fallback: None,
-            missing: missing.into(),
+            missing: default.into(),
         });
         self
     }
@@ -167,8 +167,8 @@ impl KindDefBuilder {
         self
     }
     /// Sets the JSON pointer to the kind's pod template.
-    pub(crate) fn pod_template(mut self, template: &'static str) -> Self {
-        self.0.pod_template = Some(template);
+    pub(crate) fn pod_template(mut self, pointer: &'static str) -> Self {
+        self.0.pod_template = Some(pointer);
         self
     }
     pub(crate) fn columns<const N: usize>(mut self, columns: [Column; N]) -> Self {
@@ -263,9 +263,9 @@ pub(crate) fn text(heading: &str, path: &str) -> Column {
     field(heading, "string", path, "")
 }
 
-/// Returns a string column that shows a field, or `missing` if it is absent.
-pub(crate) fn text_or(heading: &str, path: &str, missing: &str) -> Column {
-    field(heading, "string", path, missing)
+/// Returns a string column that shows a field, or `placeholder` if it is absent.
+pub(crate) fn text_or(heading: &str, path: &str, placeholder: &str) -> Column {
+    field(heading, "string", path, placeholder)
 }
 
 /// Returns an integer column that shows a field, or 0 if it is absent.
@@ -273,10 +273,10 @@ pub(crate) fn count(heading: &str, path: &str) -> Column {
     field(heading, "integer", path, 0)
 }
 
-/// Returns a column of the given type that shows a field, or `missing` if it is absent.
-pub(crate) fn field(heading: &str, kind: &str, path: &str, missing: impl Into<Value>) -> Column {
-    let cell = Cell::Path { path: path.into(), missing: missing.into() };
-    column(heading, kind, &format!(".{path}"), cell)
+/// Returns a column of the given type that shows a field, or `placeholder` if it is absent.
+pub(crate) fn field(heading: &str, openapi_type: &str, path: &str, placeholder: impl Into<Value>) -> Column {
+    let cell = Cell::Path { path: path.into(), missing: placeholder.into() };
+    column(heading, openapi_type, &format!(".{path}"), cell)
 }
 
 /// Returns a computed string column. `help` is its description, or a path such as `.spec.nodeName` to use the
@@ -294,10 +294,10 @@ pub(crate) fn computed_with_age(
     column(heading, "string", help, Cell::ComputedWithAge(compute))
 }
 
-fn column(heading: &str, kind: &str, help: &str, cell: Cell) -> Column {
+fn column(heading: &str, openapi_type: &str, help: &str, cell: Cell) -> Column {
     Column {
         name: heading.into(),
-        kind: kind.into(),
+        kind: openapi_type.into(),
         format: SmolStr::default(),
         description: column_help(help),
         priority: 0,
@@ -329,8 +329,8 @@ impl Column {
         self
     }
     /// Sets the OpenAPI type.
-    pub(crate) fn typed(mut self, kind: &str) -> Self {
-        self.kind = kind.into();
+    pub(crate) fn typed(mut self, openapi_type: &str) -> Self {
+        self.kind = openapi_type.into();
         self
     }
 }

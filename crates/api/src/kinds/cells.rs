@@ -57,8 +57,8 @@ pub(crate) fn pairs(map: Option<&Value>) -> Value {
 }
 
 /// Formats a LabelSelector.
-pub(crate) fn selector(object: Option<&Value>) -> Value {
-    match Selector::from_object(object) {
+pub(crate) fn selector(label_selector: Option<&Value>) -> Value {
+    match Selector::from_object(label_selector) {
         Err(_) => "<error>".into(),
         Ok(s) => {
             let text = s.to_string();
@@ -77,9 +77,9 @@ pub(crate) fn size(input: &CellInput<'_>, path: &str) -> usize {
     tree::entries(input.obj, path).count()
 }
 
-/// Returns the age of the timestamp at `path`, or `missing` if it is absent.
-pub(crate) fn age_at(input: &CellInput<'_>, path: &str, missing: &str) -> CellValue {
-    time::parse_value(tree::at(input.obj, path)).map_or_else(|| CellValue::Fixed(missing.into()), CellValue::age)
+/// Returns the age of the timestamp at `path`, or `placeholder` if it is absent.
+pub(crate) fn age_at(input: &CellInput<'_>, path: &str, placeholder: &str) -> CellValue {
+    time::parse_value(tree::at(input.obj, path)).map_or_else(|| CellValue::Fixed(placeholder.into()), CellValue::age)
 }
 
 /// Returns the condition of this type from `status.conditions`.

@@ -32,9 +32,9 @@ pub(crate) fn pod_spec(spec: &mut Value) {
     }
     set_if_absent(spec, "securityContext", Map::new());
     sync_service_account_fields(spec);
-    for_each(spec, "volumes", default_volume);
+    for_each(spec, "volumes", set_volume_defaults);
     for list in CONTAINER_LISTS {
-        for_each(spec, list, default_container);
+        for_each(spec, list, set_container_defaults);
     }
     if let Some(overhead) = spec.get_mut("overhead") {
         round_to_milli(overhead);
@@ -68,7 +68,7 @@ pub(crate) fn pod_only(spec: &mut Value) {
     for list in ["initContainers", "containers"] {
         for_each(spec, list, |container| {
             if let Some(resources) = container.get_mut("resources") {
-                default_requests_from_limits(resources);
+                fill_requests_from_limits(resources);
             }
             if host_network {
                 for_each(container, "ports", |p| {
@@ -78,12 +78,12 @@ pub(crate) fn pod_only(spec: &mut Value) {
             }
         });
     }
-    default_pod_level_requests(spec);
+    set_default_pod_level_requests(spec);
 }
 
 /// Defaults the pod-level requests of a pod that has pod-level limits. A missing request becomes the effective request
 /// of the containers, including init containers and sidecars, or the limit if no container requests the resource.
-fn default_pod_level_requests(spec: &mut Value) {
+fn set_default_pod_level_requests(spec: &mut Value) {
     if at(spec, "resources.limits").and_then(Value::as_object).is_none_or(Map::is_empty) {
         return;
     }
@@ -96,7 +96,7 @@ fn default_pod_level_requests(spec: &mut Value) {
             set_if_absent(requests, name, amount.to_string());
         }
     }
-    default_requests_from_limits(resources);
+    fill_requests_from_limits(resources);
 }
 
 /// Resources whose pod-level request defaults to the request of the containers.
@@ -112,17 +112,17 @@ fn sync_service_account_fields(spec: &mut Value) {
     }
 }
 
-fn default_container(container: &mut Value) {
+fn set_container_defaults(container: &mut Value) {
     set_default(container, "terminationMessagePath", "/dev/termination-log");
     set_default(container, "terminationMessagePolicy", "File");
-    default_pull_policy(container, "image", "imagePullPolicy");
+    set_default_pull_policy(container, "image", "imagePullPolicy");
     // Typed clients always send this field. Setting it keeps a template that such a client sends back (as `kubectl
     // rollout undo` does) equal to the stored template.
     set_if_absent(container, "resources", Map::new());
     for_each(container, "ports", |p| set_default(p, "protocol", "TCP"));
     for_each(container, "env", |e| {
         if let Some(from) = e.get_mut("valueFrom") {
-            default_field_ref(from);
+            set_field_ref_defaults(from);
             if let Some(key) = from.get_mut("fileKeyRef") {
                 set_if_absent(key, "optional", false);
             }
@@ -135,35 +135,35 @@ fn default_container(container: &mut Value) {
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
         if let Some(p) = container.get_mut(name) {
-            default_probe(p);
+            set_probe_defaults(p);
         }
     }
     for hook in ["lifecycle.postStart", "lifecycle.preStop"] {
-        if let Some(h) = at_mut(container, hook) {
-            default_http_get(h);
+        if let Some(handler) = at_mut(container, hook) {
+            set_http_get_defaults(handler);
         }
     }
 }
 
-fn default_probe(probe: &mut Value) {
+fn set_probe_defaults(probe: &mut Value) {
     set_default_if_zero(probe, "timeoutSeconds", 1);
     set_default_if_zero(probe, "periodSeconds", 10);
     set_default_if_zero(probe, "successThreshold", 1);
     set_default_if_zero(probe, "failureThreshold", 3);
-    default_http_get(probe);
+    set_http_get_defaults(probe);
     if let Some(grpc) = probe.get_mut("grpc") {
         set_if_absent(grpc, "service", "");
     }
 }
 
-fn default_http_get(handler: &mut Value) {
+fn set_http_get_defaults(handler: &mut Value) {
     if let Some(get) = handler.get_mut("httpGet") {
         set_default(get, "path", "/");
         set_default(get, "scheme", "HTTP");
     }
 }
 
-fn default_field_ref(parent: &mut Value) {
+fn set_field_ref_defaults(parent: &mut Value) {
     if let Some(field) = parent.get_mut("fieldRef") {
         set_default(field, "apiVersion", "v1");
     }
@@ -171,7 +171,7 @@ fn default_field_ref(parent: &mut Value) {
 
 /// Sets the default pull policy: `Always` for valid image names with the tag `latest`, or with neither tag nor
 /// digest.
-fn default_pull_policy(parent: &mut Value, image_key: &str, policy_key: &str) {
+fn set_default_pull_policy(parent: &mut Value, image_key: &str, policy_key: &str) {
     if is_unset(parent.get(policy_key)) {
         let name = text(parent, image_key);
         let default_policy = if uses_latest_tag(name) && IMAGE_NAME.as_ref().is_none_or(|r| r.is_match(name)) {
@@ -215,7 +215,7 @@ pub(super) fn round_to_milli(list: &mut Value) {
     }
 }
 
-fn default_requests_from_limits(resources: &mut Value) {
+fn fill_requests_from_limits(resources: &mut Value) {
     let requests = at(resources, "requests").and_then(Value::as_object);
     let missing: Vec<(String, Value)> = at(resources, "limits")
         .and_then(Value::as_object)
@@ -235,7 +235,7 @@ fn default_requests_from_limits(resources: &mut Value) {
 /// Volume sources with a default file mode.
 const SOURCES_WITH_MODE: [&str; 4] = ["secret", "configMap", "downwardAPI", "projected"];
 
-fn default_volume(volume: &mut Value) {
+fn set_volume_defaults(volume: &mut Value) {
     let Some(map) = volume.as_object() else { return };
     if map.iter().all(|(key, source)| key == "name" || source.is_null()) {
         set_if_absent(volume, "emptyDir", Map::new());
@@ -247,13 +247,13 @@ fn default_volume(volume: &mut Value) {
         }
     }
     if let Some(downward) = volume.get_mut("downwardAPI") {
-        for_each(downward, "items", default_field_ref);
+        for_each(downward, "items", set_field_ref_defaults);
     }
     if let Some(projected) = volume.get_mut("projected") {
-        for_each(projected, "sources", default_projection);
+        for_each(projected, "sources", set_projection_defaults);
     }
     if let Some(image) = volume.get_mut("image") {
-        default_pull_policy(image, "reference", "pullPolicy");
+        set_default_pull_policy(image, "reference", "pullPolicy");
     }
     if let Some(claim) = at_mut(volume, "ephemeral.volumeClaimTemplate.spec") {
         set_if_absent(claim, "volumeMode", "Filesystem");
@@ -261,12 +261,12 @@ fn default_volume(volume: &mut Value) {
     storage_source(volume);
 }
 
-fn default_projection(source: &mut Value) {
+fn set_projection_defaults(source: &mut Value) {
     if let Some(token) = source.get_mut("serviceAccountToken") {
         set_default_if_zero(token, "expirationSeconds", 3600);
     }
     if let Some(downward) = source.get_mut("downwardAPI") {
-        for_each(downward, "items", default_field_ref);
+        for_each(downward, "items", set_field_ref_defaults);
     }
 }
 
@@ -299,9 +299,9 @@ pub(crate) fn storage_source(parent: &mut Value) {
 /// Copies the template's labels to `metadata.labels` if the object has none. Only Jobs and ReplicationControllers have
 /// this default.
 pub(crate) fn labels_from_template(obj: &mut Value) {
-    let empty = |v: Option<&Value>| v.and_then(Value::as_object).is_none_or(Map::is_empty);
+    let is_empty = |v: Option<&Value>| v.and_then(Value::as_object).is_none_or(Map::is_empty);
     let labels = at(obj, "spec.template.metadata.labels");
-    if empty(labels) || !empty(at(obj, "metadata.labels")) {
+    if is_empty(labels) || !is_empty(at(obj, "metadata.labels")) {
         return;
     }
     let labels = labels.cloned().unwrap_or_default();
@@ -320,7 +320,7 @@ mod tests {
     fn pull_policy_defaults_to_always_for_the_latest_tag() {
         let policy = |image: &str| {
             let mut container = json!({ "image": image });
-            default_pull_policy(&mut container, "image", "imagePullPolicy");
+            set_default_pull_policy(&mut container, "image", "imagePullPolicy");
             container["imagePullPolicy"].clone()
         };
         let digest = format!("@sha256:{}", "0".repeat(64));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_disabled_features_are_dropped() {
+    fn fields_for_disabled_features_are_dropped() {
         let mut spec = json!({
             "schedulingGroup": {"podGroupName": "g"},
             "containers": [{"name": "a", "lifecycle": {"stopSignal": "SIGUSR1"}},
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_level_resources_default_to_the_sum_of_the_containers() {
+    fn pod_level_requests_default_to_the_sum_of_container_requests() {
         let container = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
         let mut spec =
             json!({"resources": {"limits": {"memory": "1Gi"}}, "containers": [container("100m"), container("1")]});

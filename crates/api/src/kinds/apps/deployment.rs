@@ -97,14 +97,14 @@ const ROLLING_UPDATE: GoStruct =
     GoStruct(&[("maxUnavailable", "MaxUnavailable", GoType::Number), ("maxSurge", "MaxSurge", GoType::Number)]);
 
 fn validate_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
-    let (kind, rolling) = (strategy.field("type"), strategy.field("rollingUpdate"));
-    if !matches!(kind.text(), "Recreate" | "RollingUpdate") {
+    let (strategy_type, rolling) = (strategy.field("type"), strategy.field("rollingUpdate"));
+    if !matches!(strategy_type.text(), "Recreate" | "RollingUpdate") {
         strategy.unsupported_struct(&STRATEGY, ["Recreate", "RollingUpdate"], out);
     }
-    if kind.text() == "Recreate" && rolling.is_present() {
+    if strategy_type.text() == "Recreate" && rolling.is_present() {
         rolling.forbidden("may not be specified when strategy `type` is 'Recreate'", out);
     }
-    if kind.text() == "RollingUpdate" && rolling.is_present() {
+    if strategy_type.text() == "RollingUpdate" && rolling.is_present() {
         let (unavailable, surge) = (rolling.field("maxUnavailable"), rolling.field("maxSurge"));
         validate::int_or_percent(&unavailable, out);
         validate::int_or_percent(&surge, out);

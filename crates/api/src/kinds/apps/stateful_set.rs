@@ -34,13 +34,13 @@ impl Strategy for StatefulSet {
         tree::set_if_absent(spec, "replicas", 1);
         tree::set_if_absent(spec, "revisionHistoryLimit", 10);
         if let Some(strategy) = tree::object_or_insert(spec, "updateStrategy") {
-            default_update_strategy(strategy);
+            set_update_strategy_defaults(strategy);
         }
         if let Some(retention) = tree::object_or_insert(spec, "persistentVolumeClaimRetentionPolicy") {
             tree::set_default(retention, "whenDeleted", "Retain");
             tree::set_default(retention, "whenScaled", "Retain");
         }
-        tree::for_each(spec, "volumeClaimTemplates", default_claim_template);
+        tree::for_each(spec, "volumeClaimTemplates", set_claim_template_defaults);
         if let Some(template) = spec.get_mut("template") {
             pod_defaults::template(template);
         }
@@ -117,13 +117,13 @@ fn validate_update_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
 /// Validates the pod template, including the volumes that `volumeClaimTemplates` adds to it.
 fn validate_template(spec: &Field<'_, '_>, out: &mut Causes) {
     let mut full_template = spec.field("template").value.clone();
-    let templates = tree::list(spec.value, "volumeClaimTemplates");
-    let names: Vec<&str> = templates.iter().map(|c| tree::text(c, "metadata.name")).collect();
+    let claim_templates = tree::list(spec.value, "volumeClaimTemplates");
+    let names: Vec<&str> = claim_templates.iter().map(|c| tree::text(c, "metadata.name")).collect();
     if !names.is_empty()
-        && let Some(pod) = full_template.get_mut("spec").filter(|s| s.is_object())
+        && let Some(pod_spec) = full_template.get_mut("spec").filter(|s| s.is_object())
     {
-        tree::set_if_absent(pod, "volumes", Vec::<Value>::new());
-        if let Some(volumes) = pod["volumes"].as_array_mut() {
+        tree::set_if_absent(pod_spec, "volumes", Vec::<Value>::new());
+        if let Some(volumes) = pod_spec["volumes"].as_array_mut() {
             // Claim templates replace volumes of the same name.
             let claim_names: HashSet<&str> = names.iter().copied().collect();
             volumes.retain(|v| !claim_names.contains(tree::text(v, "name")));
@@ -146,7 +146,7 @@ fn validate_status(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes
     validate::collision_count(status, old, out);
 }
 
-fn default_update_strategy(strategy: &mut Value) {
+fn set_update_strategy_defaults(strategy: &mut Value) {
     let is_type_defaulted = tree::is_unset(strategy.get("type"));
     tree::set_default(strategy, "type", "RollingUpdate");
     let is_rolling_update = tree::text(strategy, "type") == "RollingUpdate";
@@ -158,7 +158,7 @@ fn default_update_strategy(strategy: &mut Value) {
     }
 }
 
-fn default_claim_template(claim: &mut Value) {
+fn set_claim_template_defaults(claim: &mut Value) {
     tree::set_default(claim, "apiVersion", "v1");
     tree::set_default(claim, "kind", "PersistentVolumeClaim");
     if let Some(spec) = claim.get_mut("spec") {

@@ -24,12 +24,12 @@ fn validate_attributes(spec: &Field<'_, '_>, out: &mut Causes) {
     let (resource, non_resource) = (spec.field("resourceAttributes"), spec.field("nonResourceAttributes"));
     match (resource.is_present(), non_resource.is_present()) {
         (true, true) => {
-            let text = "cannot be specified in combination with resourceAttributes";
-            non_resource.invalid_struct(&NON_RESOURCE_ATTRIBUTES, text, out);
+            let message = "cannot be specified in combination with resourceAttributes";
+            non_resource.invalid_struct(&NON_RESOURCE_ATTRIBUTES, message, out);
         }
         (false, false) => {
-            let text = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-            resource.invalid(text, out);
+            let message = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+            resource.invalid(message, out);
         }
         _ => {}
     }

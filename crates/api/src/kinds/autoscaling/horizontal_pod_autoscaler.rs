@@ -20,9 +20,9 @@ pub(super) fn kind_def() -> KindDef {
                 let target = |key: &str| tree::text(v.obj, &format!("spec.scaleTargetRef.{key}")).to_owned();
                 format!("{}/{}", target("kind"), target("name")).into()
             }),
-            computed("Targets", ".spec.metrics", |v| targets(v.obj)),
+            computed("Targets", ".spec.metrics", |v| targets_cell(v.obj)),
             computed("MinPods", ".spec.minReplicas", |v| {
-                scalar_text(tree::at(v.obj, "spec.minReplicas")).map_or(cells::UNSET.into(), Value::from)
+                scalar_to_string(tree::at(v.obj, "spec.minReplicas")).map_or(cells::UNSET.into(), Value::from)
             }),
             field("MaxPods", "string", "spec.maxReplicas", 0),
             field("Replicas", "string", "status.currentReplicas", 0),
@@ -33,7 +33,7 @@ pub(super) fn kind_def() -> KindDef {
 }
 
 /// Returns `current/target` for the first two metrics, followed by the number of remaining metrics.
-fn targets(obj: &Value) -> Value {
+fn targets_cell(obj: &Value) -> Value {
     let metrics = tree::list(obj, "spec.metrics");
     let current = tree::list(obj, "status.currentMetrics");
     let descriptions: Vec<String> = metrics.iter().enumerate().map(|(i, m)| format_metric(m, current.get(i))).collect();
@@ -62,8 +62,8 @@ fn format_metric(metric: &Value, current: Option<&Value>) -> String {
     for (key, unit) in
         [("averageUtilization", "%"), ("averageValue", if has_average_suffix { " (avg)" } else { "" }), ("value", "")]
     {
-        if let Some(target_value) = scalar_text(tree::at(metric, &format!("{source}.target.{key}"))) {
-            let current_value = current.and_then(|c| scalar_text(tree::at(c, &format!("{source}.current.{key}"))));
+        if let Some(target_value) = scalar_to_string(tree::at(metric, &format!("{source}.target.{key}"))) {
+            let current_value = current.and_then(|c| scalar_to_string(tree::at(c, &format!("{source}.current.{key}"))));
             let current_value = current_value.map_or_else(
                 || cells::UNKNOWN.to_owned(),
                 |number| if unit == "%" { format!("{number}%") } else { number },
@@ -74,7 +74,7 @@ fn format_metric(metric: &Value, current: Option<&Value>) -> String {
     format!("{prefix}{}/<auto>", cells::UNKNOWN)
 }
 
-fn scalar_text(value: Option<&Value>) -> Option<String> {
+fn scalar_to_string(value: Option<&Value>) -> Option<String> {
     match value? {
         Value::String(s) => Some(s.clone()),
         Value::Number(n) => Some(n.to_string()),
@@ -111,12 +111,12 @@ impl Strategy for HorizontalPodAutoscaler {
             );
         }
         if let Some(behavior) = spec.get_mut("behavior") {
-            default_behavior(behavior);
+            set_behavior_defaults(behavior);
         }
     }
 }
 
-fn default_behavior(behavior: &mut Value) {
+fn set_behavior_defaults(behavior: &mut Value) {
     let percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
     let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
     if let Some(up) = tree::object_or_insert(behavior, "scaleUp") {
@@ -140,7 +140,7 @@ mod tests {
         let pods = json!({"type": "Pods", "pods": {"target": {"averageValue": "10"}}});
         let obj = json!({"spec": {"metrics": [cpu, pods, cpu]},
             "status": {"currentMetrics": [{"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 5}}}]}});
-        assert_eq!(targets(&obj), "cpu: 5%/80%, <unknown>/10 + 1 more...");
-        assert_eq!(targets(&json!({})), "<none>");
+        assert_eq!(targets_cell(&obj), "cpu: 5%/80%, <unknown>/10 + 1 more...");
+        assert_eq!(targets_cell(&json!({})), "<none>");
     }
 }

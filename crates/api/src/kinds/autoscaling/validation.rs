@@ -8,11 +8,11 @@ use crate::validate::selectors::validate_label_selector;
 use crate::validate::{Field, quantities};
 
 /// Maximum stabilization window in seconds.
-const MAX_WINDOW: i64 = 3600;
+const MAX_WINDOW_SECONDS: i64 = 3600;
 /// Maximum period of a scaling policy in seconds.
-const MAX_PERIOD: i64 = 1800;
+const MAX_PERIOD_SECONDS: i64 = 1800;
 /// The metric types, each with the name of the field that holds its source.
-const SOURCES: [(&str, &str); 5] = [
+const METRIC_SOURCES: [(&str, &str); 5] = [
     ("ContainerResource", "containerResource"),
     ("External", "external"),
     ("Object", "object"),
@@ -84,17 +84,17 @@ fn validate_reference(reference: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_metric(metric: &Field<'_, '_>, out: &mut Causes) {
-    let kind = metric.field("type");
-    if !kind.is_set() {
-        return kind.required("must specify a metric source type", out);
+    let metric_type = metric.field("type");
+    if !metric_type.is_set() {
+        return metric_type.required("must specify a metric source type", out);
     }
-    let Some((_, expected)) = SOURCES.iter().find(|(name, _)| *name == kind.text()) else {
-        let supported: Vec<&str> = SOURCES.iter().map(|(name, _)| *name).collect();
-        return kind.unsupported(&supported, out);
+    let Some((_, expected_field)) = METRIC_SOURCES.iter().find(|(name, _)| *name == metric_type.text()) else {
+        let supported: Vec<&str> = METRIC_SOURCES.iter().map(|(name, _)| *name).collect();
+        return metric_type.unsupported(&supported, out);
     };
-    for (_, name) in SOURCES {
+    for (_, name) in METRIC_SOURCES {
         let source = metric.field(name);
-        match (name == *expected, source.is_present()) {
+        match (name == *expected_field, source.is_present()) {
             (true, false) => source.required("must populate information for the given metric source", out),
             (false, true) => source.forbidden("must populate the given metric source only", out),
             (true, true) => validate_metric_source(&source, name, out),
@@ -103,12 +103,12 @@ fn validate_metric(metric: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn validate_metric_source(source: &Field<'_, '_>, kind: &str, out: &mut Causes) {
+fn validate_metric_source(source: &Field<'_, '_>, source_name: &str, out: &mut Causes) {
     let target = source.field("target");
     validate_metric_target(&target, out);
-    match kind {
+    match source_name {
         "resource" | "containerResource" => {
-            if kind == "containerResource" && !source.field("container").is_set() {
+            if source_name == "containerResource" && !source.field("container").is_set() {
                 source.field("container").required("must specify a container", out);
             }
             if !source.field("name").is_set() {
@@ -124,30 +124,30 @@ fn validate_metric_source(source: &Field<'_, '_>, kind: &str, out: &mut Causes) 
         }
         _ => {
             validate_metric_identifier(&source.field("metric"), out);
-            validate_custom_metric_target(source, kind, &target, out);
+            validate_custom_metric_target(source, source_name, &target, out);
         }
     }
 }
 
-fn validate_custom_metric_target(source: &Field<'_, '_>, kind: &str, target: &Field<'_, '_>, out: &mut Causes) {
+fn validate_custom_metric_target(source: &Field<'_, '_>, source_name: &str, target: &Field<'_, '_>, out: &mut Causes) {
     let (value, average) = (target.field("value"), target.field("averageValue"));
-    if kind == "pods" {
+    if source_name == "pods" {
         if quantity(&average).is_none_or(|q| q <= Quantity::ZERO) {
             average.required("must specify a positive target averageValue", out);
         }
         return;
     }
-    if kind == "object" {
+    if source_name == "object" {
         validate_reference(&source.field("describedObject"), out);
     }
     if !value.is_present() && !average.is_present() {
-        let text = match kind {
+        let message = match source_name {
             "object" => "must set either a target value or averageValue",
             _ => "must set either a target value for metric or a per-pod target",
         };
-        if kind == "object" { average.required(text, out) } else { value.required(text, out) }
+        if source_name == "object" { average.required(message, out) } else { value.required(message, out) }
     }
-    if kind == "external" && value.is_present() && average.is_present() {
+    if source_name == "external" && value.is_present() && average.is_present() {
         value.forbidden("may not set both a target value for metric and a per-pod target", out);
     }
 }
@@ -163,11 +163,11 @@ fn validate_metric_identifier(metric: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_metric_target(target: &Field<'_, '_>, out: &mut Causes) {
-    let kind = target.field("type");
-    if !kind.is_set() {
-        kind.required("must specify a metric target type", out);
-    } else if !["Utilization", "Value", "AverageValue"].contains(&kind.text()) {
-        kind.invalid("must be either Utilization, Value, or AverageValue", out);
+    let target_type = target.field("type");
+    if !target_type.is_set() {
+        target_type.required("must specify a metric target type", out);
+    } else if !["Utilization", "Value", "AverageValue"].contains(&target_type.text()) {
+        target_type.invalid("must be either Utilization, Value, or AverageValue", out);
     }
     for name in ["value", "averageValue"] {
         let amount = target.field(name);
@@ -185,7 +185,9 @@ fn validate_scaling_rules(rules: &Field<'_, '_>, out: &mut Causes) {
     let window = rules.field("stabilizationWindowSeconds");
     match window.int() {
         Some(n) if n < 0 => window.invalid("must be greater than or equal to zero", out),
-        Some(n) if n > MAX_WINDOW => window.invalid(&format!("must be less than or equal to {MAX_WINDOW}"), out),
+        Some(n) if n > MAX_WINDOW_SECONDS => {
+            window.invalid(&format!("must be less than or equal to {MAX_WINDOW_SECONDS}"), out)
+        }
         _ => {}
     }
     rules.field("selectPolicy").optional_one_of(&["Disabled", "Max", "Min"], out);
@@ -203,7 +205,9 @@ fn validate_scaling_rules(rules: &Field<'_, '_>, out: &mut Causes) {
         let period = policy.field("periodSeconds");
         match period.int().unwrap_or(0) {
             n if n <= 0 => period.or_zero().invalid("must be greater than zero", out),
-            n if n > MAX_PERIOD => period.invalid(&format!("must be less than or equal to {MAX_PERIOD}"), out),
+            n if n > MAX_PERIOD_SECONDS => {
+                period.invalid(&format!("must be less than or equal to {MAX_PERIOD_SECONDS}"), out)
+            }
             _ => {}
         }
     }

@@ -78,7 +78,7 @@ impl Strategy for CronJob {
         validate_job_template(&spec.field("jobTemplate"), out);
         spec.field("successfulJobsHistoryLimit").not_negative(out);
         spec.field("failedJobsHistoryLimit").not_negative(out);
-        if old.is_none() && metadata.field("name").text().len() > NAME_MAX {
+        if old.is_none() && metadata.field("name").text().len() > NAME_LENGTH_MAX {
             metadata.field("name").invalid("must be no more than 52 characters", out);
         }
     }
@@ -97,11 +97,11 @@ fn validate_schedule(spec: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes
     if !schedule.require(out) {
         return;
     }
-    let (fields, has_zone) = match schedule.text().split_once(' ') {
+    let (expression, has_zone) = match schedule.text().split_once(' ') {
         Some((first, rest)) if first.starts_with("TZ=") || first.starts_with("CRON_TZ=") => (rest.trim(), true),
         _ => (schedule.text(), schedule.text().contains("TZ")),
     };
-    if let Err(reason) = Schedule::parse(fields) {
+    if let Err(reason) = Schedule::parse(expression) {
         schedule.invalid(&reason, out);
     }
     let had_zone = old.is_some_and(|old| tree::text(old, "spec.schedule").contains("TZ"));
@@ -140,4 +140,4 @@ fn validate_job_template(template: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Maximum length of a CronJob's name. The names of its Jobs are 11 characters longer and must be valid label values.
-const NAME_MAX: usize = 52;
+const NAME_LENGTH_MAX: usize = 52;

@@ -19,13 +19,13 @@ pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("batch", "v1", "Job", "jobs")
         .pod_template("/spec/template")
         .category("all")
-        .status()
+        .status_cell()
         .selectable_field_from("status.successful", "status.succeeded")
         .columns([
             name(),
-            computed("Status", "Status of the job.", |v| status(v).into()),
-            computed("Completions", ".status.succeeded", |v| completions(v.obj)),
-            computed_with_age("Duration", "Time required to complete the job.", duration),
+            computed("Status", "Status of the job.", |v| status_cell(v).into()),
+            computed("Completions", ".status.succeeded", |v| completions_cell(v.obj)),
+            computed_with_age("Duration", "Time required to complete the job.", duration_cell),
             age(),
             containers,
             images,
@@ -35,8 +35,8 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
-fn status(input: &CellInput<'_>) -> &'static str {
-    let has_condition = |kind: &str| cells::condition_is_true(input.obj, kind);
+fn status_cell(input: &CellInput<'_>) -> &'static str {
+    let has_condition = |condition_type: &str| cells::condition_is_true(input.obj, condition_type);
     match () {
         () if has_condition("Complete") => "Complete",
         () if has_condition("Failed") => "Failed",
@@ -48,7 +48,7 @@ fn status(input: &CellInput<'_>) -> &'static str {
     }
 }
 
-fn completions(obj: &Value) -> Value {
+fn completions_cell(obj: &Value) -> Value {
     let succeeded = tree::int(obj, "status.succeeded").unwrap_or_default();
     match (tree::int(obj, "spec.completions"), tree::int(obj, "spec.parallelism").unwrap_or_default()) {
         (Some(desired), _) => format!("{succeeded}/{desired}").into(),
@@ -57,7 +57,7 @@ fn completions(obj: &Value) -> Value {
     }
 }
 
-fn duration(input: &CellInput<'_>) -> CellValue {
+fn duration_cell(input: &CellInput<'_>) -> CellValue {
     let time_at = |path: &str| time::parse_value(tree::at(input.obj, path));
     match (time_at("status.startTime"), time_at("status.completionTime")) {
         (None, _) => CellValue::Fixed("".into()),
@@ -158,11 +158,11 @@ fn validate_generated_selector(root: &Field<'_, '_>, out: &mut Causes) {
     for (keys, value) in [(UID_LABELS, uid), (NAME_LABELS, name)] {
         for key in keys {
             let label = labels.entry(key);
-            let text = format!("must be '{}'", value.text());
+            let message = format!("must be '{}'", value.text());
             if !label.is_present() {
-                label.required(&text, out);
+                label.required(&message, out);
             } else if label.text() != value.text() {
-                label.invalid_value(labels.value, &text, out);
+                label.invalid_value(labels.value, &message, out);
             }
             expected.insert(key.to_owned(), value.text().into());
         }

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 /// Maximum number of rules in a policy, and of conditions in a rule.
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
-const INDEXES_TEXT_MAX: usize = 64 * 1024;
+const SUCCEEDED_INDEXES_LENGTH_MAX: usize = 64 * 1024;
 const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
 
 /// Requires one of the supported values. If the field is missing, the error lists them.
@@ -89,8 +89,8 @@ fn validate_pod_conditions(conditions: &Field<'_, '_>, out: &mut Causes) {
         conditions.too_many(RULES_MAX, out);
     }
     for pattern in conditions.items() {
-        let kind = pattern.field("type");
-        kind.invalid_each(names::qualified_name(kind.text()), out);
+        let condition_type = pattern.field("type");
+        condition_type.invalid_each(names::qualified_name(condition_type.text()), out);
         require_supported_value(&pattern.field("status"), &["False", "True", "Unknown"], out);
     }
 }
@@ -116,8 +116,8 @@ fn validate_success_rule(rule: &Field<'_, '_>, completions: i64, out: &mut Cause
     }
     let mut index_count = 0;
     if indexes.is_present() {
-        if indexes.text().len() > INDEXES_TEXT_MAX {
-            indexes.too_long(INDEXES_TEXT_MAX, out);
+        if indexes.text().len() > SUCCEEDED_INDEXES_LENGTH_MAX {
+            indexes.too_long(SUCCEEDED_INDEXES_LENGTH_MAX, out);
         }
         match Indexes::parse(indexes.text(), completions) {
             Ok(set) => index_count = i64::try_from(set.total()).unwrap_or(i64::MAX),
@@ -127,13 +127,13 @@ fn validate_success_rule(rule: &Field<'_, '_>, completions: i64, out: &mut Cause
     count.not_negative(out);
     let count_exceeds = |limit: i64| count.int().is_some_and(|n| n > limit);
     if count_exceeds(completions) {
-        let text = format!("must be less than or equal to {completions} (the number of specified completions)");
-        count.invalid(&text, out);
+        let message = format!("must be less than or equal to {completions} (the number of specified completions)");
+        count.invalid(&message, out);
     }
     if indexes.is_present() && count_exceeds(index_count) {
-        let text = format!(
+        let message = format!(
             "must be less than or equal to {index_count} (the number of indexes in the specified succeededIndexes field)"
         );
-        count.invalid(&text, out);
+        count.invalid(&message, out);
     }
 }

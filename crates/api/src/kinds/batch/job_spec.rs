@@ -24,8 +24,8 @@ pub(super) fn set_defaults(spec: &mut Value) {
         tree::set_if_absent(spec, "completions", 1);
     }
     tree::set_if_absent(spec, "parallelism", 1);
-    let per_index = spec.get("backoffLimitPerIndex").is_some();
-    tree::set_if_absent(spec, "backoffLimit", if per_index { i64::from(i32::MAX) } else { 6 });
+    let has_limit_per_index = spec.get("backoffLimitPerIndex").is_some();
+    tree::set_if_absent(spec, "backoffLimit", if has_limit_per_index { i64::from(i32::MAX) } else { 6 });
     tree::set_if_absent(spec, "completionMode", "NonIndexed");
     tree::set_if_absent(spec, "suspend", false);
     tree::set_if_absent(spec, "manualSelector", false);
@@ -63,36 +63,36 @@ pub(super) fn validate(spec: &Field<'_, '_>, out: &mut Causes) {
     ] {
         spec.field(key).not_negative(out);
     }
-    let (per_index, max_failed) = (spec.field("backoffLimitPerIndex"), spec.field("maxFailedIndexes"));
-    if max_failed.is_present() && !per_index.is_present() {
-        per_index.required("when maxFailedIndexes is specified", out);
+    let (limit_per_index, max_failed) = (spec.field("backoffLimitPerIndex"), spec.field("maxFailedIndexes"));
+    if max_failed.is_present() && !limit_per_index.is_present() {
+        limit_per_index.required("when maxFailedIndexes is specified", out);
     }
     validate_managed_by(&spec.field("managedBy"), out);
     spec.field("completionMode").optional_one_of(&["Indexed", "NonIndexed"], out);
     if is_indexed(spec) {
         validate_indexed_job(spec, out);
     } else {
-        for field in [per_index, max_failed].iter().filter(|f| f.is_present()) {
+        for field in [limit_per_index, max_failed].iter().filter(|f| f.is_present()) {
             field.invalid("requires indexed completion mode", out);
         }
     }
     validate_policies(spec, out);
     let template = spec.field("template");
     validate::template(&template, TemplateOwner::RunToCompletion, out);
-    let pod = template.field("spec");
-    let restart = pod.field("restartPolicy");
-    if spec.field("podFailurePolicy").is_present() && restart.text() == "OnFailure" {
-        restart.invalid("only \"Never\" is supported when podFailurePolicy is specified", out);
+    let pod_spec = template.field("spec");
+    let restart_policy = pod_spec.field("restartPolicy");
+    if spec.field("podFailurePolicy").is_present() && restart_policy.text() == "OnFailure" {
+        restart_policy.invalid("only \"Never\" is supported when podFailurePolicy is specified", out);
     }
 }
 
-fn validate_managed_by(name: &Field<'_, '_>, out: &mut Causes) {
-    if !name.is_present() {
+fn validate_managed_by(managed_by: &Field<'_, '_>, out: &mut Causes) {
+    if !managed_by.is_present() {
         return;
     }
-    validate::domain_prefixed_path(name, out);
-    if name.text().len() > MANAGED_BY_MAX {
-        name.too_long(MANAGED_BY_MAX, out);
+    validate::domain_prefixed_path(managed_by, out);
+    if managed_by.text().len() > MANAGED_BY_MAX {
+        managed_by.too_long(MANAGED_BY_MAX, out);
     }
 }
 
@@ -104,8 +104,8 @@ fn validate_indexed_job(spec: &Field<'_, '_>, out: &mut Causes) {
         completions.required("when completion mode is Indexed", out);
     }
     if exceeds(&parallelism, PARALLELISM_MAX) {
-        let text = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
-        parallelism.invalid(&text, out);
+        let message = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
+        parallelism.invalid(&message, out);
     }
     if completions.int().is_some_and(|n| exceeds(&max_failed, n)) {
         max_failed.invalid("must be less than or equal to completions", out);
@@ -118,16 +118,16 @@ fn validate_indexed_job(spec: &Field<'_, '_>, out: &mut Causes) {
             max_failed.required(&format!("must be specified when completions is above {COMPLETIONS_SOFT_MAX}"), out);
         }
         for field in [&parallelism, &max_failed].into_iter().filter(|f| exceeds(f, HIGH_COMPLETIONS_LIMIT)) {
-            let text = format!(
+            let message = format!(
                 "must be less than or equal to {HIGH_COMPLETIONS_LIMIT} when completions are above {COMPLETIONS_SOFT_MAX} and used with backoff limit per index"
             );
-            field.invalid(&text, out);
+            field.invalid(&message, out);
         }
     }
 }
 
-const SUCCESS_POLICY: GoStruct = GoStruct(&[("rules", "Rules", GoType::List(&SUCCESS_RULE))]);
-const SUCCESS_RULE: GoStruct = GoStruct(&[
+const SUCCESS_POLICY_STRUCT: GoStruct = GoStruct(&[("rules", "Rules", GoType::List(&SUCCESS_RULE_STRUCT))]);
+const SUCCESS_RULE_STRUCT: GoStruct = GoStruct(&[
     ("succeededIndexes", "SucceededIndexes", GoType::Nullable),
     ("succeededCount", "SucceededCount", GoType::Nullable),
 ]);
@@ -141,7 +141,7 @@ fn validate_policies(spec: &Field<'_, '_>, out: &mut Causes) {
         if is_indexed(spec) {
             validate_success_policy(spec, &success, out);
         } else {
-            success.invalid_struct(&SUCCESS_POLICY, "requires indexed completion mode", out);
+            success.invalid_struct(&SUCCESS_POLICY_STRUCT, "requires indexed completion mode", out);
         }
     }
     let supported: &[&str] = if failure.is_present() { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };

@@ -38,27 +38,29 @@ fn validate_uncounted_terminated_pods(pods: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_conditions(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
-    let list = status.field("conditions");
+    let conditions = status.field("conditions");
     let complete = has_condition(job, "Complete");
     if complete && has_condition(job, "Failed") {
-        list.invalid_without_value("cannot set Complete=True and Failed=true conditions", out);
+        conditions.invalid_without_value("cannot set Complete=True and Failed=true conditions", out);
     }
     if complete && has_condition(job, "FailureTarget") {
-        list.invalid_without_value("cannot set Complete=True and FailureTarget=true conditions", out);
+        conditions.invalid_without_value("cannot set Complete=True and FailureTarget=true conditions", out);
     }
     if complete && !has_condition(job, "SuccessCriteriaMet") {
-        list.invalid_without_value(
+        conditions.invalid_without_value(
             "cannot set Complete=True condition without the SuccessCriteriaMet=true condition",
             out,
         );
     }
     if has_condition(job, "Failed") && !has_condition(job, "FailureTarget") {
-        list.invalid_without_value("cannot set Failed=True condition without the FailureTarget=true condition", out);
+        conditions
+            .invalid_without_value("cannot set Failed=True condition without the FailureTarget=true condition", out);
     }
     if has_condition(job, "SuccessCriteriaMet") && (has_condition(job, "Failed") || has_condition(job, "FailureTarget"))
     {
         let other = if has_condition(job, "Failed") { "Failed" } else { "FailureTarget" };
-        list.invalid_without_value(&format!("cannot set SuccessCriteriaMet=True and {other}=true conditions"), out);
+        conditions
+            .invalid_without_value(&format!("cannot set SuccessCriteriaMet=True and {other}=true conditions"), out);
     }
 }
 

@@ -17,7 +17,8 @@ pub(super) fn validate(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     validate_completions(spec, &old_spec, out);
     spec.field("selector").immutable(&old_spec.field("selector"), out);
     let template = spec.field("template");
-    if template.value != old_spec.field("template").value && template.value != &with_mutable_fields(template.value, old)
+    if template.value != old_spec.field("template").value
+        && template.value != &old_template_with_allowed_changes(template.value, old)
     {
         template.invalid(crate::validate::field::IMMUTABLE, out);
     }
@@ -38,7 +39,7 @@ fn validate_completions(spec: &Field<'_, '_>, old_spec: &Field<'_, '_>, out: &mu
 }
 
 /// Returns the old template with the new values of all fields that may change.
-fn with_mutable_fields(template: &Value, old: &Value) -> Value {
+fn old_template_with_allowed_changes(template: &Value, old: &Value) -> Value {
     let mut allowed_template = tree::at(old, "spec.template").cloned().unwrap_or_default();
     let never_started = tree::at(old, "status.startTime").is_none_or(Value::is_null);
     if !tree::flag(old, "spec.suspend") || !never_started {
@@ -61,9 +62,9 @@ fn with_mutable_fields(template: &Value, old: &Value) -> Value {
     allowed_template
 }
 
-/// Copies the node affinity from `new` to `spec`. The pod affinity and anti-affinity may not change.
-fn copy_node_affinity(spec: &mut Value, new: &Value) {
-    let node_affinity = tree::at(new, "affinity.nodeAffinity");
+/// Copies the node affinity from `new_spec` to `spec`. The pod affinity and anti-affinity may not change.
+fn copy_node_affinity(spec: &mut Value, new_spec: &Value) {
+    let node_affinity = tree::at(new_spec, "affinity.nodeAffinity");
     if let (Some(node_affinity), Some(affinity)) = (node_affinity, tree::object_or_insert(spec, "affinity")) {
         affinity["nodeAffinity"] = node_affinity.clone();
         return;
@@ -72,15 +73,15 @@ fn copy_node_affinity(spec: &mut Value, new: &Value) {
         tree::remove(affinity, "nodeAffinity");
     }
     let is_empty = |v: &Value| v.as_object().is_some_and(serde_json::Map::is_empty);
-    if spec.get("affinity").is_some_and(is_empty) && new.get("affinity").is_none() {
+    if spec.get("affinity").is_some_and(is_empty) && new_spec.get("affinity").is_none() {
         tree::remove(spec, "affinity");
     }
 }
 
-fn copy_container_resources(spec: &mut Value, new: &Value, list: &str) {
-    let mut containers = tree::list(new, list).iter();
+fn copy_container_resources(spec: &mut Value, new_spec: &Value, list: &str) {
+    let mut new_containers = tree::list(new_spec, list).iter();
     tree::for_each(spec, list, |container| {
-        if let Some(new_container) = containers.next() {
+        if let Some(new_container) = new_containers.next() {
             tree::copy(container, new_container, "resources");
         }
     });

@@ -37,7 +37,7 @@ pub(super) fn kind_def() -> KindDef {
 }
 
 fn condition(obj: &Value) -> Value {
-    let has_condition = |kind: &str| cells::condition(obj, kind).is_some();
+    let has_condition = |condition_type: &str| cells::condition(obj, condition_type).is_some();
     let decision = if has_condition("Denied") {
         "Denied"
     } else if has_condition("Approved") {
@@ -118,7 +118,7 @@ impl Strategy for CertificateSigningRequest {
 const LEGACY_UNKNOWN_SIGNER: &str = "kubernetes.io/legacy-unknown";
 
 /// The valid key usages.
-const USAGES: [&str; 23] = [
+const KEY_USAGES: [&str; 23] = [
     "any",
     "cert sign",
     "client auth",
@@ -145,20 +145,20 @@ const USAGES: [&str; 23] = [
 ];
 
 /// Minimum value of `expirationSeconds`.
-const EXPIRATION_MIN: i64 = 600;
+const EXPIRATION_SECONDS_MIN: i64 = 600;
 
 fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     let pem = BASE64.decode(spec.field("request").text()).unwrap_or_default();
     if !pem.trim_ascii_start().starts_with(b"-----BEGIN CERTIFICATE REQUEST-----") {
-        let text = "PEM block type must be CERTIFICATE REQUEST";
-        spec.field("request").invalid_value(&spec.field("request").text().into(), text, out);
+        let message = "PEM block type must be CERTIFICATE REQUEST";
+        spec.field("request").invalid_value(&spec.field("request").text().into(), message, out);
     }
     let (usages, mut seen) = (spec.field("usages"), Unique::default());
     if usages.is_empty() {
         usages.required("", out);
     }
     for usage in usages.items() {
-        usage.one_of(&USAGES, out);
+        usage.one_of(&KEY_USAGES, out);
         seen.check(&usage, out);
     }
     let signer = spec.field("signerName");
@@ -170,7 +170,7 @@ fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
         signer.invalid("must be a fully qualified domain and path of the form 'example.com/signer-name'", out);
     }
     let expiration = spec.field("expirationSeconds");
-    if expiration.int().is_some_and(|s| s < EXPIRATION_MIN) {
+    if expiration.int().is_some_and(|s| s < EXPIRATION_SECONDS_MIN) {
         expiration.invalid("may not specify a duration less than 600 seconds", out);
     }
 }
@@ -179,21 +179,21 @@ fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
 /// mutually exclusive.
 fn validate_conditions(root: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
     let status = root.field("status");
-    let list = status.field("conditions");
-    for condition in list.items() {
-        let (kind, state) = (condition.field("type"), condition.field("status"));
-        kind.require(out);
-        if matches!(kind.text(), "Approved" | "Denied" | "Failed") && state.text() != "True" {
+    let conditions = status.field("conditions");
+    for condition in conditions.items() {
+        let (condition_type, state) = (condition.field("type"), condition.field("status"));
+        condition_type.require(out);
+        if matches!(condition_type.text(), "Approved" | "Denied" | "Failed") && state.text() != "True" {
             state.unsupported(&["True"], out);
         }
     }
-    let has_condition = |kind: &str| cells::condition(root.value, kind).is_some();
+    let has_condition = |condition_type: &str| cells::condition(root.value, condition_type).is_some();
     if has_condition("Approved") && has_condition("Denied") {
-        list.invalid("Approved and Denied conditions are mutually exclusive", out);
+        conditions.invalid("Approved and Denied conditions are mutually exclusive", out);
     }
-    for kind in ["Approved", "Denied", "Failed"] {
-        if old.is_some_and(|o| cells::condition(o, kind).is_some()) && !has_condition(kind) {
-            list.forbidden(&format!("updates may not remove a condition of type \"{kind}\""), out);
+    for condition_type in ["Approved", "Denied", "Failed"] {
+        if old.is_some_and(|o| cells::condition(o, condition_type).is_some()) && !has_condition(condition_type) {
+            conditions.forbidden(&format!("updates may not remove a condition of type \"{condition_type}\""), out);
         }
     }
 }
@@ -226,7 +226,7 @@ fn restore_read_only_fields(obj: &mut Value, old: &Value, subresource: &str) {
 /// or removes such a condition, returns all stored conditions instead.
 fn restore_decisions(mut new_conditions: Vec<Value>, stored: &[Value]) -> Vec<Value> {
     for decision in DECISIONS {
-        let is_decision = |condition: &Value| tree::text(condition, "type") == decision;
+        let is_decision = |stored_condition: &Value| tree::text(stored_condition, "type") == decision;
         let old_decisions: Vec<&Value> = stored.iter().filter(|c| is_decision(c)).collect();
         let new_decisions: Vec<&mut Value> = new_conditions.iter_mut().filter(|c| is_decision(c)).collect();
         if new_decisions.len() != old_decisions.len() {
@@ -235,7 +235,7 @@ fn restore_decisions(mut new_conditions: Vec<Value>, stored: &[Value]) -> Vec<Va
         new_decisions
             .into_iter()
             .zip(old_decisions)
-            .for_each(|(new_decision, condition)| new_decision.clone_from(condition));
+            .for_each(|(new_decision, stored_condition)| new_decision.clone_from(stored_condition));
     }
     new_conditions
 }
@@ -258,7 +258,7 @@ mod tests {
     use crate::kinds;
 
     #[test]
-    fn approval_and_status_subresources_change_only_their_fields() {
+    fn approval_and_status_subresources_change_only_their_own_fields() {
         let def = kinds::find("certificates.k8s.io", "certificatesigningrequests").expect("a built-in kind");
         let status = json!({"certificate": "eA==", "conditions": [
             {"type": "Approved", "status": "True"}, {"type": "Failed", "status": "True"}]});
@@ -272,7 +272,8 @@ mod tests {
                 .collect();
             (types, tree::text(&obj, "status.certificate").to_owned())
         };
-        let both_conditions = ["Approved", "Failed"].map(|kind| format!("{kind} since 1970-01-01T00:00:00Z"));
+        let both_conditions =
+            ["Approved", "Failed"].map(|condition_type| format!("{condition_type} since 1970-01-01T00:00:00Z"));
         assert_eq!(update_through("approval"), (both_conditions.to_vec(), String::new()));
         assert_eq!(update_through("status"), (vec![], "eA==".into()), "the status cannot add an approval");
     }
@@ -280,7 +281,7 @@ mod tests {
     #[test]
     fn stored_decisions_are_restored_in_place() {
         let conditions = |list: &[(&str, &str)]| -> Vec<Value> {
-            list.iter().map(|(kind, reason)| json!({"type": kind, "reason": reason})).collect()
+            list.iter().map(|(condition_type, reason)| json!({"type": condition_type, "reason": reason})).collect()
         };
         let stored = conditions(&[("Checked", "a"), ("Approved", "a")]);
         let new_conditions = conditions(&[("Checked", "b"), ("Approved", "b"), ("Failed", "b")]);

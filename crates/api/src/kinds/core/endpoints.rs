@@ -14,13 +14,13 @@ pub(super) fn kind_def() -> KindDef {
         .short_names(&["ep"])
         .create_on_update()
         .deprecated("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice")
-        .columns([name(), computed("Endpoints", ".subsets", |v| addresses(v.obj)), age()])
+        .columns([name(), computed("Endpoints", ".subsets", |v| endpoints_cell(v.obj)), age()])
         .strategy(&Endpoints)
         .build()
 }
 
 /// Returns `ip:port` for each combination of ready address and port, or only the address if its subset has no ports.
-fn addresses(obj: &Value) -> Value {
+fn endpoints_cell(obj: &Value) -> Value {
     let mut endpoints = Vec::new();
     for subset in tree::list(obj, "subsets") {
         let ports = tree::list(subset, "ports");

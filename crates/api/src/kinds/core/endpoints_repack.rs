@@ -20,16 +20,16 @@ type Addresses<'a> = BTreeMap<AddressKey<'a>, (&'a Value, bool)>;
 /// Normalises `subsets`. Invalid subsets are left unchanged so that validation rejects them.
 pub(super) fn repack_subsets(obj: &mut Value) {
     let subsets = tree::list(obj, "subsets");
-    let addresses =
+    let address_count =
         |subset: &Value| ADDRESS_LISTS.iter().map(|(list, _)| tree::list(subset, list).len()).sum::<usize>();
-    let pair_count = |subset: &Value| addresses(subset) * tree::list(subset, "ports").len().max(1);
-    let valid = !subsets.is_empty() && subsets.iter().all(|subset| addresses(subset) > 0);
+    let pair_count = |subset: &Value| address_count(subset) * tree::list(subset, "ports").len().max(1);
+    let valid = !subsets.is_empty() && subsets.iter().all(|subset| address_count(subset) > 0);
     if !valid || subsets.iter().map(pair_count).sum::<usize>() > PAIRS_MAX {
         return;
     }
     let packed: Vec<Value> = group_ports(addresses_by_port(subsets))
         .into_iter()
-        .map(|(ports, addresses)| build_subset(&ports, &addresses))
+        .map(|(ports, address_count)| build_subset(&ports, &address_count))
         .collect();
     obj["subsets"] = packed.into();
 }
@@ -112,9 +112,9 @@ mod tests {
             repack_subsets(&mut endpoints);
             assert_eq!(endpoints, packed);
         }
-        let mut bad = json!({"subsets": [{"ports": []}, 5]});
-        repack_subsets(&mut bad);
-        assert_eq!(bad, json!({"subsets": [{"ports": []}, 5]}));
+        let mut invalid = json!({"subsets": [{"ports": []}, 5]});
+        repack_subsets(&mut invalid);
+        assert_eq!(invalid, json!({"subsets": [{"ports": []}, 5]}));
     }
 
     #[test]

@@ -74,7 +74,7 @@ impl Strategy for Event {
 /// Maximum length of the message in bytes.
 const MESSAGE_MAX: usize = 1024;
 /// Maximum length of the other strings in bytes.
-const TEXT_MAX: usize = 128;
+const SHORT_FIELD_MAX: usize = 128;
 
 /// Validates the reporting fields, which an event with an `eventTime` must have. `controller_field` is the name of the
 /// reporting controller's field in the request's API group.
@@ -84,14 +84,14 @@ fn validate_reporter(event: &Field<'_, '_>, controller_field: &str, out: &mut Ca
     reporter.invalid_each(names::qualified_name(reporter.text()), out);
     for key in ["reportingInstance", "action", "reason"] {
         event.field(key).require(out);
-        validate_length(&event.field(key), TEXT_MAX, out);
+        validate_length(&event.field(key), SHORT_FIELD_MAX, out);
     }
     validate_length(&event.field("message"), MESSAGE_MAX, out);
 }
 
-fn validate_length(text: &Field<'_, '_>, max: usize, out: &mut Causes) {
-    if text.text().len() > max {
-        text.invalid_value(&"".into(), &format!("can have at most {max} characters"), out);
+fn validate_length(field: &Field<'_, '_>, max: usize, out: &mut Causes) {
+    if field.text().len() > max {
+        field.invalid_value(&"".into(), &format!("can have at most {max} characters"), out);
     }
 }
 
@@ -99,9 +99,9 @@ fn validate_length(text: &Field<'_, '_>, max: usize, out: &mut Causes) {
 fn validate_create(event: &Field<'_, '_>, out: &mut Causes) {
     validate_series(&event.field("series"), out);
     event.field("eventTime").require(out);
-    let kind = event.field("type");
-    if !["Normal", "Warning"].contains(&kind.text()) {
-        kind.invalid_value(&"".into(), &format!("has invalid value: {}", kind.text()), out);
+    let event_type = event.field("type");
+    if !["Normal", "Warning"].contains(&event_type.text()) {
+        event_type.invalid_value(&"".into(), &format!("has invalid value: {}", event_type.text()), out);
     }
     let source = event.field("source");
     let has_source = source.field("component").is_set() || source.field("host").is_set();
@@ -143,8 +143,8 @@ fn validate_update(event: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes)
         validate_series(&event.field("series"), out);
     }
     for key in IMMUTABLE_FIELDS {
-        let reported_key = if key == "reportingComponent" { "reportingController" } else { key };
-        event.field(reported_key).with_value(event.field(key).value).immutable(&old.field(key), out);
+        let key_in_error = if key == "reportingComponent" { "reportingController" } else { key };
+        event.field(key_in_error).with_value(event.field(key).value).immutable(&old.field(key), out);
     }
 }
 

@@ -9,43 +9,43 @@ use crate::validate::quantities::{
 use crate::validate::{Field, field::Unique};
 use std::collections::BTreeSet;
 
-const TYPES: [&str; 3] = ["Container", "PersistentVolumeClaim", "Pod"];
+const STANDARD_LIMIT_TYPES: [&str; 3] = ["Container", "PersistentVolumeClaim", "Pod"];
 
 /// Validates `spec.limits`.
 pub(super) fn validate_limits(list: &Field<'_, '_>, out: &mut Causes) {
     let mut types = Unique::default();
     for limit in list.items() {
-        let kind = limit.field("type");
-        validate_limit_type(&kind, out);
-        types.check(&kind, out);
+        let limit_type = limit.field("type");
+        validate_limit_type(&limit_type, out);
+        types.check(&limit_type, out);
         validate_resource_lists(&limit, out);
-        let resources: BTreeSet<&str> = LISTS.iter().flat_map(|list| keys(&limit, list)).collect();
+        let resources: BTreeSet<&str> = RESOURCE_LISTS.iter().flat_map(|list| resource_names(&limit, list)).collect();
         resources.iter().for_each(|resource| validate_resource_bounds(&limit, resource, out));
     }
 }
 
 /// The resource lists of a limit.
-const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
+const RESOURCE_LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 
-fn keys<'v>(limit: &Field<'_, 'v>, list: &str) -> impl Iterator<Item = &'v str> + use<'v> {
+fn resource_names<'v>(limit: &Field<'_, 'v>, list: &str) -> impl Iterator<Item = &'v str> + use<'v> {
     limit.value.get(list).and_then(serde_json::Value::as_object).into_iter().flatten().map(|(key, _)| key.as_str())
 }
 
-fn validate_limit_type(kind: &Field<'_, '_>, out: &mut Causes) {
-    let problems = names::qualified_name(kind.text());
-    if problems.is_empty() && !kind.text().contains('/') && !TYPES.contains(&kind.text()) {
-        kind.invalid("must be a standard limit type or fully qualified", out);
+fn validate_limit_type(limit_type: &Field<'_, '_>, out: &mut Causes) {
+    let problems = names::qualified_name(limit_type.text());
+    if problems.is_empty() && !limit_type.text().contains('/') && !STANDARD_LIMIT_TYPES.contains(&limit_type.text()) {
+        limit_type.invalid("must be a standard limit type or fully qualified", out);
     }
-    kind.invalid_each(problems, out);
+    limit_type.invalid_each(problems, out);
 }
 
 /// Validates the resource names in a limit, and checks which lists its type allows or requires.
 fn validate_resource_lists(limit: &Field<'_, '_>, out: &mut Causes) {
-    let kind = limit.field("type");
-    let uses_container_resources = matches!(kind.text(), "Container" | "Pod");
-    for name in LISTS {
+    let limit_type = limit.field("type");
+    let uses_container_resources = matches!(limit_type.text(), "Container" | "Pod");
+    for name in RESOURCE_LISTS {
         let list = limit.field(name);
-        if kind.text() == "Pod" && name.starts_with("default") {
+        if limit_type.text() == "Pod" && name.starts_with("default") {
             if !list.is_empty() {
                 list.forbidden("may not be specified when `type` is 'Pod'", out);
             }
@@ -60,9 +60,9 @@ fn validate_resource_lists(limit: &Field<'_, '_>, out: &mut Causes) {
         }
     }
     let has_storage_bound = ["min", "max"].iter().any(|list| limit.field(list).entry("storage").is_present());
-    if kind.text() == "PersistentVolumeClaim" && !has_storage_bound {
-        let text = "either minimum or maximum storage value is required, but neither was provided";
-        limit.field("limits").required(text, out);
+    if limit_type.text() == "PersistentVolumeClaim" && !has_storage_bound {
+        let message = "either minimum or maximum storage value is required, but neither was provided";
+        limit.field("limits").required(message, out);
     }
 }
 
@@ -83,8 +83,8 @@ fn validate_resource_bounds(limit: &Field<'_, '_>, resource: &str, out: &mut Cau
         if let (Some(low), Some(high), Some(reported_value)) = (low, high, reported_value)
             && low > high
         {
-            let text = format!("{low_name} value {low} is greater than {high_name} value {high}");
-            limit.field(list).entry(resource).invalid_value(&reported_value.to_string().into(), &text, out);
+            let message = format!("{low_name} value {low} is greater than {high_name} value {high}");
+            limit.field(list).entry(resource).invalid_value(&reported_value.to_string().into(), &message, out);
         }
     }
     validate_ratio(&limit.field("maxLimitRequestRatio").entry(resource), min, max, out);
@@ -92,8 +92,8 @@ fn validate_resource_bounds(limit: &Field<'_, '_>, resource: &str, out: &mut Cau
         && default != request
         && !is_overcommit_allowed(resource)
     {
-        let text = format!("default value {default} must equal to defaultRequest value {request} in {resource}");
-        limit.field("defaultRequest").entry(resource).invalid_value(&request.to_string().into(), &text, out);
+        let message = format!("default value {default} must equal to defaultRequest value {request} in {resource}");
+        limit.field("defaultRequest").entry(resource).invalid_value(&request.to_string().into(), &message, out);
     }
 }
 

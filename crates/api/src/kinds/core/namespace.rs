@@ -143,8 +143,8 @@ mod tests {
             Namespace.validate(&ctx, &namespace, old, &mut out);
             out.into_iter().map(|cause| cause.field).collect::<Vec<_>>()
         };
-        for good in ["kubernetes", "orphan", "foregroundDeletion", "example.com/mine"] {
-            assert_eq!(invalid_fields(good, None), [""; 0], "{good}");
+        for valid_name in ["kubernetes", "orphan", "foregroundDeletion", "example.com/mine"] {
+            assert_eq!(invalid_fields(valid_name, None), [""; 0], "{valid_name}");
         }
         assert_eq!(invalid_fields("mine", None), ["spec.finalizers"]);
         assert_eq!(invalid_fields("mine", Some(&json!({}))), ["spec.finalizers[0]"]);

@@ -15,16 +15,16 @@ pub(super) fn kind_def() -> KindDef {
         .cluster_scoped()
         .short_names(&["no"])
         .subresource("proxy", "NodeProxyOptions", &["create", "delete", "get", "patch", "update"])
-        .status()
+        .status_cell()
         .selectable_field_or("spec.unschedulable", "false")
         .columns([
             name(),
-            computed("Status", "The status of the node", |v| status(v.obj)),
-            computed("Roles", "The roles of the node", |v| roles(v.obj)),
+            computed("Status", "The status of the node", |v| status_cell(v.obj)),
+            computed("Roles", "The roles of the node", |v| roles_cell(v.obj)),
             age(),
             text("Version", "status.nodeInfo.kubeletVersion"),
-            computed("Internal-IP", ".status.addresses", |v| address(v.obj, "InternalIP")).wide(),
-            computed("External-IP", ".status.addresses", |v| address(v.obj, "ExternalIP")).wide(),
+            computed("Internal-IP", ".status.addresses", |v| address_cell(v.obj, "InternalIP")).wide(),
+            computed("External-IP", ".status.addresses", |v| address_cell(v.obj, "ExternalIP")).wide(),
             text_or("OS-Image", "status.nodeInfo.osImage", cells::UNKNOWN).wide(),
             text_or("Kernel-Version", "status.nodeInfo.kernelVersion", cells::UNKNOWN).wide(),
             text_or("Container-Runtime", "status.nodeInfo.containerRuntimeVersion", cells::UNKNOWN).wide(),
@@ -33,7 +33,7 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
-fn status(obj: &Value) -> Value {
+fn status_cell(obj: &Value) -> Value {
     let ready = match cells::condition(obj, "Ready") {
         None => "Unknown",
         Some(c) if tree::text(c, "status") == "True" => "Ready",
@@ -43,7 +43,7 @@ fn status(obj: &Value) -> Value {
     format!("{ready}{suffix}").into()
 }
 
-fn roles(obj: &Value) -> Value {
+fn roles_cell(obj: &Value) -> Value {
     let role = |(key, value): (&String, &Value)| match key.strip_prefix("node-role.kubernetes.io/") {
         Some(role) => Some(role.to_owned()),
         None if key == "kubernetes.io/role" => value.as_str().map(str::to_owned),
@@ -54,8 +54,8 @@ fn roles(obj: &Value) -> Value {
     cells::joined(roles.iter().map(String::as_str), ",", cells::NONE)
 }
 
-fn address(obj: &Value, kind: &str) -> Value {
-    let found = tree::list(obj, "status.addresses").iter().find(|a| tree::text(a, "type") == kind);
+fn address_cell(obj: &Value, address_type: &str) -> Value {
+    let found = tree::list(obj, "status.addresses").iter().find(|a| tree::text(a, "type") == address_type);
     found.map_or(cells::NONE, |a| tree::text(a, "address")).into()
 }
 
@@ -84,10 +84,10 @@ impl Strategy for Node {
         if let Some(spec) = obj.get_mut("spec") {
             // Dynamic node configuration was removed in v1.24.
             tree::remove(spec, "configSource");
-            let first = tree::list(spec, "podCIDRs").first().cloned();
-            match (tree::text(spec, "podCIDR").to_owned(), first) {
+            let first_cidr = tree::list(spec, "podCIDRs").first().cloned();
+            match (tree::text(spec, "podCIDR").to_owned(), first_cidr) {
                 (pod_cidr, None) if !pod_cidr.is_empty() => tree::set_default(spec, "podCIDRs", vec![pod_cidr]),
-                (pod_cidr, Some(first)) if pod_cidr.is_empty() => tree::set_default(spec, "podCIDR", first),
+                (pod_cidr, Some(first_cidr)) if pod_cidr.is_empty() => tree::set_default(spec, "podCIDR", first_cidr),
                 _ => {}
             }
         }
@@ -124,7 +124,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn no_execute_taints_get_time_added_once() {
+    fn no_execute_taints_keep_their_original_time_added() {
         let def = crate::kinds::find("", "nodes").expect("a built-in kind");
         let context_at = |second| Context {
             def,

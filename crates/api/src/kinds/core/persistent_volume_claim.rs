@@ -97,7 +97,7 @@ impl Strategy for PersistentVolumeClaim {
         true
     }
     fn in_scope(&self, obj: &Value, scope: &Scope) -> bool {
-        let classes = ["spec.volumeAttributesClassName", "status.currentVolumeAttributesClassName"];
-        scope.name == "VolumeAttributesClass" && classes.iter().any(|path| scope.matches(tree::text(obj, path)))
+        let class_paths = ["spec.volumeAttributesClassName", "status.currentVolumeAttributesClassName"];
+        scope.name == "VolumeAttributesClass" && class_paths.iter().any(|path| scope.matches(tree::text(obj, path)))
     }
 }

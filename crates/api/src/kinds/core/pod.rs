@@ -75,7 +75,7 @@ impl Strategy for Pod {
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let spec = root.field("spec");
-        let Some(old_pod) = old else { return validate_new(&spec, out) };
+        let Some(old_pod) = old else { return validate_create(&spec, out) };
         let old = Field::root(old_pod);
         let old = old.field("spec");
         if let Some(reason) = unsupported_subresource_reason(ctx.subresource, old_pod) {
@@ -147,10 +147,10 @@ const DEFAULT_GRACE_SECONDS: i64 = 30;
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// Rejects a change of the QoS class, because the pod's cgroup depends on it.
-fn validate_qos_class_unchanged(spec: &Field<'_, '_>, class: &str, obj: &Value, out: &mut Causes) {
+fn validate_qos_class_unchanged(spec: &Field<'_, '_>, new_class: &str, obj: &Value, out: &mut Causes) {
     let current_class = tree::text(obj, "status.qosClass");
-    if !current_class.is_empty() && current_class != class {
-        spec.invalid_value(&class.into(), "Pod QOS Class may not change as a result of resizing", out);
+    if !current_class.is_empty() && current_class != new_class {
+        spec.invalid_value(&new_class.into(), "Pod QOS Class may not change as a result of resizing", out);
     }
 }
 
@@ -166,7 +166,7 @@ fn unsupported_subresource_reason(subresource: &str, pod: &Value) -> Option<&'st
     }
 }
 
-fn validate_new(spec: &Field<'_, '_>, out: &mut Causes) {
+fn validate_create(spec: &Field<'_, '_>, out: &mut Causes) {
     validate::pod(spec, out);
     let ephemeral = spec.field("ephemeralContainers");
     if !ephemeral.is_empty() {

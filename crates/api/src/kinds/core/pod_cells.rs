@@ -78,31 +78,33 @@ impl Summary {
         let reason = tree::text(pod, "status.reason");
         let sidecars: HashSet<&str> = tree::list(pod, "spec.initContainers")
             .iter()
-            .filter(|c| tree::text(c, "restartPolicy") == "Always")
-            .map(|c| tree::text(c, "name"))
+            .filter(|container_status| tree::text(container_status, "restartPolicy") == "Always")
+            .map(|container_status| tree::text(container_status, "name"))
             .collect();
-        let mut out = Self {
+        let mut summary = Self {
             ready: 0,
             total: tree::list(pod, "spec.containers").len() + sidecars.len(),
             status: if reason.is_empty() { phase } else { reason }.to_owned(),
             restarts: Restarts::default(),
         };
-        if cells::condition(pod, "PodScheduled").is_some_and(|c| tree::text(c, "reason") == "SchedulingGated") {
-            "SchedulingGated".clone_into(&mut out.status);
+        if cells::condition(pod, "PodScheduled")
+            .is_some_and(|container_status| tree::text(container_status, "reason") == "SchedulingGated")
+        {
+            "SchedulingGated".clone_into(&mut summary.status);
         }
-        let (initializing, sidecar_restarts) = out.add_init_containers(pod, &sidecars);
+        let (initializing, sidecar_restarts) = summary.add_init_containers(pod, &sidecars);
         if !initializing || cells::condition_is_true(pod, "Initialized") {
-            out.restarts = sidecar_restarts;
-            out.add_regular_containers(pod);
+            summary.restarts = sidecar_restarts;
+            summary.add_regular_containers(pod);
         }
         if input.metadata.deletion_timestamp.is_some() {
             if reason == "NodeLost" {
-                "Unknown".clone_into(&mut out.status);
+                "Unknown".clone_into(&mut summary.status);
             } else if !matches!(phase, "Succeeded" | "Failed") {
-                "Terminating".clone_into(&mut out.status);
+                "Terminating".clone_into(&mut summary.status);
             }
         }
-        out
+        summary
     }
 
     /// Processes the init containers in order, stopping at the first one that is not complete. Returns whether the pod
@@ -110,21 +112,23 @@ impl Summary {
     fn add_init_containers(&mut self, pod: &Value, sidecars: &HashSet<&str>) -> (bool, Restarts) {
         let mut sidecar_restarts = Restarts::default();
         let total = tree::list(pod, "spec.initContainers").len();
-        for (i, c) in tree::list(pod, "status.initContainerStatuses").iter().enumerate() {
-            self.restarts.add(c);
-            let is_sidecar = sidecars.contains(tree::text(c, "name"));
+        for (i, container_status) in tree::list(pod, "status.initContainerStatuses").iter().enumerate() {
+            self.restarts.add(container_status);
+            let is_sidecar = sidecars.contains(tree::text(container_status, "name"));
             if is_sidecar {
-                sidecar_restarts.add(c);
+                sidecar_restarts.add(container_status);
             }
-            if tree::at(c, "state.terminated").is_some_and(|t| tree::int(t, "exitCode").unwrap_or_default() == 0) {
+            if tree::at(container_status, "state.terminated")
+                .is_some_and(|t| tree::int(t, "exitCode").unwrap_or_default() == 0)
+            {
                 continue;
             }
-            if is_sidecar && tree::flag(c, "started") {
-                self.ready += usize::from(tree::flag(c, "ready"));
+            if is_sidecar && tree::flag(container_status, "started") {
+                self.ready += usize::from(tree::flag(container_status, "ready"));
                 continue;
             }
-            let waiting = tree::text(c, "state.waiting.reason");
-            self.status = match tree::at(c, "state.terminated") {
+            let waiting = tree::text(container_status, "state.waiting.reason");
+            self.status = match tree::at(container_status, "state.terminated") {
                 Some(terminated) => format!("Init:{}", termination_reason(terminated)),
                 None if !waiting.is_empty() && waiting != "PodInitializing" => format!("Init:{waiting}"),
                 None => format!("Init:{i}/{total}"),
@@ -137,20 +141,20 @@ impl Summary {
     /// Processes the regular containers from last to first, so that the first one with a reason determines the
     /// status.
     fn add_regular_containers(&mut self, pod: &Value) {
-        let mut running = false;
-        for c in tree::list(pod, "status.containerStatuses").iter().rev() {
-            self.restarts.add(c);
-            let waiting = tree::text(c, "state.waiting.reason");
+        let mut is_any_running = false;
+        for container_status in tree::list(pod, "status.containerStatuses").iter().rev() {
+            self.restarts.add(container_status);
+            let waiting = tree::text(container_status, "state.waiting.reason");
             if !waiting.is_empty() {
                 waiting.clone_into(&mut self.status);
-            } else if let Some(terminated) = tree::at(c, "state.terminated") {
+            } else if let Some(terminated) = tree::at(container_status, "state.terminated") {
                 self.status = termination_reason(terminated);
-            } else if tree::flag(c, "ready") && tree::at(c, "state.running").is_some() {
-                running = true;
+            } else if tree::flag(container_status, "ready") && tree::at(container_status, "state.running").is_some() {
+                is_any_running = true;
                 self.ready += 1;
             }
         }
-        if self.status == "Completed" && running {
+        if self.status == "Completed" && is_any_running {
             let ready = cells::condition_is_true(pod, "Ready");
             if ready { "Running" } else { "NotReady" }.clone_into(&mut self.status);
         }
@@ -185,7 +189,9 @@ fn count_readiness_gates(pod: &Value) -> Value {
         return cells::NONE.into();
     }
     let conditions = tree::index_by(tree::list(pod, "status.conditions"), "type");
-    let is_true = |kind: &str| conditions.get(kind).is_some_and(|condition| tree::text(condition, "status") == "True");
+    let is_true = |condition_type: &str| {
+        conditions.get(condition_type).is_some_and(|condition| tree::text(condition, "status") == "True")
+    };
     let satisfied = gates.iter().filter(|gate| is_true(tree::text(gate, "conditionType"))).count();
     format!("{satisfied}/{}", gates.len()).into()
 }

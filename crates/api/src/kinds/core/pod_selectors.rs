@@ -4,7 +4,7 @@ use crate::tree;
 use serde_json::{Map, Value, json};
 
 /// The lists of pod affinity terms, each with the path of the term within a list item.
-const TERMS: [(&str, &str); 2] = [
+const TERM_LISTS: [(&str, &str); 2] = [
     ("requiredDuringSchedulingIgnoredDuringExecution", ""),
     ("preferredDuringSchedulingIgnoredDuringExecution", "podAffinityTerm"),
 ];
@@ -22,9 +22,9 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
     };
     let Some(spec) = pod.get_mut("spec") else { return };
     tree::for_each(spec, "topologySpreadConstraints", |constraint| merge_into_selector(constraint, &labels));
-    for kind in ["podAffinity", "podAntiAffinity"] {
-        let Some(affinity) = spec.get_mut("affinity").and_then(|a| a.get_mut(kind)) else { continue };
-        for (list, path) in TERMS {
+    for affinity_field in ["podAffinity", "podAntiAffinity"] {
+        let Some(affinity) = spec.get_mut("affinity").and_then(|a| a.get_mut(affinity_field)) else { continue };
+        for (list, path) in TERM_LISTS {
             tree::for_each(affinity, list, |element| {
                 let term = if path.is_empty() { Some(element) } else { element.get_mut(path) };
                 if let Some(term) = term {

@@ -19,13 +19,13 @@ pub(super) fn kind_def() -> KindDef {
             computed(
                 "Request",
                 "Request represents a minimum amount of cpu/memory that a container may consume.",
-                |v| usage(v.obj, false),
+                |v| usage_cell(v.obj, false),
             ),
             computed(
                 "Limit",
                 "Limits control the maximum amount of cpu/memory that a container may use independent of contention on \
                  the node.",
-                |v| usage(v.obj, true),
+                |v| usage_cell(v.obj, true),
             ),
             age(),
         ])
@@ -33,11 +33,11 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
-/// Returns `name: used/hard` for the `limits.*` resources if `limits` is true, and for all other resources otherwise.
-fn usage(obj: &Value, limits: bool) -> Value {
+/// Returns `name: used/hard` for the `limits.*` resources if `show_limits` is true, and for all other resources otherwise.
+fn usage_cell(obj: &Value, show_limits: bool) -> Value {
     let used = tree::at(obj, "status.used");
     let entries: Vec<String> = tree::entries(obj, "status.hard")
-        .filter(|(name, _)| name.starts_with("limits.") == limits)
+        .filter(|(name, _)| name.starts_with("limits.") == show_limits)
         .map(|(name, hard)| {
             let used = used.and_then(|u| u.get(name)).and_then(Value::as_str).unwrap_or("0");
             format!("{name}: {used}/{}", hard.as_str().unwrap_or("0"))

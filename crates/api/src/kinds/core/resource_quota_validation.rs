@@ -32,7 +32,7 @@ const SCOPES: [&str; 7] = [
 ];
 const CONFLICTING_SCOPES: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
 
-fn is_standard(name: &str) -> bool {
+fn is_standard_resource(name: &str) -> bool {
     let is_hugepages =
         ["", "requests."].iter().any(|p| name.strip_prefix(p).is_some_and(|n| n.starts_with("hugepages-")));
     is_hugepages
@@ -45,7 +45,7 @@ fn is_standard(name: &str) -> bool {
 pub(super) fn validate_resource_list(list: &Field<'_, '_>, out: &mut Causes) {
     for (name, entry) in list.entries() {
         validate_resource_name(&entry, name, out);
-        if !name.contains('/') && !is_standard(name) {
+        if !name.contains('/') && !is_standard_resource(name) {
             entry.invalid_value(&name.into(), "must be a standard resource for quota", out);
         }
         non_negative_quantity(&entry, out);
@@ -68,8 +68,9 @@ fn scope_applies(scope: &str, resource: &str) -> bool {
 /// Validates spec.scopes and spec.scopeSelector against the hard limits.
 pub(super) fn validate_scopes(spec: &Field<'_, '_>, out: &mut Causes) {
     let hard = spec.field("hard");
-    let has_unsupported_resource =
-        |scope: &str| hard.entries().any(|(resource, _)| is_standard(resource) && !scope_applies(scope, resource));
+    let has_unsupported_resource = |scope: &str| {
+        hard.entries().any(|(resource, _)| is_standard_resource(resource) && !scope_applies(scope, resource))
+    };
     let unsupported_scopes: Vec<&str> = SCOPES.into_iter().filter(|scope| has_unsupported_resource(scope)).collect();
     let scopes = spec.field("scopes");
     let mut scope_names = Vec::new();
@@ -107,8 +108,8 @@ fn validate_no_conflicts(field: &Field<'_, '_>, scope_names: &[&str], out: &mut 
 fn validate_scope_operator(expression: &Field<'_, '_>, scope: &str, out: &mut Causes) {
     let (operator, values) = (expression.field("operator"), expression.field("values"));
     if !matches!(scope, "PriorityClass" | "VolumeAttributesClass") && operator.text() != "Exists" {
-        let text = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
-        operator.or_empty().invalid(text, out);
+        let message = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
+        operator.or_empty().invalid(message, out);
     }
     match operator.text() {
         "In" | "NotIn" if values.is_empty() => {

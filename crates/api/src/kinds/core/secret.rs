@@ -34,13 +34,13 @@ impl Strategy for Secret {
         let root = Field::root(obj);
         validate::data_keys(&root, &[("data", Encoding::Base64)], out);
         let data = root.field("data");
-        let kind = root.field("type");
-        for key in REQUIRED_KEYS.iter().filter(|(t, _)| *t == kind.text()).flat_map(|(_, keys)| *keys) {
+        let secret_type = root.field("type");
+        for key in REQUIRED_KEYS.iter().filter(|(t, _)| *t == secret_type.text()).flat_map(|(_, keys)| *keys) {
             if !data.entry(key).is_present() {
                 data.entry(key).required("", out);
             }
         }
-        if kind.text() == SERVICE_ACCOUNT_TOKEN_TYPE {
+        if secret_type.text() == SERVICE_ACCOUNT_TOKEN_TYPE {
             let metadata = root.field("metadata");
             let annotations = metadata.field("annotations");
             let account = annotations.entry(SERVICE_ACCOUNT_NAME_ANNOTATION);
@@ -48,15 +48,15 @@ impl Strategy for Secret {
                 account.required("", out);
             }
         }
-        for key in JSON_KEYS.iter().filter(|(t, _)| *t == kind.text()).map(|(_, key)| *key) {
+        for key in JSON_KEYS.iter().filter(|(t, _)| *t == secret_type.text()).map(|(_, key)| *key) {
             let entry = data.entry(key);
-            if entry.is_present() && !is_json(entry.text()) {
+            if entry.is_present() && !is_base64_json(entry.text()) {
                 entry.invalid_value(&"<secret contents redacted>".into(), "must be JSON", out);
             }
         }
         if let Some(old) = old {
             let old = Field::root(old);
-            kind.immutable(&old.field("type"), out);
+            secret_type.immutable(&old.field("type"), out);
             validate::immutable_data(&root, &old, &["data"], out);
         }
     }
@@ -70,7 +70,7 @@ const SERVICE_ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.nam
 const JSON_KEYS: [(&str, &str); 2] =
     [("kubernetes.io/dockercfg", ".dockercfg"), ("kubernetes.io/dockerconfigjson", ".dockerconfigjson")];
 
-fn is_json(encoded: &str) -> bool {
+fn is_base64_json(encoded: &str) -> bool {
     BASE64.decode(encoded).is_ok_and(|bytes| serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok())
 }
 

@@ -20,9 +20,9 @@ pub(super) fn kind_def() -> KindDef {
         .columns([
             name(),
             text("Type", "spec.type"),
-            computed("Cluster-IP", ".spec.clusterIP", |v| cluster_ip(v.obj)),
-            computed("External-IP", ".spec.externalIPs", |v| external_ip(v.obj)),
-            computed("Port(s)", ".spec.ports", |v| ports(v.obj)),
+            computed("Cluster-IP", ".spec.clusterIP", |v| cluster_ip_cell(v.obj)),
+            computed("External-IP", ".spec.externalIPs", |v| external_ip_cell(v.obj)),
+            computed("Port(s)", ".spec.ports", |v| ports_cell(v.obj)),
             age(),
             computed("Selector", "Selector of the service's pods.", |v| cells::pairs(tree::at(v.obj, "spec.selector")))
                 .wide(),
@@ -31,13 +31,13 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
-fn cluster_ip(obj: &Value) -> Value {
+fn cluster_ip_cell(obj: &Value) -> Value {
     let first = tree::list(obj, "spec.clusterIPs").first().and_then(Value::as_str);
     let ip = first.unwrap_or_else(|| tree::text(obj, "spec.clusterIP"));
     if ip.is_empty() { cells::NONE.into() } else { ip.into() }
 }
 
-fn external_ip(obj: &Value) -> Value {
+fn external_ip_cell(obj: &Value) -> Value {
     let external_ips = tree::list(obj, "spec.externalIPs").iter().filter_map(Value::as_str);
     match tree::text(obj, "spec.type") {
         "ClusterIP" | "NodePort" => cells::joined(external_ips, ",", cells::NONE),
@@ -49,7 +49,7 @@ fn external_ip(obj: &Value) -> Value {
     }
 }
 
-fn ports(obj: &Value) -> Value {
+fn ports_cell(obj: &Value) -> Value {
     let format_port = |port: &Value| {
         let (number, protocol) = (tree::int(port, "port").unwrap_or_default(), tree::text(port, "protocol"));
         match tree::int(port, "nodePort").unwrap_or_default() {

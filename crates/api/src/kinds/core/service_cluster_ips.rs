@@ -136,9 +136,9 @@ pub(super) fn validate(spec: &Field<'_, '_>, old: Option<&Value>, dual_stack: bo
     if policy.text() == SINGLE_STACK {
         for (key, description) in [(CLUSTER_IPS, "cluster IPs"), (FAMILIES, "IP families")] {
             if spec.field(key).len() == 2 {
-                let text =
+                let message =
                     format!("must be RequireDualStack or PreferDualStack when multiple {description} are specified");
-                policy.invalid(&text, out);
+                policy.invalid(&message, out);
             }
         }
     } else {
@@ -160,35 +160,35 @@ pub(super) fn validate(spec: &Field<'_, '_>, old: Option<&Value>, dual_stack: bo
 }
 
 fn validate_cluster_ips(spec: &Field<'_, '_>, out: &mut Causes) {
-    let (cluster_ip, list) = (spec.field("clusterIP"), spec.field(CLUSTER_IPS));
-    if cluster_ip.is_set() && list.items().next().is_some_and(|first| first.text() != cluster_ip.text()) {
-        list.invalid("first value must match `clusterIP`", out);
+    let (cluster_ip, cluster_ips) = (spec.field("clusterIP"), spec.field(CLUSTER_IPS));
+    if cluster_ip.is_set() && cluster_ips.items().next().is_some_and(|first| first.text() != cluster_ip.text()) {
+        cluster_ips.invalid("first value must match `clusterIP`", out);
     }
     if cluster_ip.text() == HEADLESS {
-        if list.len() > 1 {
-            list.invalid("'None' must be the first and only value", out);
+        if cluster_ips.len() > 1 {
+            cluster_ips.invalid("'None' must be the first and only value", out);
         }
         return;
     }
     let errors_before = out.len();
-    list.items().for_each(|address| validate_ip(&address, out));
+    cluster_ips.items().for_each(|address| validate_ip(&address, out));
     if out.len() > errors_before {
         return;
     }
     let actual_families: Vec<&str> =
-        list.items().filter_map(|a| a.text().parse::<IpAddr>().ok()).map(|a| IpFamily::of(a).as_str()).collect();
+        cluster_ips.items().filter_map(|a| a.text().parse::<IpAddr>().ok()).map(|a| IpFamily::of(a).as_str()).collect();
     match actual_families.as_slice() {
-        [_, _, _, ..] => list.invalid("may only hold up to 2 values", out),
-        [a, b] if a == b => list.invalid("may specify no more than one IP for each IP family", out),
+        [_, _, _, ..] => cluster_ips.invalid("may only hold up to 2 values", out),
+        [a, b] if a == b => cluster_ips.invalid("may specify no more than one IP for each IP family", out),
         _ => {}
     }
     let expected_families = spec.field(FAMILIES);
     for (i, ((address, actual), expected)) in
-        list.items().zip(actual_families).zip(expected_families.items()).enumerate()
+        cluster_ips.items().zip(actual_families).zip(expected_families.items()).enumerate()
     {
         if actual != expected.text() {
-            let text = format!("expected an {} value as indicated by `ipFamilies[{i}]`", expected.text());
-            address.invalid(&text, out);
+            let message = format!("expected an {} value as indicated by `ipFamilies[{i}]`", expected.text());
+            address.invalid(&message, out);
         }
     }
 }
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    const DUAL: [&str; 2] = ["IPv4", "IPv6"];
+    const BOTH_FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
 
     /// Returns the resulting spec, or the error messages.
     fn assign_and_validate(mut spec: Value, old: Option<&Value>, dual_stack: bool) -> Result<Value, Vec<String>> {
@@ -246,27 +246,28 @@ mod tests {
     }
 
     #[test]
-    fn families_follow_the_policy_and_the_cluster() {
+    fn families_depend_on_the_policy_and_the_cluster_configuration() {
         let cases = [
-            (json!({}), false, "SingleStack", &DUAL[..1], 1),
-            (json!({}), true, "SingleStack", &DUAL[..1], 1),
-            (json!({"ipFamilyPolicy": "PreferDualStack"}), false, "PreferDualStack", &DUAL[..1], 1),
-            (json!({"ipFamilyPolicy": "PreferDualStack"}), true, "PreferDualStack", &DUAL[..], 2),
-            (json!({"ipFamilyPolicy": "RequireDualStack"}), true, "RequireDualStack", &DUAL[..], 2),
-            (json!({"ipFamilies": ["IPv6"]}), true, "SingleStack", &DUAL[1..], 1),
-            (json!({"clusterIP": "fd43::7"}), true, "SingleStack", &DUAL[1..], 1),
+            (json!({}), false, "SingleStack", &BOTH_FAMILIES[..1], 1),
+            (json!({}), true, "SingleStack", &BOTH_FAMILIES[..1], 1),
+            (json!({"ipFamilyPolicy": "PreferDualStack"}), false, "PreferDualStack", &BOTH_FAMILIES[..1], 1),
+            (json!({"ipFamilyPolicy": "PreferDualStack"}), true, "PreferDualStack", &BOTH_FAMILIES[..], 2),
+            (json!({"ipFamilyPolicy": "RequireDualStack"}), true, "RequireDualStack", &BOTH_FAMILIES[..], 2),
+            (json!({"ipFamilies": ["IPv6"]}), true, "SingleStack", &BOTH_FAMILIES[1..], 1),
+            (json!({"clusterIP": "fd43::7"}), true, "SingleStack", &BOTH_FAMILIES[1..], 1),
             (
                 json!({"ipFamilyPolicy": "PreferDualStack", "clusterIPs": ["10.43.0.7", "fd43::7"]}),
                 true,
                 "PreferDualStack",
-                &DUAL[..],
+                &BOTH_FAMILIES[..],
                 2,
             ),
-            (json!({"clusterIP": "None"}), false, "RequireDualStack", &DUAL[..], 0),
-            (json!({"clusterIP": "None", "selector": {"a": "b"}}), true, "SingleStack", &DUAL[..1], 0),
+            (json!({"clusterIP": "None"}), false, "RequireDualStack", &BOTH_FAMILIES[..], 0),
+            (json!({"clusterIP": "None", "selector": {"a": "b"}}), true, "SingleStack", &BOTH_FAMILIES[..1], 0),
         ];
-        for (spec, dual, policy, families, request_count) in cases {
-            let resolved = assign_and_validate(spec.clone(), None, dual).unwrap_or_else(|e| panic!("{spec}: {e:?}"));
+        for (spec, dual_stack, policy, families, request_count) in cases {
+            let resolved =
+                assign_and_validate(spec.clone(), None, dual_stack).unwrap_or_else(|e| panic!("{spec}: {e:?}"));
             let found = (&resolved[POLICY], &resolved[FAMILIES], cluster_ip_requests(&resolved).len());
             assert_eq!(found, (&json!(policy), &json!(families), request_count), "{spec}");
         }
@@ -277,20 +278,20 @@ mod tests {
         let cases = [
             (json!({"ipFamilyPolicy": "RequireDualStack"}), false, "this cluster is not configured for dual-stack"),
             (json!({"ipFamilies": ["IPv6"]}), false, "ipFamilies[0]: Invalid value: \"IPv6\": not configured"),
-            (json!({"ipFamilies": DUAL}), true, "when multiple IP families are specified"),
+            (json!({"ipFamilies": BOTH_FAMILIES}), true, "when multiple IP families are specified"),
             (json!({"clusterIPs": ["10.43.0.7", "10.43.0.8"]}), true, "no more than one IP for each IP family"),
             (json!({"clusterIP": "10.43.0.7", "ipFamilies": ["IPv6"]}), true, "expected an IPv6 value"),
             (json!({"ipFamilies": ["IPv5"]}), true, "Unsupported value: \"IPv5\""),
             (json!({"ipFamilies": ["IPv4", "IPv4"], "ipFamilyPolicy": "PreferDualStack"}), true, "Duplicate value"),
         ];
-        for (spec, dual, text) in cases {
-            let errors = assign_and_validate(spec.clone(), None, dual).expect_err(text);
-            assert!(errors[0].contains(text), "{spec}: {errors:?}");
+        for (spec, dual_stack, message) in cases {
+            let errors = assign_and_validate(spec.clone(), None, dual_stack).expect_err(message);
+            assert!(errors[0].contains(message), "{spec}: {errors:?}");
         }
     }
 
     #[test]
-    fn secondary_ip_is_added_and_removed_with_the_policy() {
+    fn changing_the_policy_adds_and_removes_the_secondary_ip() {
         let single = json!({"type": "ClusterIP", "clusterIP": "10.43.0.7", "clusterIPs": ["10.43.0.7"], "ipFamilies": ["IPv4"],
             "ipFamilyPolicy": "SingleStack"});
         let with_field = |from: &Value, key: &str, value: Value| {

@@ -18,7 +18,7 @@ pub(super) struct Service;
 
 /// Default session affinity timeout in seconds.
 const DEFAULT_AFFINITY_SECONDS: i64 = 10_800;
-const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
+const SERVICE_TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 /// The clusterIP of a headless service.
 pub(super) const HEADLESS: &str = "None";
 /// The name of the field that holds the node port for load balancer health checks.
@@ -29,8 +29,8 @@ impl Strategy for Service {
         let Some(spec) = obj.get_mut("spec") else { return };
         tree::set_default(spec, "type", "ClusterIP");
         tree::set_default(spec, "sessionAffinity", "None");
-        default_session_affinity(spec);
-        tree::for_each(spec, "ports", default_port);
+        set_session_affinity_defaults(spec);
+        tree::for_each(spec, "ports", set_port_defaults);
         let service_type = ServiceType::of(spec);
         if is_externally_accessible(spec) {
             tree::set_default(spec, "externalTrafficPolicy", "Cluster");
@@ -41,9 +41,9 @@ impl Strategy for Service {
         if service_type.load_balancer {
             tree::set_if_absent(spec, "allocateLoadBalancerNodePorts", true);
             if let Some(balancer) = obj.get_mut("status").and_then(|s| s.get_mut("loadBalancer")) {
-                tree::for_each(balancer, "ingress", |i| {
-                    if !tree::is_unset(i.get("ip")) {
-                        tree::set_if_absent(i, "ipMode", "VIP");
+                tree::for_each(balancer, "ingress", |entry| {
+                    if !tree::is_unset(entry.get("ip")) {
+                        tree::set_if_absent(entry, "ipMode", "VIP");
                     }
                 });
             }
@@ -72,7 +72,7 @@ impl Strategy for Service {
         let spec = obj.get("spec").unwrap_or(&Value::Null);
         let ports = tree::list(spec, "ports");
         let service_type = ServiceType::of(spec);
-        let node_ports = match (service_type.load_balancer, spec.get("allocateLoadBalancerNodePorts")) {
+        let node_port_count = match (service_type.load_balancer, spec.get("allocateLoadBalancerNodePorts")) {
             (true, Some(Value::Bool(false))) => {
                 ports.iter().filter(|p| tree::int(p, "nodePort").is_some_and(|n| n != 0)).count()
             }
@@ -82,7 +82,7 @@ impl Strategy for Service {
         ResourceList::from([
             (def.plural.clone(), count(1)),
             ("services.loadbalancers".into(), count(usize::from(service_type.load_balancer))),
-            ("services.nodeports".into(), count(node_ports)),
+            ("services.nodeports".into(), count(node_port_count)),
         ])
     }
     fn usage_varies(&self) -> bool {
@@ -95,7 +95,7 @@ impl Strategy for Service {
         if ctx.subresource == "status" {
             return validate_status(&root.field("status").field("loadBalancer").field("ingress"), &service_type, out);
         }
-        spec.field("type").one_of(&TYPES, out);
+        spec.field("type").one_of(&SERVICE_TYPES, out);
         meta::labels(&spec.field("selector"), out);
         validate_ports(&spec, &service_type, out);
         validate_traffic_policies(&spec, out);
@@ -103,8 +103,8 @@ impl Strategy for Service {
         validate_external_ips(&spec, old, out);
         if service_type.has_cluster_ip {
             if spec.field("clusterIP").text() == HEADLESS && service_type.node_ports {
-                let text = format!("may not be set to 'None' for {} services", spec.field("type").text());
-                spec.field("clusterIP").invalid(&text, out);
+                let message = format!("may not be set to 'None' for {} services", spec.field("type").text());
+                spec.field("clusterIP").invalid(&message, out);
             }
             service_cluster_ips::validate(&spec, old.and_then(|o| o.get("spec")), ctx.dual_stack, out);
         } else {
@@ -121,7 +121,7 @@ impl Strategy for Service {
         let mut out = service_cluster_ips::cluster_ip_requests(spec);
         if service_type.node_ports {
             let allocate_all = tree::at(spec, "allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
-            out.extend(port_requests(spec, allocate_all || !service_type.load_balancer));
+            out.extend(node_port_requests(spec, allocate_all || !service_type.load_balancer));
         }
         if needs_health_check(spec) {
             let number = tree::int(spec, HEALTH_PORT).filter(|n| *n != 0);
@@ -175,7 +175,7 @@ pub(super) fn needs_health_check(spec: &Value) -> bool {
     ServiceType::of(spec).load_balancer && tree::text(spec, "externalTrafficPolicy") == "Local"
 }
 
-fn default_session_affinity(spec: &mut Value) {
+fn set_session_affinity_defaults(spec: &mut Value) {
     if tree::text(spec, "sessionAffinity") == "ClientIP" {
         if let Some(client) =
             tree::object_or_insert(spec, "sessionAffinityConfig").and_then(|c| tree::object_or_insert(c, "clientIP"))
@@ -187,7 +187,7 @@ fn default_session_affinity(spec: &mut Value) {
     }
 }
 
-fn default_port(port: &mut Value) {
+fn set_port_defaults(port: &mut Value) {
     tree::set_default(port, "protocol", "TCP");
     let unset = port.get("targetPort").is_none_or(|t| tree::is_unset(Some(t)) || t.as_i64() == Some(0));
     if unset && let Some(number) = port.get("port").cloned() {
@@ -198,7 +198,7 @@ fn default_port(port: &mut Value) {
 
 /// Returns a node port allocation request for each port. If `allocate_all` is false, ports without an explicit node
 /// port are skipped.
-fn port_requests(spec: &Value, allocate_all: bool) -> impl Iterator<Item = AllocationRequest> {
+fn node_port_requests(spec: &Value, allocate_all: bool) -> impl Iterator<Item = AllocationRequest> {
     tree::list(spec, "ports").iter().enumerate().filter_map(move |(i, port)| {
         let number = tree::int(port, "nodePort").filter(|n| *n != 0);
         (allocate_all || number.is_some()).then(|| AllocationRequest {
@@ -210,7 +210,7 @@ fn port_requests(spec: &Value, allocate_all: bool) -> impl Iterator<Item = Alloc
     })
 }
 
-const PORT: GoStruct = GoStruct(&[
+const SERVICE_PORT_STRUCT: GoStruct = GoStruct(&[
     ("name", "Name", GoType::Text),
     ("protocol", "Protocol", GoType::Text),
     ("appProtocol", "AppProtocol", GoType::Nullable),
@@ -240,7 +240,7 @@ fn validate_ports(spec: &Field<'_, '_>, service_type: &ServiceType, out: &mut Ca
         if !seen_ports.insert((protocol.text(), number.int())) {
             // Kubernetes prints only the two fields that it compares.
             let port_key = json!({"protocol": protocol.value, "port": number.value});
-            port.with_value(&port_key).duplicate_struct(&PORT, out);
+            port.with_value(&port_key).duplicate_struct(&SERVICE_PORT_STRUCT, out);
         }
         let node_port = port.field("nodePort");
         let Some(node_port_number) = node_port.int().filter(|n| *n != 0) else { continue };
@@ -296,8 +296,8 @@ fn validate_external_fields(spec: &Field<'_, '_>, service_type: &ServiceType, ou
         if needs_health_check(spec.value) {
             port.invalid_each(names::port_number(number), out);
         } else {
-            let text = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
-            port.invalid(text, out);
+            let message = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
+            port.invalid(message, out);
         }
     }
     for key in ["loadBalancerSourceRanges", "allocateLoadBalancerNodePorts", "loadBalancerClass"] {
@@ -336,9 +336,9 @@ fn validate_external_name(spec: &Field<'_, '_>, out: &mut Causes) {
         }
     }
     let name = spec.field("externalName");
-    let text = name.text().strip_suffix('.').unwrap_or(name.text());
+    let dns_name = name.text().strip_suffix('.').unwrap_or(name.text());
     if name.require(out) {
-        name.invalid_each(names::subdomain(text), out);
+        name.invalid_each(names::subdomain(dns_name), out);
     }
 }
 
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn allocation_requests_depend_on_the_service_type() {
-        let pools = |spec: Value| -> Vec<(Pool, Option<String>)> {
+        let allocations = |spec: Value| -> Vec<(Pool, Option<String>)> {
             Service
                 .allocation_requests(&new_service(spec))
                 .into_iter()
@@ -367,21 +367,23 @@ mod tests {
                 .collect()
         };
         let ports = json!([{"port": 80}]);
-        assert_eq!(pools(json!({ "ports": ports })), [(Pool::ServiceAddress, None)]);
-        assert_eq!(pools(json!({"ports": ports, "clusterIP": "None"})), []);
-        assert_eq!(pools(json!({"type": "ExternalName", "externalName": "a.b"})), []);
+        assert_eq!(allocations(json!({ "ports": ports })), [(Pool::ServiceAddress, None)]);
+        assert_eq!(allocations(json!({"ports": ports, "clusterIP": "None"})), []);
+        assert_eq!(allocations(json!({"type": "ExternalName", "externalName": "a.b"})), []);
         assert_eq!(
-            pools(json!({"type": "NodePort", "clusterIP": "10.43.0.9", "ports": [{"port": 80, "nodePort": 30080}]})),
+            allocations(
+                json!({"type": "NodePort", "clusterIP": "10.43.0.9", "ports": [{"port": 80, "nodePort": 30080}]})
+            ),
             [(Pool::ServiceAddress, Some("10.43.0.9".into())), (Pool::NodePort, Some("30080".into()))]
         );
         let without_node_ports =
             json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports});
-        assert_eq!(pools(without_node_ports.clone()), [(Pool::ServiceAddress, None)]);
+        assert_eq!(allocations(without_node_ports.clone()), [(Pool::ServiceAddress, None)]);
         let mut local = without_node_ports;
         local["externalTrafficPolicy"] = "Local".into();
-        assert_eq!(pools(local.clone()), [(Pool::ServiceAddress, None), (Pool::NodePort, None)]);
+        assert_eq!(allocations(local.clone()), [(Pool::ServiceAddress, None), (Pool::NodePort, None)]);
         local["healthCheckNodePort"] = 30081.into();
-        assert_eq!(pools(local)[1], (Pool::NodePort, Some("30081".into())));
+        assert_eq!(allocations(local)[1], (Pool::NodePort, Some("30081".into())));
     }
 
     #[test]
@@ -398,9 +400,9 @@ mod tests {
             "loadBalancerSourceRanges": ["10.0.0.0/8"], "loadBalancerClass": "a/b"});
         let fields = ["externalTrafficPolicy", "healthCheckNodePort", "loadBalancerSourceRanges", "loadBalancerClass"];
         assert_eq!(invalid_fields(internal), fields.map(|f| format!("spec.{f}")));
-        let load_balancer = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
+        let load_balancer_spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
             "healthCheckNodePort": 30001, "loadBalancerSourceRanges": ["10.0.0.0/8"], "loadBalancerClass": "a/b"});
-        assert_eq!(invalid_fields(load_balancer), Vec::<String>::new());
+        assert_eq!(invalid_fields(load_balancer_spec), Vec::<String>::new());
         assert_eq!(
             invalid_fields(
                 json!({"type": "ClusterIP", "externalIPs": ["192.0.2.1"], "externalTrafficPolicy": "Local"})
@@ -419,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn external_ips_must_not_be_local_unless_they_are_already_stored() {
+    fn loopback_and_link_local_external_ips_are_rejected_unless_already_stored() {
         let service = json!({"spec": {"externalIPs": ["192.0.2.1", "127.0.0.1", "169.254.1.1", "0.0.0.0"]}});
         let invalid_fields = |old: Option<&Value>| {
             let mut out = Causes::new();

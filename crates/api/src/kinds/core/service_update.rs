@@ -136,18 +136,18 @@ mod tests {
 
     #[test]
     fn allocated_values_are_kept() {
-        let new = json!({"name": "new", "port": 81, "protocol": "TCP"});
-        let mut obj = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP"}, new]}});
+        let new_port = json!({"name": "new", "port": 81, "protocol": "TCP"});
+        let mut obj = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP"}, new_port]}});
         patch_allocated_values(&mut obj, &stored());
         assert_eq!(obj["spec"]["clusterIP"], "10.43.0.9");
-        assert_eq!(obj["spec"]["ports"], json!([{"port": 80, "protocol": "TCP", "nodePort": 30080}, new]));
+        assert_eq!(obj["spec"]["ports"], json!([{"port": 80, "protocol": "TCP", "nodePort": 30080}, new_port]));
     }
 
     #[test]
     fn node_ports_are_matched_by_port_name() {
-        let port = |name: &str, number: i64, node: i64| match node {
+        let port = |name: &str, number: i64, node_port: i64| match node_port {
             0 => json!({"name": name, "port": number, "protocol": "TCP"}),
-            _ => json!({"name": name, "port": number, "protocol": "TCP", "nodePort": node}),
+            _ => json!({"name": name, "port": number, "protocol": "TCP", "nodePort": node_port}),
         };
         // Old ports, new ports as sent, and the resulting node ports.
         let cases = [

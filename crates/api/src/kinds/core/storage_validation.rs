@@ -104,8 +104,8 @@ fn validate_data_source(source: &Field<'_, '_>, out: &mut Causes) {
     if group.is_set() {
         group.invalid_each(names::subdomain(group.text()), out);
     } else if kind.text() != "PersistentVolumeClaim" {
-        let text = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
-        source.with_value(kind.or_empty().value).invalid(text, out);
+        let message = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
+        source.with_value(kind.or_empty().value).invalid(message, out);
     }
 }
 
@@ -186,8 +186,8 @@ pub(super) fn volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
         }
     }
     validate_volume_sources(spec, out);
-    let host = spec.field("hostPath");
-    if host.field("path").text() == "/" && reclaim.text() == "Recycle" {
+    let host_path = spec.field("hostPath");
+    if host_path.field("path").text() == "/" && reclaim.text() == "Recycle" {
         reclaim.forbidden("may not be 'recycle' for a hostPath mount of '/'", out);
     }
 }

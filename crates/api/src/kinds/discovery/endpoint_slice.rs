@@ -15,8 +15,8 @@ pub(super) fn kind_def() -> KindDef {
         .columns([
             name(),
             text("AddressType", "addressType"),
-            computed("Ports", ".ports", |v| ports(v.obj)),
-            computed("Endpoints", ".endpoints", |v| addresses(v.obj)),
+            computed("Ports", ".ports", |v| ports_cell(v.obj)),
+            computed("Endpoints", ".endpoints", |v| endpoints_cell(v.obj)),
             age(),
         ])
         .strategy(&EndpointSlice)
@@ -24,7 +24,7 @@ pub(super) fn kind_def() -> KindDef {
 }
 
 /// Shows each port by its number, or by its name if it has no number, or as `*` if it has neither.
-fn ports(obj: &Value) -> Value {
+fn ports_cell(obj: &Value) -> Value {
     let format_port = |port: &Value| match (tree::int(port, "port"), tree::text(port, "name")) {
         (Some(number), _) => number.to_string(),
         (None, "") => "*".to_owned(),
@@ -34,7 +34,7 @@ fn ports(obj: &Value) -> Value {
     cells::first_three(&entries, cells::UNSET)
 }
 
-fn addresses(obj: &Value) -> Value {
+fn endpoints_cell(obj: &Value) -> Value {
     let entries: Vec<String> = tree::list(obj, "endpoints")
         .iter()
         .flat_map(|e| tree::list(e, "addresses"))
@@ -78,13 +78,13 @@ fn validate_endpoints(endpoints: &Field<'_, '_>, address_type: &str, out: &mut C
         return endpoints.too_many(ENDPOINTS_MAX, out);
     }
     for endpoint in endpoints.items() {
-        let list = endpoint.field("addresses");
-        match list.len() {
-            0 => list.required("must contain at least 1 address", out),
-            n if n > ADDRESSES_MAX => list.too_many(ADDRESSES_MAX, out),
+        let addresses = endpoint.field("addresses");
+        match addresses.len() {
+            0 => addresses.required("must contain at least 1 address", out),
+            n if n > ADDRESSES_MAX => addresses.too_many(ADDRESSES_MAX, out),
             _ => {}
         }
-        for address in list.items() {
+        for address in addresses.items() {
             let is_valid = match address_type {
                 "IPv4" => address.text().parse::<std::net::Ipv4Addr>().is_ok(),
                 "IPv6" => address.text().parse::<std::net::Ipv6Addr>().is_ok(),

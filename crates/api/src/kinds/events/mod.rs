@@ -20,31 +20,31 @@ pub(super) fn kind_defs() -> Vec<KindDef> {
 /// Returns the columns for events in both API groups. The cells are computed from the stored form.
 pub(super) fn columns() -> [Column; 10] {
     [
-        computed_with_age("Last Seen", ".lastTimestamp", last_seen),
+        computed_with_age("Last Seen", ".lastTimestamp", last_seen_cell),
         text("Type", "type"),
         text("Reason", "reason"),
-        computed("Object", ".involvedObject", |v| object(v.obj)),
+        computed("Object", ".involvedObject", |v| object_cell(v.obj)),
         text("Subobject", "involvedObject.fieldPath").wide(),
-        computed("Source", ".source", |v| source(v.obj)).wide(),
+        computed("Source", ".source", |v| source_cell(v.obj)).wide(),
         computed("Message", ".message", |v| tree::text(v.obj, "message").trim().into()),
-        computed_with_age("First Seen", ".firstTimestamp", first_seen).wide(),
-        computed("Count", ".count", |v| count(v.obj)).wide(),
+        computed_with_age("First Seen", ".firstTimestamp", first_seen_cell).wide(),
+        computed("Count", ".count", |v| count_cell(v.obj)).wide(),
         name().wide(),
     ]
 }
 
-fn first_seen(input: &CellInput<'_>) -> CellValue {
+fn first_seen_cell(input: &CellInput<'_>) -> CellValue {
     let first = ["firstTimestamp", "eventTime"].iter().find_map(|p| time::parse_value(tree::at(input.obj, p)));
     CellValue::age(first.unwrap_or_default())
 }
 
-fn last_seen(input: &CellInput<'_>) -> CellValue {
+fn last_seen_cell(input: &CellInput<'_>) -> CellValue {
     let last =
         ["series.lastObservedTime", "lastTimestamp"].iter().find_map(|p| time::parse_value(tree::at(input.obj, p)));
-    last.map_or_else(|| first_seen(input), CellValue::age)
+    last.map_or_else(|| first_seen_cell(input), CellValue::age)
 }
 
-fn object(obj: &Value) -> Value {
+fn object_cell(obj: &Value) -> Value {
     let kind = tree::text(obj, "involvedObject.kind").to_ascii_lowercase();
     match tree::text(obj, "involvedObject.name") {
         "" => kind.into(),
@@ -52,7 +52,7 @@ fn object(obj: &Value) -> Value {
     }
 }
 
-fn source(obj: &Value) -> Value {
+fn source_cell(obj: &Value) -> Value {
     let text_or_fallback = |path: &str, fallback: &str| match tree::text(obj, path) {
         "" => tree::text(obj, fallback).to_owned(),
         found => found.to_owned(),
@@ -64,7 +64,7 @@ fn source(obj: &Value) -> Value {
     cells::joined(parts.iter().map(String::as_str).filter(|p| !p.is_empty()), ", ", "")
 }
 
-fn count(obj: &Value) -> Value {
+fn count_cell(obj: &Value) -> Value {
     let count = ["series.count", "count"].iter().find_map(|p| tree::int(obj, p));
     count.filter(|n| *n > 0).unwrap_or(1).into()
 }

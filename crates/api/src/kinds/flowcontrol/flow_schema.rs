@@ -79,16 +79,16 @@ fn validate_rule(rule: &Field<'_, '_>, out: &mut Causes) {
         validate_verbs(&rule.field("verbs"), out);
         let (groups, resources) = (rule.field("apiGroups"), rule.field("resources"));
         validate_not_empty(&groups, "resource rules must supply at least one api group", out);
-        validate_lone_wildcard(&groups, "api groups", out);
+        validate_wildcard_is_alone(&groups, "api groups", out);
         validate_not_empty(&resources, "resource rules must supply at least one resource", out);
-        validate_lone_wildcard(&resources, "resources", out);
+        validate_wildcard_is_alone(&resources, "resources", out);
         validate_namespaces(&rule, out);
     }
     for rule in non_resource_rules.items() {
         validate_verbs(&rule.field("verbs"), out);
         let paths = rule.field("nonResourceURLs");
         validate_not_empty(&paths, "nonResourceURLs must contain at least one value", out);
-        validate_lone_wildcard(&paths, "non-resource URLs", out);
+        validate_wildcard_is_alone(&paths, "non-resource URLs", out);
     }
 }
 
@@ -96,7 +96,7 @@ const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list",
 
 fn validate_verbs(verbs: &Field<'_, '_>, out: &mut Causes) {
     validate_not_empty(verbs, "verbs must contain at least one value", out);
-    validate_lone_wildcard(verbs, "verbs", out);
+    validate_wildcard_is_alone(verbs, "verbs", out);
     if !has_wildcard(verbs) && verbs.items().any(|verb| !VERBS.contains(&verb.text())) {
         verbs.unsupported(&VERBS, out);
     }
@@ -107,7 +107,7 @@ fn validate_namespaces(rule: &Field<'_, '_>, out: &mut Causes) {
     if !rule.field("clusterScope").flag() {
         validate_not_empty(&list, "resource rules that are not cluster scoped must supply at least one namespace", out);
     }
-    validate_lone_wildcard(&list, "namespaces", out);
+    validate_wildcard_is_alone(&list, "namespaces", out);
     if has_wildcard(&list) {
         return;
     }
@@ -123,15 +123,15 @@ fn has_wildcard(list: &Field<'_, '_>) -> bool {
 }
 
 /// Rejects a list that contains other values in addition to `*`.
-fn validate_lone_wildcard(list: &Field<'_, '_>, item_name: &str, out: &mut Causes) {
+fn validate_wildcard_is_alone(list: &Field<'_, '_>, items_description: &str, out: &mut Causes) {
     if list.len() > 1 && has_wildcard(list) {
-        list.invalid(&format!("if '*' is present, must not specify other {item_name}"), out);
+        list.invalid(&format!("if '*' is present, must not specify other {items_description}"), out);
     }
 }
 
-fn validate_not_empty(list: &Field<'_, '_>, text: &str, out: &mut Causes) {
+fn validate_not_empty(list: &Field<'_, '_>, message: &str, out: &mut Causes) {
     if list.is_empty() {
-        list.required(text, out);
+        list.required(message, out);
     }
 }
 
@@ -151,7 +151,7 @@ fn validate_subject(subject: &Field<'_, '_>, out: &mut Causes) {
                 field.forbidden(
                     &format!(
                         "{field_name} is forbidden when subject kind is not '{field_kind}'",
-                        field_name = subject_field(field_kind)
+                        field_name = field_for_subject_kind(field_kind)
                     ),
                     out,
                 );
@@ -163,14 +163,14 @@ fn validate_subject(subject: &Field<'_, '_>, out: &mut Causes) {
             }
         } else {
             field.required(
-                &format!("{} is required when subject kind is '{field_kind}'", subject_field(field_kind)),
+                &format!("{} is required when subject kind is '{field_kind}'", field_for_subject_kind(field_kind)),
                 out,
             );
         }
     }
 }
 
-fn subject_field(kind: &str) -> &'static str {
+fn field_for_subject_kind(kind: &str) -> &'static str {
     match kind {
         "Group" => "group",
         "User" => "user",

@@ -58,11 +58,11 @@ impl Strategy for PriorityLevelConfiguration {
         }
         let root = Field::root(obj);
         let (spec, metadata) = (root.field("spec"), root.field("metadata"));
-        let (kind, limited, exempt) = (spec.field("type"), spec.field("limited"), spec.field("exempt"));
-        if (metadata.field("name").text() == "exempt") != (kind.text() == "Exempt") {
-            kind.invalid("type must be 'Exempt' if and only if `name` is 'exempt'", out);
+        let (level_type, limited, exempt) = (spec.field("type"), spec.field("limited"), spec.field("exempt"));
+        if (metadata.field("name").text() == "exempt") != (level_type.text() == "Exempt") {
+            level_type.invalid("type must be 'Exempt' if and only if `name` is 'exempt'", out);
         }
-        match kind.text() {
+        match level_type.text() {
             "Exempt" => {
                 if limited.is_present() {
                     limited.forbidden("must be nil if the type is not Limited", out);
@@ -79,7 +79,7 @@ impl Strategy for PriorityLevelConfiguration {
                     limited.required("must not be empty", out);
                 }
             }
-            _ => kind.unsupported(&["Exempt", "Limited"], out),
+            _ => level_type.unsupported(&["Exempt", "Limited"], out),
         }
     }
 }
@@ -99,8 +99,8 @@ fn validate_limited(limited: &Field<'_, '_>, out: &mut Causes) {
         borrowing.invalid("if specified, must be a non-negative integer", out);
     }
     let response = limited.field("limitResponse");
-    let (kind, queuing) = (response.field("type"), response.field("queuing"));
-    match kind.text() {
+    let (response_type, queuing) = (response.field("type"), response.field("queuing"));
+    match response_type.text() {
         "Reject" if queuing.is_present() => {
             queuing.forbidden("must be nil if limited.limitResponse.type is not Limited", out);
         }
@@ -109,7 +109,7 @@ fn validate_limited(limited: &Field<'_, '_>, out: &mut Causes) {
             queuing.required("must not be empty if limited.limitResponse.type is Limited", out);
         }
         "Queue" => validate_queuing(&queuing, out),
-        _ => kind.unsupported(&["Queue", "Reject"], out),
+        _ => response_type.unsupported(&["Queue", "Reject"], out),
     }
 }
 

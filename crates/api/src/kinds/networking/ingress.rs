@@ -17,7 +17,7 @@ pub(super) fn kind_def() -> KindDef {
             text_or("Class", "spec.ingressClassName", cells::NONE)
                 .described("The name of the IngressClass resource that should be used for additional configuration"),
             computed("Hosts", "Hosts that incoming requests are matched against before the ingress rule", |v| {
-                hosts(v.obj)
+                hosts_cell(v.obj)
             }),
             computed("Address", "Address is a list containing ingress points for the load-balancer", |v| {
                 cells::joined(cells::ingress_addresses(v.obj), ",", "")
@@ -32,7 +32,7 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
-fn hosts(obj: &Value) -> Value {
+fn hosts_cell(obj: &Value) -> Value {
     let rules = tree::list(obj, "spec.rules");
     let first_hosts = rules.iter().map(|r| tree::text(r, "host")).filter(|h| !h.is_empty()).take(3);
     match (rules.len(), cells::joined(first_hosts, ",", "*")) {
@@ -67,8 +67,8 @@ impl Strategy for Ingress {
             if !annotation.is_null() && annotation != class.value {
                 // Kubernetes reports the path `annotations`, without the `metadata` prefix.
                 let reported_path = root.field("annotations");
-                let text = "must match `ingressClassName` when both are specified";
-                reported_path.field(CLASS_ANNOTATION).invalid_value(annotation, text, out);
+                let message = "must match `ingressClassName` when both are specified";
+                reported_path.field(CLASS_ANNOTATION).invalid_value(annotation, message, out);
             }
         }
         validate_rules(&spec, out);
@@ -85,12 +85,12 @@ impl Strategy for Ingress {
 }
 
 fn validate_rules(spec: &Field<'_, '_>, out: &mut Causes) {
-    let (default, rules) = (spec.field("defaultBackend"), spec.field("rules"));
-    if rules.is_empty() && !default.is_present() {
+    let (default_backend, rules) = (spec.field("defaultBackend"), spec.field("rules"));
+    if rules.is_empty() && !default_backend.is_present() {
         spec.invalid_value(rules.value, "either `defaultBackend` or `rules` must be specified", out);
     }
-    if default.is_present() {
-        validate_backend(&default, out);
+    if default_backend.is_present() {
+        validate_backend(&default_backend, out);
     }
     for rule in rules.items() {
         let host = rule.field("host");
@@ -108,8 +108,8 @@ fn validate_rules(spec: &Field<'_, '_>, out: &mut Causes) {
         if paths.is_empty() {
             paths.required("", out);
         }
-        for p in paths.items() {
-            validate_path(&p, out);
+        for path in paths.items() {
+            validate_path(&path, out);
         }
     }
 }
@@ -120,9 +120,9 @@ fn validate_host(host: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_path(entry: &Field<'_, '_>, out: &mut Causes) {
-    let (kind, path) = (entry.field("pathType"), entry.field("path"));
+    let (path_type, path) = (entry.field("pathType"), entry.field("path"));
     let absolute = path.text().starts_with('/');
-    match kind.text() {
+    match path_type.text() {
         "Exact" | "Prefix" => {
             if !absolute {
                 path.invalid_value(&path.text().into(), "must be an absolute path", out);
@@ -139,8 +139,8 @@ fn validate_path(entry: &Field<'_, '_>, out: &mut Causes) {
                 path.invalid("must be an absolute path", out);
             }
         }
-        _ if !kind.is_present() => kind.required("pathType must be specified", out),
-        _ => kind.unsupported(&["Exact", "ImplementationSpecific", "Prefix"], out),
+        _ if !path_type.is_present() => path_type.required("pathType must be specified", out),
+        _ => path_type.unsupported(&["Exact", "ImplementationSpecific", "Prefix"], out),
     }
     validate_backend(&entry.field("backend"), out);
 }

@@ -15,14 +15,14 @@ pub(super) fn kind_def() -> KindDef {
         .columns([
             name(),
             text("Controller", "spec.controller").described("Controller that is responsible for handling this class"),
-            computed("Parameters", "A reference to a resource with additional parameters", |v| parameters(v.obj)),
+            computed("Parameters", "A reference to a resource with additional parameters", |v| parameters_cell(v.obj)),
             age(),
         ])
         .strategy(&IngressClass)
         .build()
 }
 
-fn parameters(obj: &Value) -> Value {
+fn parameters_cell(obj: &Value) -> Value {
     let Some(p) = tree::at(obj, "spec.parameters") else { return cells::NONE.into() };
     let (kind, name) = (tree::text(p, "kind"), tree::text(p, "name"));
     match tree::text(p, "apiGroup") {
@@ -46,8 +46,8 @@ impl Strategy for IngressClass {
         let root = Field::root(obj);
         let spec = root.field("spec");
         let controller = spec.field("controller");
-        if controller.text().len() > CONTROLLER_MAX {
-            controller.too_long(CONTROLLER_MAX, out);
+        if controller.text().len() > CONTROLLER_LENGTH_MAX {
+            controller.too_long(CONTROLLER_LENGTH_MAX, out);
         }
         domain_prefixed_path(&controller, out);
         validate_parameters(&spec.field("parameters"), out);
@@ -57,7 +57,7 @@ impl Strategy for IngressClass {
     }
 }
 
-const CONTROLLER_MAX: usize = 250;
+const CONTROLLER_LENGTH_MAX: usize = 250;
 
 fn validate_parameters(parameters: &Field<'_, '_>, out: &mut Causes) {
     if !parameters.is_present() {

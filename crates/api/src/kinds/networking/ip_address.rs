@@ -14,7 +14,7 @@ pub(super) fn kind_def() -> KindDef {
         .cluster_scoped()
         .short_names(&["ip"])
         .name_rule(NameRule::Custom(check_canonical_ip))
-        .columns([name(), computed("ParentRef", ".spec.parentRef", |v| parent(v.obj)), age()])
+        .columns([name(), computed("ParentRef", ".spec.parentRef", |v| parent_ref_cell(v.obj)), age()])
         .strategy(&IpAddress)
         .build()
 }
@@ -27,7 +27,7 @@ fn check_canonical_ip(name: &str) -> Result<(), String> {
     }
 }
 
-fn parent(obj: &Value) -> Value {
+fn parent_ref_cell(obj: &Value) -> Value {
     let Some(parent) = tree::at(obj, "spec.parentRef") else { return cells::NONE.into() };
     let resource = match tree::text(parent, "group") {
         "" => tree::text(parent, "resource").to_owned(),
@@ -37,7 +37,7 @@ fn parent(obj: &Value) -> Value {
     cells::joined(parts.into_iter().filter(|p| !p.is_empty()), "/", cells::NONE)
 }
 
-const PARENT_REF: GoStruct = GoStruct(&[
+const PARENT_REF_STRUCT: GoStruct = GoStruct(&[
     ("group", "Group", GoType::Text),
     ("resource", "Resource", GoType::Text),
     ("namespace", "Namespace", GoType::Text),
@@ -60,7 +60,7 @@ impl Strategy for IpAddress {
             parent.field("namespace").valid_if_present(names::path_segment, out);
         }
         if old.is_some_and(|old| tree::at(old, "spec.parentRef") != Some(parent.value)) {
-            parent.invalid_struct(&PARENT_REF, IMMUTABLE, out);
+            parent.invalid_struct(&PARENT_REF_STRUCT, IMMUTABLE, out);
         }
     }
 }

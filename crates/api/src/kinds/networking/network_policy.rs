@@ -29,8 +29,8 @@ impl Strategy for NetworkPolicy {
     fn set_defaults(&self, obj: &mut Value) {
         let Some(spec) = obj.get_mut("spec") else { return };
         if tree::list(spec, "policyTypes").is_empty() {
-            let egress = !tree::list(spec, "egress").is_empty();
-            let types = if egress { vec!["Ingress", "Egress"] } else { vec!["Ingress"] };
+            let has_egress_rules = !tree::list(spec, "egress").is_empty();
+            let types = if has_egress_rules { vec!["Ingress", "Egress"] } else { vec!["Ingress"] };
             if let Some(spec) = spec.as_object_mut() {
                 spec.insert("policyTypes".into(), types.into());
             }
@@ -53,14 +53,14 @@ impl Strategy for NetworkPolicy {
             }
         }
         let types = spec.field("policyTypes");
-        if types.len() > TYPES.len() {
+        if types.len() > POLICY_TYPES.len() {
             return types.invalid("may not specify more than two policyTypes", out);
         }
-        types.items().for_each(|t| t.one_of(&TYPES, out));
+        types.items().for_each(|t| t.one_of(&POLICY_TYPES, out));
     }
 }
 
-const TYPES: [&str; 2] = ["Egress", "Ingress"];
+const POLICY_TYPES: [&str; 2] = ["Egress", "Ingress"];
 
 fn validate_port(entry: &Field<'_, '_>, out: &mut Causes) {
     entry.field("protocol").optional_one_of(&["SCTP", "TCP", "UDP"], out);

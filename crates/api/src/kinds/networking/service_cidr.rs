@@ -45,7 +45,7 @@ impl Strategy for ServiceCidr {
             0 => ranges.required("at least one CIDR required", out),
             1 => {}
             2 => validate_dual_stack(&spec, &ranges, out),
-            _ => ranges.with_value(spec.value).invalid_struct(&SPEC, "may only hold up to 2 values", out),
+            _ => ranges.with_value(spec.value).invalid_struct(&SPEC_STRUCT, "may only hold up to 2 values", out),
         }
         ranges.items().for_each(|range| validate_cidr(&range, out));
         if let Some(old) = old {
@@ -54,7 +54,7 @@ impl Strategy for ServiceCidr {
     }
 }
 
-const SPEC: GoStruct = GoStruct(&[("cidrs", "CIDRs", GoType::Nullable)]);
+const SPEC_STRUCT: GoStruct = GoStruct(&[("cidrs", "CIDRs", GoType::Nullable)]);
 
 /// Checks that the two CIDRs belong to different IP families.
 fn validate_dual_stack(spec: &Field<'_, '_>, ranges: &Field<'_, '_>, out: &mut Causes) {
@@ -62,8 +62,8 @@ fn validate_dual_stack(spec: &Field<'_, '_>, ranges: &Field<'_, '_>, out: &mut C
     if let [first, second] = parsed[..]
         && first.addr().is_ipv4() == second.addr().is_ipv4()
     {
-        let text = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/96";
-        ranges.with_value(spec.value).invalid_struct(&SPEC, text, out);
+        let message = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/96";
+        ranges.with_value(spec.value).invalid_struct(&SPEC_STRUCT, message, out);
     }
 }
 

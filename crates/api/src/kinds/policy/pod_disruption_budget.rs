@@ -15,10 +15,10 @@ pub(super) fn kind_def() -> KindDef {
         .columns([
             name(),
             computed("Min Available", "The minimum number of pods that must be available.", |v| {
-                int_or_percent_text(tree::at(v.obj, "spec.minAvailable"))
+                int_or_percent_cell(tree::at(v.obj, "spec.minAvailable"))
             }),
             computed("Max Unavailable", "The maximum number of pods that may be unavailable.", |v| {
-                int_or_percent_text(tree::at(v.obj, "spec.maxUnavailable"))
+                int_or_percent_cell(tree::at(v.obj, "spec.maxUnavailable"))
             }),
             count("Allowed Disruptions", "status.disruptionsAllowed")
                 .described("Calculated number of pods that may be disrupted at this time."),
@@ -29,7 +29,7 @@ pub(super) fn kind_def() -> KindDef {
 }
 
 /// Formats a number or percentage.
-fn int_or_percent_text(value: Option<&Value>) -> Value {
+fn int_or_percent_cell(value: Option<&Value>) -> Value {
     match value {
         Some(Value::String(percent)) => percent.as_str().into(),
         Some(Value::Number(n)) => n.to_string().into(),
@@ -37,7 +37,7 @@ fn int_or_percent_text(value: Option<&Value>) -> Value {
     }
 }
 
-const SPEC: GoStruct = GoStruct(&[
+const SPEC_STRUCT: GoStruct = GoStruct(&[
     ("minAvailable", "MinAvailable", GoType::Nullable),
     ("selector", "Selector", GoType::Nullable),
     ("maxUnavailable", "MaxUnavailable", GoType::Nullable),
@@ -59,7 +59,7 @@ impl Strategy for PodDisruptionBudget {
         let spec = root.field("spec");
         let (min_available, max_unavailable) = (spec.field("minAvailable"), spec.field("maxUnavailable"));
         if min_available.is_present() && max_unavailable.is_present() {
-            spec.invalid_struct(&SPEC, "minAvailable and maxUnavailable cannot be both set", out);
+            spec.invalid_struct(&SPEC_STRUCT, "minAvailable and maxUnavailable cannot be both set", out);
         }
         for bound in [&min_available, &max_unavailable] {
             if bound.is_present() {

@@ -50,7 +50,7 @@ pub(super) fn set_defaults(obj: &mut Value) {
     });
 }
 
-const ROLE_REF: GoStruct =
+const ROLE_REF_STRUCT: GoStruct =
     GoStruct(&[("apiGroup", "APIGroup", GoType::Text), ("kind", "Kind", GoType::Text), ("name", "Name", GoType::Text)]);
 
 /// Validates a binding. Only a RoleBinding may refer to a Role.
@@ -65,7 +65,7 @@ pub(super) fn validate(binding: &Field<'_, '_>, old: Option<&Value>, namespaced:
     }
     role.field("name").require_valid(names::path_segment, out);
     if old.is_some_and(|old| old.get("roleRef") != Some(role.value)) {
-        role.invalid_struct(&ROLE_REF, "cannot change roleRef", out);
+        role.invalid_struct(&ROLE_REF_STRUCT, "cannot change roleRef", out);
     }
     for subject in binding.field("subjects").items() {
         validate_subject(&subject, namespaced, out);

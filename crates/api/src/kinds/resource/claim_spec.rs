@@ -25,13 +25,13 @@ const UNKNOWN_REQUEST_MESSAGE: &str =
 pub(super) fn set_defaults(spec: &mut Value) {
     tree::for_each(spec, "devices.requests", |request| {
         if let Some(exactly) = request.get_mut("exactly") {
-            default_request(exactly);
+            set_request_defaults(exactly);
         }
-        tree::for_each(request, "firstAvailable", default_request);
+        tree::for_each(request, "firstAvailable", set_request_defaults);
     });
 }
 
-fn default_request(request: &mut Value) {
+fn set_request_defaults(request: &mut Value) {
     tree::set_default(request, "allocationMode", EXACT_COUNT);
     if tree::text(request, "allocationMode") == EXACT_COUNT {
         tree::set_default_if_zero(request, "count", 1);
@@ -46,7 +46,8 @@ impl<'v> RequestNames<'v> {
     /// Collects the names from a claim's spec.
     pub(super) fn of(spec: &'v Value) -> Self {
         let names = tree::list(spec, "devices.requests").iter().map(|request| {
-            let subrequests = tree::list(request, "firstAvailable").iter().map(|a| tree::text(a, "name"));
+            let subrequests =
+                tree::list(request, "firstAvailable").iter().map(|subrequest| tree::text(subrequest, "name"));
             (tree::text(request, "name"), subrequests.collect())
         });
         Self(names.collect())

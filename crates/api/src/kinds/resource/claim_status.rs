@@ -21,14 +21,14 @@ const CONSUMERS_MAX: usize = 256;
 const RESULTS_MAX: usize = 32;
 const DEVICE_CONDITIONS_MAX: usize = 8;
 /// Maximum size of a driver's data about a device, as JSON, in bytes.
-const DATA_MAX: usize = 10 * 1024;
+const DATA_SIZE_MAX: usize = 10 * 1024;
 const ADDRESSES_MAX: usize = 16;
 
 /// Validates the new status of a claim.
 pub(super) fn validate(claim: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let status = claim.field("status");
     check_consumers(claim, old, out);
-    check_devices(&status, out);
+    check_device_statuses(&status, out);
     let allocation = status.field("allocation");
     match (tree::at(old, "status.allocation"), allocation.is_present()) {
         (_, false) => {}
@@ -54,8 +54,8 @@ fn check_consumers(claim: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     } else if claim.field("metadata").field("deletionTimestamp").is_set()
         && consumers.items().any(|consumer| !old_consumers.contains(consumer.value))
     {
-        let text = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
-        consumers.forbidden(text, out);
+        let message = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
+        consumers.forbidden(message, out);
     }
 }
 
@@ -63,7 +63,7 @@ fn check_allocation(allocation: &Field<'_, '_>, requests: &RequestNames<'_>, out
     let devices = allocation.field("devices");
     let results = devices.field("results");
     if check_max_items(&results, RESULTS_MAX, out) {
-        results.items().for_each(|result| check_result(&result, requests, out));
+        results.items().for_each(|result| check_allocation_result(&result, requests, out));
     }
     let config = devices.field("config");
     // The list contains the configurations of the class and of the claim.
@@ -80,7 +80,7 @@ fn check_allocation(allocation: &Field<'_, '_>, requests: &RequestNames<'_>, out
     }
 }
 
-fn check_result(result: &Field<'_, '_>, requests: &RequestNames<'_>, out: &mut Causes) {
+fn check_allocation_result(result: &Field<'_, '_>, requests: &RequestNames<'_>, out: &mut Causes) {
     requests.check(&result.field("request"), out);
     check_device_id(result, out);
     validate_binding_conditions(result, out);
@@ -100,7 +100,7 @@ fn device_id(device: &Value) -> [&str; 4] {
     ["driver", "pool", "device", "shareID"].map(|key| tree::text(device, key))
 }
 
-fn check_devices(status: &Field<'_, '_>, out: &mut Causes) {
+fn check_device_statuses(status: &Field<'_, '_>, out: &mut Causes) {
     let allocated: HashSet<_> = tree::list(status.value, "allocation.devices.results").iter().map(device_id).collect();
     let mut seen = HashSet::new();
     let devices = status.field("devices");
@@ -117,17 +117,17 @@ fn check_devices(status: &Field<'_, '_>, out: &mut Causes) {
         check_max_items(&device.field("conditions"), DEVICE_CONDITIONS_MAX, out);
         let data = device.field("data");
         if data.is_present() {
-            require_json_object(&data, DATA_MAX, out);
+            require_json_object(&data, DATA_SIZE_MAX, out);
         }
-        check_network(&device.field("networkData"), out);
+        check_network_data(&device.field("networkData"), out);
     }
 }
 
-fn check_network(network: &Field<'_, '_>, out: &mut Causes) {
+fn check_network_data(network: &Field<'_, '_>, out: &mut Causes) {
     for (key, max) in [("interfaceName", 256), ("hardwareAddress", 128)] {
-        let name = network.field(key);
-        if name.text().len() > max {
-            name.too_long(max, out);
+        let field = network.field(key);
+        if field.text().len() > max {
+            field.too_long(max, out);
         }
     }
     let addresses = network.field("ips");

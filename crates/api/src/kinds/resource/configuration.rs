@@ -11,9 +11,9 @@ use std::collections::HashSet;
 /// Maximum number of entries in a list of configurations.
 pub(super) const CONFIGURATIONS_MAX: usize = 32;
 /// Maximum size of a driver's parameters, as JSON, in bytes.
-const PARAMETERS_MAX: usize = 10 * 1024;
+const PARAMETERS_SIZE_MAX: usize = 10 * 1024;
 const TOLERATIONS_MAX: usize = 16;
-const CONDITIONS_MAX: usize = 4;
+const BINDING_CONDITIONS_MAX: usize = 4;
 
 /// The effects that a taint can have.
 pub(super) const TAINT_EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
@@ -25,7 +25,7 @@ pub(super) fn validate_driver_configuration(config: &Field<'_, '_>, out: &mut Ca
         return;
     }
     validate_driver_name(&opaque.field("driver"), out);
-    require_json_object(&opaque.field("parameters"), PARAMETERS_MAX, out);
+    require_json_object(&opaque.field("parameters"), PARAMETERS_SIZE_MAX, out);
 }
 
 /// Requires a JSON object of at most `max` bytes.
@@ -65,7 +65,7 @@ pub(super) fn validate_binding_conditions(device: &Field<'_, '_>, out: &mut Caus
     let (conditions, failures) = (device.field("bindingConditions"), device.field("bindingFailureConditions"));
     for list in [&conditions, &failures] {
         let mut seen = Unique::default();
-        if check_max_items(list, CONDITIONS_MAX, out) {
+        if check_max_items(list, BINDING_CONDITIONS_MAX, out) {
             list.items().for_each(|condition| condition.invalid_each(names::qualified_name(condition.text()), out));
         }
         list.items().for_each(|condition| seen.check(&condition, out));

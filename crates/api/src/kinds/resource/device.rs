@@ -21,8 +21,8 @@ pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
     let (attributes, capacity) = (device.field("attributes"), device.field("capacity"));
     let count = attributes.len() + capacity.len();
     if count > ATTRIBUTES_MAX {
-        let text = format!("the total number of attributes and capacities must not exceed {ATTRIBUTES_MAX}");
-        device.invalid_value(&count.into(), &text, out);
+        let message = format!("the total number of attributes and capacities must not exceed {ATTRIBUTES_MAX}");
+        device.invalid_value(&count.into(), &message, out);
     }
     for (name, attribute) in attributes.entries() {
         validate_qualified_name(name, &attributes, out);
@@ -46,9 +46,9 @@ pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
 fn check_attribute(attribute: &Field<'_, '_>, out: &mut Causes) {
     const MESSAGE: &str = "exactly one value must be specified";
     let (string, version) = (attribute.field("string"), attribute.field("version"));
-    for text in [&string, &version] {
-        if text.text().len() > ATTRIBUTE_LENGTH_MAX {
-            text.too_long(ATTRIBUTE_LENGTH_MAX, out);
+    for field in [&string, &version] {
+        if field.text().len() > ATTRIBUTE_LENGTH_MAX {
+            field.too_long(ATTRIBUTE_LENGTH_MAX, out);
         }
     }
     if version.is_present() && !is_semantic_version(version.text()) {
@@ -111,8 +111,8 @@ pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Ca
         return require_exactly_one(device, &KEYS, (EXACTLY_ONE_MESSAGE, EXACTLY_ONE_MESSAGE), out);
     }
     if KEYS.iter().any(|key| device.field(key).is_present()) {
-        let text = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
-        device.invalid_value(&Value::Null, text, out);
+        let message = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
+        device.invalid_value(&Value::Null, message, out);
     }
 }
 
@@ -163,11 +163,11 @@ mod tests {
 
     #[test]
     fn versions_must_follow_semver() {
-        for good in ["1.2.3", "0.0.0-rc.1", "1.2.3-a-b.0+01.x"] {
-            assert!(is_semantic_version(good), "{good}");
+        for valid in ["1.2.3", "0.0.0-rc.1", "1.2.3-a-b.0+01.x"] {
+            assert!(is_semantic_version(valid), "{valid}");
         }
-        for bad in ["", "1.2", "v1.2.3", "01.2.3", "1.2.3-", "1.2.3-01", "1.2.3+", "1.2.3.4", "1.2.3-a..b"] {
-            assert!(!is_semantic_version(bad), "{bad}");
+        for invalid in ["", "1.2", "v1.2.3", "01.2.3", "1.2.3-", "1.2.3-01", "1.2.3+", "1.2.3.4", "1.2.3-a..b"] {
+            assert!(!is_semantic_version(invalid), "{invalid}");
         }
     }
 }

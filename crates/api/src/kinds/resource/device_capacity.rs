@@ -6,17 +6,17 @@ use crate::kind::Causes;
 use crate::meta::quantity::Quantity;
 use crate::validate::Field;
 
-const VALUES_MAX: usize = 10;
+const VALID_VALUES_MAX: usize = 10;
 
 /// Validates a map of capacities. Only a device that allows multiple allocations can have request policies.
-pub(super) fn check_capacities(capacities: &Field<'_, '_>, is_shared: bool, out: &mut Causes) {
+pub(super) fn check_capacities(capacities: &Field<'_, '_>, allows_multiple_allocations: bool, out: &mut Causes) {
     for (name, capacity) in capacities.entries() {
         validate_qualified_name(name, capacities, out);
         let policy = capacity.field("requestPolicy");
         if !policy.is_present() {
             continue;
         }
-        if !is_shared {
+        if !allows_multiple_allocations {
             policy.forbidden("allowMultipleAllocations must be true", out);
             continue;
         }
@@ -34,19 +34,19 @@ fn check_policy(policy: &Field<'_, '_>, capacity: Quantity, out: &mut Causes) {
     let policy_field = match (values.is_empty(), range.is_present()) {
         (true, false) => return,
         (false, true) => {
-            let text = "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the same time";
-            return policy.forbidden(text, out);
+            let message = "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the same time";
+            return policy.forbidden(message, out);
         }
         (false, false) => "validValues",
         (true, true) => "validRange",
     };
-    let Some(amount) = parse_quantity(&default) else {
+    let Some(default_amount) = parse_quantity(&default) else {
         return default.required(&format!("required when {policy_field} is defined"), out);
     };
     if range.is_present() {
-        check_range(&range, &default, amount, capacity, out);
+        check_range(&range, &default, default_amount, capacity, out);
     } else {
-        check_values(&values, &default, amount, capacity, out);
+        check_values(&values, &default, default_amount, capacity, out);
     }
 }
 
@@ -57,21 +57,21 @@ fn check_values(
     capacity: Quantity,
     out: &mut Causes,
 ) {
-    if !check_max_items(values, VALUES_MAX, out) {
+    if !check_max_items(values, VALID_VALUES_MAX, out) {
         return;
     }
-    let mut last = None;
+    let mut previous = None;
     for value in values.items() {
         let Some(amount) = parse_quantity(&value) else { continue };
-        match last {
-            Some(last) if amount < last => value.invalid("values must be sorted in ascending order", out),
-            Some(last) if amount == last => value.duplicate(out),
+        match previous {
+            Some(previous) if amount < previous => value.invalid("values must be sorted in ascending order", out),
+            Some(previous) if amount == previous => value.duplicate(out),
             _ => {}
         }
         if amount > capacity {
             value.invalid(&format!("option is larger than capacity value: {capacity}"), out);
         }
-        last = Some(amount);
+        previous = Some(amount);
     }
     if !values.items().any(|value| parse_quantity(&value) == Some(default_amount)) {
         values.invalid_value(default.value, "default value is not valid according to the requestPolicy", out);
@@ -112,14 +112,14 @@ fn check_range(
         return step.invalid("must be greater than zero", out);
     }
     if min_amount + step_size > capacity {
-        let text = format!("one step {} is larger than capacity value: {capacity}", min_amount + step_size);
-        step.invalid(&text, out);
+        let message = format!("one step {} is larger than capacity value: {capacity}", min_amount + step_size);
+        step.invalid(&message, out);
     }
     for (value, amount) in [(default, Some(default_amount)), (&max, parse_quantity(&max))] {
         let is_misaligned = amount.is_some_and(|amount| (amount - min_amount).value() % step_size.value().max(1) != 0);
         if is_misaligned {
-            let text = format!("value is not a multiple of a given step ({step_size}) from ({min_amount})");
-            step.invalid_value(value.value, &text, out);
+            let message = format!("value is not a multiple of a given step ({step_size}) from ({min_amount})");
+            step.invalid_value(value.value, &message, out);
         }
     }
 }

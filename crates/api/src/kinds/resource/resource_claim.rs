@@ -38,12 +38,12 @@ fn allocation_state(input: &CellInput<'_>) -> Value {
 /// The suffix in per-class quota resource names: `CLASS.deviceclass.resource.k8s.io/devices`.
 const DEVICE_CLASS_SUFFIX: &str = "deviceclass.resource.k8s.io/devices";
 /// The number of devices that a request with `allocationMode: All` is charged against a quota.
-const ALL_DEVICES: i64 = 32;
+const ALL_MODE_DEVICE_COUNT: i64 = 32;
 
 /// Returns the quota resource of a request's device class, and the requested number of devices.
 fn requested_devices(request: &Value) -> (SmolStr, Quantity) {
     let count = match tree::text(request, "allocationMode") {
-        "All" => ALL_DEVICES,
+        "All" => ALL_MODE_DEVICE_COUNT,
         _ => tree::int(request, "count").unwrap_or_default(),
     };
     let class = tree::text(request, "deviceClassName");
@@ -111,7 +111,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn quota_usage_is_the_maximum_number_of_devices_per_class() {
+    fn quota_usage_sums_requests_and_counts_the_largest_subrequest_per_class() {
         let exactly = |class: &str, count: i64| json!({"exactly": {"deviceClassName": class, "count": count}});
         let all = json!({"exactly": {"deviceClassName": "tpu", "allocationMode": "All"}});
         let alternative = |class: &str, count: i64| json!({"deviceClassName": class, "count": count});

@@ -17,7 +17,7 @@ const DEVICES_MAX: usize = 128;
 const COMPLEX_DEVICES_MAX: usize = 64;
 const COUNTER_SETS_MAX: usize = 8;
 
-const NODE_KEYS: [&str; 4] = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
+const NODE_SELECTION_FIELDS: [&str; 4] = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
 const NO_NODE_FIELD_MESSAGE: &str =
     "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
 const MULTIPLE_NODE_FIELDS_MESSAGE: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set";
@@ -71,7 +71,12 @@ impl Strategy for ResourceSlice {
             spec.field("pool").field("name").immutable(&old.field("pool").field("name"), out);
             ["driver", "nodeName"].iter().for_each(|key| spec.field(key).immutable(&old.field(key), out));
         }
-        device::require_exactly_one(&spec, &NODE_KEYS, (NO_NODE_FIELD_MESSAGE, MULTIPLE_NODE_FIELDS_MESSAGE), out);
+        device::require_exactly_one(
+            &spec,
+            &NODE_SELECTION_FIELDS,
+            (NO_NODE_FIELD_MESSAGE, MULTIPLE_NODE_FIELDS_MESSAGE),
+            out,
+        );
         let (devices, counters) = (spec.field("devices"), spec.field("sharedCounters"));
         if devices.is_present() && counters.is_present() {
             spec.invalid_value(&"".into(), "only one of `sharedCounters` or `devices` is allowed", out);

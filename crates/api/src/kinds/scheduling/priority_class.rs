@@ -38,7 +38,7 @@ impl Strategy for PriorityClass {
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        let Some(old) = old else { return validate_new(&root, out) };
+        let Some(old) = old else { return validate_create(&root, out) };
         let old = Field::root(old);
         for key in ["value", "preemptionPolicy"] {
             root.field(key).immutable(&old.field(key), out);
@@ -46,15 +46,15 @@ impl Strategy for PriorityClass {
     }
 }
 
-fn validate_new(root: &Field<'_, '_>, out: &mut Causes) {
+fn validate_create(root: &Field<'_, '_>, out: &mut Causes) {
     let (value, metadata) = (root.field("value"), root.field("metadata"));
     let name = metadata.field("name");
     if name.text().starts_with("system-") {
         if let Err(reason) =
             check_system_class(name.text(), value.int().unwrap_or(0), root.field("globalDefault").flag())
         {
-            let text = "priority class names with 'system-' prefix are reserved for system use only. error: ";
-            name.forbidden(&format!("{text}{reason}"), out);
+            let message_prefix = "priority class names with 'system-' prefix are reserved for system use only. error: ";
+            name.forbidden(&format!("{message_prefix}{reason}"), out);
         }
     } else if value.int().is_some_and(|v| v > HIGHEST_USER_PRIORITY) {
         value.forbidden(&format!("maximum allowed value of a user defined priority is {HIGHEST_USER_PRIORITY}"), out);
@@ -87,10 +87,10 @@ mod tests {
             (json!({"metadata": {"name": "system-node-critical"}, "value": 2_000_001_000}), ""),
             (json!({"metadata": {"name": "high"}, "value": 1, "preemptionPolicy": "Always"}), "preemptionPolicy"),
         ];
-        for (class, field) in cases {
+        for (class, invalid_field) in cases {
             let mut out = Causes::new();
-            validate_new(&Field::root(&class), &mut out);
-            assert_eq!(out.first().map_or("", |c| c.field.as_str()), field, "{class}");
+            validate_create(&Field::root(&class), &mut out);
+            assert_eq!(out.first().map_or("", |c| c.field.as_str()), invalid_field, "{class}");
         }
     }
 }

@@ -40,7 +40,7 @@ fn check_driver_name(name: &str) -> Result<(), String> {
 }
 
 /// Minimum interval between updates of a node's allocatable volume count, in seconds.
-const UPDATE_PERIOD_MIN: i64 = 10;
+const UPDATE_PERIOD_SECONDS_MIN: i64 = 10;
 
 struct CsiDriver;
 
@@ -71,8 +71,8 @@ impl Strategy for CsiDriver {
             modes.with_value(mode.value).one_of(&["Persistent", "Ephemeral"], out);
         }
         let period = spec.field("nodeAllocatableUpdatePeriodSeconds");
-        if period.int().is_some_and(|seconds| seconds < UPDATE_PERIOD_MIN) {
-            period.invalid(&format!("must be greater than or equal to {UPDATE_PERIOD_MIN} seconds"), out);
+        if period.int().is_some_and(|seconds| seconds < UPDATE_PERIOD_SECONDS_MIN) {
+            period.invalid(&format!("must be greater than or equal to {UPDATE_PERIOD_SECONDS_MIN} seconds"), out);
         }
         let Some(old) = old else { return };
         let old = Field::root(old);

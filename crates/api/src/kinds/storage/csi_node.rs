@@ -27,7 +27,7 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
-const DRIVER: GoStruct = GoStruct(&[
+const DRIVER_STRUCT: GoStruct = GoStruct(&[
     ("name", "Name", GoType::Text),
     ("nodeID", "NodeID", GoType::Text),
     ("topologyKeys", "TopologyKeys", GoType::Nullable),
@@ -52,7 +52,7 @@ impl Strategy for CsiNode {
                 .is_some_and(|old| immutable_fields(old) != immutable_fields(entry.value))
             {
                 // Kubernetes reports the type name `CSINodeDriver` instead of the entry's path.
-                root.field("CSINodeDriver").with_value(entry.value).invalid_struct(&DRIVER, IMMUTABLE, out);
+                root.field("CSINodeDriver").with_value(entry.value).invalid_struct(&DRIVER_STRUCT, IMMUTABLE, out);
             }
         }
     }

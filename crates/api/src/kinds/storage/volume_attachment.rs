@@ -28,12 +28,12 @@ pub(super) fn kind_def() -> KindDef {
 
 struct VolumeAttachment;
 
-const SPEC: GoStruct = GoStruct(&[
+const SPEC_STRUCT: GoStruct = GoStruct(&[
     ("attacher", "Attacher", GoType::Text),
-    ("source", "Source", GoType::Struct(&SOURCE)),
+    ("source", "Source", GoType::Struct(&SOURCE_STRUCT)),
     ("nodeName", "NodeName", GoType::Text),
 ]);
-const SOURCE: GoStruct = GoStruct(&[
+const SOURCE_STRUCT: GoStruct = GoStruct(&[
     ("persistentVolumeName", "PersistentVolumeName", GoType::Nullable),
     ("inlineVolumeSpec", "InlineVolumeSpec", GoType::Nullable),
 ]);
@@ -56,7 +56,7 @@ impl Strategy for VolumeAttachment {
         let root = Field::root(obj);
         let spec = root.field("spec");
         match old {
-            Some(old) if tree::at(old, "spec") != Some(spec.value) => spec.invalid_struct(&SPEC, IMMUTABLE, out),
+            Some(old) if tree::at(old, "spec") != Some(spec.value) => spec.invalid_struct(&SPEC_STRUCT, IMMUTABLE, out),
             Some(_) => {}
             None => validate_spec(&spec, out),
         }
