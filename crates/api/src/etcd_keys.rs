@@ -1,14 +1,14 @@
 //! The keys under which kube-apiserver stores objects in etcd: `/registry/RESOURCE/[NAMESPACE/]NAME`.
 //!
-//! Built-in resources have no group in their keys, and a few have older names. Custom resources, their definitions and
-//! APIServices have their group before the resource.
+//! The keys of built-in resources omit the API group, and a few use a legacy name, such as `minions` for nodes. The
+//! keys of custom resources, CustomResourceDefinitions and APIServices have the group before the resource.
 
 use crate::kind::KindDef;
 use crate::kinds;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// The prefix of all objects.
+/// The prefix that the keys of all objects share.
 pub const ROOT: &str = "/registry/";
 
 /// Built-in resources whose key path differs from their plural name, as (group, plural, path).
@@ -22,7 +22,7 @@ const SPECIAL_PATHS: &[(&str, &str, &str)] = &[
     ("networking.k8s.io", "ingresses", "ingress"),
 ];
 
-/// Built-in resources by path.
+/// Built-in resources, indexed by the path that identifies them in a key.
 static BY_PATH: LazyLock<HashMap<&'static str, &'static KindDef>> =
     LazyLock::new(|| stored_kinds().map(|def| (key_path(def), def)).collect());
 

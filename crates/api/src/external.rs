@@ -1,8 +1,8 @@
 //! Access to the external services that authentication, authorisation and admission decisions depend on, and a cache of
 //! their responses.
 //!
-//! Decisions are synchronous. A decision that needs a response that is not cached returns an [`ExternalCall`]. The
-//! caller runs that call, which fills the [`ExpiringCache`], and then repeats the decision.
+//! Decisions are synchronous, so they cannot wait for a response. If the response is not cached, the decision returns
+//! an [`ExternalCall`]. The caller awaits that call, which fills the [`ExpiringCache`], and then repeats the decision.
 
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
@@ -12,10 +12,11 @@ use std::sync::{PoisonError, RwLock};
 /// A pending HTTP response body, or the reason why the request failed.
 pub type HttpFuture<'a> = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send + 'a>>;
 
-/// A call to an external service. Its result takes effect when the decision is repeated.
+/// A call to an external service. It caches the response, which the decision uses when it is repeated.
 pub type ExternalCall<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
-/// Fetches documents over HTTPS. Implementations limit time and size and follow no redirects.
+/// Fetches documents over HTTPS. Implementations limit the request's duration and the response's size, and follow no
+/// redirects.
 pub trait HttpClient: Send + Sync {
     /// Sends a GET request.
     fn get<'a>(&'a self, url: &'a str) -> HttpFuture<'a>;

@@ -1,6 +1,6 @@
-//! Read-only access to JSON documents, independent of the type that holds them.
+//! Read-only access to JSON documents, independent of the Rust type that stores them.
 //!
-//! Schema validation, pruning and CEL read objects through [`Json`], so they do not depend on the document type.
+//! Schema validation, pruning and CEL read objects through [`Json`], so they work with any such type.
 
 /// A view of one JSON value. Copying it copies no data.
 #[derive(Clone, Copy)]
@@ -50,7 +50,7 @@ pub trait JsonObject: Send + Sync {
 }
 
 impl<'a> Json<'a> {
-    /// Returns the type's name in JSON schema.
+    /// Returns the JSON Schema name of the value's type.
     pub fn type_name(self) -> &'static str {
         match self {
             Self::Null => "null",

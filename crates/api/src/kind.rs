@@ -21,20 +21,21 @@ use std::sync::Arc;
 pub struct ServedVersion {
     /// API version, for example `v1`.
     pub version: SmolStr,
-    /// The OpenAPI definition (`io.k8s.api.core.v1.Pod`); key into [`crate::schema`].
+    /// The name of the OpenAPI definition, such as `io.k8s.api.core.v1.Pod`, which is looked up in [`crate::schema`].
     pub schema: SmolStr,
-    /// Converts the stored form to this version; None when they are equal.
+    /// Converts an object from its stored form to this version; None if no conversion is needed.
     pub from_stored: Option<fn(&mut Value)>,
-    /// Converts this version to the stored form; None when they are equal.
+    /// Converts an object from this version to its stored form; None if no conversion is needed.
     pub to_stored: Option<fn(&mut Value)>,
-    /// `{"kind":"Pod","apiVersion":"v1",`: replaces the opening brace of an object's stored bytes in responses.
+    /// The start of an object's JSON in responses, such as `{"kind":"Pod","apiVersion":"v1",`. Stored objects lack
+    /// these two fields, so this prefix replaces their opening brace.
     pub prefix: Arc<str>,
     /// The schema of a custom resource, which is used instead of an entry in [`crate::schema`].
     pub custom: Option<Arc<dyn CustomVersion>>,
 }
 
 impl ServedVersion {
-    /// Returns the schema for apply and field ownership.
+    /// Returns the root of the schema that server-side apply and field ownership tracking use.
     pub fn node(&self) -> Option<SchemaNode> {
         match &self.custom {
             Some(custom) => Some(custom.node().clone()),
@@ -74,7 +75,7 @@ pub enum Scope {
     Cluster,
 }
 
-/// The rule for names of a kind.
+/// The rule that the names of a kind's objects must follow.
 #[derive(Debug, Clone, Copy)]
 pub enum NameRule {
     /// DNS-1123 subdomain, up to 253 bytes.
@@ -96,11 +97,11 @@ pub enum Support {
     Full,
     /// Served with a Warning header, because no controller acts on its objects yet.
     StoredOnly,
-    /// Not served, since ignoring its objects would be unsafe.
+    /// Not served, because it would be unsafe to accept its objects and then ignore them.
     NotServed,
 }
 
-/// A subresource and the kind of its body.
+/// A subresource, and the kind that its request and response bodies have.
 #[derive(Debug, Clone)]
 pub struct Subresource {
     /// `status`, `scale`, `log`, ...
@@ -126,7 +127,7 @@ pub struct Column {
     pub format: SmolStr,
     /// The description.
     pub description: ColumnHelp,
-    /// 0 is shown by default, 1 with `-o wide`.
+    /// Columns with priority 0 are shown by default, those with priority 1 only with `-o wide`.
     pub priority: i32,
     /// The source of the cell's value.
     pub cell: Cell,
@@ -137,7 +138,7 @@ pub struct Column {
 pub enum ColumnHelp {
     /// A literal description.
     Text(SmolStr),
-    /// The documentation of the field at a dotted path of the stored object.
+    /// The documentation of the field at this dotted path in the stored object.
     Field(SmolStr),
 }
 
@@ -150,11 +151,11 @@ pub enum Cell {
     Age,
     /// metadata.creationTimestamp
     Created,
-    /// The value at a dotted path of the stored object, or `missing` when there is none.
+    /// The value at a dotted path in the stored object, or a placeholder if there is none.
     Path {
         /// For example `spec.nodeName`.
         path: SmolStr,
-        /// Replaces an absent, null or empty value.
+        /// The placeholder that is shown if the value is absent, null or empty.
         missing: Value,
     },
     /// Computed from the object.
@@ -166,7 +167,7 @@ pub enum Cell {
 }
 
 impl Cell {
-    /// Returns the cell of one object.
+    /// Computes the cell's value for one object.
     pub fn read(&self, input: &CellInput<'_>) -> CellValue {
         let value = match self {
             Self::Age => return CellValue::age(input.metadata.creation_timestamp),
@@ -215,11 +216,11 @@ pub struct SelectableField {
     pub path: SmolStr,
     /// An older, alternative name (`spec.host`).
     pub alias: Option<SmolStr>,
-    /// Dotted path in the stored object; differs from `path` when another version is stored.
+    /// Dotted path in the stored object. It differs from `path` if the field is stored under another name.
     pub source: SmolStr,
     /// Dotted path that is read when there is nothing at `source`.
     pub fallback: Option<SmolStr>,
-    /// The value of an absent field: empty, except for booleans and counts.
+    /// The value that selectors see if the field is absent. It is empty, except for booleans and counts.
     pub missing: SmolStr,
 }
 
@@ -235,15 +236,15 @@ impl SelectableField {
     }
 }
 
-/// The definition of a kind. Built-in kinds are rows of [`crate::kinds`]'s table; a CustomResourceDefinition
-/// builds the same struct at run time.
+/// The definition of a kind. The built-in kinds are listed in [`crate::kinds`]; for custom resources, the same struct
+/// is built at run time from the CustomResourceDefinition.
 #[derive(Debug, Clone)]
 pub struct KindDef {
     /// API group; empty for core.
     pub group: SmolStr,
     /// Kind.
     pub kind: SmolStr,
-    /// `KindList`.
+    /// The kind of a list of these objects, such as `PodList`.
     pub list_kind: SmolStr,
     /// Plural resource name.
     pub plural: SmolStr,
@@ -255,24 +256,25 @@ pub struct KindDef {
     pub categories: Vec<SmolStr>,
     /// Scope.
     pub scope: Scope,
-    /// Verbs of the resource itself.
+    /// The verbs that the resource supports, not counting those of its subresources.
     pub verbs: Vec<SmolStr>,
     /// Subresources.
     pub subresources: Vec<Subresource>,
     /// Served versions, preferred first.
     pub served: Vec<ServedVersion>,
-    /// Index into `served` of the stored version.
+    /// The stored version, as an index into `served`.
     pub storage_version: usize,
     /// The `(group, plural)` of the resource whose storage this kind shares, as events.k8s.io does with core events.
     /// None if the kind has its own storage.
     pub storage_resource: Option<(SmolStr, SmolStr)>,
     /// Selectable fields besides metadata.name and metadata.namespace.
     pub selectable_fields: Vec<SelectableField>,
-    /// Index into `selectable_fields` of the field that selectors use most often. Set for kinds with many objects.
+    /// The position in `selectable_fields` of the field that objects are indexed by, which is the one that selectors
+    /// use most often. Set only for kinds with many objects.
     pub indexed_field: Option<usize>,
     /// Columns of `kubectl get`.
     pub columns: Vec<Column>,
-    /// Name rule.
+    /// The rule that object names must follow.
     pub name_rule: NameRule,
     /// The level of support for the kind in this build.
     pub support: Support,
@@ -280,7 +282,7 @@ pub struct KindDef {
     pub ttl: Option<u64>,
     /// True when objects are encrypted at rest.
     pub encrypted: bool,
-    /// True when a PUT of a missing object creates it.
+    /// True when a PUT request creates the object if it does not exist.
     pub create_on_update: bool,
     /// True when a PUT must contain metadata.resourceVersion.
     pub requires_resource_version: bool,
@@ -288,7 +290,7 @@ pub struct KindDef {
     pub pod_template: Option<&'static str>,
     /// The deprecation warning that is returned with every response.
     pub deprecated: Option<SmolStr>,
-    /// True while the definition of this custom resource is being deleted: no object can be created.
+    /// True while this custom resource's CustomResourceDefinition is being deleted. No objects can be created then.
     pub terminating: bool,
     /// Paths for the `scale` subresource. If None, the paths of the built-in kinds are used.
     pub scale: Option<ScalePaths>,
@@ -340,7 +342,7 @@ impl KindDef {
     pub fn stored_version(&self) -> &ServedVersion {
         &self.served[self.storage_version]
     }
-    /// Returns `v1` or `apps/v1`.
+    /// Returns the `apiVersion` for a served version, such as `v1` or `apps/v1`.
     pub fn api_version(&self, served: &ServedVersion) -> String {
         if self.group.is_empty() { served.version.to_string() } else { format!("{}/{}", self.group, served.version) }
     }
@@ -361,7 +363,7 @@ impl KindDef {
 /// Collects validation failures with their field paths; see [`crate::validate`].
 pub type Causes = Vec<crate::error::Cause>;
 
-/// The context of a validation.
+/// Information about the request, for a strategy that prepares or validates an object.
 #[derive(Debug, Clone, Copy)]
 pub struct Context<'a> {
     /// The definition of the kind.
@@ -388,23 +390,24 @@ pub enum Pool {
 pub struct AllocationRequest {
     /// The range.
     pub pool: Pool,
-    /// The protocol of a port, or the IP family of an address. The same port number can be allocated once per protocol.
+    /// The protocol for a port, or the IP family for an address. The same port number can be allocated once per
+    /// protocol.
     pub class: SmolStr,
     /// The requested value; None requests any free value.
     pub value: Option<SmolStr>,
-    /// JSON pointers (RFC 6901) to the fields that get the value; a pointer's parent must exist.
+    /// JSON pointers (RFC 6901) to the fields that receive the allocated value. The parent of each field must exist.
     pub pointers: Vec<String>,
 }
 
 /// The metadata fields that clients write.
 pub const CLIENT_WRITABLE_METADATA: [&str; 4] = ["annotations", "finalizers", "labels", "ownerReferences"];
 
-/// A kind's behaviour. The defaults of all methods suit a plain kind.
+/// Kind-specific behaviour. The default methods suit a kind that needs no special handling.
 ///
-/// Trees are in the stored version. On update, `old` is the stored object.
+/// Objects are passed as JSON in the stored version. On update, `old` is the object that is currently stored.
 pub trait Strategy: Send + Sync + 'static {
-    /// Sets Kubernetes' defaults; idempotent. Runs only in the codec, for request bodies and stored bytes
-    /// alike.
+    /// Sets Kubernetes' defaults; must be idempotent. Only the codec calls it, when it decodes a request body or a
+    /// stored object.
     fn set_defaults(&self, _obj: &mut Value) {}
     /// True if [`Strategy::set_defaults`] reads and changes nothing but the spec. The codec then skips it for a patch
     /// that leaves the spec unchanged.
@@ -414,7 +417,7 @@ pub trait Strategy: Send + Sync + 'static {
     /// Clears fields that a client may not set, and restores fields whose changes an update silently ignores. The
     /// caller has already separated status and spec and merged the system metadata.
     fn prepare(&self, _ctx: &Context<'_>, _obj: &mut Value, _old: Option<&Value>) {}
-    /// Validates the object, and on update its immutable fields.
+    /// Validates the object. On update, also checks that its immutable fields are unchanged.
     fn validate(&self, _ctx: &Context<'_>, _obj: &Value, _old: Option<&Value>, _causes: &mut Causes) {}
     /// Validates the object like [`Strategy::validate`], and returns the warnings found along the way.
     fn validate_and_warn(
@@ -431,7 +434,7 @@ pub trait Strategy: Send + Sync + 'static {
     fn warnings(&self, _ctx: &Context<'_>, _obj: &Value, _old: Option<&Value>) -> Vec<String> {
         Vec::new()
     }
-    /// True when the desired state has changed, which increases the generation. The default compares everything
+    /// True when the desired state has changed, which increments the generation. By default, this compares everything
     /// but metadata and status.
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
         let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new != old };
@@ -449,9 +452,9 @@ pub trait Strategy: Send + Sync + 'static {
     fn grace_period(&self, _obj: &Value, _requested: Option<i64>) -> Option<i64> {
         None
     }
-    /// Records the creator in a new object, before [`Strategy::prepare`].
+    /// Records the requesting user in a new object. Called before [`Strategy::prepare`].
     fn set_creator(&self, _obj: &mut Value, _user: &UserInfo) {}
-    /// True when a new object keeps the status that its creator sends (nodes).
+    /// True when a new object keeps the status from the create request, as Nodes do.
     fn keeps_status_on_create(&self) -> bool {
         false
     }
@@ -459,9 +462,9 @@ pub trait Strategy: Send + Sync + 'static {
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
         &[]
     }
-    /// Marks an object whose deletion has begun but cannot complete yet (a namespace becomes Terminating).
+    /// Marks an object whose deletion has begun but cannot complete yet. For example, a namespace becomes Terminating.
     fn mark_terminating(&self, _obj: &mut Value) {}
-    /// True when a deletion must wait for more than metadata.finalizers (spec.finalizers of a namespace).
+    /// True when something other than metadata.finalizers delays the deletion, such as a namespace's spec.finalizers.
     fn blocks_deletion(&self, _obj: &Value) -> bool {
         false
     }
@@ -478,15 +481,15 @@ pub trait Strategy: Send + Sync + 'static {
     fn returns_deleted_object(&self) -> bool {
         false
     }
-    /// Returns the values that the object allocates from the cluster's shared ranges. The API server assigns a free
-    /// value to each request that has none, in the same transaction as the write.
+    /// Returns the values that the object allocates from the cluster's shared ranges. If an allocation request
+    /// specifies no value, the API server picks a free one, in the same transaction as the write.
     fn allocation_requests(&self, _obj: &Value) -> Vec<AllocationRequest> {
         Vec::new()
     }
     /// Returns how much of its namespace's quotas the object uses, apart from the generic object count
     /// (`count/RESOURCE`).
     fn usage(&self, def: &KindDef, _obj: &Value) -> ResourceList {
-        // The legacy counts, which are named after the resource alone, exist only for the core group.
+        // The legacy object counts, such as `pods` without the `count/` prefix, exist only for the core group.
         let legacy_count = def.group.is_empty().then(|| (def.plural.clone(), Quantity::from_int(1)));
         legacy_count.into_iter().collect()
     }
@@ -498,7 +501,7 @@ pub trait Strategy: Send + Sync + 'static {
     fn in_scope(&self, _obj: &Value, _scope: &QuotaScope) -> bool {
         false
     }
-    /// Returns an error message if the object omits a field that it must set because the quota limits it.
+    /// Returns an error message if the quota limits a resource for which the object specifies no request or limit.
     fn missing_for_quota(&self, _obj: &Value, _quota: &Quota) -> Option<String> {
         None
     }
@@ -530,7 +533,7 @@ impl std::fmt::Debug for dyn Strategy {
 pub struct DefaultStrategy;
 impl Strategy for DefaultStrategy {}
 
-/// Returns the cells of a row, column by column.
+/// Returns the cells of an object's Table row, one for each column.
 pub fn column_cells(def: &KindDef, obj: &Value, metadata: &ObjectMeta) -> Vec<CellValue> {
     let input = CellInput { obj, metadata };
     def.columns.iter().map(|c| c.cell.read(&input)).collect()

@@ -1,7 +1,7 @@
-//! Kubernetes' API model: kinds as data, the codec, metadata rules, statuses.
+//! The Kubernetes API model: the definitions of all kinds, the codec, the rules for metadata, and API errors.
 //!
-//! This crate uses no tokio, no IO and no clock; code that needs the time or other objects gets them through
-//! [`environment`]. It depends on no other crate of the project.
+//! This crate does not use tokio, perform IO or read the clock; code that needs the current time or other API objects
+//! gets them through [`environment`]. It depends on no other Kybern crate.
 //!
 //! Entry points: [`kinds::table`] lists every built-in kind, and [`kinds::find`] returns the definition of a resource.
 //! [`codec`] decodes (parses, prunes and defaults) and encodes objects. [`object::Object`] holds an object's bytes and

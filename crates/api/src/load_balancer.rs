@@ -1,5 +1,5 @@
-//! Definitions shared by the controller that assigns load balancer addresses and the nodes that announce them:
-//! user-defined address pools, and the condition of a Service whose address comes from a pool.
+//! Definitions shared by the controller that assigns load balancer addresses and the nodes that announce them on the
+//! network: user-defined address pools, and the condition that marks a Service whose address comes from a pool.
 
 use ipnet::IpNet;
 use std::collections::BTreeMap;
@@ -14,11 +14,11 @@ pub const NODE_CLASS: &str = "kybern.io/node";
 /// The `loadBalancerClass` of Services that only get pool addresses: from the default pool, or from any pool if there
 /// is no default pool.
 pub const POOL_CLASS: &str = "kybern.io/pool";
-/// Condition of a Service: `True` means that its addresses come from a pool, and that one node at a time
+/// A Service condition. `True` means that the Service's addresses come from a pool, and that one node at a time
 /// announces them.
 pub const ANNOUNCED_CONDITION: &str = "kybern.io/Announced";
 
-/// A range of addresses, inclusive.
+/// An inclusive range of IP addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressRange {
     first: IpAddr,
@@ -30,8 +30,8 @@ pub struct AddressRange {
 pub struct Pools(BTreeMap<String, Vec<AddressRange>>);
 
 impl AddressRange {
-    /// Parses `FIRST-LAST`, a network, or a single address. The first and the last address of an IPv4 network
-    /// are excluded, since they may be the link's network and broadcast addresses.
+    /// Parses `FIRST-LAST`, a network in CIDR notation, or a single address. The first and last addresses of an IPv4
+    /// network larger than /31 are excluded, since they may be the link's network and broadcast addresses.
     ///
     /// # Errors
     /// A one-line message if the text is not a valid range.
@@ -94,7 +94,7 @@ fn to_u128(address: IpAddr) -> u128 {
 }
 
 impl Pools {
-    /// Parses the ConfigMap's data. Invalid entries are skipped and reported.
+    /// Parses the data in the pools' ConfigMap. Invalid entries are skipped; the second return value describes them.
     pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut pools, mut problems) = (BTreeMap::new(), Vec::new());
         for (name, text) in data {

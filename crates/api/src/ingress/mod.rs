@@ -17,13 +17,13 @@ use std::collections::HashMap;
 
 /// The controller name in IngressClasses that Kybern serves.
 pub const CONTROLLER: &str = "kybern.io/ingress";
-/// The class that every cluster has from the start.
+/// The IngressClass that exists in every new cluster.
 pub const DEFAULT_CLASS: &str = "kybern";
 /// The proxy's service account, in [`NAMESPACE`].
 pub const SERVICE_ACCOUNT: &str = "ingress";
 /// The namespace of the proxy's service account.
 pub const NAMESPACE: &str = "kube-system";
-/// Node label whose value `false` excludes the node from serving Ingress.
+/// Node label that, when set to `false`, stops the node from serving Ingresses.
 pub const NODE_LABEL: &str = "kybern.io/ingress";
 /// IngressClass annotation with a label selector for the nodes that serve the class. By default, all nodes serve it.
 pub const NODE_SELECTOR: &str = "kybern.io/node-selector";
@@ -37,10 +37,10 @@ pub struct ServedClass {
 }
 
 impl ServedClass {
-    /// Reads a class; returns None when another controller serves it.
+    /// Parses an IngressClass. Returns None if another controller serves it.
     ///
     /// # Errors
-    /// When it is malformed, or has an invalid node selector. No node serves such a class.
+    /// When the IngressClass is malformed or has an invalid node selector. No node serves such a class.
     pub fn from_object(object: &Object) -> Result<Option<Self>, String> {
         let view: ClassView = object.deserialize().map_err(|e| e.to_string())?;
         if view.spec.controller != CONTROLLER {

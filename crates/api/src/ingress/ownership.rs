@@ -1,8 +1,8 @@
 //! Ownership of hosts and paths.
 //!
 //! A host belongs to the namespace of the oldest Ingress that names it; other namespaces cannot add paths to it. Within
-//! that namespace, the paths of several Ingresses are merged. Any namespace may add paths in rules without a host. If
-//! the same path occurs twice, the older Ingress wins.
+//! that namespace, the paths of several Ingresses are merged. Rules without a host are open to all namespaces. If the
+//! same path occurs twice, the older Ingress wins.
 
 use super::{Ingress, Path, PathType};
 use smol_str::SmolStr;
@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-/// The hosts and paths that have been assigned. Ingresses must be added in the order of [`compare_age`].
+/// Records which Ingress owns each host and path. Ingresses must be added in the order given by [`compare_age`].
 #[derive(Debug, Default)]
 pub struct HostOwnership {
     hosts: HashMap<SmolStr, Owner>,
@@ -27,7 +27,7 @@ struct Owner {
 /// The rules of an Ingress that take effect.
 #[derive(Debug, Default)]
 pub struct AcceptedRules<'a> {
-    /// The hosts that the Ingress's namespace owns, each with the accepted paths of this Ingress.
+    /// The hosts that the Ingress's namespace owns, each with this Ingress's accepted paths for that host.
     pub rules: Vec<(&'a SmolStr, Vec<&'a Path>)>,
     /// The TLS hosts that the Ingress's namespace owns, each with the name of its Secret.
     pub certificates: Vec<(&'a SmolStr, &'a SmolStr)>,
@@ -37,7 +37,7 @@ pub struct AcceptedRules<'a> {
     pub conflicts: Vec<String>,
 }
 
-/// Orders Ingresses by age, oldest first, then by name.
+/// Orders Ingresses by age, oldest first, then by namespace and name.
 pub fn compare_age(a: &Ingress, b: &Ingress) -> Ordering {
     (a.created, &a.namespace, &a.name).cmp(&(b.created, &b.namespace, &b.name))
 }

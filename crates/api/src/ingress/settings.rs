@@ -1,4 +1,5 @@
-//! The annotations of an Ingress: a closed set of settings, never raw configuration.
+//! Parses the annotations of an Ingress. They select from a fixed set of settings and cannot inject raw proxy
+//! configuration.
 
 use crate::meta::quantity::Quantity;
 use std::collections::BTreeMap;
@@ -6,9 +7,9 @@ use std::time::Duration;
 
 const PREFIX: &str = "kybern.io/";
 const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
-/// The annotation with the rewrite target, without its prefix.
+/// The name of the rewrite target annotation, without its prefix.
 pub const REWRITE: &str = "rewrite-target";
-/// Annotations that are also accepted with the prefix of ingress-nginx.
+/// Annotations that are also accepted with the ingress-nginx prefix.
 const NGINX_COMPATIBLE: [&str; 4] = ["backend-protocol", "proxy-body-size", "ssl-redirect", REWRITE];
 /// Default time within which a backend must start its response.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,19 +30,19 @@ pub struct Settings {
     pub sticky: bool,
     /// Time within which a backend must start its response.
     pub timeout: Duration,
-    /// The backends' protocol. If None, the protocol of the Service's port is used.
+    /// The protocol for connections to the backends. If None, the Service's port determines it.
     pub protocol: Option<Protocol>,
 }
 
 /// The protocol of a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
-    /// HTTP/1.1, upgrades included.
+    /// HTTP/1.1, including protocol upgrades such as WebSocket.
     #[default]
     Http1,
     /// HTTP/1.1 over TLS.
     Https,
-    /// HTTP/2 without TLS: gRPC.
+    /// HTTP/2 without TLS, as used for gRPC.
     H2c,
     /// HTTP/2 over TLS.
     H2,
@@ -72,10 +73,10 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Returns the settings, and messages about invalid annotations, which are ignored.
+    /// Parses the settings from annotations. Invalid annotations are ignored; the second return value describes them.
     pub fn read(annotations: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut settings, mut problems) = (Self::default(), Vec::new());
-        // When both spellings of a name are present, Kybern's takes precedence.
+        // If an annotation is present with both prefixes, the one with Kybern's prefix takes precedence.
         let native = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(PREFIX)?, v)));
         let aliases = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(NGINX_PREFIX)?, v)));
         let aliases = aliases.filter(|(_, name, _)| {
@@ -94,7 +95,7 @@ impl Settings {
             "proxy-body-size" => self.body_size = parse_size(value)?,
             "ssl-redirect" => self.ssl_redirect = parse_bool(value)?,
             REWRITE if value.starts_with('/') || value.starts_with('$') => self.rewrite = Some(value.to_owned()),
-            REWRITE => return Err("must begin with / or a capture".to_owned()),
+            REWRITE => return Err("must begin with / or a capture group reference such as $1".to_owned()),
             "sticky-sessions" => self.sticky = parse_bool(value)?,
             "proxy-timeout" => self.timeout = parse_timeout(value)?,
             "backend-protocol" => self.protocol = Some(parse_protocol(value)?),
@@ -176,8 +177,8 @@ mod tests {
         assert_eq!(problems, [""; 0]);
     }
 
-    /// CVE-2021-25742, CVE-2025-1974: annotations were copied into the proxy's configuration, which could run
-    /// programs.
+    /// Guards against flaws like CVE-2021-25742 and CVE-2025-1974: ingress-nginx copied annotations into its proxy's
+    /// configuration, which let them run programs.
     #[test]
     fn annotations_cannot_inject_raw_configuration() {
         for name in ["configuration-snippet", "server-snippet", "auth-snippet", "auth-url", "mirror-target"] {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 const LEGACY_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 /// Characters that make a path a regular expression.
 const REGEX_CHARACTERS: &[char] = &['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '^', '$', '\\'];
-/// Maximum size of a compiled expression, in bytes.
+/// Maximum size of a compiled regular expression, in bytes.
 const REGEX_SIZE_LIMIT: usize = 64 << 10;
 
 /// An Ingress.
@@ -30,11 +30,11 @@ pub struct Ingress {
     pub rules: Vec<Rule>,
     /// The backend for requests that match no rule.
     pub default: Option<Backend>,
-    /// Certificates.
+    /// The entries in `spec.tls`.
     pub tls: Vec<Tls>,
 }
 
-/// The paths of one host.
+/// The paths for one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rule {
     /// A host name or a wildcard such as `*.example.com`. Empty for a rule that applies to all hosts that no other rule
@@ -56,11 +56,12 @@ pub struct Path {
 }
 
 impl Path {
-    /// Returns the path's regular expression. Only paths of type ImplementationSpecific in an Ingress with a rewrite
-    /// target have one. It is case-insensitive and anchored at the start of the request path.
+    /// Compiles the path as a case-insensitive regular expression that is anchored at the start of the request path.
+    /// Returns None unless the Ingress has a rewrite target, the path's type is ImplementationSpecific and the path
+    /// contains regular expression syntax.
     ///
     /// # Errors
-    /// When it is malformed or too large.
+    /// When the regular expression is malformed or too large.
     pub fn expression(&self, has_rewrite_target: bool) -> Result<Option<Regex>, regex::Error> {
         if !has_rewrite_target || self.kind != PathType::ImplementationSpecific || !self.path.contains(REGEX_CHARACTERS)
         {
@@ -83,7 +84,7 @@ pub enum PathType {
     ImplementationSpecific,
 }
 
-/// A port of a Service in the Ingress' namespace.
+/// A port of a Service in the Ingress's namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Backend {
     /// The Service.
@@ -101,12 +102,12 @@ pub enum Port {
     Number(u16),
 }
 
-/// A certificate.
+/// An entry in `spec.tls`: a certificate and the hosts that it is used for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The hosts of the certificate. If empty, the hosts of the rules are used.
+    /// The hosts that the certificate is used for. If empty, it is used for the hosts in the Ingress's rules.
     pub hosts: Vec<SmolStr>,
-    /// The Secret.
+    /// The name of the Secret that holds the certificate.
     pub secret: SmolStr,
 }
 
@@ -135,12 +136,12 @@ impl Ingress {
     pub fn key(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
-    /// Returns the hosts of the rules and certificates.
+    /// Returns the hosts that the rules and the TLS entries name.
     pub fn hosts(&self) -> impl Iterator<Item = &SmolStr> {
         let hosts = self.rules.iter().map(|r| &r.host).chain(self.tls.iter().flat_map(|t| &t.hosts));
         hosts.filter(|h| !h.is_empty())
     }
-    /// Returns the Secrets with the certificates.
+    /// Returns the names of the Secrets that hold the certificates.
     pub fn secrets(&self) -> impl Iterator<Item = &SmolStr> {
         self.tls.iter().map(|t| &t.secret).filter(|s| !s.is_empty())
     }
@@ -149,7 +150,7 @@ impl Ingress {
         let paths = self.rules.iter().flat_map(|r| &r.paths).filter_map(|p| p.backend.as_ref());
         paths.chain(&self.default)
     }
-    /// Returns the hosts of a certificate.
+    /// Returns the hosts that the certificate in `tls` is used for.
     pub fn certificate_hosts<'a>(&'a self, tls: &'a Tls) -> impl Iterator<Item = &'a SmolStr> {
         let rule_hosts = tls.hosts.is_empty().then(|| self.rules.iter().map(|r| &r.host));
         tls.hosts.iter().chain(rule_hosts.into_iter().flatten()).filter(|h| !h.is_empty())

@@ -16,7 +16,7 @@ const ALL_VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "li
 pub(crate) struct KindDefBuilder(KindDef);
 
 impl KindDefBuilder {
-    /// Starts the definition of a kind of `group` (empty for core) that is served and stored as `version`.
+    /// Starts the definition of a kind in `group` (empty for core) that is served and stored as `version`.
     pub(crate) fn new(group: &str, version: &str, kind: &str, plural: &str) -> Self {
         Self(KindDef {
             group: group.into(),
@@ -86,19 +86,20 @@ impl KindDefBuilder {
         });
         self
     }
-    /// Stores the objects under the same resource of another group, converted to that group's format.
+    /// Shares storage with the resource that has the same plural name in `group`. The two functions convert objects
+    /// from and to that group's format.
     pub(crate) fn stored_as(mut self, group: &str, from_stored: fn(&mut Value), to_stored: fn(&mut Value)) -> Self {
         self.0.storage_resource = Some((group.into(), self.0.plural.clone()));
         self.0.served[0].from_stored = Some(from_stored);
         self.0.served[0].to_stored = Some(to_stored);
         self
     }
-    /// Adds a subresource whose body is a kind of the same group and version.
+    /// Adds a subresource whose request and response bodies have the given kind, in this kind's group and version.
     pub(crate) fn subresource(self, name: &str, kind: &str, verbs: &[&str]) -> Self {
         let (group, version) = (self.0.group.clone(), self.0.served[0].version.clone());
         self.subresource_in_group(name, &group, &version, kind, verbs)
     }
-    /// Adds a subresource whose body is a kind of another group.
+    /// Adds a subresource whose request and response bodies have a kind from another group.
     pub(crate) fn subresource_in_group(
         mut self,
         name: &str,
@@ -125,11 +126,11 @@ impl KindDefBuilder {
     pub(crate) fn scale(self) -> Self {
         self.subresource_in_group("scale", "autoscaling", "v1", "Scale", &READ_WRITE_VERBS)
     }
-    /// Adds a selectable field with the same path as in the stored form.
+    /// Adds a field that field selectors can use. It has the same path in selectors as in the stored object.
     pub(crate) fn selectable_field(self, path: &str) -> Self {
         self.selectable_field_from(path, path)
     }
-    /// Adds a selectable field that has the value `default` if it is absent.
+    /// Adds a selectable field, with the value that selectors see if the field is absent.
     pub(crate) fn selectable_field_or(mut self, path: &str, default: &str) -> Self {
         self.0.selectable_fields.push(SelectableField {
             path: path.into(),
@@ -140,26 +141,27 @@ impl KindDefBuilder {
         });
         self
     }
-    /// Adds a selectable field whose value is at the path `source` in the stored form.
+    /// Adds a selectable field that selectors call `path`, and whose value is read from `source` in the stored object.
     pub(crate) fn selectable_field_from(mut self, path: &str, source: &str) -> Self {
         let missing = SmolStr::default();
         let (path, source) = (path.into(), source.into());
         self.0.selectable_fields.push(SelectableField { path, alias: None, source, fallback: None, missing });
         self
     }
-    /// Sets the field to read when the selectable field that was added last is empty.
+    /// Gives the most recently added selectable field a fallback path, which is read if the field itself is empty.
     pub(crate) fn fallback(mut self, fallback: &str) -> Self {
         if let Some(last) = self.0.selectable_fields.last_mut() {
             last.fallback = Some(fallback.into());
         }
         self
     }
-    /// Indexes the selectable field that was added last. A kind has one index, for its most common field selector.
+    /// Indexes objects by the most recently added selectable field. A kind can have only one index, which should serve
+    /// its most common field selector.
     pub(crate) fn index_last_field(mut self) -> Self {
         self.0.indexed_field = self.0.selectable_fields.len().checked_sub(1);
         self
     }
-    /// Adds an alias for the selectable field that was added last.
+    /// Adds an alias for the most recently added selectable field.
     pub(crate) fn alias(mut self, alias: &str) -> Self {
         if let Some(last) = self.0.selectable_fields.last_mut() {
             last.alias = Some(alias.into());
@@ -197,7 +199,7 @@ impl KindDefBuilder {
         self.0.encrypted = true;
         self
     }
-    /// Allows a PUT request to create a missing object.
+    /// Allows a PUT request to create the object if it does not exist.
     pub(crate) fn create_on_update(mut self) -> Self {
         self.0.create_on_update = true;
         self
@@ -232,7 +234,7 @@ fn served_version(group: &str, version: &str, kind: &str) -> ServedVersion {
     }
 }
 
-/// Returns the name of the kind's OpenAPI definition. All but two groups are in the package `io.k8s.api`.
+/// Returns the name of the kind's OpenAPI definition. All but two groups have their definitions under `io.k8s.api`.
 fn openapi_definition_name(group: &str, version: &str, kind: &str) -> SmolStr {
     let package = match group {
         "" => "api.core".to_owned(),
@@ -263,7 +265,7 @@ pub(crate) fn text(heading: &str, path: &str) -> Column {
     field(heading, "string", path, "")
 }
 
-/// Returns a string column that shows a field, or `placeholder` if it is absent.
+/// Returns a string column that shows a field, or `placeholder` if the field is absent.
 pub(crate) fn text_or(heading: &str, path: &str, placeholder: &str) -> Column {
     field(heading, "string", path, placeholder)
 }
@@ -273,7 +275,7 @@ pub(crate) fn count(heading: &str, path: &str) -> Column {
     field(heading, "integer", path, 0)
 }
 
-/// Returns a column of the given type that shows a field, or `placeholder` if it is absent.
+/// Returns a column of the given OpenAPI type that shows a field, or `placeholder` if the field is absent.
 pub(crate) fn field(heading: &str, openapi_type: &str, path: &str, placeholder: impl Into<Value>) -> Column {
     let cell = Cell::Path { path: path.into(), missing: placeholder.into() };
     column(heading, openapi_type, &format!(".{path}"), cell)

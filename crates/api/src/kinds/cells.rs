@@ -1,4 +1,4 @@
-//! Table cells that several kinds use.
+//! Helpers for the `kubectl get` table cells that several kinds have in common.
 
 use crate::kind::CellInput;
 use crate::meta::selector::Selector;
@@ -26,7 +26,7 @@ pub(crate) fn joined<'a>(parts: impl IntoIterator<Item = &'a str>, separator: &s
     if out.is_empty() { placeholder.into() } else { out.into() }
 }
 
-/// Joins the first three strings, followed by the number of remaining strings.
+/// Joins the first three strings with commas, and appends ` + N more...` if there are others.
 pub(crate) fn first_three(parts: &[String], placeholder: &str) -> Value {
     let cell = joined(parts.iter().take(3).map(String::as_str), ",", placeholder);
     match (parts.len(), &cell) {
@@ -35,7 +35,7 @@ pub(crate) fn first_three(parts: &[String], placeholder: &str) -> Value {
     }
 }
 
-/// Joins the values of the field `key` of all list items with commas.
+/// Reads the field `key` from each list item, and joins the values with commas.
 pub(crate) fn join_field(list: &[Value], key: &str, placeholder: &str) -> Value {
     joined(list.iter().map(|v| tree::text(v, key)), ",", placeholder)
 }
@@ -77,22 +77,22 @@ pub(crate) fn size(input: &CellInput<'_>, path: &str) -> usize {
     tree::entries(input.obj, path).count()
 }
 
-/// Returns the age of the timestamp at `path`, or `placeholder` if it is absent.
+/// Returns the age of the timestamp at `path`, or `placeholder` if the timestamp is absent.
 pub(crate) fn age_at(input: &CellInput<'_>, path: &str, placeholder: &str) -> CellValue {
     time::parse_value(tree::at(input.obj, path)).map_or_else(|| CellValue::Fixed(placeholder.into()), CellValue::age)
 }
 
-/// Returns the condition of this type from `status.conditions`.
+/// Returns the condition with the given type from `status.conditions`.
 pub(crate) fn condition<'a>(obj: &'a Value, condition_type: &str) -> Option<&'a Value> {
     tree::list(obj, "status.conditions").iter().find(|c| tree::text(c, "type") == condition_type)
 }
 
-/// Returns true if the condition of this type is True.
+/// Returns true if the condition with the given type has the status `True`.
 pub(crate) fn condition_is_true(obj: &Value, condition_type: &str) -> bool {
     condition(obj, condition_type).is_some_and(|c| tree::text(c, "status") == "True")
 }
 
-/// Joins the abbreviations of distinct access modes.
+/// Formats access modes as comma-separated abbreviations such as `RWO,ROX`, without duplicates.
 pub(crate) fn access_modes(modes: &[Value]) -> Value {
     const ABBREVIATIONS: [(&str, &str); 4] =
         [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];

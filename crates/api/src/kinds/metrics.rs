@@ -1,5 +1,5 @@
-//! The kinds of the metrics API: the current resource usage of nodes and pods. They are only served if metrics
-//! are enabled and are never stored, so they are not in the table of kinds.
+//! Kinds in the metrics API, which report the current resource usage of nodes and pods. They are served only if metrics
+//! are enabled, and they are never stored, so they are not in the table of built-in kinds.
 
 use crate::kind::KindDef;
 use crate::kinds::builder::{KindDefBuilder, age, name};
@@ -11,7 +11,7 @@ pub const GROUP: &str = "metrics.k8s.io";
 const VERSION: &str = "v1beta1";
 const VERBS: [&str; 2] = ["get", "list"];
 
-/// Returns the definitions of the kinds.
+/// Returns the definitions of NodeMetrics and PodMetrics.
 pub fn defs() -> Vec<KindDef> {
     let nodes = KindDefBuilder::new(GROUP, VERSION, "NodeMetrics", "nodes").cluster_scoped();
     let pods = KindDefBuilder::new(GROUP, VERSION, "PodMetrics", "pods");
@@ -22,8 +22,9 @@ const PACKAGE: &str = "io.k8s.api.metrics.v1beta1.";
 const OBJECT_META: &str = "@io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "@io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 
-/// The fields of a definition, sorted by name, each with its type in the notation of the built-in schema table. A type
-/// that names another entry of `DEFINITIONS` means a list of that definition.
+/// The fields of a schema definition, sorted by name. Each has its type in the notation of the built-in schema table:
+/// `s` is a string, `t` a timestamp, `{q` a map of quantities, and `@NAME` another definition. The name of an entry in
+/// `DEFINITIONS` stands for a list of such objects.
 type FieldTypes = &'static [(&'static str, &'static str)];
 
 const DEFINITIONS: [(&str, FieldTypes); 5] = [

@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 const DEFAULT_FILE_MODE: i64 = 0o644;
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-/// Sets the defaults of a pod template, an object with a pod spec in `spec`.
+/// Sets the defaults for a pod template, or any other object that has a pod spec in `spec`.
 pub(crate) fn template(template: &mut Value) {
     if let Some(spec) = template.get_mut("spec") {
         pod_spec(spec);
@@ -41,8 +41,8 @@ pub(crate) fn pod_spec(spec: &mut Value) {
     }
 }
 
-/// Drops the fields of features that Kubernetes v1.36 has disabled by default: group scheduling, stop signals, and
-/// the projection of trust bundles and pod certificates.
+/// Drops the fields that belong to features that Kubernetes v1.36 disables by default: group scheduling, stop signals,
+/// and projected trust bundles and pod certificates.
 fn drop_disabled_fields(spec: &mut Value) {
     remove(spec, "schedulingGroup");
     for list in CONTAINER_LISTS {
@@ -81,8 +81,8 @@ pub(crate) fn pod_only(spec: &mut Value) {
     set_default_pod_level_requests(spec);
 }
 
-/// Defaults the pod-level requests of a pod that has pod-level limits. A missing request becomes the effective request
-/// of the containers, including init containers and sidecars, or the limit if no container requests the resource.
+/// Sets missing pod-level requests if the pod has pod-level limits. Each defaults to the containers' effective request
+/// (counting init containers and sidecars), or to the pod-level limit if no container requests the resource.
 fn set_default_pod_level_requests(spec: &mut Value) {
     if at(spec, "resources.limits").and_then(Value::as_object).is_none_or(Map::is_empty) {
         return;
@@ -99,10 +99,10 @@ fn set_default_pod_level_requests(spec: &mut Value) {
     fill_requests_from_limits(resources);
 }
 
-/// Resources whose pod-level request defaults to the request of the containers.
+/// Resources whose pod-level request defaults to the containers' effective request.
 const POD_LEVEL_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
-/// Copies `serviceAccountName` to the older field `serviceAccount`, and vice versa.
+/// If only one of `serviceAccountName` and its older alias `serviceAccount` is set, copies its value to the other.
 fn sync_service_account_fields(spec: &mut Value) {
     for (from, to) in [("serviceAccountName", "serviceAccount"), ("serviceAccount", "serviceAccountName")] {
         if is_unset(spec.get(to)) && !is_unset(spec.get(from)) {
@@ -116,8 +116,8 @@ fn set_container_defaults(container: &mut Value) {
     set_default(container, "terminationMessagePath", "/dev/termination-log");
     set_default(container, "terminationMessagePolicy", "File");
     set_default_pull_policy(container, "image", "imagePullPolicy");
-    // Typed clients always send this field. Setting it keeps a template that such a client sends back (as `kubectl
-    // rollout undo` does) equal to the stored template.
+    // Typed clients such as client-go always send this field. Setting it here ensures that a template still equals the
+    // stored one after such a client has read it and written it back, as `kubectl rollout undo` does.
     set_if_absent(container, "resources", Map::new());
     for_each(container, "ports", |p| set_default(p, "protocol", "TCP"));
     for_each(container, "env", |e| {
@@ -169,8 +169,8 @@ fn set_field_ref_defaults(parent: &mut Value) {
     }
 }
 
-/// Sets the default pull policy: `Always` for valid image names with the tag `latest`, or with neither tag nor
-/// digest.
+/// Sets the default pull policy: `Always` for valid image names that have the tag `latest` or have neither a tag nor a
+/// digest, and `IfNotPresent` otherwise.
 fn set_default_pull_policy(parent: &mut Value, image_key: &str, policy_key: &str) {
     if is_unset(parent.get(policy_key)) {
         let name = text(parent, image_key);
@@ -202,8 +202,8 @@ fn uses_latest_tag(image: &str) -> bool {
     }
 }
 
-/// Rounds the quantities in a resource list to thousandths. The decoder has already made them canonical, so the suffix
-/// shows whether a quantity has a finer precision.
+/// Rounds the quantities in a resource list to thousandths. The decoder has already put them in canonical form, so only
+/// those with the suffix `n` or `u`, or with a negative exponent, can need rounding.
 pub(super) fn round_to_milli(list: &mut Value) {
     for quantity in list.as_object_mut().into_iter().flat_map(Map::values_mut) {
         if let Value::String(text) = quantity

@@ -33,7 +33,7 @@ pub(super) fn ready_column() -> Column {
     })
 }
 
-/// Returns the wide column with the LabelSelector in `spec.selector`.
+/// Returns the Selector column (`-o wide`), which shows the LabelSelector in `spec.selector`.
 pub(super) fn selector_column() -> Column {
     computed("Selector", ".spec.selector", |v| cells::selector(tree::at(v.obj, "spec.selector"))).wide()
 }

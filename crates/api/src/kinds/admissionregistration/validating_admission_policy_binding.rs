@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicyBinding: binds a policy to the resources that it applies to, and to its parameters.
+//! ValidatingAdmissionPolicyBinding: binds a policy to its parameters and to the resources that it applies to.
 
 use crate::kind::KindDef;
 use crate::kinds::builder::{KindDefBuilder, age, name, text};

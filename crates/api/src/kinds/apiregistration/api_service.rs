@@ -17,7 +17,7 @@ pub(super) fn kind_def() -> KindDef {
         .category("api-extensions")
         .status()
         .requires_resource_version()
-        // The core group's APIService is named `v1.`.
+        // The core group's APIService is named `v1.`, which is not a valid DNS name.
         .name_rule(NameRule::Path)
         .columns([
             name(),
@@ -54,7 +54,8 @@ impl Strategy for ApiService {
             tree::set_if_absent(service, "port", DEFAULT_PORT);
         }
     }
-    /// Marks a new local APIService as `Available`, because it needs no availability check.
+    /// Marks a new APIService as `Available` if it is local (served by the API server itself), because it then needs no
+    /// availability check.
     fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         let is_local = tree::at(obj, "spec.service").is_none_or(Value::is_null);
         if let Some(obj) = obj.as_object_mut().filter(|_| old.is_none() && is_local) {

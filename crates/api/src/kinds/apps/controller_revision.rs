@@ -10,7 +10,7 @@ pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("apps", "v1", "ControllerRevision", "controllerrevisions")
         .columns([
             name(),
-            computed("Controller", "Controller of the object", controller),
+            computed("Controller", "Controller of the object", controller_cell),
             field("Revision", "string", "revision", 0),
             age(),
         ])

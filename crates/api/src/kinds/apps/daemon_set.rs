@@ -1,4 +1,4 @@
-//! DaemonSet: one pod on each node.
+//! DaemonSet: runs one pod on each node.
 
 use super::deployment::STRATEGY;
 use crate::kind::{Causes, Context, KindDef, Strategy};

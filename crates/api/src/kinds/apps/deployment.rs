@@ -1,4 +1,4 @@
-//! Deployment: replicas of a pod template with rolling updates.
+//! Deployment: runs replicas of a pod template and replaces them through rolling updates.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, field, name};
@@ -90,7 +90,7 @@ fn validate_status(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes
     validate::collision_count(status, old, out);
 }
 
-/// The Go struct for the update strategy of Deployments and DaemonSets, as error messages print it.
+/// The update strategy of Deployments and DaemonSets as a Go struct, because error messages print it in that form.
 pub(super) const STRATEGY: GoStruct =
     GoStruct(&[("type", "Type", GoType::Text), ("rollingUpdate", "RollingUpdate", GoType::Pointer(&ROLLING_UPDATE))]);
 const ROLLING_UPDATE: GoStruct =

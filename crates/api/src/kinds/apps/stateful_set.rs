@@ -46,7 +46,7 @@ impl Strategy for StatefulSet {
         }
     }
     /// Drops `maxUnavailable` unless the stored object already has it. Kubernetes v1.36 does the same, because the
-    /// feature is disabled by default.
+    /// `MaxUnavailableStatefulSet` feature gate is disabled by default.
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         const FIELD: &str = "maxUnavailable";
         const PARENT_PATH: &str = "spec.updateStrategy.rollingUpdate";
@@ -169,7 +169,7 @@ fn set_claim_template_defaults(claim: &mut Value) {
     }
 }
 
-/// The fields of the spec that may change.
+/// The spec fields that an update may change.
 const MUTABLE_FIELDS: [&str; 7] = [
     "replicas",
     "ordinals",

@@ -35,7 +35,7 @@ fn validate_attributes(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Requires a user or a group.
+/// Requires the spec to name a user or at least one group.
 fn validate_subject(spec: &Field<'_, '_>, out: &mut Causes) {
     let user = spec.field("user");
     if !user.is_set() && spec.field("groups").is_empty() {
@@ -43,8 +43,8 @@ fn validate_subject(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Rejects metadata, because a review is not stored. Only `managedFields` and the field named by `allowed_field` may be
-/// set.
+/// Reports an error if a review has metadata, because reviews are not stored. Only `managedFields` and the field named
+/// by `allowed_field` may be set.
 fn forbid_metadata(review: &Field<'_, '_>, allowed_field: &str, message: &str, out: &mut Causes) {
     let metadata = review.field("metadata");
     if metadata.entries().any(|(key, value)| value.is_set() && key != "managedFields" && key != allowed_field) {

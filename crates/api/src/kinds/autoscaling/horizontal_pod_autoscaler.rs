@@ -32,7 +32,7 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
-/// Returns `current/target` for the first two metrics, followed by the number of remaining metrics.
+/// Returns the Targets cell: `current/target` for the first two metrics, followed by the number of remaining metrics.
 fn targets_cell(obj: &Value) -> Value {
     let metrics = tree::list(obj, "spec.metrics");
     let current = tree::list(obj, "status.currentMetrics");
@@ -44,8 +44,8 @@ fn targets_cell(obj: &Value) -> Value {
     }
 }
 
-/// Formats one metric as `current/target`. The field that holds its source is named after its type, with a lower-case
-/// first letter.
+/// Formats one metric as `current/target`. The metric's type determines which field describes it: for example,
+/// `containerResource` for the type `ContainerResource`.
 fn format_metric(metric: &Value, current: Option<&Value>) -> String {
     let source = match tree::text(metric, "type") {
         "Resource" => "resource",

@@ -1,10 +1,10 @@
-//! Converts HorizontalPodAutoscalers between autoscaling/v2 and v1. In v1, only the CPU utilization has dedicated
-//! fields; the remaining v2 metrics, the conditions and the behavior are kept in annotations.
+//! Converts HorizontalPodAutoscalers between autoscaling/v2 and v1. Version v1 has fields only for CPU utilization, so
+//! it keeps the other metrics, the conditions and `spec.behavior` in annotations.
 
 use crate::tree;
 use serde_json::{Value, json};
 
-/// The annotations that hold fields missing from v1, each with the field's path in v2.
+/// The annotations that hold the fields that v1 lacks, each with the field's path in v2.
 const ANNOTATION_FIELDS: [(&str, &str); 4] = [
     ("autoscaling.alpha.kubernetes.io/metrics", "spec.metrics"),
     ("autoscaling.alpha.kubernetes.io/current-metrics", "status.currentMetrics"),
@@ -63,12 +63,14 @@ pub(super) fn to_stored(obj: &mut Value) {
     );
 }
 
-/// Returns the name of the field that holds the utilization in the metrics of this list.
+/// Returns the name of the field that holds a metric's utilization: `target` in the list `metrics`, and `current` in
+/// the list `currentMetrics`.
 fn utilization_field(list: &str) -> &'static str {
     if list == "metrics" { "target" } else { "current" }
 }
 
-/// Moves the CPU utilization from the v2 metric list at `path` to the v1 field `key` of `parent`.
+/// Moves the CPU utilization from the v2 metric list at `path` to the v1 field `key` in `parent`. `value_field` names
+/// the metric's field that holds the utilization.
 fn cpu_metric_to_field(obj: &mut Value, path: &str, value_field: &str, parent: &str, key: &str) {
     let utilization = |m: &Value| {
         let is_cpu = tree::text(m, "type") == "Resource" && tree::text(m, "resource.name") == "cpu";
@@ -82,7 +84,8 @@ fn cpu_metric_to_field(obj: &mut Value, path: &str, value_field: &str, parent: &
     }
 }
 
-/// Moves the CPU utilization from the v1 field `key` of `parent` to the start of the v2 metric list.
+/// Moves the CPU utilization from the v1 field `key` in `parent` to the start of the v2 metric list named `list`.
+/// `wrap` converts the percentage to the metric's `target` or `current` object.
 fn cpu_field_to_metric(obj: &mut Value, parent: &str, key: &str, list: &str, wrap: fn(i64) -> Value) {
     let Some(parent) = tree::at_mut(obj, parent) else { return };
     let Some(value) = tree::remove(parent, key).and_then(|v| v.as_i64()) else { return };

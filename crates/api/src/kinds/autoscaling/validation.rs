@@ -1,4 +1,4 @@
-//! Validation of the spec of a HorizontalPodAutoscaler.
+//! Validation of a HorizontalPodAutoscaler's spec.
 
 use crate::kind::Causes;
 use crate::meta::names;
@@ -11,7 +11,7 @@ use crate::validate::{Field, quantities};
 const MAX_WINDOW_SECONDS: i64 = 3600;
 /// Maximum period of a scaling policy in seconds.
 const MAX_PERIOD_SECONDS: i64 = 1800;
-/// The metric types, each with the name of the field that holds its source.
+/// The metric types, each with the name of the field that configures a metric of that type.
 const METRIC_SOURCES: [(&str, &str); 5] = [
     ("ContainerResource", "containerResource"),
     ("External", "external"),

@@ -78,8 +78,9 @@ impl Strategy for Job {
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         if old.is_none() && !tree::flag(obj, "spec.manualSelector") {
             generate_selector(obj);
-            // Copies the generated template labels to the job, as defaulting would do for a stored object. This is
-            // skipped if the name is not a valid label value, which validation rejects.
+            // If the job has no labels, it gets the template's labels, including the generated ones, as it would when
+            // the stored job is defaulted. This is skipped if the job's name is not a valid label value; validation
+            // then rejects the job.
             if names::label_value(tree::text(obj, "metadata.name")).is_empty() {
                 pod_defaults::labels_from_template(obj);
             }
@@ -123,8 +124,8 @@ impl Strategy for Job {
 const UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 const NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
 
-/// Generates the selector of a job without `manualSelector`. It matches the job's UID, which is added to the template's
-/// labels together with the job's name.
+/// Generates the selector for a job without `manualSelector`. Adds the job's UID and name to the template's labels, and
+/// selects pods by the UID label.
 fn generate_selector(obj: &mut Value) {
     let (uid, name) = (tree::text(obj, "metadata.uid").to_owned(), tree::text(obj, "metadata.name").to_owned());
     let Some(spec) = obj.get_mut("spec") else { return };
@@ -140,7 +141,8 @@ fn generate_selector(obj: &mut Value) {
     }
 }
 
-/// Rejects client-supplied values for the generated labels and selector, which could make the pods match another job.
+/// Rejects client-supplied values that conflict with the generated labels and selector, because the job's pods could
+/// then match another job.
 fn validate_generated_selector(root: &Field<'_, '_>, out: &mut Causes) {
     let spec = root.field("spec");
     if spec.field("manualSelector").flag() || !spec.field("selector").is_present() {

@@ -13,7 +13,7 @@ const EXIT_CODES_MAX: usize = 255;
 const SUCCEEDED_INDEXES_LENGTH_MAX: usize = 64 * 1024;
 const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
 
-/// Requires one of the supported values. If the field is missing, the error lists them.
+/// Requires the field to have one of the supported values. If the field is missing, the error lists those values.
 fn require_supported_value(field: &Field<'_, '_>, supported: &[&str], out: &mut Causes) {
     if field.is_set() {
         field.optional_one_of(supported, out);

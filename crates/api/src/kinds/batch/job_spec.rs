@@ -9,11 +9,11 @@ use serde_json::Value;
 
 /// Maximum parallelism of an indexed job. With more pods, the index lists in its status could grow too long.
 const PARALLELISM_MAX: i64 = 100_000;
-/// Maximum number of failed indexes, for the same reason.
+/// Upper limit for `maxFailedIndexes`, which keeps the list of failed indexes in the status from growing too long.
 const FAILED_INDEXES_MAX: i64 = 100_000;
 /// Number of completions above which stricter limits apply to jobs with a backoff limit per index.
 const COMPLETIONS_SOFT_MAX: i64 = 100_000;
-/// Maximum parallelism and maximum number of failed indexes when completions exceed `COMPLETIONS_SOFT_MAX`.
+/// Upper limit for both `parallelism` and `maxFailedIndexes` when `completions` exceeds `COMPLETIONS_SOFT_MAX`.
 const HIGH_COMPLETIONS_LIMIT: i64 = 10_000;
 /// Maximum length of `managedBy`, which is the same as the maximum length of a label value.
 const MANAGED_BY_MAX: usize = 63;

@@ -1,4 +1,5 @@
-//! Validation of updates to a job. Additional fields may change while the job is suspended and has never started.
+//! Validation of updates to a job. The pod template is immutable, except that some of its fields may change while the
+//! job is suspended and has never started.
 
 use super::job_spec::is_indexed;
 use crate::kind::Causes;
@@ -6,7 +7,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-/// The fields of the spec that never change, in addition to the selector.
+/// The spec fields, besides the selector, that an update may never change.
 const IMMUTABLE_FIELDS: [&str; 5] =
     ["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"];
 
@@ -38,7 +39,8 @@ fn validate_completions(spec: &Field<'_, '_>, old_spec: &Field<'_, '_>, out: &mu
     }
 }
 
-/// Returns the old template with the new values of all fields that may change.
+/// Returns the pod template of the `old` job, with every field that may change copied from the new `template`. An
+/// update is valid only if the result equals `template`.
 fn old_template_with_allowed_changes(template: &Value, old: &Value) -> Value {
     let mut allowed_template = tree::at(old, "spec.template").cloned().unwrap_or_default();
     let never_started = tree::at(old, "status.startTime").is_none_or(Value::is_null);

@@ -30,13 +30,13 @@ pub(super) fn kind_def() -> KindDef {
                 tree::int(v.obj, "spec.expirationSeconds")
                     .map_or(cells::NONE.into(), |s| time::human_duration(s).into())
             }),
-            computed("Condition", ".status.conditions", |v| condition(v.obj)),
+            computed("Condition", ".status.conditions", |v| condition_cell(v.obj)),
         ])
         .strategy(&CertificateSigningRequest)
         .build()
 }
 
-fn condition(obj: &Value) -> Value {
+fn condition_cell(obj: &Value) -> Value {
     let has_condition = |condition_type: &str| cells::condition(obj, condition_type).is_some();
     let decision = if has_condition("Denied") {
         "Denied"
@@ -198,12 +198,12 @@ fn validate_conditions(root: &Field<'_, '_>, old: Option<&Value>, out: &mut Caus
     }
 }
 
-/// The conditions that an update of `status` may not change.
+/// The conditions that record the approver's decision. A write to the `status` subresource may not change them.
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
 
-/// Restores the status fields that the subresource may not change, because approving and signing require different
-/// permissions. `approval` may change only the conditions, and `status` may change everything except the Approved and
-/// Denied conditions.
+/// Restores the status fields that the given subresource may not change, because approving and signing require
+/// different permissions. The `approval` subresource may change only the conditions, and the `status` subresource may
+/// change everything except the Approved and Denied conditions.
 fn restore_read_only_fields(obj: &mut Value, old: &Value, subresource: &str) {
     let new_conditions = tree::list(obj, "status.conditions").to_vec();
     let conditions = match subresource {
@@ -275,7 +275,7 @@ mod tests {
         let both_conditions =
             ["Approved", "Failed"].map(|condition_type| format!("{condition_type} since 1970-01-01T00:00:00Z"));
         assert_eq!(update_through("approval"), (both_conditions.to_vec(), String::new()));
-        assert_eq!(update_through("status"), (vec![], "eA==".into()), "the status cannot add an approval");
+        assert_eq!(update_through("status"), (vec![], "eA==".into()), "/status cannot add an approval");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Lease: the holder of a lock, and the time of its last renewal.
+//! Lease: records who holds a lock and when it was last renewed.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name, text};

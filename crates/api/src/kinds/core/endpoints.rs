@@ -1,4 +1,4 @@
-//! Endpoints: the addresses of a Service in one object.
+//! Endpoints: lists all backend addresses for a Service in a single object.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};
@@ -19,7 +19,8 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
-/// Returns `ip:port` for each combination of ready address and port, or only the address if its subset has no ports.
+/// Returns the Endpoints cell, which lists `ip:port` for each combination of ready address and port, or only the
+/// address if its subset has no ports.
 fn endpoints_cell(obj: &Value) -> Value {
     let mut endpoints = Vec::new();
     for subset in tree::list(obj, "subsets") {

@@ -1,5 +1,5 @@
-//! Normalises endpoints: subsets with the same addresses are merged into one with all their ports, and
-//! addresses are unique and sorted.
+//! Normalises the subsets in an Endpoints object: subsets with the same addresses are merged into one that has all
+//! their ports, and addresses are deduplicated and sorted.
 
 use crate::tree;
 use serde_json::{Map, Value};
@@ -34,7 +34,8 @@ pub(super) fn repack_subsets(obj: &mut Value) {
     obj["subsets"] = packed.into();
 }
 
-/// Returns the ports in their original order, each with its addresses. Null stands for no port.
+/// Returns the ports in their original order, each with its addresses. The addresses from subsets without ports are
+/// listed under a JSON null.
 fn addresses_by_port(subsets: &[Value]) -> Vec<(&Value, Addresses<'_>)> {
     let mut port_indexes: HashMap<&Value, usize> = HashMap::new();
     let mut entries: Vec<(&Value, Addresses<'_>)> = Vec::new();

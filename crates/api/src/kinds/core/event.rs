@@ -13,7 +13,7 @@ pub(super) fn kind_def() -> KindDef {
         .short_names(&["ev"])
         .create_on_update()
         .ttl(super::super::events::TTL_SECONDS);
-    // An event's name contains the name of its object, which need not be a DNS name (a Role's name, for example).
+    // An event's name contains the involved object's name, which need not be a DNS name (a Role's name, for example).
     let builder = builder.name_rule(NameRule::Path);
     SELECTABLE_REFERENCE_FIELDS
         .iter()
@@ -32,11 +32,11 @@ pub(super) fn kind_def() -> KindDef {
 pub(in crate::kinds) const SELECTABLE_REFERENCE_FIELDS: [&str; 7] =
     ["kind", "namespace", "name", "uid", "apiVersion", "resourceVersion", "fieldPath"];
 
-/// The strategy for events of both groups, in the stored form.
+/// The strategy for events in both the core group and events.k8s.io. It operates on the stored (core) format.
 pub(in crate::kinds) struct Event;
 
 impl Strategy for Event {
-    /// Always writes the timestamps, as null if they are missing.
+    /// Sets missing timestamps to null, so that they always appear in the JSON.
     fn set_defaults(&self, obj: &mut Value) {
         if let Some(event) = obj.as_object_mut() {
             for key in ["eventTime", "firstTimestamp", "lastTimestamp"] {
@@ -50,7 +50,8 @@ impl Strategy for Event {
         let namespace = tree::text(obj, "metadata.namespace");
         let (involved_object, has_event_time) = (root.field("involvedObject"), root.field("eventTime").is_present());
         let object_namespace = involved_object.field("namespace");
-        // Events of cluster-scoped objects are in the default namespace.
+        // Events about cluster-scoped objects belong in `default`, or also in `kube-system` if they have an
+        // `eventTime`.
         let is_namespace_valid = match (object_namespace.text(), namespace) {
             ("", "default") => true,
             ("", "kube-system") => has_event_time,
@@ -73,11 +74,11 @@ impl Strategy for Event {
 
 /// Maximum length of the message in bytes.
 const MESSAGE_MAX: usize = 1024;
-/// Maximum length of the other strings in bytes.
+/// Maximum length of `reportingInstance`, `action` and `reason` in bytes.
 const SHORT_FIELD_MAX: usize = 128;
 
-/// Validates the reporting fields, which an event with an `eventTime` must have. `controller_field` is the name of the
-/// reporting controller's field in the request's API group.
+/// Validates the reporting fields, which an event with an `eventTime` must have. `controller_field` is what the
+/// request's API group calls the field that names the reporting controller.
 fn validate_reporter(event: &Field<'_, '_>, controller_field: &str, out: &mut Causes) {
     let reporter = event.field(controller_field).with_value(event.field("reportingComponent").value);
     reporter.require(out);

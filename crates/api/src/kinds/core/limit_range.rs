@@ -34,7 +34,7 @@ impl Strategy for LimitRange {
     }
 }
 
-/// Copies each resource in the `from` list to the `to` list, unless `to` already has it.
+/// Copies each resource from the list named `from` to the list named `to`, unless the latter already has it.
 fn copy_missing(limit: &mut Value, from: &str, to: &str) {
     let Some(source) = limit.get(from).and_then(Value::as_object).cloned() else { return };
     if let Some(target) = tree::object_or_insert(limit, to) {

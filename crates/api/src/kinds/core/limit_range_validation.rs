@@ -24,7 +24,7 @@ pub(super) fn validate_limits(list: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// The resource lists of a limit.
+/// The resource lists that an entry in `spec.limits` can have.
 const RESOURCE_LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 
 fn resource_names<'v>(limit: &Field<'_, 'v>, list: &str) -> impl Iterator<Item = &'v str> + use<'v> {

@@ -61,7 +61,7 @@ impl Strategy for Namespace {
         let spec = root.field("spec");
         let finalizers = spec.field("finalizers");
         for finalizer in finalizers.items() {
-            // Kubernetes reports the finalizer of a new namespace without its index.
+            // For a new namespace, Kubernetes omits the finalizer's index from the field path in errors.
             let finalizer = if old.is_some() { finalizer } else { finalizers.with_value(finalizer.value) };
             finalizer.invalid_each(names::qualified_name(finalizer.text()), out);
             meta::finalizer_domain(&finalizer, out);
@@ -91,9 +91,9 @@ impl Strategy for Namespace {
     }
 }
 
-/// The finalizer that keeps a namespace until its contents are deleted.
+/// The finalizer that blocks a namespace's removal until its contents have been deleted.
 const FINALIZER: &str = "kubernetes";
-/// Label with the namespace's name, for selectors.
+/// The label that holds the namespace's name, so that label selectors can match it.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 /// Namespaces that cannot be deleted.
 const IMMORTAL_NAMESPACES: [&str; 3] = ["default", "kube-public", "kube-system"];
@@ -122,7 +122,7 @@ mod tests {
         let mut changed = namespace.clone();
         changed["spec"]["finalizers"] = json!([]);
         Namespace.prepare(&ctx, &mut changed, Some(&namespace));
-        assert!(Namespace.blocks_deletion(&changed), "an ordinary write does not touch the finalizers");
+        assert!(Namespace.blocks_deletion(&changed), "an ordinary write cannot change the finalizers");
         let finalize = Context { subresource: "finalize", ..ctx };
         changed["spec"]["finalizers"] = json!([]);
         Namespace.prepare(&finalize, &mut changed, Some(&namespace));

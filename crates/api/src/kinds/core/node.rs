@@ -59,7 +59,8 @@ fn address_cell(obj: &Value, address_type: &str) -> Value {
     found.map_or(cells::NONE, |a| tree::text(a, "address")).into()
 }
 
-/// Sets `timeAdded` on NoExecute taints, because `tolerationSeconds` counts from that time.
+/// Sets `timeAdded` on NoExecute taints that lack it, because `tolerationSeconds` counts from that time. A taint that
+/// the old node already had keeps its original time.
 fn set_taint_times(ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
     let identity = |taint: &Value| ["key", "value", "effect"].map(|key| tree::text(taint, key).to_owned());
     let old_taints = old.map_or(&[] as &[Value], |o| tree::list(o, "spec.taints"));

@@ -11,7 +11,7 @@ use crate::validate::Field;
 use serde_json::Value;
 use smol_str::format_smolstr;
 
-/// The domain in per-class quota resource names: `CLASS.storageclass.storage.k8s.io/RESOURCE`.
+/// The suffix that follows the storage class in quota resource names: `CLASS.storageclass.storage.k8s.io/RESOURCE`.
 const STORAGE_CLASS_SUFFIX: &str = "storageclass.storage.k8s.io";
 
 pub(super) fn kind_def() -> KindDef {

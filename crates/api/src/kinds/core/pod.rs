@@ -146,7 +146,7 @@ const DEFAULT_GRACE_SECONDS: i64 = 30;
 /// Marks a mirror pod, the API object for a static pod that a node runs from a file.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
-/// Rejects a change of the QoS class, because the pod's cgroup depends on it.
+/// Rejects a resize that changes the QoS class, because the pod's cgroup depends on that class.
 fn validate_qos_class_unchanged(spec: &Field<'_, '_>, new_class: &str, obj: &Value, out: &mut Causes) {
     let current_class = tree::text(obj, "status.qosClass");
     if !current_class.is_empty() && current_class != new_class {

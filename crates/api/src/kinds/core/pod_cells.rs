@@ -9,7 +9,7 @@ use crate::tree;
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Returns the columns. To compute a whole row, [`cells()`] is faster.
+/// Returns the columns. Each can compute its own cell, but [`cells()`] is faster for a whole row.
 pub(super) fn columns() -> [Column; 9] {
     [
         name(),
@@ -47,7 +47,7 @@ pub(super) fn cells(columns: &[Column], input: &CellInput<'_>) -> Vec<CellValue>
     columns.iter().enumerate().map(cell).collect()
 }
 
-/// A summary of the container statuses.
+/// The values for the Ready, Status and Restarts columns, derived from the container statuses.
 struct Summary {
     ready: usize,
     total: usize,
@@ -55,7 +55,7 @@ struct Summary {
     restarts: Restarts,
 }
 
-/// The number of container restarts.
+/// The number of container restarts, and when the last one happened.
 #[derive(Default)]
 struct Restarts {
     count: i64,
@@ -107,8 +107,8 @@ impl Summary {
         summary
     }
 
-    /// Processes the init containers in order, stopping at the first one that is not complete. Returns whether the pod
-    /// is still initializing, and the restarts of the sidecars.
+    /// Adds the init containers to the summary in order, stopping at the first one that has neither succeeded nor
+    /// started as a sidecar. Returns whether the pod is still initializing, and the sidecars' restarts.
     fn add_init_containers(&mut self, pod: &Value, sidecars: &HashSet<&str>) -> (bool, Restarts) {
         let mut sidecar_restarts = Restarts::default();
         let total = tree::list(pod, "spec.initContainers").len();
@@ -138,8 +138,8 @@ impl Summary {
         (false, sidecar_restarts)
     }
 
-    /// Processes the regular containers from last to first, so that the first one with a reason determines the
-    /// status.
+    /// Adds the regular containers to the summary from last to first, so that the first container that is waiting or
+    /// terminated determines the Status column.
     fn add_regular_containers(&mut self, pod: &Value) {
         let mut is_any_running = false;
         for container_status in tree::list(pod, "status.containerStatuses").iter().rev() {
@@ -203,7 +203,8 @@ mod tests {
     use jiff::Timestamp;
     use serde_json::json;
 
-    /// Returns the Ready, Status and Restarts cells of a pod with one regular container `c` and the given fields.
+    /// Returns the Ready, Status and Restarts cells for a pod with the given spec and status and one regular container,
+    /// `c`.
     fn render_cells(spec: Value, status: Value, deleting: bool) -> String {
         let mut obj = json!({ "spec": spec, "status": status });
         tree::set_if_absent(&mut obj["spec"], "containers", json!([{"name": "c"}]));

@@ -3,7 +3,8 @@
 use crate::tree;
 use serde_json::{Map, Value, json};
 
-/// The lists of pod affinity terms, each with the path of the term within a list item.
+/// The lists of pod affinity terms, each with the field of a list item that holds the term. The field name is empty if
+/// the item itself is the term.
 const TERM_LISTS: [(&str, &str); 2] = [
     ("requiredDuringSchedulingIgnoredDuringExecution", ""),
     ("preferredDuringSchedulingIgnoredDuringExecution", "podAffinityTerm"),

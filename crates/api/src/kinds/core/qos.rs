@@ -3,7 +3,7 @@
 use crate::tree;
 use serde_json::Value;
 
-/// The resources that determine the class.
+/// The resources that determine the QoS class.
 const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// Returns Guaranteed if every container has CPU and memory limits that equal its requests, BestEffort if no container
@@ -24,7 +24,8 @@ pub(super) fn class(pod: &Value) -> &'static str {
     if resources.iter().all(guaranteed) { "Guaranteed" } else { "Burstable" }
 }
 
-/// Returns the CPU and memory amounts in `requests` or `limits`. Zero counts as missing.
+/// Returns the CPU and memory amounts from `list`, which is `requests` or `limits`. A zero amount is treated as
+/// missing.
 fn amounts<'a>(resources: Option<&'a Value>, list: &str) -> impl Iterator<Item = Option<&'a Value>> {
     let list = resources.and_then(|r| r.get(list));
     QOS_RESOURCES.into_iter().map(move |name| list?.get(name).filter(|a| *a != "0"))

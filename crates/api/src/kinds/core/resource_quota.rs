@@ -1,4 +1,4 @@
-//! ResourceQuota: limits the resources of a namespace.
+//! ResourceQuota: limits the resources that a namespace may consume.
 
 use super::resource_quota_validation as validation;
 use crate::kind::{Causes, Context, KindDef, Strategy};
@@ -33,7 +33,8 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
-/// Returns `name: used/hard` for the `limits.*` resources if `show_limits` is true, and for all other resources otherwise.
+/// Formats each resource as `name: used/hard`. Shows only the `limits.*` resources if `show_limits` is true, and only
+/// the others if it is false.
 fn usage_cell(obj: &Value, show_limits: bool) -> Value {
     let used = tree::at(obj, "status.used");
     let entries: Vec<String> = tree::entries(obj, "status.hard")

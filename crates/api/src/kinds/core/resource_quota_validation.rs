@@ -41,7 +41,7 @@ fn is_standard_resource(name: &str) -> bool {
         || STORAGE_RESOURCES.contains(&name)
 }
 
-/// Validates hard limits or usage.
+/// Validates a resource list: `spec.hard`, `status.hard` or `status.used`.
 pub(super) fn validate_resource_list(list: &Field<'_, '_>, out: &mut Causes) {
     for (name, entry) in list.entries() {
         validate_resource_name(&entry, name, out);

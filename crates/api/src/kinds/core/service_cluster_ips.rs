@@ -17,8 +17,8 @@ const SINGLE_STACK: &str = "SingleStack";
 const PREFER_DUAL_STACK: &str = "PreferDualStack";
 const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 
-/// Synchronises `clusterIP` and `clusterIPs`, and assigns the IP families. Contradictory fields stay unchanged
-/// for [`validate`] to reject. `dual_stack` is true if the cluster has both families.
+/// Synchronises `clusterIP` and `clusterIPs`, and assigns the IP families. Contradictory fields are left unchanged so
+/// that [`validate`] rejects them. `dual_stack` is true if the cluster has both families.
 pub(super) fn assign_ip_families(spec: &mut Value, old: Option<&Value>, dual_stack: bool) {
     if !ServiceType::of(spec).has_cluster_ip {
         return;
@@ -61,7 +61,7 @@ fn normalize_cluster_ips(spec: &mut Value) {
     } else if !first.is_empty() {
         tree::set_default(spec, "clusterIP", first);
     } else {
-        // The registry writes the allocated address to this list.
+        // The API server later writes the allocated address to this list, so the list must exist.
         tree::set_if_absent(spec, CLUSTER_IPS, Vec::<Value>::new());
     }
 }
@@ -72,8 +72,8 @@ fn is_headless_without_selector(spec: &Value) -> bool {
     tree::text(spec, "clusterIP") == HEADLESS && !has_selector
 }
 
-/// Removes the secondary IP and family of a SingleStack service. A list that the client changed in the same update is
-/// left as it is.
+/// Removes the secondary IP and family from a SingleStack service. If the client changed `clusterIPs` or `ipFamilies`
+/// in the same update, that list is left as it is.
 fn trim_secondary(spec: &mut Value, old: &Value) {
     for key in [CLUSTER_IPS, FAMILIES] {
         if spec.get(key) == old.get(key)
@@ -84,7 +84,8 @@ fn trim_secondary(spec: &mut Value, old: &Value) {
     }
 }
 
-/// Returns the families in `ipFamilies`, followed by the families of any cluster IPs beyond the end of that list.
+/// Returns the families in `ipFamilies`. If `clusterIPs` is the longer list, appends the families of its extra
+/// addresses.
 fn requested_families(spec: &Value) -> Vec<Value> {
     let mut families = tree::list(spec, FAMILIES).to_vec();
     let addresses = tree::list(spec, CLUSTER_IPS).iter().skip(families.len());
@@ -100,7 +101,7 @@ fn shortened_lists(spec: &Value, old: &Value) -> impl Iterator<Item = &'static s
     lists.map(|(key, description)| is_shortened(key).then_some(description)).into_iter().flatten()
 }
 
-/// Returns an allocation request for each family. A headless service has none.
+/// Returns one cluster IP allocation request per IP family, or none for a headless or ExternalName service.
 pub(super) fn cluster_ip_requests(spec: &Value) -> Vec<AllocationRequest> {
     if !ServiceType::of(spec).has_cluster_ip || tree::text(spec, "clusterIP") == HEADLESS {
         return Vec::new();
@@ -300,14 +301,14 @@ mod tests {
             spec
         };
         let upgraded = assign_and_validate(with_field(&single, POLICY, PREFER_DUAL_STACK.into()), Some(&single), true)
-            .expect("an upgrade");
+            .expect("switching to dual stack is valid");
         assert_eq!(
             (cluster_ip_requests(&upgraded).len(), cluster_ip_requests(&upgraded)[1].value.as_deref()),
             (2, None)
         );
         let dual = with_field(&upgraded, CLUSTER_IPS, json!(["10.43.0.7", "fd43::7"]));
         let downgraded = assign_and_validate(with_field(&dual, POLICY, SINGLE_STACK.into()), Some(&dual), true)
-            .expect("a downgrade");
+            .expect("switching to single stack is valid");
         assert_eq!((&downgraded[CLUSTER_IPS], &downgraded[FAMILIES]), (&single[CLUSTER_IPS], &single[FAMILIES]));
         let errors = assign_and_validate(with_field(&dual, CLUSTER_IPS, json!(["10.43.0.7"])), Some(&dual), true)
             .expect_err("a removed secondary IP");

@@ -1,5 +1,5 @@
-//! The strategy for Services. The registry allocates cluster IPs and node ports from the cluster's ranges, in the same
-//! transaction that writes the object.
+//! Defaulting and validation for Services. The API server allocates cluster IPs and node ports from the cluster's
+//! ranges, in the same transaction that writes the object.
 
 use super::{service_cluster_ips, service_update};
 use crate::kind::{AllocationRequest, Causes, Context, KindDef, Pool, Strategy};
@@ -134,7 +134,7 @@ impl Strategy for Service {
         }
         out
     }
-    /// Services have no generation.
+    /// Returns false, because Kubernetes does not maintain `metadata.generation` for Services.
     fn tracks_generation(&self, _def: &crate::kind::KindDef) -> bool {
         false
     }
@@ -145,11 +145,11 @@ impl Strategy for Service {
 
 /// Properties that follow from a service's type.
 pub(super) struct ServiceType {
-    /// True if `clusterIP` is set, to an address or to `None`. This applies to all types but ExternalName.
+    /// True if the type uses `clusterIP`, which holds an address or `None`. All types but ExternalName do.
     pub(super) has_cluster_ip: bool,
-    /// True if it has node ports.
+    /// True if the type uses node ports: NodePort and LoadBalancer.
     pub(super) node_ports: bool,
-    /// True if it requests a load balancer.
+    /// True for the LoadBalancer type.
     pub(super) load_balancer: bool,
 }
 
@@ -170,7 +170,7 @@ pub(super) fn is_externally_accessible(spec: &Value) -> bool {
     service_type.node_ports || (service_type.has_cluster_ip && !tree::list(spec, "externalIPs").is_empty())
 }
 
-/// Returns true if load balancers need to know which nodes have endpoints.
+/// Returns true if the service needs a health check node port, which tells load balancers which nodes have endpoints.
 pub(super) fn needs_health_check(spec: &Value) -> bool {
     ServiceType::of(spec).load_balancer && tree::text(spec, "externalTrafficPolicy") == "Local"
 }
@@ -272,8 +272,8 @@ fn validate_traffic_policies(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates `externalIPs`. An update may keep the addresses of the old Service, so that a Service that was stored
-/// with a loopback or link-local address can still be changed and finalized.
+/// Validates `externalIPs`. An update may keep addresses that the old Service already had, so that a Service that was
+/// stored with a loopback or link-local address can still be updated and have its finalizers removed.
 fn validate_external_ips(spec: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
     let old_addresses: HashSet<&str> =
         old.into_iter().flat_map(|old| tree::list(old, "spec.externalIPs")).filter_map(Value::as_str).collect();
@@ -310,7 +310,7 @@ fn validate_external_fields(spec: &Field<'_, '_>, service_type: &ServiceType, ou
     }
 }
 
-/// Validates the addresses of the load balancer.
+/// Validates the load balancer's addresses in `status.loadBalancer.ingress`.
 fn validate_status(ingress: &Field<'_, '_>, service_type: &ServiceType, out: &mut Causes) {
     if !service_type.load_balancer {
         if !ingress.is_empty() {

@@ -1,5 +1,5 @@
-//! Updates of a service: allocated values are kept, inapplicable fields are dropped, and some changes are
-//! rejected.
+//! Handles updates to a service: keeps allocated values, drops fields that no longer apply, and rejects changes to
+//! immutable fields.
 
 use super::service_cluster_ips;
 use super::service_strategy::{HEALTH_PORT, ServiceType, is_externally_accessible, needs_health_check};
@@ -71,9 +71,9 @@ fn keep_if_unset(spec: &mut Value, old: &Value, key: &str) {
     }
 }
 
-/// Keeps the node ports that the client omits. A port gets the node port of the old port with the same name, even if
-/// its other fields have changed. A renamed port is matched by protocol and number. A node port that another port
-/// requests explicitly is not kept.
+/// Keeps the node ports that the client omits. Each service port inherits the `nodePort` of the old service port with
+/// the same name, even if its other fields have changed. A renamed port is matched by protocol and number instead. A
+/// `nodePort` is not inherited if another port requests it explicitly.
 fn keep_node_ports(spec: &mut Value, old: &Value) {
     let name = |p: &Value| tree::text(p, "name").to_owned();
     let identity = |p: &Value| (tree::text(p, "protocol").to_owned(), tree::int(p, "port"));
@@ -103,7 +103,7 @@ fn drop_unchanged(spec: &mut Value, old: &Value, keys: &[&str]) {
     }
 }
 
-/// Rejects changes of immutable fields.
+/// Rejects changes to immutable fields.
 pub(super) fn validate(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let (new_type, old_type) = (ServiceType::of(new.value), ServiceType::of(old.value));
     if new_type.has_cluster_ip && old_type.has_cluster_ip {
@@ -149,7 +149,7 @@ mod tests {
             0 => json!({"name": name, "port": number, "protocol": "TCP"}),
             _ => json!({"name": name, "port": number, "protocol": "TCP", "nodePort": node_port}),
         };
-        // Old ports, new ports as sent, and the resulting node ports.
+        // Each case has the old ports, the new ports as the client sends them, and the expected node ports.
         let cases = [
             (vec![port("", 80, 30080)], vec![port("", 81, 0)], vec![Some(30080)]),
             (

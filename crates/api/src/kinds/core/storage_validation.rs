@@ -17,7 +17,7 @@ const RECLAIM_POLICIES: [&str; 3] = ["Delete", "Recycle", "Retain"];
 const IMMUTABLE_CLAIM_MESSAGE: &str =
     "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
 
-/// Fields of a volume's spec that are not volume sources.
+/// Fields in a PersistentVolume's spec that are not volume sources.
 const NON_SOURCE_FIELDS: [&str; 9] = [
     "capacity",
     "accessModes",
@@ -30,7 +30,7 @@ const NON_SOURCE_FIELDS: [&str; 9] = [
     "volumeAttributesClassName",
 ];
 
-/// Volume sources that cannot be combined with a flexVolume. Kubernetes accepts the others.
+/// Volume sources that cannot be combined with a flexVolume. Kubernetes allows any other source alongside a flexVolume.
 const EXCLUDED_WITH_FLEX_VOLUME: [&str; 9] = [
     "azureDisk",
     "azureFile",
@@ -80,7 +80,7 @@ pub(crate) fn claim_spec(spec: &Field<'_, '_>, out: &mut Causes) {
         validate_label_selector(&selector, out);
     }
     validate_access_modes(&modes, out);
-    // Kubernetes reports the path `spec.resources[storage]`, which does not exist.
+    // Kubernetes reports errors in the size at `spec.resources[storage]`, although that path does not exist.
     let resources = spec.field("resources");
     validate_storage_size(&resources.with_value(resources.field("requests").value), out);
     spec.field("storageClassName").valid_if_set(names::subdomain, out);
@@ -96,7 +96,7 @@ pub(crate) fn claim_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     spec.field("volumeAttributesClassName").valid_if_set(names::subdomain, out);
 }
 
-/// Validates the object from which a claim's volume gets its content.
+/// Validates a reference to the object that provides the initial content for a claim's volume.
 fn validate_data_source(source: &Field<'_, '_>, out: &mut Causes) {
     let (group, kind) = (source.field("apiGroup"), source.field("kind"));
     source.field("name").require(out);
@@ -109,7 +109,8 @@ fn validate_data_source(source: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates an update of a claim. It may be assigned a volume once, and a bound claim may grow.
+/// Validates an update to a claim. Its spec is mostly immutable, but the claim may be assigned a volume once, and a
+/// bound claim may be resized.
 pub(super) fn claim_update(root: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let spec = root.field("spec");
     let old_spec = tree::at(old, "spec").unwrap_or(&tree::NULL);
@@ -237,7 +238,7 @@ fn validate_volume_sources(spec: &Field<'_, '_>, out: &mut Causes) {
 const SECRET_REFERENCES: [&str; 4] =
     ["controllerPublishSecretRef", "controllerExpandSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
 
-/// Validates the source of a CSI driver's volume.
+/// Validates the `csi` source in a PersistentVolume.
 fn validate_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
     validate_driver_name(&source.field("driver"), out);
     source.field("volumeHandle").require(out);
@@ -250,7 +251,7 @@ fn validate_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates an inline CSI volume of a pod.
+/// Validates an inline CSI volume in a pod spec.
 pub(crate) fn validate_inline_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
     validate_driver_name(&source.field("driver"), out);
     let secret = source.field("nodePublishSecretRef");
@@ -263,7 +264,7 @@ pub(crate) fn validate_inline_csi_source(source: &Field<'_, '_>, out: &mut Cause
     }
 }
 
-/// Validates an update of a volume. Its source is immutable.
+/// Validates an update to a PersistentVolume, whose volume source is immutable.
 pub(super) fn volume_update(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let root = Field::root(old);
     let old_spec = root.field("spec");
@@ -286,9 +287,9 @@ pub(super) fn volume_update(spec: &Field<'_, '_>, old: &Value, out: &mut Causes)
 const DATA_SOURCE_KINDS: [(&str, &str); 2] =
     [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
 
-/// Copies `dataSource` to the newer `dataSourceRef` and vice versa. Drops a `dataSource` whose kind only
-/// `dataSourceRef` supports. Also drops a reference to another namespace, because Kubernetes v1.36 disables that
-/// feature by default. Fields that the stored object already has are kept.
+/// Copies `dataSource` to the newer `dataSourceRef`, or vice versa. Drops `dataSource` if it refers to a kind that only
+/// `dataSourceRef` supports. Drops `dataSourceRef` if it specifies a namespace, because Kubernetes v1.36 disables
+/// cross-namespace data sources by default. Neither field is dropped if the stored object already has it.
 pub(super) fn default_data_sources(spec: &mut Value, old: Option<&Value>) {
     let is_stored = |path: &str| old.is_some_and(|old| tree::at(old, path).is_some());
     let had_data_source = is_stored("spec.dataSource");

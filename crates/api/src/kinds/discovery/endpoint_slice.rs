@@ -123,7 +123,7 @@ fn validate_ports(ports: &Field<'_, '_>, out: &mut Causes) {
     let mut seen = HashSet::new();
     for port in ports.items() {
         let name = port.field("name");
-        // The empty name must be unique too.
+        // An empty name must also be unique, so at most one port may be unnamed.
         if !seen.insert(name.text()) {
             name.duplicate(out);
         }

@@ -1,4 +1,4 @@
-//! Event of events.k8s.io: another representation of the core group's events.
+//! Event in the events.k8s.io group: another representation of the core group's events.
 
 use crate::kind::KindDef;
 use crate::kinds::builder::KindDefBuilder;
@@ -12,7 +12,8 @@ pub(super) fn kind_def() -> KindDef {
         .create_on_update()
         .ttl(super::TTL_SECONDS)
         .stored_as("", from_stored, to_stored);
-    // The order must match the core group's, because both groups read the same cached field values.
+    // The selectable fields must be in the same order as in the core group, because both groups share cached field
+    // values and look them up by position.
     SELECTABLE_REFERENCE_FIELDS
         .iter()
         .fold(builder, |builder, field| {

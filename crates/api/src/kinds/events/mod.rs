@@ -1,4 +1,4 @@
-//! The events.k8s.io group: another representation of the core group's events, which are the stored form.
+//! The events.k8s.io group, which serves the same events as the core group. They are stored in the core group's format.
 
 mod event;
 

@@ -1,4 +1,4 @@
-//! PriorityLevelConfiguration: limits the number of concurrent requests of a priority level.
+//! PriorityLevelConfiguration: limits how many requests at a priority level the API server executes concurrently.
 
 use crate::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name, text, text_or};
@@ -124,7 +124,7 @@ fn validate_queuing(queuing: &Field<'_, '_>, out: &mut Causes) {
         (Some(queue_count), Some(size)) if size > queue_count => {
             hand_size.invalid(&format!("should not be greater than queues ({queue_count})"), out)
         }
-        // Shuffle sharding selects a flow's queues (its hand) with 60 bits of a hash.
+        // Shuffle sharding picks `handSize` queues for each flow, and has only 60 bits of a hash to choose them with.
         (Some(queue_count), Some(size))
             if queue_count > 0 && size > 0 && required_entropy_bits(queue_count, size) > 60.0 =>
         {
@@ -135,7 +135,7 @@ fn validate_queuing(queuing: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Returns the number of hash bits needed to select `hand_size` out of `queues` queues.
+/// Returns the number of hash bits needed to pick `hand_size` distinct queues from a total of `queues`.
 fn required_entropy_bits(queues: i64, hand_size: i64) -> f64 {
     (0..hand_size.min(64)).map(|i| ((queues - i) as f64).log2()).sum()
 }

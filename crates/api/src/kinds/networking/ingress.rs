@@ -42,7 +42,7 @@ fn hosts_cell(obj: &Value) -> Value {
 }
 
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-/// Substrings and suffixes that a path must not contain.
+/// Substrings that a path must not contain, and suffixes that it must not end with.
 const INVALID_PATH_SEQUENCES: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
 const INVALID_PATH_SUFFIXES: [&str; 2] = ["/..", "/."];
 
@@ -165,7 +165,7 @@ fn validate_backend(backend: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates a reference by group, kind and name. The object need not exist.
+/// Validates a reference that identifies an object by API group, kind and name. The object need not exist.
 pub(super) fn validate_typed_reference(reference: &Field<'_, '_>, out: &mut Causes) {
     let group = reference.field("apiGroup");
     if group.is_present() {

@@ -1,4 +1,4 @@
-//! IngressClass: selects the controller of Ingresses.
+//! IngressClass: names the controller that implements the Ingresses in this class.
 
 use super::ingress::validate_typed_reference;
 use crate::kind::{Causes, Context, KindDef, Strategy};

@@ -1,4 +1,4 @@
-//! NetworkPolicy: the traffic that pods may receive and send.
+//! NetworkPolicy: restricts the traffic that pods may receive and send.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};

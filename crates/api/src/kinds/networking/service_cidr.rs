@@ -1,4 +1,4 @@
-//! ServiceCIDR: a range of service addresses.
+//! ServiceCIDR: a range from which the cluster IPs of Services are allocated.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};

@@ -1,4 +1,4 @@
-//! RuntimeClass: a configuration of the container runtime.
+//! RuntimeClass: a container runtime configuration that pods can select.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name, text};
@@ -36,7 +36,7 @@ impl Strategy for RuntimeClass {
     }
 }
 
-/// Validates the pod overhead like the limits of a container.
+/// Validates the pod overhead with the same rules as a container's resource limits.
 fn validate_overhead(overhead: &Field<'_, '_>, out: &mut Causes) {
     let resources = json!({"limits": overhead.field("podFixed").value});
     validate::quantities::container_resources(&overhead.with_value(&resources), out);

@@ -8,7 +8,7 @@ use crate::tree;
 use crate::validate::{Field, GoStruct, GoType};
 use serde_json::Value;
 
-/// Returns the columns for a binding. `kind_name` is the name of its kind in the column descriptions.
+/// Returns the columns for a binding. `kind_name` is what the column descriptions call the binding's kind.
 pub(super) fn columns(kind_name: &str) -> [Column; 6] {
     [
         name(),
@@ -35,7 +35,7 @@ fn subject_names(input: &CellInput<'_>, kind: &str) -> Value {
     cells::joined(qualified_names.iter().map(String::as_str), ", ", "")
 }
 
-/// The API group of roles, users and groups.
+/// The `apiGroup` in references to roles, users and groups.
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// Sets the defaults of a RoleBinding or ClusterRoleBinding.
@@ -72,8 +72,8 @@ pub(super) fn validate(binding: &Field<'_, '_>, old: Option<&Value>, namespaced:
     }
 }
 
-/// Validates a subject. In a RoleBinding, a service account may omit its namespace, which then means the binding's
-/// namespace.
+/// Validates a subject. In a RoleBinding, a service account subject may omit its namespace, which then defaults to the
+/// binding's namespace.
 fn validate_subject(subject: &Field<'_, '_>, namespaced: bool, out: &mut Causes) {
     let (kind, name, group) = (subject.field("kind"), subject.field("name"), subject.field("apiGroup"));
     if !name.is_set() {

@@ -4,7 +4,8 @@ use crate::kind::Causes;
 use crate::validate::Field;
 use serde_json::Value;
 
-/// Replaces missing or empty rules with `rules: null`, as in an aggregated role that has not been populated yet.
+/// Replaces missing or empty rules with `rules: null`. For example, an aggregated ClusterRole has no rules until its
+/// controller populates it.
 pub(super) fn set_defaults(role: &mut Value) {
     if let Some(role) = role.as_object_mut()
         && role.get("rules").is_none_or(|rules| rules.as_array().is_some_and(Vec::is_empty))

@@ -83,7 +83,7 @@ impl<'v> RequestNames<'v> {
     }
 }
 
-/// Validates a claim's spec except its CEL expressions.
+/// Validates a claim's spec, but does not check its CEL expressions.
 pub(super) fn validate(spec: &Field<'_, '_>, out: &mut Causes) {
     let devices = spec.field("devices");
     let request_names = RequestNames::of(spec.value);
@@ -151,7 +151,7 @@ fn check_device_request(request: &Field<'_, '_>, out: &mut Causes) {
     amounts.entries().for_each(|(name, _)| validate_qualified_name(name, &amounts, out));
 }
 
-/// Validates a list of selectors except their CEL expressions.
+/// Validates a list of device selectors, but does not check their CEL expressions.
 pub(super) fn validate_selectors(selectors: &Field<'_, '_>, out: &mut Causes) {
     if check_max_items(selectors, SELECTORS_MAX, out) {
         selectors.items().for_each(|selector| _ = selector.field("cel").require(out));

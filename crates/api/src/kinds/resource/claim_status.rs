@@ -20,7 +20,7 @@ use std::collections::HashSet;
 const CONSUMERS_MAX: usize = 256;
 const RESULTS_MAX: usize = 32;
 const DEVICE_CONDITIONS_MAX: usize = 8;
-/// Maximum size of a driver's data about a device, as JSON, in bytes.
+/// Maximum size in bytes of the JSON data that a driver publishes about a device.
 const DATA_SIZE_MAX: usize = 10 * 1024;
 const ADDRESSES_MAX: usize = 16;
 
@@ -66,7 +66,7 @@ fn check_allocation(allocation: &Field<'_, '_>, requests: &RequestNames<'_>, out
         results.items().for_each(|result| check_allocation_result(&result, requests, out));
     }
     let config = devices.field("config");
-    // The list contains the configurations of the class and of the claim.
+    // The limit is doubled because the list combines the configurations from the DeviceClass and from the claim.
     if check_max_items(&config, 2 * CONFIGURATIONS_MAX, out) {
         for config in config.items() {
             config.field("source").one_of(&["FromClaim", "FromClass"], out);

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 
 /// Maximum number of entries in a list of configurations.
 pub(super) const CONFIGURATIONS_MAX: usize = 32;
-/// Maximum size of a driver's parameters, as JSON, in bytes.
+/// Maximum size in bytes of a driver's JSON parameters.
 const PARAMETERS_SIZE_MAX: usize = 10 * 1024;
 const TOLERATIONS_MAX: usize = 16;
 const BINDING_CONDITIONS_MAX: usize = 4;
@@ -39,7 +39,7 @@ pub(super) fn require_json_object(value: &Field<'_, '_>, max: usize, out: &mut C
     }
 }
 
-/// Validates the device tolerations of a request or an allocation result.
+/// Validates the tolerations for device taints in a request or an allocation result.
 pub(super) fn validate_tolerations(list: &Field<'_, '_>, out: &mut Causes) {
     if !check_max_items(list, TOLERATIONS_MAX, out) {
         return;

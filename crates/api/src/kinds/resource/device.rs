@@ -1,4 +1,4 @@
-//! Validates the devices of a slice: attributes, taints, counters and node selection.
+//! Validates the devices in a ResourceSlice: their attributes, taints, counters and node selection.
 
 use super::check_max_items;
 use super::configuration::{TAINT_EFFECTS, validate_binding_conditions};
@@ -16,7 +16,7 @@ const TAINTS_MAX: usize = 16;
 const CONSUMED_COUNTER_SETS_MAX: usize = 2;
 const COUNTERS_MAX: usize = 32;
 
-/// Validates a device except its name, which the caller checks.
+/// Validates a device, except for its name and node selection, which the caller checks.
 pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
     let (attributes, capacity) = (device.field("attributes"), device.field("capacity"));
     let count = attributes.len() + capacity.len();
@@ -90,7 +90,7 @@ fn check_taints(taints: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the counters of a counter set, or the counters that a device consumes.
+/// Validates the counters in a counter set, or the counters that a device consumes.
 pub(super) fn check_counters(counters: &Field<'_, '_>, out: &mut Causes) {
     if counters.is_empty() {
         counters.required("", out);
@@ -102,8 +102,8 @@ pub(super) fn check_counters(counters: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates a device's node selection. If `per_device` is true, the device must select its nodes. Otherwise it must
-/// not, because the slice selects them.
+/// Validates a device's node selection. If `per_device` is true, the device must specify the nodes on which it is
+/// available. Otherwise it must not, because the ResourceSlice specifies them for all its devices.
 pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Causes) {
     const KEYS: [&str; 3] = ["nodeName", "nodeSelector", "allNodes"];
     const EXACTLY_ONE_MESSAGE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
@@ -116,8 +116,8 @@ pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Ca
     }
 }
 
-/// Requires exactly one of the node selection fields in `keys`, and validates its value. `messages` holds the error for
-/// no field and the error for several fields.
+/// Requires exactly one of the node selection fields in `keys`, and validates its value. The first of `messages` is
+/// reported if none of them is set, the second if several are.
 pub(super) fn require_exactly_one(parent: &Field<'_, '_>, keys: &[&str], messages: (&str, &str), out: &mut Causes) {
     let mut set_fields = Vec::new();
     for key in keys {
@@ -151,7 +151,7 @@ pub(super) fn require_exactly_one(parent: &Field<'_, '_>, keys: &[&str], message
 fn check_node_selector(selector: &Field<'_, '_>, out: &mut Causes) {
     node_selector(selector, out);
     let terms = selector.field("nodeSelectorTerms");
-    // The selectors of several devices are merged, which is only possible with one term each.
+    // The selectors of a claim's devices are merged into one, which requires each to have a single term.
     if terms.len() != 1 {
         terms.invalid("must have exactly one node selector term", out);
     }

@@ -1,4 +1,4 @@
-//! DeviceClass: selectors and configuration that the device requests of ResourceClaims refer to.
+//! DeviceClass: a named set of device selectors and configuration, which the requests in ResourceClaims refer to.
 
 use super::check_max_items;
 use super::claim_spec::validate_selectors;

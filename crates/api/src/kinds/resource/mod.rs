@@ -23,8 +23,8 @@ pub(super) fn kind_defs() -> Vec<KindDef> {
     ]
 }
 
-/// Returns true if a list or map has at most `max` entries. Otherwise adds an error and returns false, and callers skip
-/// the entries.
+/// Returns true if a list or map has at most `max` entries. Otherwise, reports an error and returns false so that the
+/// caller can skip validating the entries.
 fn check_max_items(list: &Field<'_, '_>, max: usize, out: &mut Causes) -> bool {
     if list.len() > max {
         list.too_many(max, out);

@@ -1,11 +1,11 @@
-//! Validation of the names of pools, attributes and capacities.
+//! Validation of names for device pools, attributes and capacities.
 
 use crate::kind::Causes;
 use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::names;
 use crate::validate::Field;
 
-/// Maximum length of the name of an attribute or capacity without its domain, in bytes.
+/// Maximum length in bytes of an attribute or capacity name, not counting its domain.
 const IDENTIFIER_MAX: usize = 32;
 /// Maximum length of a pool's name, in bytes.
 const POOL_NAME_MAX: usize = 253;
@@ -27,7 +27,7 @@ pub(super) fn validate_pool_name(name: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the name of an attribute or capacity, whose domain is optional. Errors are reported on `field`.
+/// Validates an attribute or capacity name of the form `[DOMAIN/]NAME`. Errors are reported on `field`.
 pub(super) fn validate_qualified_name(name: &str, field: &Field<'_, '_>, out: &mut Causes) {
     let Some((domain, identifier)) = name.split_once('/') else { return check_identifier(name, field, out) };
     if identifier.contains('/') {
@@ -43,7 +43,7 @@ pub(super) fn validate_qualified_name(name: &str, field: &Field<'_, '_>, out: &m
     }
 }
 
-/// Validates the name of an attribute, whose domain is required.
+/// Validates an attribute name that must have the form `DOMAIN/NAME`.
 pub(super) fn validate_fully_qualified_name(name: &Field<'_, '_>, out: &mut Causes) {
     validate_qualified_name(name.text(), name, out);
     if !name.text().contains('/') {

@@ -37,10 +37,10 @@ fn allocation_state(input: &CellInput<'_>) -> Value {
 
 /// The suffix in per-class quota resource names: `CLASS.deviceclass.resource.k8s.io/devices`.
 const DEVICE_CLASS_SUFFIX: &str = "deviceclass.resource.k8s.io/devices";
-/// The number of devices that a request with `allocationMode: All` is charged against a quota.
+/// The number of devices charged against a quota for a request with `allocationMode: All`.
 const ALL_MODE_DEVICE_COUNT: i64 = 32;
 
-/// Returns the quota resource of a request's device class, and the requested number of devices.
+/// Returns the quota resource name for a request's device class, and the number of devices requested.
 fn requested_devices(request: &Value) -> (SmolStr, Quantity) {
     let count = match tree::text(request, "allocationMode") {
         "All" => ALL_MODE_DEVICE_COUNT,
@@ -65,7 +65,7 @@ impl Strategy for ResourceClaim {
         }
     }
     fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, _old: Option<&Value>) {
-        // Without an allocation, the drivers' data about the devices is removed.
+        // Once a claim has no allocation, the data that drivers published about its devices no longer applies.
         if ctx.subresource == "status"
             && tree::at(obj, "status.allocation").is_none_or(Value::is_null)
             && let Some(status) = obj.get_mut("status")
@@ -76,7 +76,7 @@ impl Strategy for ResourceClaim {
     fn usage(&self, _def: &KindDef, obj: &Value) -> ResourceList {
         let mut used = ResourceList::new();
         for request in tree::list(obj, "spec.devices.requests") {
-            // If several subrequests have the same class, only the largest one counts.
+            // Only one subrequest is allocated, so if several have the same class, only the largest one counts.
             let mut largest = ResourceList::new();
             for (class, count) in
                 request.get("exactly").into_iter().chain(tree::list(request, "firstAvailable")).map(requested_devices)

@@ -13,7 +13,7 @@ use crate::validate::field::POSITIVE;
 use serde_json::Value;
 
 const DEVICES_MAX: usize = 128;
-/// Maximum number of devices in a slice with taints or consumed counters.
+/// Maximum number of devices in a slice if any of them has taints or consumes counters.
 const COMPLEX_DEVICES_MAX: usize = 64;
 const COUNTER_SETS_MAX: usize = 8;
 
@@ -22,7 +22,7 @@ const NO_NODE_FIELD_MESSAGE: &str =
     "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
 const MULTIPLE_NODE_FIELDS_MESSAGE: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set";
 
-/// Fields of alpha features, which Kubernetes drops unless the features are enabled.
+/// Fields that belong to alpha features. Kubernetes drops them unless those features are enabled.
 const ALPHA_ATTRIBUTE_FIELDS: [&str; 4] = ["bools", "ints", "strings", "versions"];
 const ALPHA_DEVICE_FIELD: &str = "nodeAllocatableResourceMappings";
 

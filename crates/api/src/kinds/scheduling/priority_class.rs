@@ -6,10 +6,10 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-/// The priority classes of system pods, with their values.
+/// The priority classes for system pods, with their values.
 pub const SYSTEM_PRIORITIES: [(&str, i64); 2] =
     [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
-/// Maximum value of all other priority classes.
+/// Maximum value for a user-defined priority class.
 const HIGHEST_USER_PRIORITY: i64 = 1_000_000_000;
 
 pub(super) fn kind_def() -> KindDef {
@@ -62,7 +62,7 @@ fn validate_create(root: &Field<'_, '_>, out: &mut Causes) {
     root.field("preemptionPolicy").optional_one_of(&["PreemptLowerPriority", "Never"], out);
 }
 
-/// Checks the name, value and default flag of a system priority class.
+/// Checks the name, value and `globalDefault` flag of a system priority class.
 fn check_system_class(name: &str, value: i64, is_global_default: bool) -> Result<(), String> {
     match SYSTEM_PRIORITIES.iter().find(|(n, _)| *n == name) {
         None => Err(format!("{name} is not a known system priority class")),

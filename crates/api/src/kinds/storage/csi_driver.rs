@@ -77,7 +77,7 @@ impl Strategy for CsiDriver {
         let Some(old) = old else { return };
         let old = Field::root(old);
         let old = old.field("spec");
-        // Kubernetes misspells `attachRequired` in this error.
+        // Kubernetes misspells `attachRequired` as `attachedRequired` in this error.
         let attach_required = spec.field("attachedRequired").with_value(spec.field("attachRequired").value);
         attach_required.immutable(&old.field("attachRequired"), out);
         modes.immutable(&old.field("volumeLifecycleModes"), out);

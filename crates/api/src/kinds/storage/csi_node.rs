@@ -1,4 +1,4 @@
-//! CSINode: the CSI drivers of a node.
+//! CSINode: lists the CSI drivers that are installed on a node.
 
 use super::validation;
 use crate::kind::{Causes, Context, KindDef, Strategy};
@@ -61,7 +61,7 @@ impl Strategy for CsiNode {
     }
 }
 
-/// Returns a driver's entry without `allocatable`, the only field that may change.
+/// Returns an entry from `spec.drivers` without `allocatable`, the only field that may change.
 fn immutable_fields(entry: &Value) -> Value {
     let mut fields = entry.clone();
     tree::remove(&mut fields, "allocatable");
@@ -71,7 +71,7 @@ fn immutable_fields(entry: &Value) -> Value {
 /// Maximum length of the ID that a driver assigns to a node.
 const NODE_ID_MAX: usize = 256;
 
-/// Validates a driver's entry.
+/// Validates an entry in `spec.drivers`.
 fn validate_driver(entry: &Field<'_, '_>, out: &mut Causes) {
     let (id, allocatable) = (entry.field("nodeID"), entry.field("allocatable"));
     if id.require(out) && id.text().len() > NODE_ID_MAX {

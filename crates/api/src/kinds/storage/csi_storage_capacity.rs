@@ -1,4 +1,4 @@
-//! CSIStorageCapacity: the storage that a driver can still provide.
+//! CSIStorageCapacity: reports how much storage a CSI driver has available.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::KindDefBuilder;

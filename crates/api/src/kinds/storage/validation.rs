@@ -1,4 +1,4 @@
-//! Validation rules that the kinds of this group share.
+//! Validation rules that the kinds in the storage group share.
 
 use crate::kind::Causes;
 use crate::meta::names;
@@ -6,21 +6,21 @@ use crate::validate::Field;
 use crate::validate::field::Unique;
 use std::collections::HashSet;
 
-/// Maximum number of parameters.
+/// Maximum number of entries in the `parameters` of a StorageClass or VolumeAttributesClass.
 const PARAMETERS_MAX: usize = 512;
 /// Maximum total size of the parameters' keys and values, in bytes.
 const PARAMETERS_SIZE_MAX: usize = 256 * 1024;
 /// Minimum and maximum lifetime of a token that a driver requests, in seconds.
 const TOKEN_EXPIRATION_SECONDS: std::ops::RangeInclusive<i64> = 600..=1 << 32;
 
-/// Requires the name of a provisioner: a qualified name, ignoring case.
+/// Requires a valid provisioner name, which is a qualified name when converted to lower case.
 pub(super) fn provisioner(name: &Field<'_, '_>, out: &mut Causes) {
     if name.require(out) {
         name.invalid_each(names::qualified_name(&name.text().to_ascii_lowercase()), out);
     }
 }
 
-/// Requires the name of a volume or device driver.
+/// Requires a valid name for a CSI driver or a device driver.
 pub(in crate::kinds) fn validate_driver_name(name: &Field<'_, '_>, out: &mut Causes) {
     name.require(out);
     if name.text().len() > names::LABEL_MAX {
@@ -51,12 +51,12 @@ pub(super) fn parameters(map: &Field<'_, '_>, may_be_empty: bool, out: &mut Caus
     }
 }
 
-/// Validates the topologies in which a class may create volumes.
+/// Validates the topologies in which a StorageClass may provision volumes.
 pub(super) fn allowed_topologies(terms: &Field<'_, '_>, out: &mut Causes) {
     let mut terms_seen = HashSet::new();
     for term in terms.items() {
         let expressions = term.field("matchLabelExpressions");
-        // Identifies a term by its contents, regardless of their order.
+        // A key for finding duplicate terms. It is sorted so that the order of requirements and values does not matter.
         let mut term_key: Vec<(&str, Vec<&str>)> = Vec::new();
         for requirement in expressions.items() {
             let list = requirement.field("values");
@@ -85,7 +85,7 @@ pub(super) fn allowed_topologies(terms: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the tokens that a driver requests. Audiences must be unique.
+/// Validates a CSIDriver's `tokenRequests`. Their audiences must be unique.
 pub(super) fn token_requests(requests: &Field<'_, '_>, out: &mut Causes) {
     let mut audiences = HashSet::new();
     for request in requests.items() {

@@ -66,7 +66,7 @@ impl Strategy for VolumeAttachment {
     }
 }
 
-/// Requires a driver, a node, and exactly one volume, by name or inline.
+/// Requires an attacher, a node, and exactly one volume, which is either named or specified inline.
 fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     validation::validate_driver_name(&spec.field("attacher"), out);
     let source = spec.field("source");

@@ -1,4 +1,4 @@
-//! VolumeAttributesClass: mutable properties of volumes.
+//! VolumeAttributesClass: a named set of volume attributes that can be changed after a volume is provisioned.
 
 use super::validation;
 use crate::kind::{Causes, Context, KindDef, Strategy};
