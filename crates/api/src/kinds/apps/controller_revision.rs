@@ -19,7 +19,7 @@ pub(super) fn kind_def() -> KindDef {
 }
 
 fn controller_cell(input: &CellInput<'_>) -> Value {
-    let Some(owner) = input.metadata.controller_cell() else { return cells::NONE.into() };
+    let Some(owner) = input.metadata.controller() else { return cells::NONE.into() };
     let kind = owner.kind.to_ascii_lowercase();
     match owner.api_version.split_once('/') {
         Some((group, _)) => format!("{kind}.{group}/{}", owner.name).into(),

@@ -19,7 +19,7 @@ pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("batch", "v1", "Job", "jobs")
         .pod_template("/spec/template")
         .category("all")
-        .status_cell()
+        .status()
         .selectable_field_from("status.successful", "status.succeeded")
         .columns([
             name(),

@@ -226,7 +226,7 @@ fn restore_read_only_fields(obj: &mut Value, old: &Value, subresource: &str) {
 /// or removes such a condition, returns all stored conditions instead.
 fn restore_decisions(mut new_conditions: Vec<Value>, stored: &[Value]) -> Vec<Value> {
     for decision in DECISIONS {
-        let is_decision = |stored_condition: &Value| tree::text(stored_condition, "type") == decision;
+        let is_decision = |condition: &Value| tree::text(condition, "type") == decision;
         let old_decisions: Vec<&Value> = stored.iter().filter(|c| is_decision(c)).collect();
         let new_decisions: Vec<&mut Value> = new_conditions.iter_mut().filter(|c| is_decision(c)).collect();
         if new_decisions.len() != old_decisions.len() {

@@ -29,7 +29,7 @@ pub(super) fn repack_subsets(obj: &mut Value) {
     }
     let packed: Vec<Value> = group_ports(addresses_by_port(subsets))
         .into_iter()
-        .map(|(ports, address_count)| build_subset(&ports, &address_count))
+        .map(|(ports, addresses)| build_subset(&ports, &addresses))
         .collect();
     obj["subsets"] = packed.into();
 }

@@ -15,7 +15,7 @@ pub(super) fn kind_def() -> KindDef {
         .cluster_scoped()
         .short_names(&["no"])
         .subresource("proxy", "NodeProxyOptions", &["create", "delete", "get", "patch", "update"])
-        .status_cell()
+        .status()
         .selectable_field_or("spec.unschedulable", "false")
         .columns([
             name(),

@@ -78,8 +78,8 @@ impl Summary {
         let reason = tree::text(pod, "status.reason");
         let sidecars: HashSet<&str> = tree::list(pod, "spec.initContainers")
             .iter()
-            .filter(|container_status| tree::text(container_status, "restartPolicy") == "Always")
-            .map(|container_status| tree::text(container_status, "name"))
+            .filter(|container| tree::text(container, "restartPolicy") == "Always")
+            .map(|container| tree::text(container, "name"))
             .collect();
         let mut summary = Self {
             ready: 0,
@@ -87,9 +87,7 @@ impl Summary {
             status: if reason.is_empty() { phase } else { reason }.to_owned(),
             restarts: Restarts::default(),
         };
-        if cells::condition(pod, "PodScheduled")
-            .is_some_and(|container_status| tree::text(container_status, "reason") == "SchedulingGated")
-        {
+        if cells::condition(pod, "PodScheduled").is_some_and(|c| tree::text(c, "reason") == "SchedulingGated") {
             "SchedulingGated".clone_into(&mut summary.status);
         }
         let (initializing, sidecar_restarts) = summary.add_init_containers(pod, &sidecars);
