@@ -11,21 +11,21 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// The sources that determine the documents.
-const DOCUMENTS: [&str; 4] = ["src/openapi.rs", "src/openapi", "../api/schema", "../extensions/src/openapi.rs"];
+const OPENAPI_SOURCES: [&str; 4] = ["src/openapi.rs", "src/openapi", "../api/schema", "../extensions/src/openapi.rs"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    for input in DOCUMENTS.iter().chain(&["build.rs", "../../Cargo.lock"]) {
+    for input in OPENAPI_SOURCES.iter().chain(&["build.rs", "../../Cargo.lock"]) {
         println!("cargo::rerun-if-changed={input}");
     }
     let mut text = String::new();
-    match sources() {
-        Ok(root) => visit(&root, &mut text)?,
+    match k8s_openapi_source_dir() {
+        Ok(root) => collect_descriptions(&root, &mut text)?,
         Err(e) => println!("cargo::warning=kubectl explain will have no descriptions: {e}"),
     }
     // Clients cache documents by this hash, so it changes whenever a document may have changed.
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
-    for input in DOCUMENTS {
+    for input in OPENAPI_SOURCES {
         hash_files(Path::new(input), &mut hasher)?;
     }
     println!("cargo::rustc-env=KYBERN_OPENAPI_BUILD={:016X}", hasher.finish());
@@ -37,7 +37,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Returns the directory in which cargo keeps the sources of k8s-openapi.
-fn sources() -> Result<PathBuf, Box<dyn Error>> {
+fn k8s_openapi_source_dir() -> Result<PathBuf, Box<dyn Error>> {
     let cargo = std::env::var_os("CARGO").ok_or("no CARGO")?;
     let output = std::process::Command::new(cargo).args(["metadata", "--format-version=1", "--offline"]).output()?;
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout)?;
@@ -47,16 +47,16 @@ fn sources() -> Result<PathBuf, Box<dyn Error>> {
     Ok(Path::new(manifest).with_file_name("src").join("v1_36"))
 }
 
-fn sorted(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+fn sorted_entries(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut entries = std::fs::read_dir(dir)?.map(|e| e.map(|e| e.path())).collect::<Result<Vec<_>, _>>()?;
     entries.sort();
     Ok(entries)
 }
 
-fn visit(dir: &Path, text: &mut String) -> std::io::Result<()> {
-    for path in sorted(dir)? {
+fn collect_descriptions(dir: &Path, text: &mut String) -> std::io::Result<()> {
+    for path in sorted_entries(dir)? {
         if path.is_dir() {
-            visit(&path, text)?;
+            collect_descriptions(&path, text)?;
         } else {
             extract_descriptions(&std::fs::read_to_string(&path)?, text);
         }
@@ -66,7 +66,7 @@ fn visit(dir: &Path, text: &mut String) -> std::io::Result<()> {
 
 fn hash_files(path: &Path, hasher: &mut DefaultHasher) -> std::io::Result<()> {
     if path.is_dir() {
-        return sorted(path)?.iter().try_for_each(|p| hash_files(p, hasher));
+        return sorted_entries(path)?.iter().try_for_each(|p| hash_files(p, hasher));
     }
     std::fs::read(path)?.hash(hasher);
     Ok(())
@@ -77,17 +77,17 @@ fn extract_descriptions(source: &str, text: &mut String) {
     let Some(name) = source.lines().find_map(|l| l.strip_prefix("// Generated from definition ")) else { return };
     let json_names: BTreeMap<&str, &str> = source.lines().filter_map(json_name).collect();
     let mut doc: Vec<&str> = Vec::new();
-    let mut started = false;
+    let mut in_struct = false;
     for line in source.lines().map(str::trim) {
         if let Some(words) = line.strip_prefix("///") {
             doc.push(words.trim());
-        } else if line.starts_with("pub struct ") && !started {
-            started = true;
+        } else if line.starts_with("pub struct ") && !in_struct {
+            in_struct = true;
             push(text, '=', name, &mut doc);
-        } else if let (true, Some(field)) = (started, line.strip_prefix("pub ")) {
+        } else if let (true, Some(field)) = (in_struct, line.strip_prefix("pub ")) {
             let field = field.split(':').next().unwrap_or_default();
             push(text, ' ', json_names.get(field).unwrap_or(&field), &mut doc);
-        } else if started && line == "}" {
+        } else if in_struct && line == "}" {
             return;
         } else if !line.starts_with('#') {
             doc.clear();

@@ -94,8 +94,8 @@ impl Object {
     /// # Errors
     /// When the view's types do not match the stored JSON.
     pub fn deserialize<T: serde::de::DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
-        let rest = codec::without_managed_fields(&self.bytes);
-        serde_json::from_slice(rest.as_deref().unwrap_or(&self.bytes))
+        let stripped = codec::without_managed_fields(&self.bytes);
+        serde_json::from_slice(stripped.as_deref().unwrap_or(&self.bytes))
     }
     /// Decodes the object into a JSON tree, for code that modifies it or handles any kind.
     ///

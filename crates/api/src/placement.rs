@@ -31,13 +31,13 @@ pub fn find_untolerated_taint<'t>(
 
 /// True when a node with this name and these labels satisfies the pod's nodeSelector and required affinity.
 pub fn matches_node_affinity<'n>(spec: &PodSpec, name: &'n str, label: impl Fn(&str) -> Option<&'n str>) -> bool {
-    let selected = spec.node_selector.iter().flatten().all(|(k, v)| label(k) == Some(v.as_str()));
+    let matches_node_selector = spec.node_selector.iter().flatten().all(|(k, v)| label(k) == Some(v.as_str()));
     let required = spec
         .affinity
         .as_ref()
         .and_then(|a| a.node_affinity.as_ref())
         .and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-    selected
+    matches_node_selector
         && required.is_none_or(|r| r.node_selector_terms.iter().any(|t| matches_node_selector_term(t, name, &label)))
 }
 
@@ -47,12 +47,12 @@ pub fn matches_node_selector_term<'n>(
     name: &'n str,
     label: impl Fn(&str) -> Option<&'n str>,
 ) -> bool {
-    let labels = term.match_expressions.as_deref().unwrap_or_default();
-    let fields = term.match_fields.as_deref().unwrap_or_default();
+    let label_requirements = term.match_expressions.as_deref().unwrap_or_default();
+    let field_requirements = term.match_fields.as_deref().unwrap_or_default();
     let field = |key: &str| (key == "metadata.name").then_some(name);
-    !(labels.is_empty() && fields.is_empty())
-        && labels.iter().all(|r| matches_requirement(r, label(&r.key)))
-        && fields.iter().all(|r| matches_requirement(r, field(&r.key)))
+    !(label_requirements.is_empty() && field_requirements.is_empty())
+        && label_requirements.iter().all(|r| matches_requirement(r, label(&r.key)))
+        && field_requirements.iter().all(|r| matches_requirement(r, field(&r.key)))
 }
 
 fn matches_requirement(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_and_terms_match_labels_and_names() {
+    fn node_selectors_and_affinity_terms_match_node_labels_and_names() {
         let label = |key: &str| (key == "zone").then_some("a");
         let fits = |s: serde_json::Value| matches_node_affinity(&spec(s), "n1", label);
         let affinity = |terms: serde_json::Value| {
@@ -122,9 +122,10 @@ mod tests {
         assert!(fits(json!({"containers": []})));
         assert!(fits(json!({"containers": [], "nodeSelector": {"zone": "a"}})));
         assert!(!fits(json!({"containers": [], "nodeSelector": {"zone": "a", "disk": "ssd"}})));
-        let named = |n: &str| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [n]}]});
-        assert!(fits(affinity(json!([named("n2"), named("n1")]))));
-        assert!(!fits(affinity(json!([named("n2"), {}]))));
+        let term_for_node =
+            |n: &str| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [n]}]});
+        assert!(fits(affinity(json!([term_for_node("n2"), term_for_node("n1")]))));
+        assert!(!fits(affinity(json!([term_for_node("n2"), {}]))));
         assert!(!fits(affinity(json!([]))));
         assert!(fits(affinity(json!([{"matchExpressions": [{"key": "zone", "operator": "NotIn", "values": ["b"]}]}]))));
     }

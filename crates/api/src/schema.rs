@@ -151,7 +151,7 @@ impl SchemaNode {
     /// Returns the definition of an object.
     pub fn definition(&self) -> Option<&Definition> {
         match &self.ty {
-            Type::Object(link) => Some(link.definition()),
+            Type::Object(reference) => Some(reference.definition()),
             _ => None,
         }
     }
@@ -165,8 +165,8 @@ impl SchemaNode {
     /// Returns the node of the member `name` of an object or map; None when it is unknown or free-form.
     pub fn member(&self, name: &str) -> Option<&SchemaNode> {
         match &self.ty {
-            Type::Object(link) => {
-                let definition = link.definition();
+            Type::Object(reference) => {
+                let definition = reference.definition();
                 let field = definition.field(name).map(|f| &f.node);
                 field.or_else(|| definition.preserves_unknown_fields().then(unknown_field))
             }
@@ -186,8 +186,8 @@ impl SchemaNode {
     /// True when apply treats the value as atomic: scalars, free-form values, atomic lists and objects.
     pub fn is_atomic(&self) -> bool {
         match &self.ty {
-            Type::Object(link) => {
-                let (rules, definition) = (self.rules(), link.definition());
+            Type::Object(reference) => {
+                let (rules, definition) = (self.rules(), reference.definition());
                 let free_form = definition.free_form && !definition.preserves_unknown_fields();
                 rules.atomic || definition.atomic && !rules.granular || free_form
             }

@@ -126,7 +126,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn encoded_row_equals_its_cells_at_any_time() {
+    fn encoded_row_decodes_to_the_cell_values_for_the_given_time() {
         let row = [
             CellValue::Fixed(json!("a \"b\"")),
             CellValue::age(100),

@@ -91,8 +91,8 @@ fn without_type_meta(mut tree: Value) -> Value {
 }
 
 /// Returns the tree that a create stores for a body, in the stored version.
-fn create(def: &KindDef, version: &ServedVersion, media: BodyType, bytes: &[u8]) -> Value {
-    let decoded = codec::decode_body(media, bytes, def, version, FieldValidation::Strict);
+fn create(def: &KindDef, version: &ServedVersion, body_type: BodyType, bytes: &[u8]) -> Value {
+    let decoded = codec::decode_body(body_type, bytes, def, version, FieldValidation::Strict);
     let mut tree = decoded.unwrap_or_else(|e| panic!("{} {}: {e}", def.kind, String::from_utf8_lossy(bytes))).tree;
     let ctx = Context { def, subresource: "", now: NOW.parse().expect("a time"), dual_stack: false };
     def.strategy.prepare(&ctx, &mut tree, None);
@@ -113,8 +113,8 @@ fn without_empty_lists(tree: &Value) -> Value {
 
 /// Encodes a stored tree as protobuf and decodes it again.
 fn check_protobuf_round_trip(def: &KindDef, version: &ServedVersion, tree: &Value) -> Result<(), String> {
-    let complete = codec::served_tree(def, version, tree.clone());
-    let bytes = codec::to_protobuf(complete.to_string().as_bytes())
+    let served_tree = codec::served_tree(def, version, tree.clone());
+    let bytes = codec::to_protobuf(served_tree.to_string().as_bytes())
         .map_err(|e| e.to_string())?
         .ok_or("the kind has no protobuf message")?;
     let decoded = codec::decode_body(BodyType::Protobuf, &bytes, def, version, FieldValidation::Strict)
@@ -136,7 +136,7 @@ fn every_served_kind_has_golden_data_and_validation_cases() {
             missing.push(format!("{name} has two golden files"));
         }
         let has_table_row = file.is_some_and(|g| !g.rows.is_empty()) || !has_verb(def, "get");
-        let versions = file.map_or(0, |g| {
+        let covered_version_count = file.map_or(0, |g| {
             let version_of = |d: &Defaulted| d.version.clone().unwrap_or_else(|| def.served[0].version.to_string());
             def.served.iter().filter(|s| g.defaulted.iter().any(|d| version_of(d) == s.version)).count()
         });
@@ -147,7 +147,7 @@ fn every_served_kind_has_golden_data_and_validation_cases() {
         for (is_present, message) in [
             (file.is_some(), "no golden file"),
             (has_table_row, "no table row"),
-            (versions == def.served.len() || !has_verb(def, "create"), "a version has no defaulting case"),
+            (covered_version_count == def.served.len() || !has_verb(def, "create"), "a version has no defaulting case"),
             (has_invalid_case || !has_validation, "no invalid case"),
             (discovery_rows.contains(&format!(" {} {} ", def.plural, def.kind)), "no discovery row"),
         ] {
@@ -220,8 +220,8 @@ fn kinds_that_share_storage_have_the_same_columns() {
     for alias in kinds::table() {
         let Some((group, plural)) = &alias.storage_resource else { continue };
         let owner = kinds::find(group, plural).expect("a kind");
-        let headings = |def: &KindDef| def.columns.iter().map(|c| format!("{c:?}")).collect::<Vec<_>>();
-        assert_eq!(headings(alias), headings(owner), "{}", alias.group);
+        let columns_of = |def: &KindDef| def.columns.iter().map(|c| format!("{c:?}")).collect::<Vec<_>>();
+        assert_eq!(columns_of(alias), columns_of(owner), "{}", alias.group);
     }
 }
 

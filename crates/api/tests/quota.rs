@@ -36,7 +36,7 @@ fn usage_matches_the_cases() {
 }
 
 #[test]
-fn counters_hold_cpu_in_thousandths_and_all_else_in_units() {
+fn counters_hold_cpu_in_thousandths_and_other_resources_in_whole_units() {
     let amount = |text: &str| text.parse().expect("a quantity");
     assert_eq!(quota::to_counter("requests.cpu", amount("1500m")), 1500);
     assert_eq!(quota::to_counter("memory", amount("1.5")), 2);

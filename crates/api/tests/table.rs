@@ -12,31 +12,31 @@ fn data_lines(text: &'static str) -> impl Iterator<Item = &'static str> {
     text.lines().filter(|l| !l.is_empty() && !l.starts_with('#'))
 }
 
-fn sorted<S: AsRef<str>>(words: &[S]) -> String {
+fn join_sorted<S: AsRef<str>>(words: &[S]) -> String {
     let mut words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
     words.sort_unstable();
     words.join(",")
 }
 
 /// Returns `name=Kind[verbs]`, with the group and version of a body from another group.
-fn subresource(def: &KindDef, s: &Subresource) -> String {
+fn format_subresource(def: &KindDef, s: &Subresource) -> String {
     let is_same_group_version = s.group == def.group && s.version == def.served[0].version;
     let kind = if is_same_group_version { s.kind.to_string() } else { format!("{}/{}:{}", s.group, s.version, s.kind) };
-    format!("{}={kind}[{}]", s.name, sorted(&s.verbs))
+    format!("{}={kind}[{}]", s.name, join_sorted(&s.verbs))
 }
 
 /// Formats a row like a line of the reference data.
 fn resource_line(def: &KindDef, version: &str) -> String {
     let api_version = if def.group.is_empty() { version.to_owned() } else { format!("{}/{version}", def.group) };
     let scope = if def.scope == Scope::Namespaced { "namespaced" } else { "cluster" };
-    let mut subresources: Vec<String> = def.subresources.iter().map(|s| subresource(def, s)).collect();
+    let mut subresources: Vec<String> = def.subresources.iter().map(|s| format_subresource(def, s)).collect();
     subresources.sort();
     let join_names = |w: &[smol_str::SmolStr]| w.join(",");
     format!(
         "{api_version} {} {} {scope} {} | {} | {} | {}",
         def.plural,
         def.kind,
-        sorted(&def.verbs),
+        join_sorted(&def.verbs),
         subresources.join(" "),
         join_names(&def.short_names),
         join_names(&def.categories)
@@ -51,8 +51,8 @@ fn table_of_kinds_matches_the_reference_data() {
         .flat_map(|d| d.served.iter().map(|s| resource_line(d, &s.version).trim_end().to_owned()))
         .collect();
     let missing: Vec<_> = want.difference(&have).collect();
-    let wrong: Vec<_> = have.difference(&want).collect();
-    assert!(missing.is_empty() && wrong.is_empty(), "missing: {missing:#?}\nwrong: {wrong:#?}");
+    let unexpected: Vec<_> = have.difference(&want).collect();
+    assert!(missing.is_empty() && unexpected.is_empty(), "missing: {missing:#?}\nwrong: {unexpected:#?}");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn resource_names_are_unique_within_a_group() {
 }
 
 #[test]
-fn every_kind_is_found_by_plural_and_by_name() {
+fn every_kind_is_found_by_plural_and_by_kind_name() {
     for def in kinds::table() {
         assert_eq!(kinds::find(&def.group, &def.plural).map(|d| &d.kind), Some(&def.kind));
         assert_eq!(kinds::by_kind(&def.group, &def.kind).map(|d| &d.plural), Some(&def.plural));

@@ -154,23 +154,24 @@ fn run_strategy(group: &str, plural: &str, subresource: &str, object: &Value) {
 
 #[test]
 fn long_lists_do_not_take_quadratic_time_in_pods() {
-    let pod = |spec: Value| run_strategy("", "pods", "", &json!({"metadata": {"name": "a"}, "spec": spec}));
+    let run_pod_strategy =
+        |spec: Value| run_strategy("", "pods", "", &json!({"metadata": {"name": "a"}, "spec": spec}));
     let variables = long_list(|i| {
         let file = json!({"volumeName": format!("v{}", LONG_LIST_LEN - 1 - i), "path": "f", "key": "K"});
         json!({"name": "K", "valueFrom": {"fileKeyRef": file}})
     });
     let volumes = long_list(|i| json!({"name": format!("v{i}"), "emptyDir": {}}));
-    pod(json!({"volumes": volumes, "containers": [{"name": "c", "env": variables}]}));
+    run_pod_strategy(json!({"volumes": volumes, "containers": [{"name": "c", "env": variables}]}));
     let mounts = long_list(|i| json!({"name": format!("m{i}"), "mountPath": format!("/m{i}")}));
     let devices = long_list(|i| json!({"name": format!("d{i}"), "devicePath": format!("/d{i}")}));
-    pod(json!({"containers": [{"name": "c", "volumeMounts": mounts, "volumeDevices": devices}]}));
+    run_pod_strategy(json!({"containers": [{"name": "c", "volumeMounts": mounts, "volumeDevices": devices}]}));
     let constraints = long_list(|i| json!({"topologyKey": format!("k{i}"), "whenUnsatisfiable": "ScheduleAnyway"}));
-    pod(json!({ "topologySpreadConstraints": constraints }));
+    run_pod_strategy(json!({ "topologySpreadConstraints": constraints }));
     let keys = |prefix: &'static str| long_list(move |i| format!("{prefix}{i}").into());
     let expressions = long_list(|i| json!({"key": format!("a{}", i / 2), "operator": "Exists"}));
     let term = json!({"topologyKey": "k", "labelSelector": {"matchExpressions": expressions},
         "matchLabelKeys": keys("a"), "mismatchLabelKeys": keys("b")});
-    pod(json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}));
+    run_pod_strategy(json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}));
     let gates = long_list(|i| json!({"conditionType": format!("c{i}")}));
     let conditions = long_list(|i| json!({"type": format!("c{i}"), "status": "False"}));
     run_strategy("", "pods", "", &json!({"spec": {"readinessGates": gates}, "status": {"conditions": conditions}}));

@@ -51,13 +51,13 @@ fn pod(name: &str) -> Value {
     pod
 }
 
-async fn send(server: &TestServer, method: &str, path: &str, media: &str, body: Bytes) -> u16 {
+async fn send(server: &TestServer, method: &str, path: &str, content_type: &str, body: Bytes) -> u16 {
     let request = http::Request::builder()
         .method(method)
         .uri(path)
         .header("authorization", "Bearer admin")
         .header("user-agent", "bench/1")
-        .header("content-type", media)
+        .header("content-type", content_type)
         .body(body)
         .expect("a request");
     server.http(request).await.code
@@ -70,10 +70,10 @@ async fn measure(label: &str, count: usize, work: impl AsyncFn(usize) -> u16) {
         let code = work(i).await;
         assert!(code < 300, "{label}: {code}");
     }
-    print(label, start.elapsed(), count);
+    print_result(label, start.elapsed(), count);
 }
 
-fn print(label: &str, elapsed: Duration, count: usize) {
+fn print_result(label: &str, elapsed: Duration, count: usize) {
     let seconds_each = elapsed.as_secs_f64() / count as f64;
     println!("{label:28} {:9.1} us {:10.0}/s", seconds_each * 1e6, 1.0 / seconds_each);
 }
@@ -94,10 +94,10 @@ fn main() {
             stages().await;
         }
         if std::env::var("ONLY").as_deref() != Ok("stages") {
-            requests().await;
+            bench_requests().await;
         }
         if is_selected("watch") {
-            watches().await;
+            bench_watches().await;
         }
     });
 }
@@ -115,7 +115,7 @@ async fn create_pods(label: &str, server: &TestServer, count: usize) {
     .await;
 }
 
-async fn requests() {
+async fn bench_requests() {
     let server =
         Builder::default().authorizer(std::sync::Arc::new(kybern_testkit::rbac::UnionAuthorizer::new())).start().await;
     let count = env_number("COUNT", 20_000);
@@ -150,7 +150,7 @@ async fn requests() {
     }
 }
 
-async fn watches() {
+async fn bench_watches() {
     const WATCHERS: usize = 500;
     const EVENTS: usize = 1_000;
     let test_server = TestServer::start().await;
@@ -183,12 +183,12 @@ async fn watches() {
     for watcher in watchers {
         chunks += watcher.await.expect("the watcher ran");
     }
-    print("delivery to a watcher", start.elapsed(), WATCHERS * EVENTS);
+    print_result("delivery to a watcher", start.elapsed(), WATCHERS * EVENTS);
     println!("{:.1} events per chunk", (WATCHERS * EVENTS) as f64 / f64::from(chunks));
 }
 
 /// Prints the mean duration of `work` on a copy of `input`. Making the copy and dropping the result are not timed.
-fn stage<T: Clone, R>(label: &str, input: &T, work: impl Fn(&mut T) -> R) {
+fn measure_stage<T: Clone, R>(label: &str, input: &T, work: impl Fn(&mut T) -> R) {
     let count = env_number("COUNT", 20_000);
     let mut elapsed = Duration::ZERO;
     for _ in 0..count {
@@ -198,7 +198,7 @@ fn stage<T: Clone, R>(label: &str, input: &T, work: impl Fn(&mut T) -> R) {
         elapsed += started_at.elapsed();
         drop(result);
     }
-    print(label, elapsed, count);
+    print_result(label, elapsed, count);
 }
 
 /// The steps of a write that need no server.
@@ -222,11 +222,11 @@ impl Stages {
         let read = |body: &mut String| {
             codec::decode_body(BodyType::Json, body.as_bytes(), self.def, served, FieldValidation::Strict)
         };
-        stage("decode the body", &body, read);
+        measure_stage("decode the body", &body, read);
         let mut pod = read(&mut body.clone()).expect("a pod").tree;
         codec::reset_status(self.def, &mut pod);
         let track_fields = |pod: &mut Value| update_managers(self.def, &self.node, None, pod, &self.writer());
-        stage("create managed fields", &pod, track_fields);
+        measure_stage("create managed fields", &pod, track_fields);
         track_fields(&mut pod);
         pod
     }
@@ -265,7 +265,7 @@ impl Stages {
             options: &Value::Null,
         };
         let mutate = |pod: &mut Value| chain.mutate(&request, Some(pod), &env).expect("the pod is admitted");
-        stage("mutating admission", pod, mutate);
+        measure_stage("mutating admission", pod, mutate);
         mutate(pod);
         let context = Context { def: self.def, subresource: "", now: self.now, dual_stack: false };
         let check = |pod: &mut Value| {
@@ -276,9 +276,9 @@ impl Stages {
             assert!(causes.is_empty(), "{causes:?}");
             validate::warnings(&context, pod, None)
         };
-        stage("prepare and validate", pod, check);
+        measure_stage("prepare and validate", pod, check);
         check(pod);
-        stage("validating admission", pod, |pod| {
+        measure_stage("validating admission", pod, |pod| {
             chain.validate(&request, Some(&*pod), &env).expect("the pod is admitted");
         });
     }
@@ -286,7 +286,7 @@ impl Stages {
     /// Measures the steps from the object to the stored bytes, and the decoding that every server and controller does
     /// when it receives them.
     async fn store(&self, pod: &Value) -> Bytes {
-        stage("encode", pod, |pod| codec::encode(self.def, pod));
+        measure_stage("encode", pod, |pod| codec::encode(self.def, pod));
         let encoded = codec::encode(self.def, pod);
         let store = MemoryStore::new();
         measure("store in memory", env_number("COUNT", 20_000), async |i| {
@@ -298,10 +298,10 @@ impl Stages {
         .await;
         let bytes = codec::stamp(&encoded, 1_000_000);
         let metadata_reader = ObjectMetaReader::new(Arc::new(self.def.clone()));
-        stage("each server: metadata", &bytes, |bytes| metadata_reader.read(bytes).expect("a pod"));
+        measure_stage("each server: metadata", &bytes, |bytes| metadata_reader.read(bytes).expect("a pod"));
         let object = Object { metadata: Arc::new(encoded.head), revision: 1_000_000, bytes: bytes.clone() };
-        stage("each component: typed pod", &object, |object| object.deserialize::<Pod>().expect("a pod"));
-        stage("drop the tree", pod, |pod| drop(std::mem::take(pod)));
+        measure_stage("each component: typed pod", &object, |object| object.deserialize::<Pod>().expect("a pod"));
+        measure_stage("drop the tree", pod, |pod| drop(std::mem::take(pod)));
         bytes
     }
 
@@ -315,11 +315,11 @@ impl Stages {
         let track_fields = |stored: &Value, pod: &mut Value| {
             update_managers(self.def, &self.node, Some(stored), pod, &self.writer());
         };
-        stage("patch: decode stored pod", bytes, |bytes| decode(bytes, true));
+        measure_stage("patch: decode stored pod", bytes, |bytes| decode(bytes, true));
         let stored = decode(bytes, true);
-        stage("patch: apply and decode", &stored, |stored| self.patch_label(stored, true));
+        measure_stage("patch: apply and decode", &stored, |stored| self.patch_label(stored, true));
         let patched = self.patch_label(&stored, true);
-        stage("patch: managed fields", &patched, |pod| track_fields(&stored, pod));
+        measure_stage("patch: managed fields", &patched, |pod| track_fields(&stored, pod));
         let patch = |bytes: &Bytes, fields_as_text: bool| {
             let stored = decode(bytes, fields_as_text);
             let mut pod = self.patch_label(&stored, fields_as_text);
@@ -330,8 +330,8 @@ impl Stages {
             codec::encode(self.def, &pod).bytes
         };
         assert_eq!(patch(bytes, true), patch(bytes, false));
-        stage("patch: sum, fields as JSON", bytes, |bytes| patch(bytes, true));
-        stage("patch: sum, fields as trees", bytes, |bytes| patch(bytes, false));
+        measure_stage("patch: sum, fields as JSON", bytes, |bytes| patch(bytes, true));
+        measure_stage("patch: sum, fields as trees", bytes, |bytes| patch(bytes, false));
     }
 
     /// Applies a merge patch that sets a label. `fields_as_text` is true if the managed fields are kept as JSON text.

@@ -29,23 +29,23 @@ fn main() {
         return;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let signature = signature_cost();
-    print_row("a signature of the crypto library (P-256)", signature, "");
+    let signature_micros = signature_cost();
+    print_row("a signature of the crypto library (P-256)", signature_micros, "");
     runtime.block_on(async {
         let fixture = Fixture::new().await;
-        fixture.requests();
-        fixture.bindings().await;
-        handshakes(signature);
-        quotas().await;
+        fixture.bench_requests();
+        fixture.bench_many_bindings().await;
+        bench_handshakes(signature_micros);
+        bench_quotas().await;
     });
 }
 
 /// Returns the CPU time of this thread.
 fn cpu_time() -> Duration {
     let usage = getrusage(UsageWho::RUSAGE_THREAD).expect("the thread's resource usage");
-    let part =
+    let to_duration =
         |t: nix::sys::time::TimeVal| Duration::from_micros((t.tv_sec() * 1_000_000 + t.tv_usec()).unsigned_abs());
-    part(usage.user_time()) + part(usage.system_time())
+    to_duration(usage.user_time()) + to_duration(usage.system_time())
 }
 
 /// Returns the CPU time of one round of `work`, in microseconds.
@@ -60,8 +60,8 @@ fn micros_per_round(elapsed: Duration, rounds: usize) -> f64 {
     elapsed.as_secs_f64() * 1e6 / rounds as f64
 }
 
-fn print_row(label: &str, us: f64, target: &str) {
-    println!("{label:<58} {us:>10.2} us   {target}");
+fn print_row(label: &str, micros: f64, target: &str) {
+    println!("{label:<58} {micros:>10.2} us   {target}");
 }
 
 fn signature_cost() -> f64 {
@@ -124,7 +124,7 @@ impl Fixture {
         assert!(matches!(black_box(&decision), Decision::Allow(_)), "{decision:?}");
     }
 
-    fn requests(&self) {
+    fn bench_requests(&self) {
         let (start, authorizer) = (START.parse().expect("a time"), UnionAuthorizer::new());
         let hour = jiff::SignedDuration::from_hours(1);
         let issued = self.keys.client_certificate("jane", &["devs"], start, hour).expect("issued");
@@ -144,7 +144,7 @@ impl Fixture {
         );
     }
 
-    async fn bindings(&self) {
+    async fn bench_many_bindings(&self) {
         for i in 0..BINDINGS {
             let path = format!("{RBAC}/namespaces/default/rolebindings");
             create(&self.test_server, &path, &binding(&format!("b{i}"), &format!("user-{i}"))).await;
@@ -160,8 +160,8 @@ impl Fixture {
             let is_allowed = || matches!(authorizer.authorize(&attributes, self.objects.as_ref()), Decision::Allow(_));
             assert_eq!(is_allowed(), allowed);
             let label = if allowed { "allowed" } else { "denied" };
-            let us = cpu_micros_per_round(ROUNDS, || _ = black_box(is_allowed()));
-            print_row(&format!("RBAC with {BINDINGS} bindings: {label}"), us, "<= 5 us");
+            let micros = cpu_micros_per_round(ROUNDS, || _ = black_box(is_allowed()));
+            print_row(&format!("RBAC with {BINDINGS} bindings: {label}"), micros, "<= 5 us");
         }
     }
 }
@@ -185,7 +185,7 @@ async fn create(server: &TestServer, path: &str, body: &Value) -> Value {
 }
 
 /// Measures the server's part of full handshakes; the client runs on another thread.
-fn handshakes(signature: f64) {
+fn bench_handshakes(signature_micros: f64) {
     #[expect(clippy::disallowed_methods, reason = "rustls also checks certificates against the system clock")]
     let now = jiff::Timestamp::now();
     let keys = ClusterKeys::create(now).expect("keys");
@@ -216,19 +216,19 @@ fn handshakes(signature: f64) {
         }
         assert!(session.peer_certificates().is_some(), "the client presented its certificate");
     }
-    let us = micros_per_round(cpu_time() - start, HANDSHAKES);
+    let micros = micros_per_round(cpu_time() - start, HANDSHAKES);
     client_thread.join().expect("the client thread did not panic");
     print_row(
         "full TLS handshake with a client certificate",
-        us,
-        &format!("<= 667 us (1,500/s); now {:.0}/s", 1e6 / us),
+        micros,
+        &format!("<= 667 us (1,500/s); now {:.0}/s", 1e6 / micros),
     );
-    println!("{:<58} {:>10.1}", "  in signatures of the crypto library", us / signature);
+    println!("{:<58} {:>10.1}", "  in signatures of the crypto library", micros / signature_micros);
 }
 
 /// Measures pod creation with and without a quota. Alternates between the two namespaces, so that other load on the
 /// machine affects both alike.
-async fn quotas() {
+async fn bench_quotas() {
     const BATCHES: usize = 20;
     let server = Builder::default().start().await;
     for name in ["free", "counted"] {

@@ -7,15 +7,15 @@ pub const SUBDOMAIN_MAX: usize = 253;
 /// Maximum length of a DNS label, label value and name part of a qualified name, in bytes.
 pub const LABEL_MAX: usize = 63;
 
-const LABEL_TEXT: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
-const SUBDOMAIN_TEXT: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-const SEARCH_DOMAIN_TEXT: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*')";
-const WILDCARD_TEXT: &str = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-const LABEL_1035_TEXT: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
-const QUALIFIED_NAME_TEXT: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
-const LABEL_VALUE_TEXT: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
-const CONFIG_KEY_TEXT: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
-const ENV_NAME_TEXT: &str =
+const LABEL_MESSAGE: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
+const SUBDOMAIN_MESSAGE: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
+const SEARCH_DOMAIN_MESSAGE: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*')";
+const WILDCARD_MESSAGE: &str = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
+const LABEL_1035_MESSAGE: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
+const QUALIFIED_NAME_MESSAGE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
+const LABEL_VALUE_MESSAGE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
+const CONFIG_KEY_MESSAGE: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
+const ENV_NAME_MESSAGE: &str =
     "a valid environment variable name must consist only of printable ASCII characters other than '='";
 
 /// The validation errors of a string; empty when it is valid.
@@ -25,7 +25,7 @@ fn too_long(max: usize) -> String {
     format!("must be no more than {max} bytes")
 }
 
-fn lower_alphanumeric(b: u8) -> bool {
+fn is_lower_alphanumeric(b: u8) -> bool {
     b.is_ascii_lowercase() || b.is_ascii_digit()
 }
 
@@ -38,54 +38,54 @@ fn matches_bytes(text: &str, edge: impl Fn(u8) -> bool, inner: impl Fn(u8) -> bo
     }
 }
 
-fn is_label(text: &str) -> bool {
-    matches_bytes(text, lower_alphanumeric, |b| lower_alphanumeric(b) || b == b'-')
+fn is_dns_label(text: &str) -> bool {
+    matches_bytes(text, is_lower_alphanumeric, |b| is_lower_alphanumeric(b) || b == b'-')
 }
 
 fn is_name_part(text: &str) -> bool {
     matches_bytes(text, |b| b.is_ascii_alphanumeric(), |b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
-fn problems(text: &str, max: usize, well_formed: bool, rule: &str) -> Problems {
+fn length_and_format_problems(text: &str, max: usize, well_formed: bool, format_message: &str) -> Problems {
     let mut out = Problems::new();
     if text.len() > max {
         out.push(too_long(max));
     }
     if !well_formed {
-        out.push(rule.to_owned());
+        out.push(format_message.to_owned());
     }
     out
 }
 
 /// Validates a DNS-1123 label.
 pub fn label(text: &str) -> Problems {
-    problems(text, LABEL_MAX, is_label(text), LABEL_TEXT)
+    length_and_format_problems(text, LABEL_MAX, is_dns_label(text), LABEL_MESSAGE)
 }
 
 /// Validates a DNS-1123 subdomain.
 pub fn subdomain(text: &str) -> Problems {
-    problems(text, SUBDOMAIN_MAX, text.split('.').all(is_label), SUBDOMAIN_TEXT)
+    length_and_format_problems(text, SUBDOMAIN_MAX, text.split('.').all(is_dns_label), SUBDOMAIN_MESSAGE)
 }
 
 /// Validates a DNS search domain: a DNS-1123 subdomain whose labels may contain or start with underscores.
 pub fn search_domain(text: &str) -> Problems {
-    let is_part = |part: &str| {
+    let is_search_label = |part: &str| {
         let part = part.strip_prefix('_').unwrap_or(part);
-        matches_bytes(part, lower_alphanumeric, |b| lower_alphanumeric(b) || matches!(b, b'-' | b'_'))
+        matches_bytes(part, is_lower_alphanumeric, |b| is_lower_alphanumeric(b) || matches!(b, b'-' | b'_'))
     };
-    problems(text, SUBDOMAIN_MAX, text.split('.').all(is_part), SEARCH_DOMAIN_TEXT)
+    length_and_format_problems(text, SUBDOMAIN_MAX, text.split('.').all(is_search_label), SEARCH_DOMAIN_MESSAGE)
 }
 
 /// Validates a DNS-1123 subdomain after `*.`.
 pub fn wildcard_subdomain(text: &str) -> Problems {
     let domain = text.strip_prefix("*.").unwrap_or_default();
-    problems(text, SUBDOMAIN_MAX, domain.split('.').all(is_label), WILDCARD_TEXT)
+    length_and_format_problems(text, SUBDOMAIN_MAX, domain.split('.').all(is_dns_label), WILDCARD_MESSAGE)
 }
 
 /// Validates a DNS-1035 label.
 pub fn label_1035(text: &str) -> Problems {
     let starts_with_letter = text.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
-    problems(text, LABEL_MAX, starts_with_letter && is_label(text), LABEL_1035_TEXT)
+    length_and_format_problems(text, LABEL_MAX, starts_with_letter && is_dns_label(text), LABEL_1035_MESSAGE)
 }
 
 /// Validates a segment of a URL path.
@@ -114,7 +114,7 @@ pub fn qualified_name(text: &str) -> Problems {
         }
         _ => {
             return vec![format!(
-                "a qualified name {QUALIFIED_NAME_TEXT} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')"
+                "a qualified name {QUALIFIED_NAME_MESSAGE} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')"
             )];
         }
     };
@@ -124,20 +124,25 @@ pub fn qualified_name(text: &str) -> Problems {
         out.push(format!("name part {}", too_long(LABEL_MAX)));
     }
     if !is_name_part(name) {
-        out.push(format!("name part {QUALIFIED_NAME_TEXT}"));
+        out.push(format!("name part {QUALIFIED_NAME_MESSAGE}"));
     }
     out
 }
 
 /// Validates the value of a label, which may be empty.
 pub fn label_value(text: &str) -> Problems {
-    problems(text, LABEL_MAX, text.is_empty() || is_name_part(text), LABEL_VALUE_TEXT)
+    length_and_format_problems(text, LABEL_MAX, text.is_empty() || is_name_part(text), LABEL_VALUE_MESSAGE)
 }
 
 /// Validates a key of a ConfigMap or Secret.
 pub fn config_key(text: &str) -> Problems {
-    let legal = |b: &u8| b.is_ascii_alphanumeric() || b"-_.".contains(b);
-    let mut out = problems(text, SUBDOMAIN_MAX, !text.is_empty() && text.as_bytes().iter().all(legal), CONFIG_KEY_TEXT);
+    let is_allowed = |b: &u8| b.is_ascii_alphanumeric() || b"-_.".contains(b);
+    let mut out = length_and_format_problems(
+        text,
+        SUBDOMAIN_MAX,
+        !text.is_empty() && text.as_bytes().iter().all(is_allowed),
+        CONFIG_KEY_MESSAGE,
+    );
     if text == "." {
         out.push("must not be '.'".to_owned());
     } else if text == ".." {
@@ -150,8 +155,13 @@ pub fn config_key(text: &str) -> Problems {
 
 /// Validates the name of an environment variable.
 pub fn env_name(text: &str) -> Problems {
-    let legal = |b: &u8| (b' '..=b'~').contains(b) && *b != b'=';
-    problems(text, usize::MAX, !text.is_empty() && text.as_bytes().iter().all(legal), ENV_NAME_TEXT)
+    let is_allowed = |b: &u8| (b' '..=b'~').contains(b) && *b != b'=';
+    length_and_format_problems(
+        text,
+        usize::MAX,
+        !text.is_empty() && text.as_bytes().iter().all(is_allowed),
+        ENV_NAME_MESSAGE,
+    )
 }
 
 /// Validates the name of a port: up to 15 lower-case letters, digits and single hyphens, with at least one
@@ -161,7 +171,7 @@ pub fn port_name(text: &str) -> Problems {
     if text.len() > 15 {
         out.push(too_long(15));
     }
-    if !text.bytes().all(|b| lower_alphanumeric(b) || b == b'-') {
+    if !text.bytes().all(|b| is_lower_alphanumeric(b) || b == b'-') {
         out.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned());
     }
     if !text.bytes().any(|b| b.is_ascii_lowercase()) {
@@ -232,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_may_end_with_a_separator() {
+    fn generate_name_prefix_may_end_with_a_separator() {
         assert!(object_name(NameRule::Subdomain, "web-", true).is_empty());
         assert!(!object_name(NameRule::Subdomain, "web-", false).is_empty());
         assert!(!object_name(NameRule::Subdomain, "-", true).is_empty());

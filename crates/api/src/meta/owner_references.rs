@@ -8,13 +8,13 @@ use std::collections::HashSet;
 
 /// Validates the owner references. As in Kubernetes, the field paths in errors omit the index of the reference.
 pub(super) fn validate(owners: &Field<'_, '_>, out: &mut Causes) {
-    let mut controller = None;
+    let mut first_controller = None;
     for owner in owners.items() {
         let text = |key: &str| tree::text(owner.value, key);
         let reject = |key: &str, message: &str, out: &mut Causes| {
             owners.field(key).invalid_value(&text(key).into(), message, out)
         };
-        let (group, version) = group_version(text("apiVersion"));
+        let (group, version) = split_api_version(text("apiVersion"));
         if version.is_empty() {
             reject("apiVersion", "version must not be empty", out);
         }
@@ -30,22 +30,22 @@ pub(super) fn validate(owners: &Field<'_, '_>, out: &mut Causes) {
         if !owner.field("controller").flag() {
             continue;
         }
-        match controller {
+        match first_controller {
             Some((first_kind, first_name)) => owners.invalid_lazily(
                 format_args!(
                     "Only one reference can have Controller set to true. Found \"true\" in references for {first_kind}/{first_name} and {kind}/{name}"
                 ),
                 out,
             ),
-            None => controller = Some((kind, name)),
+            None => first_controller = Some((kind, name)),
         }
     }
 }
 
 /// Returns group and version; both are empty when the text is neither `VERSION` nor `GROUP/VERSION`.
-fn group_version(text: &str) -> (&str, &str) {
-    match text.split_once('/') {
-        None => ("", text),
+fn split_api_version(api_version: &str) -> (&str, &str) {
+    match api_version.split_once('/') {
+        None => ("", api_version),
         Some((_, version)) if version.contains('/') => ("", ""),
         Some(parts) => parts,
     }
@@ -102,18 +102,18 @@ mod tests {
 
     #[test]
     fn at_most_one_reference_may_be_the_controller() {
-        let causes = |count: usize| {
+        let causes_for_controllers = |count: usize| {
             let owner =
                 |i| json!({"apiVersion": "v1", "kind": "Pod", "name": format!("p{i}"), "uid": "1", "controller": true});
             let (owners, mut out) = ((0..count).map(owner).collect(), Causes::new());
             validate(&Field::root(&owners), &mut out);
             out
         };
-        assert_eq!((causes(1).len(), causes(3).len()), (0, 2));
+        assert_eq!((causes_for_controllers(1).len(), causes_for_controllers(3).len()), (0, 2));
         let text =
             "Only one reference can have Controller set to true. Found \"true\" in references for Pod/p0 and Pod/p2";
-        assert!(causes(3)[1].message.ends_with(text));
-        assert_eq!(causes(30_000).len(), 1, "causes are limited, since each quotes all references");
+        assert!(causes_for_controllers(3)[1].message.ends_with(text));
+        assert_eq!(causes_for_controllers(30_000).len(), 1, "causes are limited, since each quotes all references");
     }
 
     #[test]

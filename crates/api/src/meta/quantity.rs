@@ -72,13 +72,13 @@ impl Quantity {
     }
     /// Returns whole units, rounded up.
     pub fn value(self) -> i64 {
-        self.scaled(NANO)
+        self.in_units_rounded_up(NANO)
     }
     /// Returns thousandths, rounded up: CPU in millicores.
     pub fn milli(self) -> i64 {
-        self.scaled(NANO / 1000)
+        self.in_units_rounded_up(NANO / 1000)
     }
-    fn scaled(self, unit: i128) -> i64 {
+    fn in_units_rounded_up(self, unit: i128) -> i64 {
         let floor = self.nano.div_euclid(unit);
         let ceiling = if self.nano.rem_euclid(unit) == 0 { floor } else { floor + 1 };
         i64::try_from(ceiling).unwrap_or(if ceiling < 0 { i64::MIN } else { i64::MAX })
@@ -86,8 +86,8 @@ impl Quantity {
     /// Returns the quantity rounded up to thousandths, the precision of resources.
     pub fn rounded_to_milli(self) -> Self {
         let milli = NANO / 1000;
-        let rest = self.nano.rem_euclid(milli);
-        if rest == 0 { self } else { Self { nano: self.nano - rest + milli, ..self } }
+        let remainder = self.nano.rem_euclid(milli);
+        if remainder == 0 { self } else { Self { nano: self.nano - remainder + milli, ..self } }
     }
     /// Returns the same amount in the format of `other`.
     pub fn formatted_like(self, other: Self) -> Self {
@@ -158,7 +158,7 @@ enum Scale {
     Ten(i32),
 }
 
-fn scale(suffix: &str) -> Option<(Scale, Format)> {
+fn parse_suffix(suffix: &str) -> Option<(Scale, Format)> {
     if let Some(i) = BINARY_SUFFIXES.iter().position(|s| *s == suffix) {
         return Some((Scale::Two(10 * (i as u32 + 1)), Format::BinarySi));
     }
@@ -214,7 +214,7 @@ impl FromStr for Quantity {
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let (negative, whole, fraction, suffix) = split(text).ok_or(ParseError::Form)?;
-        let (scale, format) = scale(suffix).ok_or(ParseError::Suffix)?;
+        let (scale, format) = parse_suffix(suffix).ok_or(ParseError::Suffix)?;
         let nano = to_nano(whole, fraction, scale);
         Ok(Self { nano: if negative { -nano } else { nano }, format })
     }

@@ -33,9 +33,9 @@ pub fn age(now: Timestamp, created: i64) -> String {
     if created == 0 { "<unknown>".to_owned() } else { human_duration(now.as_second() - created) }
 }
 
-/// Returns the [`age`] of a time in a tree, or `missing` when there is none.
-pub fn age_of(now: Timestamp, value: Option<&serde_json::Value>, missing: &str) -> String {
-    parse_value(value).map_or_else(|| missing.to_owned(), |at| age(now, at))
+/// Returns the [`age`] of a time in a tree, or `fallback` when there is none.
+pub fn age_of(now: Timestamp, value: Option<&serde_json::Value>, fallback: &str) -> String {
+    parse_value(value).map_or_else(|| fallback.to_owned(), |at| age(now, at))
 }
 
 /// Formats a duration in seconds with at most two units: `45s`, `3m10s`, `25h`, `3d4h`, `400d`, `5y`.
@@ -44,7 +44,7 @@ pub fn human_duration(seconds: i64) -> String {
     const HOUR: i64 = 60 * MINUTE;
     const DAY: i64 = 24 * HOUR;
     const YEAR: i64 = 365 * DAY;
-    let pair = |large: i64, large_suffix: &str, small: i64, small_suffix: &str| {
+    let in_two_units = |large: i64, large_suffix: &str, small: i64, small_suffix: &str| {
         let (a, b) = (seconds / large, seconds % large / small);
         if b == 0 { format!("{a}{large_suffix}") } else { format!("{a}{large_suffix}{b}{small_suffix}") }
     };
@@ -52,13 +52,13 @@ pub fn human_duration(seconds: i64) -> String {
         ..=-2 => "<invalid>".to_owned(),
         -1..=0 => "0s".to_owned(),
         1..=119 => format!("{seconds}s"),
-        120..=599 => pair(MINUTE, "m", 1, "s"),
+        120..=599 => in_two_units(MINUTE, "m", 1, "s"),
         600..=10_799 => format!("{}m", seconds / MINUTE),
-        10_800..=28_799 => pair(HOUR, "h", MINUTE, "m"),
+        10_800..=28_799 => in_two_units(HOUR, "h", MINUTE, "m"),
         28_800..=172_799 => format!("{}h", seconds / HOUR),
-        172_800..=691_199 => pair(DAY, "d", HOUR, "h"),
+        172_800..=691_199 => in_two_units(DAY, "d", HOUR, "h"),
         _ if seconds < 2 * YEAR => format!("{}d", seconds / DAY),
-        _ if seconds < 8 * YEAR => pair(YEAR, "y", DAY, "d"),
+        _ if seconds < 8 * YEAR => in_two_units(YEAR, "y", DAY, "d"),
         _ => format!("{}y", seconds / YEAR),
     }
 }
@@ -110,11 +110,11 @@ fn split_digits(text: &str) -> (&str, &str) {
 
 /// Converts `WHOLE.FRACTION` units to nanoseconds; None when the number is too large. Fractions of a nanosecond are
 /// truncated.
-fn in_nanoseconds(whole: &str, fraction: &str, unit: i128) -> Option<i128> {
+fn in_nanoseconds(whole: &str, fraction: &str, unit_nanos: i128) -> Option<i128> {
     let fraction = &fraction[..fraction.len().min(18)];
     let number = |digits: &str| if digits.is_empty() { Some(0) } else { digits.parse::<u64>().ok().map(i128::from) };
     let scale = 10_i128.pow(u32::try_from(fraction.len()).ok()?);
-    Some(number(whole)? * unit + number(fraction)? * unit / scale)
+    Some(number(whole)? * unit_nanos + number(fraction)? * unit_nanos / scale)
 }
 
 #[cfg(test)]
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_as_go_reads_them() {
+    fn durations_are_parsed_as_in_go() {
         let cases = [
             ("30s", Ok(30_000_000_000)),
             ("1h2m3s4ms", Ok(3_723_004_000_000)),

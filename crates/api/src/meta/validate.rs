@@ -102,11 +102,11 @@ fn validate_finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Caus
 }
 
 /// Checks that an object that is being deleted gets no new finalizers.
-fn forbid_new_finalizers(finalizers: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
-    if !old.field("deletionTimestamp").is_present() {
+fn forbid_new_finalizers(finalizers: &Field<'_, '_>, old_meta: &Field<'_, '_>, out: &mut Causes) {
+    if !old_meta.field("deletionTimestamp").is_present() {
         return;
     }
-    let old_finalizers = old.field("finalizers");
+    let old_finalizers = old_meta.field("finalizers");
     let old_finalizers: HashSet<&str> = old_finalizers.items().map(|f| f.text()).collect();
     let new: BTreeSet<&str> = finalizers.items().map(|f| f.text()).filter(|f| !old_finalizers.contains(f)).collect();
     if !new.is_empty() {
@@ -116,9 +116,9 @@ fn forbid_new_finalizers(finalizers: &Field<'_, '_>, old: &Field<'_, '_>, out: &
     }
 }
 
-fn validate_immutable_fields(meta: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
+fn validate_immutable_fields(meta: &Field<'_, '_>, old_meta: &Field<'_, '_>, out: &mut Causes) {
     for key in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
-        meta.field(key).immutable(&old.field(key), out);
+        meta.field(key).immutable(&old_meta.field(key), out);
     }
 }
 

@@ -118,8 +118,8 @@ impl Quota {
     }
     /// Returns the usage of an empty namespace: zero for each hard limit whose name satisfies `is_tracked`.
     pub fn zero_usage(&self, is_tracked: impl Fn(&str) -> bool) -> ResourceList {
-        let bounds = self.hard.iter().filter(|(name, _)| is_tracked(name));
-        bounds.map(|(name, hard)| (name.clone(), Quantity::ZERO.formatted_like(*hard))).collect()
+        let hard_limits = self.hard.iter().filter(|(name, _)| is_tracked(name));
+        hard_limits.map(|(name, hard)| (name.clone(), Quantity::ZERO.formatted_like(*hard))).collect()
     }
 }
 

@@ -29,11 +29,11 @@ pub fn usage(pod: &Value) -> ResourceList {
 fn to_quota_resources(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
     let mut used = ResourceList::new();
     for (name, amount) in requests {
-        let has_plain_name = COMPUTE_RESOURCES.contains(&name.as_str()) || name.starts_with("hugepages-");
-        if has_plain_name {
+        let allows_unprefixed_name = COMPUTE_RESOURCES.contains(&name.as_str()) || name.starts_with("hugepages-");
+        if allows_unprefixed_name {
             used.insert(name.clone(), *amount);
         }
-        if has_plain_name || is_extended(name) {
+        if allows_unprefixed_name || is_extended_resource(name) {
             used.insert(format_smolstr!("requests.{name}"), *amount);
         }
     }
@@ -43,17 +43,17 @@ fn to_quota_resources(requests: &ResourceList, limits: &ResourceList) -> Resourc
     used
 }
 
-fn is_extended(name: &str) -> bool {
+fn is_extended_resource(name: &str) -> bool {
     name.split_once('/').is_some_and(|(domain, _)| domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io"))
 }
 
 /// Returns a pod's peak usage: the amounts of its containers, or the pod-level amounts where they are set, plus the
-/// overhead. `list` is `requests` or `limits`.
-pub fn pod_resources(spec: &Value, list: &str) -> ResourceList {
-    let mut sum = containers_resources(spec, list);
-    sum.extend(declared_resources(spec, list));
+/// overhead. `list_name` is `requests` or `limits`.
+pub fn pod_resources(spec: &Value, list_name: &str) -> ResourceList {
+    let mut sum = containers_resources(spec, list_name);
+    sum.extend(declared_resources(spec, list_name));
     let mut overhead = resource_list(spec.get("overhead"));
-    if list == "limits" {
+    if list_name == "limits" {
         // The overhead adds to existing limits only.
         overhead.retain(|name, _| sum.get(name).is_some_and(|a| !a.is_zero()));
     }
@@ -62,34 +62,34 @@ pub fn pod_resources(spec: &Value, list: &str) -> ResourceList {
 }
 
 /// Returns the requests or limits that a container or a pod spec declares.
-fn declared_resources(container_or_pod: &Value, list: &str) -> ResourceList {
-    resource_list(container_or_pod.get("resources").and_then(|r| r.get(list)))
+fn declared_resources(container_or_pod: &Value, list_name: &str) -> ResourceList {
+    resource_list(container_or_pod.get("resources").and_then(|r| r.get(list_name)))
 }
 
 /// Returns the peak usage of a pod's containers. This is the larger of two amounts: all containers and sidecars
 /// together, or an init container plus the sidecars that start before it.
-pub fn containers_resources(spec: &Value, list: &str) -> ResourceList {
-    let resources_of = |c: &Value| declared_resources(c, list);
+pub fn containers_resources(spec: &Value, list_name: &str) -> ResourceList {
+    let resources_of = |c: &Value| declared_resources(c, list_name);
     let mut sum = ResourceList::new();
     tree::list(spec, "containers").iter().for_each(|c| add(&mut sum, &resources_of(c)));
     let (mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new());
     for init in tree::list(spec, "initContainers") {
         if tree::text(init, "restartPolicy") == "Always" {
             add(&mut sidecars, &resources_of(init));
-            max_resource_list(&mut peak, &sidecars);
+            raise_to_at_least(&mut peak, &sidecars);
         } else {
             let mut with_sidecars = sidecars.clone();
             add(&mut with_sidecars, &resources_of(init));
-            max_resource_list(&mut peak, &with_sidecars);
+            raise_to_at_least(&mut peak, &with_sidecars);
         }
     }
     add(&mut sum, &sidecars);
-    max_resource_list(&mut sum, &peak);
+    raise_to_at_least(&mut sum, &peak);
     sum
 }
 
-fn max_resource_list(target: &mut ResourceList, at_least: &ResourceList) {
-    for (name, amount) in at_least {
+fn raise_to_at_least(target: &mut ResourceList, minimums: &ResourceList) {
+    for (name, amount) in minimums {
         let larger = target.get(name).map_or(*amount, |current| (*current).max(*amount));
         target.insert(name.clone(), larger);
     }
@@ -114,8 +114,8 @@ fn uses_cross_namespace_affinity(pod: &Value) -> bool {
     let is_cross_namespace = |term: &Value| {
         !tree::list(term, "namespaces").is_empty() || term.get("namespaceSelector").is_some_and(|s| !s.is_null())
     };
-    ["podAffinity", "podAntiAffinity"].iter().any(|kind| {
-        let path = |list: &str| format!("spec.affinity.{kind}.{list}DuringSchedulingIgnoredDuringExecution");
+    ["podAffinity", "podAntiAffinity"].iter().any(|affinity_type| {
+        let path = |mode: &str| format!("spec.affinity.{affinity_type}.{mode}DuringSchedulingIgnoredDuringExecution");
         let preferred = tree::list(pod, &path("preferred")).iter().filter_map(|p| p.get("podAffinityTerm"));
         tree::list(pod, &path("required")).iter().chain(preferred).any(is_cross_namespace)
     })

@@ -5,7 +5,7 @@ use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-static TEXT: &str = include_str!("../../schema/v1.36.schema");
+static SCHEMA_TEXT: &str = include_str!("../../schema/v1.36.schema");
 
 /// The parsed table.
 pub(super) struct Builtin {
@@ -15,7 +15,7 @@ pub(super) struct Builtin {
     pub(super) indexes: HashMap<&'static str, u16>,
 }
 
-static BUILTIN: LazyLock<Builtin> = LazyLock::new(|| parse(TEXT));
+static BUILTIN: LazyLock<Builtin> = LazyLock::new(|| parse(SCHEMA_TEXT));
 
 pub(super) fn builtin() -> &'static Builtin {
     &BUILTIN
@@ -31,9 +31,9 @@ fn parse(text: &'static str) -> Builtin {
     for line in text.lines() {
         if let Some(header) = line.strip_prefix('=') {
             finish_definition(&mut definitions, &mut fields);
-            definitions.push(definition(header));
+            definitions.push(parse_header(header));
         } else if let Some(body) = line.strip_prefix(' ') {
-            fields.push(field(body, &names));
+            fields.push(parse_field(body, &names));
         }
     }
     finish_definition(&mut definitions, &mut fields);
@@ -46,9 +46,9 @@ fn finish_definition(definitions: &mut [Definition], fields: &mut Vec<Field>) {
     }
 }
 
-fn definition(header: &'static str) -> Definition {
+fn parse_header(header: &'static str) -> Definition {
     let mut words = header.split(' ');
-    let mut d = Definition {
+    let mut definition = Definition {
         name: SmolStr::new_static(words.next().unwrap_or_default()),
         fields: Box::default(),
         atomic: false,
@@ -59,20 +59,20 @@ fn definition(header: &'static str) -> Definition {
     for word in words {
         match word.split_once(':') {
             None => {
-                d.atomic |= word == "atomic";
-                d.free_form |= word == "open";
+                definition.atomic |= word == "atomic";
+                definition.free_form |= word == "open";
             }
             Some((_, gvk)) => {
                 let mut parts = gvk.split('/').map(SmolStr::new_static);
                 let mut part = || parts.next().unwrap_or_default();
-                d.gvk = Some(GroupVersionKind { group: part(), version: part(), kind: part() });
+                definition.gvk = Some(GroupVersionKind { group: part(), version: part(), kind: part() });
             }
         }
     }
-    d
+    definition
 }
 
-fn field(body: &'static str, names: &[&str]) -> Field {
+fn parse_field(body: &'static str, names: &[&str]) -> Field {
     let mut words = body.split(' ');
     let name = SmolStr::new_static(words.next().unwrap_or_default());
     let find_definition = |name: &str| names.binary_search(&name).ok().and_then(|i| u16::try_from(i).ok());

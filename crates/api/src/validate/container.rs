@@ -50,11 +50,11 @@ pub(super) fn container<'v>(
             restart::restart_policy(c, out);
         }
         ContainerType::Init => {
-            let sidecar = c.field("restartPolicy").text() == "Always";
+            let is_sidecar = c.field("restartPolicy").text() == "Always";
             restart::restart_policy(c, out);
             names.check(&c.field("name"), out);
             validate_host_ports(c, &mut HashSet::new(), out);
-            if sidecar {
+            if is_sidecar {
                 return probes::hooks_and_probes(c, pod.grace_period, out);
             }
             for key in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
@@ -135,18 +135,18 @@ pub(super) fn validate_ephemeral(c: &Field<'_, '_>, targets: &HashSet<&str>, out
 fn validate_ports(ports: &Field<'_, '_>, out: &mut Causes) {
     let mut names_seen = Unique::default();
     for port in ports.items() {
-        let (name, number, host) = (port.field("name"), port.field("containerPort"), port.field("hostPort"));
+        let (name, port_number, host_port) = (port.field("name"), port.field("containerPort"), port.field("hostPort"));
         let problems = if name.is_set() { names::port_name(name.text()) } else { Vec::new() };
         if problems.is_empty() {
             names_seen.check(&name, out);
         }
         name.invalid_each(problems, out);
-        match number.int().unwrap_or_default() {
-            0 => number.required("", out),
-            n => number.invalid_each(names::port_number(n), out),
+        match port_number.int().unwrap_or_default() {
+            0 => port_number.required("", out),
+            n => port_number.invalid_each(names::port_number(n), out),
         }
-        if let Some(number) = host.int().filter(|number| *number != 0) {
-            host.invalid_each(names::port_number(number), out);
+        if let Some(port_number) = host_port.int().filter(|port_number| *port_number != 0) {
+            host_port.invalid_each(names::port_number(port_number), out);
         }
         port.field("protocol").one_of(&["SCTP", "TCP", "UDP"], out);
     }
@@ -155,11 +155,11 @@ fn validate_ports(ports: &Field<'_, '_>, out: &mut Causes) {
 /// Rejects duplicate host ports: ports with the same protocol, host IP and number.
 pub(super) fn validate_host_ports(c: &Field<'_, '_>, seen: &mut HashSet<String>, out: &mut Causes) {
     for port in c.field("ports").items() {
-        let host = port.field("hostPort");
-        let Some(number) = host.int().filter(|number| *number != 0) else { continue };
+        let host_port = port.field("hostPort");
+        let Some(number) = host_port.int().filter(|number| *number != 0) else { continue };
         let key = format!("{}/{}/{number}", port.field("protocol").text(), port.field("hostIP").text());
         if seen.contains(&key) {
-            host.with_value(&key.into()).duplicate(out);
+            host_port.with_value(&key.into()).duplicate(out);
         } else {
             seen.insert(key);
         }
@@ -170,14 +170,14 @@ pub(super) fn validate_host_ports(c: &Field<'_, '_>, seen: &mut HashSet<String>,
 fn validate_resize_policies(policies: &Field<'_, '_>, never_restarts: bool, out: &mut Causes) {
     let mut seen = HashSet::new();
     for policy in policies.items() {
-        let (resource, restart) = (policy.field("resourceName"), policy.field("restartPolicy"));
+        let (resource, restart_policy) = (policy.field("resourceName"), policy.field("restartPolicy"));
         if !seen.insert(resource.text()) {
             policy.with_value(resource.value).duplicate(out);
         }
         policies.with_value(resource.value).one_of(&["cpu", "memory"], out);
-        let reported_field = policies.with_value(restart.value);
+        let reported_field = policies.with_value(restart_policy.value);
         reported_field.one_of(&["NotRequired", "RestartContainer"], out);
-        if never_restarts && restart.text() != "NotRequired" {
+        if never_restarts && restart_policy.text() != "NotRequired" {
             reported_field.or_empty().invalid("must be 'NotRequired' when `restartPolicy` is 'Never'", out);
         }
     }

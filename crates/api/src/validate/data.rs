@@ -5,7 +5,7 @@ use crate::kind::Causes;
 use crate::meta::names;
 
 /// Maximum size of all values together, in bytes.
-const DATA_MAX: usize = 1024 * 1024;
+const DATA_BYTES_MAX: usize = 1024 * 1024;
 
 /// The encoding of a map's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,8 +39,8 @@ pub fn data_keys(root: &Field<'_, '_>, maps: &[(&str, Encoding)], out: &mut Caus
             size += encoding.decoded_len(value.text());
         }
     }
-    if size > DATA_MAX {
-        root.field("data").too_long(DATA_MAX, out);
+    if size > DATA_BYTES_MAX {
+        root.field("data").too_long(DATA_BYTES_MAX, out);
     }
 }
 
@@ -74,7 +74,7 @@ mod tests {
             data_keys(&Field::root(&obj), &[("data", encoding)], &mut out);
             out.len()
         };
-        for (encoding, max_length) in [(Encoding::Plain, DATA_MAX), (Encoding::Base64, DATA_MAX / 3 * 4)] {
+        for (encoding, max_length) in [(Encoding::Plain, DATA_BYTES_MAX), (Encoding::Base64, DATA_BYTES_MAX / 3 * 4)] {
             assert_eq!(
                 (error_count(encoding, max_length), error_count(encoding, max_length + 4)),
                 (0, 1),

@@ -56,7 +56,7 @@ fn split_subscript(path: &str) -> Option<(&str, &str)> {
     path.strip_suffix("']")?.split_once("['").filter(|(field, _)| !field.is_empty())
 }
 
-const RESOURCES: [&str; 6] = [
+const EXPOSABLE_RESOURCES: [&str; 6] = [
     "limits.cpu",
     "limits.ephemeral-storage",
     "limits.memory",
@@ -72,8 +72,8 @@ pub(super) fn validate_resource_field_ref(reference: &Field<'_, '_>, in_volume: 
     let is_hugepages = ["limits.hugepages-", "requests.hugepages-"].iter().any(|prefix| name.starts_with(prefix));
     if in_volume && !container.is_set() {
         container.required("", out);
-    } else if resource.require(out) && !is_hugepages && !RESOURCES.contains(&name) {
-        resource.unsupported(&RESOURCES, out);
+    } else if resource.require(out) && !is_hugepages && !EXPOSABLE_RESOURCES.contains(&name) {
+        resource.unsupported(&EXPOSABLE_RESOURCES, out);
     }
     validate_divisor(&reference.field("divisor"), name, out);
 }

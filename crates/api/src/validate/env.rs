@@ -20,13 +20,13 @@ pub(super) fn env(env: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_value_from(source: &Field<'_, '_>, has_value: bool, out: &mut Causes) {
-    let (field, resource, file) =
+    let (field_ref, resource_ref, file_ref) =
         (source.field("fieldRef"), source.field("resourceFieldRef"), source.field("fileKeyRef"));
-    if field.is_present() {
-        validate_field_ref(&field, &ENV_FIELDS, out);
+    if field_ref.is_present() {
+        validate_field_ref(&field_ref, &ENV_FIELDS, out);
     }
-    if resource.is_present() {
-        validate_resource_field_ref(&resource, false, out);
+    if resource_ref.is_present() {
+        validate_resource_field_ref(&resource_ref, false, out);
     }
     for key in ["configMapKeyRef", "secretKeyRef"] {
         let reference = source.field(key);
@@ -36,11 +36,11 @@ fn validate_value_from(source: &Field<'_, '_>, has_value: bool, out: &mut Causes
             reference.field("key").require_valid(names::config_key, out);
         }
     }
-    if file.is_present() {
-        file.field("key").require_valid(names::env_name, out);
-        file.field("volumeName").require_valid(names::label, out);
-        file.field("path").require(out);
-        validate_no_backsteps(&file.field("path"), out);
+    if file_ref.is_present() {
+        file_ref.field("key").require_valid(names::env_name, out);
+        file_ref.field("volumeName").require_valid(names::label, out);
+        file_ref.field("path").require(out);
+        validate_no_backsteps(&file_ref.field("path"), out);
     }
     let mut reject = |text: &str| source.invalid_value(&"".into(), text, out);
     match source.len() {
@@ -83,11 +83,11 @@ pub(super) fn env_file_volumes(spec: &Field<'_, '_>, out: &mut Causes) {
             let env = container.field("env");
             for variable in env.items() {
                 let source = variable.field("valueFrom");
-                let file = source.field("fileKeyRef");
-                if !file.is_present() {
+                let file_ref = source.field("fileKeyRef");
+                if !file_ref.is_present() {
                     continue;
                 }
-                let name = file.field("volumeName");
+                let name = file_ref.field("volumeName");
                 match volumes.get(name.text()) {
                     None => name.or_empty().not_found(out),
                     Some(volume) if volume["emptyDir"].is_null() => {

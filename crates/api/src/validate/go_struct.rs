@@ -63,9 +63,9 @@ struct StructDisplay<'v>(&'v Value, &'static GoStruct);
 
 impl Display for StructDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (json, go, ty)) in self.1.0.iter().enumerate() {
-            write!(f, "{}\"{go}\":", if index == 0 { '{' } else { ',' })?;
-            let value = self.0.get(json).unwrap_or(&NULL);
+        for (index, (json_name, go_name, ty)) in self.1.0.iter().enumerate() {
+            write!(f, "{}\"{go_name}\":", if index == 0 { '{' } else { ',' })?;
+            let value = self.0.get(json_name).unwrap_or(&NULL);
             match ty {
                 GoType::Struct(layout) => StructDisplay(value, layout).fmt(f)?,
                 GoType::Text if value.is_null() => f.write_str("\"\"")?,

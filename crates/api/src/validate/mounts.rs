@@ -43,19 +43,20 @@ fn field_values<'v>(list: &Field<'_, 'v>, key: &str) -> HashSet<&'v str> {
 /// Validates the optional fields of a mount. Kubernetes reports most of these errors on the list, without the item's
 /// index.
 fn validate_mount_options(mounts: &Field<'_, '_>, mount: &Field<'_, '_>, privileged: bool, out: &mut Causes) {
-    let option = |key| (mount.field(key), mounts.field(key));
-    let ((path, reported_path), (expression, reported_expression)) = (option("subPath"), option("subPathExpr"));
+    let field_and_error_location = |key| (mount.field(key), mounts.field(key));
+    let ((path, reported_path), (expression, reported_expression)) =
+        (field_and_error_location("subPath"), field_and_error_location("subPathExpr"));
     validate_descending_path(&reported_path.with_value(path.value), out);
     if path.is_set() && expression.is_set() {
         expression.invalid("subPathExpr and subPath are mutually exclusive", out);
     }
     validate_descending_path(&reported_expression.with_value(expression.value), out);
-    let (propagation, reported_field) = option("mountPropagation");
+    let (propagation, reported_field) = field_and_error_location("mountPropagation");
     reported_field.with_value(propagation.value).optional_one_of(&["Bidirectional", "HostToContainer", "None"], out);
     if propagation.text() == "Bidirectional" && !privileged {
         reported_field.forbidden("Bidirectional mount propagation is available only to privileged containers", out);
     }
-    let (recursive, reported_field) = option("recursiveReadOnly");
+    let (recursive, reported_field) = field_and_error_location("recursiveReadOnly");
     reported_field.with_value(recursive.value).optional_one_of(&["Disabled", "Enabled", "IfPossible"], out);
     if matches!(recursive.text(), "Enabled" | "IfPossible") {
         if !mount.field("readOnly").flag() {
@@ -77,7 +78,11 @@ fn validate_block_devices(devices: &Field<'_, '_>, mounts: &Field<'_, '_>, volum
         }
         match volumes.get(name.text()) {
             None => name.not_found(out),
-            Some(source) if ["persistentVolumeClaim", "ephemeral"].iter().all(|kind| source.get(kind).is_none()) => {
+            Some(source)
+                if ["persistentVolumeClaim", "ephemeral"]
+                    .iter()
+                    .all(|source_type| source.get(source_type).is_none()) =>
+            {
                 let text = "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode";
                 name.invalid(text, out);
             }

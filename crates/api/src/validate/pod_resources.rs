@@ -22,12 +22,12 @@ pub(super) fn pod_resources(spec: &Field<'_, '_>, out: &mut Causes) {
     }
     validate_resource_requirements(&resources, validate_resource_entry, out);
     let (limits, requests) = (resources.field("limits"), resources.field("requests"));
-    validate_covers_containers(&requests, &containers_resources(spec.value, "requests"), "requests", out);
+    validate_at_least_container_sums(&requests, &containers_resources(spec.value, "requests"), "requests", out);
     // Only huge pages are checked. For other resources, the containers' limits may add up to more than the pod's limit,
     // because the containers need not reach them at the same time.
     let mut hugepage_limits = containers_resources(spec.value, "limits");
     hugepage_limits.retain(|name, _| is_hugepages(name));
-    validate_covers_containers(&limits, &hugepage_limits, "limits", out);
+    validate_at_least_container_sums(&limits, &hugepage_limits, "limits", out);
     validate_container_limits(&resources, &spec.field("containers"), out);
 }
 
@@ -39,7 +39,12 @@ fn validate_resource_entry(entry: &Field<'_, '_>, name: &str, out: &mut Causes) 
 }
 
 /// Checks that each pod-level amount in `list` is at least the sum over the containers.
-fn validate_covers_containers(list: &Field<'_, '_>, container_sums: &ResourceList, list_name: &str, out: &mut Causes) {
+fn validate_at_least_container_sums(
+    list: &Field<'_, '_>,
+    container_sums: &ResourceList,
+    list_name: &str,
+    out: &mut Causes,
+) {
     for (name, sum) in container_sums {
         let entry = list.entry(name);
         if quantity(&entry).is_some_and(|amount| amount < *sum) {

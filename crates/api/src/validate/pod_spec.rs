@@ -11,8 +11,8 @@ use std::collections::HashSet;
 /// Maximum active deadline in seconds.
 const DEADLINE_MAX: i64 = i32::MAX as i64;
 const NAMESERVERS_MAX: usize = 3;
-const SEARCHES_MAX: usize = 32;
-const SEARCHES_LENGTH_MAX: usize = 2048;
+const DNS_SEARCHES_MAX: usize = 32;
+const DNS_SEARCH_BYTES_MAX: usize = 2048;
 /// Maximum length of a hostname on Linux.
 const HOSTNAME_MAX: usize = 64;
 
@@ -103,10 +103,10 @@ fn validate_host_network_ports(spec: &Field<'_, '_>, is_pod: bool, out: &mut Cau
     }
     for container in spec.field("containers").items() {
         for port in container.field("ports").items() {
-            let host = port.field("hostPort").or_zero();
-            let number = host.int().unwrap_or_default();
+            let host_port = port.field("hostPort").or_zero();
+            let number = host_port.int().unwrap_or_default();
             if (is_pod || number != 0) && number != port.field("containerPort").int().unwrap_or_default() {
-                host.invalid("must match `containerPort` when `hostNetwork` is true", out);
+                host_port.invalid("must match `containerPort` when `hostNetwork` is true", out);
             }
         }
     }
@@ -127,13 +127,13 @@ fn validate_dns(spec: &Field<'_, '_>, out: &mut Causes) {
         servers.invalid(&format!("must not have more than {NAMESERVERS_MAX} nameservers"), out);
     }
     servers.items().for_each(|server| validate_ip(&server, out));
-    if searches.len() > SEARCHES_MAX {
-        searches.invalid(&format!("must not have more than {SEARCHES_MAX} search paths"), out);
+    if searches.len() > DNS_SEARCHES_MAX {
+        searches.invalid(&format!("must not have more than {DNS_SEARCHES_MAX} search paths"), out);
     }
     let length = searches.items().map(|s| s.text().len() + 1).sum::<usize>().saturating_sub(1);
-    if length > SEARCHES_LENGTH_MAX {
+    if length > DNS_SEARCH_BYTES_MAX {
         let text =
-            format!("must not have more than {SEARCHES_LENGTH_MAX} characters (including spaces) in the search list");
+            format!("must not have more than {DNS_SEARCH_BYTES_MAX} characters (including spaces) in the search list");
         searches.invalid(&text, out);
     }
     for search in searches.items().filter(|search| search.text() != ".") {

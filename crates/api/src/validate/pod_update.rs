@@ -44,7 +44,7 @@ pub fn pod_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
         tree::copy(&mut restored_spec, old.value, "terminationGracePeriodSeconds");
     }
     for list in ["containers", "initContainers"] {
-        restore_each(&mut restored_spec, old.value, list, "image");
+        restore_in_each_item(&mut restored_spec, old.value, list, "image");
     }
     if !old.field("schedulingGates").is_empty() {
         validate_node_selector_update(&new.field("nodeSelector"), &old.field("nodeSelector"), out);
@@ -53,7 +53,7 @@ pub fn pod_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
         restore_node_affinity(&mut restored_spec, old.value);
     }
     if restored_spec != *old.value {
-        new.forbidden(&format!("{IMMUTABLE_MESSAGE}\n{}", difference(&restored_spec, old.value)), out);
+        new.forbidden(&format!("{IMMUTABLE_MESSAGE}\n{}", format_diff(&restored_spec, old.value)), out);
     }
 }
 
@@ -64,11 +64,11 @@ fn validate_node_selector_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: 
     }
 }
 
-const TERM: GoStruct = GoStruct(&[
-    ("matchExpressions", "MatchExpressions", GoType::List(&REQUIREMENT)),
-    ("matchFields", "MatchFields", GoType::List(&REQUIREMENT)),
+const NODE_SELECTOR_TERM: GoStruct = GoStruct(&[
+    ("matchExpressions", "MatchExpressions", GoType::List(&NODE_SELECTOR_REQUIREMENT)),
+    ("matchFields", "MatchFields", GoType::List(&NODE_SELECTOR_REQUIREMENT)),
 ]);
-const REQUIREMENT: GoStruct = GoStruct(&[
+const NODE_SELECTOR_REQUIREMENT: GoStruct = GoStruct(&[
     ("key", "Key", GoType::Text),
     ("operator", "Operator", GoType::Text),
     ("values", "Values", GoType::Nullable),
@@ -87,7 +87,7 @@ fn validate_node_affinity_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: 
     let terms = required.field("nodeSelectorTerms");
     if terms.len() != old.len() {
         return terms.invalid_structs(
-            &TERM,
+            &NODE_SELECTOR_TERM,
             "no additions/deletions to non-empty NodeSelectorTerms list are allowed",
             out,
         );
@@ -99,7 +99,7 @@ fn validate_node_affinity_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: 
         let was_empty = parts.iter().all(|(_, old)| old.is_empty());
         let is_narrower = parts.iter().all(|(new, old)| new.starts_with(old) && (!was_empty || new.is_empty()));
         if !is_narrower {
-            term.invalid_struct(&TERM, "only additions are allowed (no mutations or deletions)", out);
+            term.invalid_struct(&NODE_SELECTOR_TERM, "only additions are allowed (no mutations or deletions)", out);
         }
     }
 }
@@ -123,7 +123,7 @@ fn restore_node_affinity(spec: &mut Value, old: &Value) {
 }
 
 /// Restores the old value of a key in each item of a list, if both lists have the same length.
-fn restore_each(spec: &mut Value, old: &Value, list: &str, key: &str) {
+fn restore_in_each_item(spec: &mut Value, old: &Value, list: &str, key: &str) {
     let old = tree::list(old, list);
     if let Some(Value::Array(items)) = spec.get_mut(list)
         && items.len() == old.len()
@@ -133,7 +133,7 @@ fn restore_each(spec: &mut Value, old: &Value, list: &str, key: &str) {
 }
 
 /// Returns the old and new values of the top-level fields that differ.
-fn difference(new: &Value, old: &Value) -> String {
+fn format_diff(new: &Value, old: &Value) -> String {
     let empty = serde_json::Map::new();
     let (new, old) = (new.as_object().unwrap_or(&empty), old.as_object().unwrap_or(&empty));
     let mut keys: Vec<&String> = new.keys().chain(old.keys()).filter(|k| new.get(*k) != old.get(*k)).collect();
@@ -163,13 +163,13 @@ fn validate_tolerations_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &m
     if new.value == old.value {
         return;
     }
-    let identity = |t: Field<'_, '_>| {
+    let without_seconds = |t: Field<'_, '_>| {
         let mut t = t.value.clone();
         tree::remove(&mut t, "tolerationSeconds");
         t
     };
-    let new_tolerations: HashSet<Value> = new.items().map(identity).collect();
-    if !old.items().map(identity).all(|t| new_tolerations.contains(&t)) {
+    let new_tolerations: HashSet<Value> = new.items().map(without_seconds).collect();
+    if !old.items().map(without_seconds).all(|t| new_tolerations.contains(&t)) {
         return new.forbidden("existing toleration can not be modified except its tolerationSeconds", out);
     }
     scheduling::tolerations(new, out);
@@ -195,7 +195,7 @@ pub fn pod_ephemeral_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &
             None => list.forbidden(&format!("existing ephemeral containers \"{name}\" may not be removed\n"), out),
             Some(c) if c.value != old_container.value => {
                 let text = format!("existing ephemeral containers \"{name}\" may not be changed\n");
-                list.forbidden(&format!("{text}{}", difference(c.value, old_container.value)), out);
+                list.forbidden(&format!("{text}{}", format_diff(c.value, old_container.value)), out);
             }
             Some(_) => {}
         }

@@ -48,8 +48,8 @@ const DEPRECATED_VOLUME_TYPES: &DeprecatedKeys = &[
     ("portworxVolume", "non-functional; use the CSI driver pxd.portworx.com instead"),
     ("vsphereVolume", "non-functional; use the CSI driver csi.vsphere.vmware.com instead"),
 ];
-const POD_SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
-const CONTAINER_SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
+const POD_SECCOMP_ANNOTATION: &str = "seccomp.security.alpha.kubernetes.io/pod";
+const CONTAINER_SECCOMP_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -78,7 +78,7 @@ pub fn pod_warnings(pod: &Value) -> Vec<String> {
         warn(&secret.field("name"), "invalid empty name \"\"", &mut out);
     }
     warn_fractional_bytes(&spec.field("overhead"), &mut out);
-    warn_seccomp_annotation(&spec, &annotations.entry(POD_SECCOMP), &mut out);
+    warn_seccomp_annotation(&spec, &annotations.entry(POD_SECCOMP_ANNOTATION), &mut out);
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for c in spec.field(list).items() {
             check_container(&c, &annotations, &mut out);
@@ -120,8 +120,8 @@ fn check_node_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {
 
 fn check_pod_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {
     let affinity = spec.field("affinity");
-    for kind in ["podAffinity", "podAntiAffinity"] {
-        let terms = affinity.field(kind);
+    for affinity_type in ["podAffinity", "podAntiAffinity"] {
+        let terms = affinity.field(affinity_type);
         terms.field(REQUIRED).items().for_each(|t| warn_null_selector(&t.field("labelSelector"), out));
         terms
             .field(PREFERRED)
@@ -165,7 +165,7 @@ fn warn_seccomp_annotation(pod_or_container: &Field<'_, '_>, annotation: &Field<
 }
 
 fn check_container(c: &Field<'_, '_>, annotations: &Field<'_, '_>, out: &mut Vec<String>) {
-    let annotation = format!("{CONTAINER_SECCOMP}{}", c.field("name").text());
+    let annotation = format!("{CONTAINER_SECCOMP_PREFIX}{}", c.field("name").text());
     warn_seccomp_annotation(c, &annotations.entry(&annotation), out);
     for list in ["limits", "requests"] {
         warn_fractional_bytes(&c.field("resources").field(list), out);
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn deprecated_and_ineffective_fields_cause_warnings() {
         let pod = json!({
-            "metadata": {"annotations": {"scheduler.alpha.kubernetes.io/critical-pod": "", (POD_SECCOMP): "x"}},
+            "metadata": {"annotations": {"scheduler.alpha.kubernetes.io/critical-pod": "", (POD_SECCOMP_ANNOTATION): "x"}},
             "spec": {
                 "nodeSelector": {"beta.kubernetes.io/os": "linux", "kubernetes.io/arch": "arm64"},
                 "affinity": {
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn template_warnings_are_returned_only_when_the_spec_changes() {
+    fn template_warnings_are_returned_only_on_create_or_when_the_spec_changes() {
         let def = crate::kinds::find("apps", "deployments").expect("a kind");
         let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let deployment = json!({"spec": {"template": {"spec": {"hostAliases": [{"ip": "a"}, {"ip": "a"}]}}}});

@@ -27,25 +27,28 @@ fn check_probe(probe: &Field<'_, '_>, is_readiness: bool, grace_period: Option<i
     for key in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"] {
         probe.field(key).not_negative(out);
     }
-    let (grace, success) = (probe.field("terminationGracePeriodSeconds"), probe.field("successThreshold"));
+    let (grace, success_threshold) = (probe.field("terminationGracePeriodSeconds"), probe.field("successThreshold"));
     if grace.int().is_some_and(|n| n <= 0) {
         grace.invalid("must be greater than 0", out);
     }
     if is_readiness && grace.is_present() {
         grace.invalid("must not be set for readinessProbes", out);
     }
-    if !is_readiness && success.int().is_some_and(|n| n != 1) {
-        success.invalid("must be 1", out);
+    if !is_readiness && success_threshold.int().is_some_and(|n| n != 1) {
+        success_threshold.invalid("must be 1", out);
     }
 }
 
 /// Validates the first handler that is set. Any additional handler is rejected without being validated.
-fn validate_handler(parent: &Field<'_, '_>, kinds: &[&str], grace_period: Option<i64>, out: &mut Causes) {
-    let mut handlers = kinds.iter().map(|kind| (*kind, parent.field(kind))).filter(|(_, field)| field.is_present());
-    let Some((kind, action)) = handlers.next() else {
+fn validate_handler(parent: &Field<'_, '_>, handler_types: &[&str], grace_period: Option<i64>, out: &mut Causes) {
+    let mut handlers = handler_types
+        .iter()
+        .map(|handler_type| (*handler_type, parent.field(handler_type)))
+        .filter(|(_, field)| field.is_present());
+    let Some((handler_type, action)) = handlers.next() else {
         return parent.required("must specify a handler type", out);
     };
-    match kind {
+    match handler_type {
         "exec" if action.field("command").is_empty() => action.field("command").required("", out),
         "httpGet" => validate_http_get(&action, out),
         "tcpSocket" | "grpc" => port(&action.field("port"), out),

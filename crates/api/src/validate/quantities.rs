@@ -56,18 +56,21 @@ pub(super) fn is_hugepages(name: &str) -> bool {
 
 /// Returns true for a valid extended resource name, such as containers use to request devices.
 pub fn is_extended_resource(name: &str) -> bool {
-    is_extended(name) && !name.starts_with("requests.") && names::qualified_name(&format!("requests.{name}")).is_empty()
+    has_third_party_domain(name)
+        && !name.starts_with("requests.")
+        && names::qualified_name(&format!("requests.{name}")).is_empty()
 }
 
 /// Returns true if the name has a domain outside `kubernetes.io`, which makes it an extended resource.
-fn is_extended(name: &str) -> bool {
+fn has_third_party_domain(name: &str) -> bool {
     name.split_once('/').is_some_and(|(domain, _)| domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io"))
 }
 
 /// Returns true if a resource can be overcommitted, which means that its request may be lower than its limit.
 pub fn is_overcommit_allowed(name: &str) -> bool {
-    let native = !name.contains('/') || name.split('/').next().is_some_and(|domain| domain.ends_with("kubernetes.io"));
-    native && !is_hugepages(name)
+    let is_native =
+        !name.contains('/') || name.split('/').next().is_some_and(|domain| domain.ends_with("kubernetes.io"));
+    is_native && !is_hugepages(name)
 }
 
 /// Validates the name of any resource, which is the key of this entry.
@@ -95,7 +98,7 @@ pub fn validate_container_resource_name(entry: &Field<'_, '_>, name: &str, out: 
 
 fn validate_container_resource(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
     validate_container_resource_name(entry, name, out);
-    if is_extended(name) && quantity(entry).is_some_and(|q| !q.is_integer()) {
+    if has_third_party_domain(name) && quantity(entry).is_some_and(|q| !q.is_integer()) {
         entry.invalid("must be an integer", out);
     }
     non_negative_quantity(entry, out);
@@ -128,14 +131,16 @@ pub(super) fn validate_resource_requirements(
     }
     for (name, request) in requests.entries() {
         validate_entry(&request, name, out);
-        let must_equal_limit = is_extended(name) || is_hugepages(name);
+        let must_equal_limit = has_third_party_domain(name) || is_hugepages(name);
         // Kubernetes reports the error on `requests`, not on the entry.
         let reject = |text: &str, out: &mut Causes| requests.with_value(request.value).invalid(text, out);
         match (quantity(&request), quantity(&limits.entry(name))) {
-            (Some(r), Some(l)) if must_equal_limit && r != l => {
-                reject(&format!("must be equal to {name} limit of {l}"), out)
+            (Some(requested_amount), Some(limit_amount)) if must_equal_limit && requested_amount != limit_amount => {
+                reject(&format!("must be equal to {name} limit of {limit_amount}"), out)
             }
-            (Some(r), Some(l)) if r > l => reject(&format!("must be less than or equal to {name} limit of {l}"), out),
+            (Some(requested_amount), Some(limit_amount)) if requested_amount > limit_amount => {
+                reject(&format!("must be less than or equal to {name} limit of {limit_amount}"), out)
+            }
             (Some(_), None) if must_equal_limit => {
                 limits.required("Limit must be set for non overcommitable resources", out)
             }
@@ -152,9 +157,10 @@ pub(super) fn validate_resource_requirements(
 
 /// Requires a multiple of the page size for huge pages.
 fn validate_hugepages_multiple(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
-    let Some(size) = name.strip_prefix("hugepages-") else { return };
-    let size = size.parse::<Quantity>().ok().filter(|size| size.is_integer()).map_or(0, Quantity::value);
-    if let Some(amount) = quantity(entry).filter(|amount| size <= 0 || amount.value() % size != 0) {
+    let Some(page_size) = name.strip_prefix("hugepages-") else { return };
+    let page_size =
+        page_size.parse::<Quantity>().ok().filter(|page_size| page_size.is_integer()).map_or(0, Quantity::value);
+    if let Some(amount) = quantity(entry).filter(|amount| page_size <= 0 || amount.value() % page_size != 0) {
         entry.invalid(&format!("{amount} is not positive integer multiple of {name}"), out);
     }
 }

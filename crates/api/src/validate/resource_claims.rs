@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_for_many_unknown_claims_are_limited() {
+    fn number_of_errors_for_unknown_claims_is_limited() {
         let names: Vec<String> = (0..20_000).map(|i| format!("claim-{i}")).collect();
         let pod_claims: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let claims = (0..20_000).map(|i| json!({"name": format!("other-{i}")})).collect();

@@ -10,8 +10,8 @@ use std::collections::{HashMap, HashSet};
 /// Validates node affinity, pod affinity and pod anti-affinity.
 pub(super) fn affinity(affinity: &Field<'_, '_>, out: &mut Causes) {
     validate_node_affinity(&affinity.field("nodeAffinity"), out);
-    for kind in ["podAffinity", "podAntiAffinity"] {
-        validate_pod_affinity(&affinity.field(kind), out);
+    for affinity_type in ["podAffinity", "podAntiAffinity"] {
+        validate_pod_affinity(&affinity.field(affinity_type), out);
     }
 }
 
@@ -49,12 +49,13 @@ pub(crate) fn node_selector(selector: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_node_selector_term(term: &Field<'_, '_>, out: &mut Causes) {
-    for e in term.field("matchExpressions").items() {
-        validate_node_selector_requirement(&e, out);
-        e.field("key").invalid_each(names::qualified_name(e.field("key").text()), out);
+    for requirement in term.field("matchExpressions").items() {
+        validate_node_selector_requirement(&requirement, out);
+        requirement.field("key").invalid_each(names::qualified_name(requirement.field("key").text()), out);
     }
-    for e in term.field("matchFields").items() {
-        let (key, operator, values) = (e.field("key"), e.field("operator"), e.field("values"));
+    for requirement in term.field("matchFields").items() {
+        let (key, operator, values) =
+            (requirement.field("key"), requirement.field("operator"), requirement.field("values"));
         if !["In", "NotIn"].contains(&operator.text()) {
             operator.or_empty().invalid("not a valid selector operator", out);
         } else if values.len() != 1 {
@@ -68,8 +69,8 @@ fn validate_node_selector_term(term: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn validate_node_selector_requirement(e: &Field<'_, '_>, out: &mut Causes) {
-    let (operator, values) = (e.field("operator"), e.field("values"));
+fn validate_node_selector_requirement(requirement: &Field<'_, '_>, out: &mut Causes) {
+    let (operator, values) = (requirement.field("operator"), requirement.field("values"));
     match (operator.text(), values.len()) {
         ("In" | "NotIn", 0) => values.required("must be specified when `operator` is 'In' or 'NotIn'", out),
         ("Gt" | "Lt", n) if n != 1 => {
@@ -117,18 +118,18 @@ fn validate_pod_affinity_term(term: &Field<'_, '_>, out: &mut Causes) {
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
-fn check_toleration(t: &Field<'_, '_>, out: &mut Causes) {
-    let (key, operator, effect) = (t.field("key"), t.field("operator"), t.field("effect"));
+fn check_toleration(toleration: &Field<'_, '_>, out: &mut Causes) {
+    let (key, operator, effect) = (toleration.field("key"), toleration.field("operator"), toleration.field("effect"));
     key.valid_if_present(names::qualified_name, out);
     if !key.is_set() && operator.text() != "Exists" {
         operator
             .or_empty()
             .invalid("operator must be Exists when `key` is empty, which means \"match all values and all keys\"", out);
     }
-    if t.field("tolerationSeconds").is_present() && effect.text() != "NoExecute" {
+    if toleration.field("tolerationSeconds").is_present() && effect.text() != "NoExecute" {
         effect.or_empty().invalid("effect must be 'NoExecute' when `tolerationSeconds` is set", out);
     }
-    let value = t.field("value");
+    let value = toleration.field("value");
     // Kubernetes reports the value with the path of the operator.
     let reject = |reason: &str, out: &mut Causes| operator.invalid_value(value.value, reason, out);
     match operator.text() {
@@ -175,7 +176,7 @@ pub(super) fn topology_spread_constraints(constraints: &Field<'_, '_>, out: &mut
     let identities: Vec<(String, String)> = constraints.items().map(|constraint| identity(&constraint)).collect();
     let last_indexes: HashMap<_, usize> = identities.iter().enumerate().map(|(index, id)| (id, index)).collect();
     for (index, constraint) in constraints.items().enumerate() {
-        let (key, action) = &identities[index];
+        let (key, when_unsatisfiable) = &identities[index];
         let skew = constraint.field("maxSkew");
         if skew.int().unwrap_or_default() <= 0 {
             skew.or_zero().invalid(POSITIVE, out);
@@ -183,20 +184,20 @@ pub(super) fn topology_spread_constraints(constraints: &Field<'_, '_>, out: &mut
         if key.is_empty() {
             constraint.field("topologyKey").required("can not be empty", out);
         }
-        if !["DoNotSchedule", "ScheduleAnyway"].contains(&action.as_str()) {
+        if !["DoNotSchedule", "ScheduleAnyway"].contains(&when_unsatisfiable.as_str()) {
             constraint.field("whenUnsatisfiable").unsupported(&["DoNotSchedule", "ScheduleAnyway"], out);
         }
         if last_indexes.get(&identities[index]).is_some_and(|last| *last > index) {
-            let reported_value = format!("{{{key}, {action}}}").into();
+            let reported_value = format!("{{{key}, {when_unsatisfiable}}}").into();
             constraint.field("{topologyKey, whenUnsatisfiable}").with_value(&reported_value).duplicate(out);
         }
-        let domains = constraint.field("minDomains");
-        if domains.int().is_some_and(|n| n <= 0) {
-            domains.invalid(POSITIVE, out);
+        let min_domains = constraint.field("minDomains");
+        if min_domains.int().is_some_and(|n| n <= 0) {
+            min_domains.invalid(POSITIVE, out);
         }
-        if domains.is_present() && action != "DoNotSchedule" {
-            let text = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}");
-            domains.invalid(&text, out);
+        if min_domains.is_present() && when_unsatisfiable != "DoNotSchedule" {
+            let text = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {when_unsatisfiable}");
+            min_domains.invalid(&text, out);
         }
         for policy in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
             constraint.field(policy).optional_one_of(&["Honor", "Ignore"], out);

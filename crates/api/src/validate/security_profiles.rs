@@ -4,7 +4,7 @@ use super::field::{Field, Unique};
 use super::volumes::validate_descending_path;
 use crate::kind::Causes;
 
-const TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
+const PROFILE_TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 /// Maximum length of an AppArmor profile name: 4096 bytes minus the terminating NUL.
 const APP_ARMOR_NAME_MAX: usize = 4095;
 /// Maximum length of a sysctl's name.
@@ -37,21 +37,26 @@ pub(super) fn app_armor(context: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates the type and `localhostProfile` of a profile. Returns the profile name if the type is Localhost and the
 /// name is set.
-fn validate_profile<'v>(profile: &Field<'_, 'v>, field: &str, system: &str, out: &mut Causes) -> Option<&'v str> {
+fn validate_profile<'v>(
+    profile: &Field<'_, 'v>,
+    field_name: &str,
+    mechanism: &str,
+    out: &mut Causes,
+) -> Option<&'v str> {
     if !profile.is_present() {
         return None;
     }
-    let (kind, name) = (profile.field("type"), profile.field("localhostProfile"));
-    let is_localhost = kind.text() == "Localhost";
-    if !kind.is_set() {
-        kind.required(&format!("type is required when {field} is set"), out);
-    } else if !TYPES.contains(&kind.text()) {
-        kind.unsupported(&TYPES, out);
+    let (profile_type, name) = (profile.field("type"), profile.field("localhostProfile"));
+    let is_localhost = profile_type.text() == "Localhost";
+    if !profile_type.is_set() {
+        profile_type.required(&format!("type is required when {field_name} is set"), out);
+    } else if !PROFILE_TYPES.contains(&profile_type.text()) {
+        profile_type.unsupported(&PROFILE_TYPES, out);
     }
     if is_localhost && !name.is_present() {
-        name.required(&format!("must be set when {system} type is Localhost"), out);
+        name.required(&format!("must be set when {mechanism} type is Localhost"), out);
     } else if !is_localhost && name.is_present() {
-        name.invalid(&format!("can only be set when {system} type is Localhost"), out);
+        name.invalid(&format!("can only be set when {mechanism} type is Localhost"), out);
     }
     (is_localhost && name.is_present()).then(|| name.text())
 }
@@ -63,7 +68,7 @@ pub(super) fn sysctls(spec: &Field<'_, '_>, out: &mut Causes) {
     let list = context.field("sysctls");
     for sysctl in list.items() {
         let name = sysctl.field("name");
-        if name.require(out) && !(name.text().len() <= SYSCTL_NAME_MAX && is_sysctl(name.text())) {
+        if name.require(out) && !(name.text().len() <= SYSCTL_NAME_MAX && is_valid_sysctl_name(name.text())) {
             name.invalid(
                 &format!("must have at most {SYSCTL_NAME_MAX} characters and match regex ^{SYSCTL_FORMAT}$"),
                 out,
@@ -83,7 +88,7 @@ pub(super) fn sysctls(spec: &Field<'_, '_>, out: &mut Causes) {
 
 /// Returns true for a valid sysctl name: segments of lower-case letters, digits, `-` and `_` that start and end
 /// with a letter or digit, separated by dots or slashes.
-fn is_sysctl(name: &str) -> bool {
+fn is_valid_sysctl_name(name: &str) -> bool {
     let is_valid_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
     let is_valid_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_');
     name.split(['.', '/'])
@@ -92,15 +97,15 @@ fn is_sysctl(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::is_sysctl;
+    use super::is_valid_sysctl_name;
 
     #[test]
     fn sysctl_names_are_validated() {
         for good in ["kernel.shm_rmid_forced", "net/ipv4/ip_local_port_range", "a", "net.ipv4.conf.eth0-1.x"] {
-            assert!(is_sysctl(good), "{good}");
+            assert!(is_valid_sysctl_name(good), "{good}");
         }
         for bad in ["", ".", "a.", "a..b", "A.b", "a._b", "../x", "a b"] {
-            assert!(!is_sysctl(bad), "{bad}");
+            assert!(!is_valid_sysctl_name(bad), "{bad}");
         }
     }
 }

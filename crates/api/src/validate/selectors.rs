@@ -8,13 +8,13 @@ use serde_json::Value;
 /// Validates a LabelSelector.
 pub fn validate_label_selector(selector: &Field<'_, '_>, out: &mut Causes) {
     meta::labels(&selector.field("matchLabels"), out);
-    for e in selector.field("matchExpressions").items() {
-        validate_expression(&e, out);
+    for expression in selector.field("matchExpressions").items() {
+        validate_expression(&expression, out);
     }
 }
 
-fn validate_expression(e: &Field<'_, '_>, out: &mut Causes) {
-    let (key, operator, values) = (e.field("key"), e.field("operator"), e.field("values"));
+fn validate_expression(expression: &Field<'_, '_>, out: &mut Causes) {
+    let (key, operator, values) = (expression.field("key"), expression.field("operator"), expression.field("values"));
     match operator.text() {
         "In" | "NotIn" if values.is_empty() => {
             values.required("must be specified when `operator` is 'In' or 'NotIn'", out);

@@ -73,17 +73,17 @@ pub(super) fn volumes<'v>(volumes: &Field<'_, 'v>, is_pod: bool, out: &mut Cause
 }
 
 fn validate_volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
-    let mut sources = SOURCES.iter().filter(|(kind, _)| volume.field(kind).is_present());
-    let Some((kind, required)) = sources.next() else {
+    let mut sources = SOURCES.iter().filter(|(source_type, _)| volume.field(source_type).is_present());
+    let Some((source_type, required_fields)) = sources.next() else {
         return volume.required("must specify a volume type", out);
     };
-    let source = volume.field(kind);
-    for field in required.iter().map(|key| source.field(key)) {
+    let source = volume.field(source_type);
+    for field in required_fields.iter().map(|key| source.field(key)) {
         if !field.is_set() || field.value.as_array().is_some_and(Vec::is_empty) {
             field.required("", out);
         }
     }
-    match *kind {
+    match *source_type {
         "emptyDir" if quantity(&source.field("sizeLimit")).is_some_and(|limit| limit.is_negative()) => {
             source.field("sizeLimit").forbidden("SizeLimit field must be a valid resource quantity", out);
         }
@@ -180,15 +180,15 @@ fn validate_file_mode(mode: &Field<'_, '_>, out: &mut Causes) {
 fn validate_downward_api_file(file: &Field<'_, '_>, out: &mut Causes) {
     file.field("path").require(out);
     validate_local_path(&file.field("path"), out);
-    let (field, resource) = (file.field("fieldRef"), file.field("resourceFieldRef"));
-    if field.is_present() {
-        validate_field_ref(&field, &FILE_FIELDS, out);
-        if resource.is_present() {
+    let (field_ref, resource_ref) = (file.field("fieldRef"), file.field("resourceFieldRef"));
+    if field_ref.is_present() {
+        validate_field_ref(&field_ref, &FILE_FIELDS, out);
+        if resource_ref.is_present() {
             let text = "fieldRef and resourceFieldRef can not be specified simultaneously";
             file.invalid_value(&"resource".into(), text, out);
         }
-    } else if resource.is_present() {
-        validate_resource_field_ref(&resource, true, out);
+    } else if resource_ref.is_present() {
+        validate_resource_field_ref(&resource_ref, true, out);
     } else {
         file.required("one of fieldRef and resourceFieldRef is required", out);
     }
@@ -206,8 +206,8 @@ fn validate_projected_volume(source: &Field<'_, '_>, out: &mut Causes) {
     };
     for projection in projections.items() {
         let mut count = 0;
-        for kind in ["secret", "configMap"] {
-            let object = projection.field(kind);
+        for source_type in ["secret", "configMap"] {
+            let object = projection.field(source_type);
             if !object.is_present() {
                 continue;
             }

@@ -51,35 +51,35 @@ pub(super) fn operating_system(spec: &Field<'_, '_>, out: &mut Causes) {
         _ if !os.is_present() => {}
         "" => name.required("cannot be empty", out),
         "linux" => {
-            let text = "windows options cannot be set for a linux pod";
-            forbid_fields(&spec.field("securityContext"), &["windowsOptions"], text, out);
-            forbid_in_containers(spec, &["windowsOptions"], text, out);
+            let message = "windows options cannot be set for a linux pod";
+            forbid_fields(&spec.field("securityContext"), &["windowsOptions"], message, out);
+            forbid_in_containers(spec, &["windowsOptions"], message, out);
         }
         "windows" => {
-            let text = "cannot be set for a windows pod";
+            let message = "cannot be set for a windows pod";
             for path in NOT_IN_WINDOWS_PODS {
                 match path.split_once('.') {
-                    Some((parent, key)) => forbid_fields(&spec.field(parent), &[key], text, out),
-                    None => forbid_fields(spec, &[path], text, out),
+                    Some((parent, key)) => forbid_fields(&spec.field(parent), &[key], message, out),
+                    None => forbid_fields(spec, &[path], message, out),
                 }
             }
-            forbid_in_containers(spec, &NOT_IN_WINDOWS_CONTAINERS, text, out);
+            forbid_in_containers(spec, &NOT_IN_WINDOWS_CONTAINERS, message, out);
         }
         _ => os.with_value(name.value).unsupported(&["linux", "windows"], out),
     }
 }
 
-fn forbid_in_containers(spec: &Field<'_, '_>, fields: &[&str], text: &str, out: &mut Causes) {
+fn forbid_in_containers(spec: &Field<'_, '_>, fields: &[&str], message: &str, out: &mut Causes) {
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for container in spec.field(list).items() {
-            forbid_fields(&container.field("securityContext"), fields, text, out);
+            forbid_fields(&container.field("securityContext"), fields, message, out);
         }
     }
 }
 
-fn forbid_fields(parent: &Field<'_, '_>, fields: &[&str], text: &str, out: &mut Causes) {
+fn forbid_fields(parent: &Field<'_, '_>, fields: &[&str], message: &str, out: &mut Causes) {
     for field in fields.iter().map(|key| parent.field(key)).filter(Field::is_present) {
-        field.forbidden(text, out);
+        field.forbidden(message, out);
     }
 }
 
@@ -119,7 +119,7 @@ fn validate_user_name(text: &str) -> Result<(), &'static str> {
         if domain.len() >= DOMAIN_LIMIT {
             return Err("runAsUserName's Domain length must be under 256 characters");
         }
-        if !is_net_bios(domain) && !is_dns_name(domain) {
+        if !is_netbios_name(domain) && !is_dns_name(domain) {
             return Err("runAsUserName's Domain doesn't match the NetBios nor the DNS format");
         }
     }
@@ -137,7 +137,7 @@ fn validate_user_name(text: &str) -> Result<(), &'static str> {
 }
 
 /// Returns true for a NetBIOS name: up to 15 characters that do not start with a period.
-fn is_net_bios(domain: &str) -> bool {
+fn is_netbios_name(domain: &str) -> bool {
     !domain.starts_with('.') && (1..=15).contains(&domain.len()) && !domain.contains(|c| r#"\/:*?"<>|"#.contains(c))
 }
 

@@ -14,17 +14,23 @@ pub fn immutable_selector(spec: &Field<'_, '_>, old: Option<&Value>, out: &mut C
 }
 
 /// Rejects negative counts in a status.
-pub fn non_negative_counts(status: &Field<'_, '_>, names: &[&str], out: &mut Causes) {
-    for name in names {
+pub fn non_negative_counts(status: &Field<'_, '_>, count_fields: &[&str], out: &mut Causes) {
+    for name in count_fields {
         status.field(name).not_negative(out);
     }
 }
 
-/// Rejects the counts in `names` that exceed the status field `limit_field`. Error messages call that field
+/// Rejects the counts in `count_fields` that exceed the status field `limit_field`. Error messages call that field
 /// `limit_name`.
-pub fn counts_up_to(status: &Field<'_, '_>, names: &[&str], limit_field: &str, limit_name: &str, out: &mut Causes) {
+pub fn counts_up_to(
+    status: &Field<'_, '_>,
+    count_fields: &[&str],
+    limit_field: &str,
+    limit_name: &str,
+    out: &mut Causes,
+) {
     let limit = status.field(limit_field).int().unwrap_or_default();
-    for name in names {
+    for name in count_fields {
         let count = status.field(name);
         if count.int().is_some_and(|n| n > limit) {
             count.invalid(&format!("cannot be greater than {limit_name}"), out);
@@ -44,7 +50,7 @@ pub fn collision_count(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Ca
 
 /// Rejects a percentage above 100%.
 pub fn percent_up_to_100(field: &Field<'_, '_>, out: &mut Causes) {
-    if percent(field).is_some_and(|n| n > 100) {
+    if parse_percent(field).is_some_and(|n| n > 100) {
         field.invalid("must not be greater than 100%", out);
     }
 }
@@ -54,12 +60,12 @@ pub fn int_or_percent(field: &Field<'_, '_>, out: &mut Causes) {
     match field.int() {
         Some(n) if n < 0 => field.invalid(NOT_NEGATIVE, out),
         Some(_) => {}
-        None if percent(field).is_some() => {}
+        None if parse_percent(field).is_some() => {}
         None => field.invalid("a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')", out),
     }
 }
 
-fn percent(field: &Field<'_, '_>) -> Option<u64> {
+fn parse_percent(field: &Field<'_, '_>) -> Option<u64> {
     let digits = field.text().strip_suffix('%').filter(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))?;
     // A number with too many digits exceeds every limit.
     Some(digits.parse().unwrap_or(u64::MAX))
@@ -67,5 +73,5 @@ fn percent(field: &Field<'_, '_>) -> Option<u64> {
 
 /// Returns true for `0` and `"0%"`.
 pub fn is_zero_int_or_percent(field: &Field<'_, '_>) -> bool {
-    field.int() == Some(0) || percent(field) == Some(0)
+    field.int() == Some(0) || parse_percent(field) == Some(0)
 }

@@ -6,12 +6,12 @@ use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::error::Status;
 use std::collections::BTreeMap;
 
-const USER: &str = "impersonate-user";
-const GROUP: &str = "impersonate-group";
-const UID: &str = "impersonate-uid";
-const EXTRA: &str = "impersonate-extra-";
-const AUTHENTICATION: &str = "authentication.k8s.io";
-const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
+const USER_HEADER: &str = "impersonate-user";
+const GROUP_HEADER: &str = "impersonate-group";
+const UID_HEADER: &str = "impersonate-uid";
+const EXTRA_HEADER_PREFIX: &str = "impersonate-extra-";
+const AUTHENTICATION_API_GROUP: &str = "authentication.k8s.io";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 const AUTHENTICATED: &str = "system:authenticated";
 const ANONYMOUS: &str = "system:anonymous";
 const UNAUTHENTICATED: &str = "system:unauthenticated";
@@ -30,22 +30,22 @@ impl Access {
     }
 }
 
-fn text(value: &http::HeaderValue) -> String {
+fn header_text(value: &http::HeaderValue) -> String {
     String::from_utf8_lossy(value.as_bytes()).into_owned()
 }
 
 fn requested_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
-    let name = headers.get(USER).map(text).unwrap_or_default();
+    let name = headers.get(USER_HEADER).map(header_text).unwrap_or_default();
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (key, value) in headers {
-        if let Some(key) = key.as_str().strip_prefix(EXTRA) {
+        if let Some(key) = key.as_str().strip_prefix(EXTRA_HEADER_PREFIX) {
             let key = percent_encoding::percent_decode_str(key).decode_utf8_lossy().into_owned();
-            extra.entry(key).or_default().push(text(value));
+            extra.entry(key).or_default().push(header_text(value));
         }
     }
     let user = UserInfo {
-        uid: headers.get(UID).map(text).unwrap_or_default(),
-        groups: headers.get_all(GROUP).iter().map(text).collect(),
+        uid: headers.get(UID_HEADER).map(header_text).unwrap_or_default(),
+        groups: headers.get_all(GROUP_HEADER).iter().map(header_text).collect(),
         extra,
         name,
     };
@@ -78,16 +78,16 @@ fn impersonation_requests(caller: &UserInfo, target: &UserInfo) -> Vec<Attribute
     }
     out.extend(target.groups.iter().map(|g| request("", "groups", "", "", g)));
     if !target.uid.is_empty() {
-        out.push(request(AUTHENTICATION, "uids", "", "", &target.uid));
+        out.push(request(AUTHENTICATION_API_GROUP, "uids", "", "", &target.uid));
     }
     for (key, values) in &target.extra {
-        out.extend(values.iter().map(|v| request(AUTHENTICATION, "userextras", key, "", v)));
+        out.extend(values.iter().map(|v| request(AUTHENTICATION_API_GROUP, "userextras", key, "", v)));
     }
     out
 }
 
 fn service_account(name: &str) -> Option<(&str, &str)> {
-    name.strip_prefix(SERVICE_ACCOUNT)?.split_once(':')
+    name.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')
 }
 
 /// Adds the groups that the user name implies: the service account groups, and `system:authenticated` or
@@ -115,7 +115,11 @@ mod tests {
 
     #[test]
     fn each_impersonated_attribute_needs_its_own_permission() {
-        let target = requested_user(&headers(&[(USER, "jane"), (GROUP, "dev"), ("impersonate-extra-scopes", "view")]));
+        let target = requested_user(&headers(&[
+            (USER_HEADER, "jane"),
+            (GROUP_HEADER, "dev"),
+            ("impersonate-extra-scopes", "view"),
+        ]));
         let target = target.expect("well formed").expect("a user");
         let requests: Vec<String> = impersonation_requests(&UserInfo::default(), &target)
             .iter()
@@ -126,7 +130,7 @@ mod tests {
 
     #[test]
     fn groups_without_a_user_are_rejected() {
-        assert_eq!(requested_user(&headers(&[(GROUP, "dev")])).expect_err("no user").code, 400);
+        assert_eq!(requested_user(&headers(&[(GROUP_HEADER, "dev")])).expect_err("no user").code, 400);
         assert_eq!(requested_user(&headers(&[])).expect("no impersonation headers"), None);
     }
 

@@ -18,18 +18,18 @@ impl AdmissionPipeline<'_> {
     /// Returns the resource in the version that matches a rule, or `None` if the request does not match.
     pub(super) fn match_resource(
         &self,
-        matches: &MatchResources,
+        criteria: &MatchResources,
         request: &Request<'_>,
         obj: Option<&Value>,
     ) -> Option<Resource> {
-        let covers = |resource: &Resource| matches.matches(&self.match_attributes(resource, request));
-        let matched = if covers(self.resource) {
+        let matches_rules = |resource: &Resource| criteria.matches(&self.match_attributes(resource, request));
+        let matched = if matches_rules(self.resource) {
             self.resource.clone()
         } else {
-            let equivalents = matches.matches_equivalent.then(|| self.server.storage.kinds.equivalents(self.resource));
-            equivalents?.into_iter().find(covers)?
+            let equivalents = criteria.matches_equivalent.then(|| self.server.storage.kinds.equivalents(self.resource));
+            equivalents?.into_iter().find(matches_rules)?
         };
-        self.matches_selectors(matches, request, obj).then_some(matched)
+        self.matches_selectors(criteria, request, obj).then_some(matched)
     }
 
     /// Returns the request's attributes for this version of the resource.
@@ -46,28 +46,28 @@ impl AdmissionPipeline<'_> {
     /// Returns true if the namespace and object selectors match.
     pub(super) fn matches_selectors(
         &self,
-        matches: &MatchResources,
+        criteria: &MatchResources,
         request: &Request<'_>,
         obj: Option<&Value>,
     ) -> bool {
-        if !matches.matches_all_namespaces() && !self.matches_namespace(matches, request, obj) {
+        if !criteria.matches_all_namespaces() && !self.matches_namespace(criteria, request, obj) {
             return false;
         }
         let null = Value::Null;
-        matches.matches_objects(obj.unwrap_or(&null), request.old.unwrap_or(&null))
+        criteria.matches_objects(obj.unwrap_or(&null), request.old.unwrap_or(&null))
     }
 
-    fn matches_namespace(&self, matches: &MatchResources, request: &Request<'_>, obj: Option<&Value>) -> bool {
+    fn matches_namespace(&self, criteria: &MatchResources, request: &Request<'_>, obj: Option<&Value>) -> bool {
         if self.is_namespace() {
             let labels = obj.or(request.old).map(|namespace| &namespace["metadata"]["labels"]);
-            return matches.matches_namespace(labels);
+            return criteria.matches_namespace(labels);
         }
         if self.namespace.is_empty() {
             return true;
         }
         match self.server.storage.kinds.get("", "namespaces", "", self.namespace) {
-            Some(namespace) => matches.matches_namespace(Some(namespace.metadata.as_ref())),
-            None => matches.matches_namespace(Some(&Value::Null)),
+            Some(namespace) => criteria.matches_namespace(Some(namespace.metadata.as_ref())),
+            None => criteria.matches_namespace(Some(&Value::Null)),
         }
     }
 

@@ -57,10 +57,10 @@ impl AdmissionPipeline<'_> {
             return Ok(objects.map(|tree| tree.map(convert).unwrap_or_default()));
         };
         let request_version = self.resource.api_version();
-        let complete = objects.iter().flatten().map(|tree| conversion.complete(&request_version, tree));
-        let complete = complete.collect::<Result<_, _>>().map_err(Status::internal)?;
+        let prepared = objects.iter().flatten().map(|tree| conversion.complete(&request_version, tree));
+        let prepared = prepared.collect::<Result<_, _>>().map_err(Status::internal)?;
         let api_version = matched.api_version();
-        let converted = Box::pin(self.server.converter.convert_trees(conversion, &api_version, complete)).await;
+        let converted = Box::pin(self.server.converter.convert_trees(conversion, &api_version, prepared)).await;
         let mut converted = converted.map_err(Status::internal)?.into_iter();
         Ok(objects.map(|tree| tree.and_then(|_| converted.next()).unwrap_or_default()))
     }
@@ -111,9 +111,9 @@ impl AdmissionPipeline<'_> {
         let Some(conversion) = self.conversion().filter(|_| matched_version != request_version) else {
             return Ok(tree);
         };
-        let complete = conversion.complete(&matched_version, &tree).map_err(Status::internal)?;
+        let prepared = conversion.complete(&matched_version, &tree).map_err(Status::internal)?;
         let converted =
-            Box::pin(self.server.converter.convert_trees(conversion, &request_version, vec![complete])).await;
+            Box::pin(self.server.converter.convert_trees(conversion, &request_version, vec![prepared])).await;
         let mut tree = converted.map_err(Status::internal)?.pop().unwrap_or_default();
         if let Some(object) = tree.as_object_mut() {
             object.remove("apiVersion");

@@ -29,19 +29,25 @@ impl MutationRounds {
 /// Tracks which webhooks or policies must be called again in the second round. `K` identifies a webhook or a policy.
 pub(super) struct Reinvocation<K> {
     /// Number of rounds that have started.
-    rounds: usize,
+    rounds_started: usize,
     is_needed: bool,
     /// Reinvocable webhooks or policies that were called since the object last changed.
     called: BTreeSet<K>,
     /// Webhooks or policies to call in the second round.
     due: BTreeSet<K>,
     /// The object at the end of the first round.
-    output: Option<Value>,
+    first_round_result: Option<Value>,
 }
 
 impl<K> Default for Reinvocation<K> {
     fn default() -> Self {
-        Self { rounds: 0, is_needed: false, called: BTreeSet::new(), due: BTreeSet::new(), output: None }
+        Self {
+            rounds_started: 0,
+            is_needed: false,
+            called: BTreeSet::new(),
+            due: BTreeSet::new(),
+            first_round_result: None,
+        }
     }
 }
 
@@ -49,15 +55,15 @@ impl<K: Ord> Reinvocation<K> {
     /// Starts a round. If other steps have changed the object since the previous round, the reinvocable webhooks are
     /// due again.
     pub(super) fn begin_round(&mut self, obj: Option<&Value>) {
-        if self.output.take().is_some_and(|output| Some(&output) != obj) {
+        if self.first_round_result.take().is_some_and(|first_round_result| Some(&first_round_result) != obj) {
             self.due.append(&mut self.called);
         }
-        self.rounds += 1;
+        self.rounds_started += 1;
     }
 
     /// Returns the number of the current round, from 0.
     pub(super) fn round(&self) -> usize {
-        self.rounds.saturating_sub(1)
+        self.rounds_started.saturating_sub(1)
     }
 
     /// Returns true if the current round should call this webhook when it matches the request.
@@ -84,7 +90,7 @@ impl<K: Ord> Reinvocation<K> {
     /// Ends a round. After the first round, saves the object so that `begin_round` can detect later changes.
     pub(super) fn end_round(&mut self, obj: Option<&Value>) {
         if self.round() == 0 && !self.called.is_empty() {
-            self.output = obj.cloned();
+            self.first_round_result = obj.cloned();
         }
     }
 }
@@ -96,7 +102,7 @@ mod tests {
 
     /// Returns the webhooks that are due in the second round. `calls` contains for each webhook whether it is
     /// reinvocable, and whether it changes the object.
-    fn due(calls: &[(bool, bool)], after_plugins: &Value) -> Vec<usize> {
+    fn due_in_second_round(calls: &[(bool, bool)], after_plugins: &Value) -> Vec<usize> {
         let object = json!({"a": 1});
         let mut reinvocation = Reinvocation::<usize>::default();
         reinvocation.begin_round(Some(&object));
@@ -113,9 +119,12 @@ mod tests {
     #[test]
     fn webhooks_are_reinvoked_after_later_changes() {
         let (same, changed) = (json!({"a": 1}), json!({"a": 2}));
-        assert_eq!(due(&[(true, false), (false, true), (true, true), (true, false)], &same), [0]);
-        assert_eq!(due(&[(true, false), (false, true), (true, true), (true, false)], &changed), [0, 2, 3]);
-        assert!(due(&[(false, false), (false, true)], &changed).is_empty());
+        assert_eq!(due_in_second_round(&[(true, false), (false, true), (true, true), (true, false)], &same), [0]);
+        assert_eq!(
+            due_in_second_round(&[(true, false), (false, true), (true, true), (true, false)], &changed),
+            [0, 2, 3]
+        );
+        assert!(due_in_second_round(&[(false, false), (false, true)], &changed).is_empty());
     }
 
     #[test]

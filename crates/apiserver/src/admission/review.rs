@@ -45,9 +45,9 @@ impl ReviewRequest {
         let user = request.user;
         let mut attributes = json!({
             "kind": kind(matched, pipeline.subresource),
-            "resource": resource(matched),
+            "resource": group_version_resource(matched),
             "requestKind": kind(pipeline.resource, pipeline.subresource),
-            "requestResource": resource(pipeline.resource),
+            "requestResource": group_version_resource(pipeline.resource),
             "operation": operation(request.operation),
             "userInfo": {"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra},
             "dryRun": pipeline.dry_run,
@@ -135,7 +135,7 @@ fn kind(resource: &Resource, subresource: &str) -> Value {
     }
 }
 
-fn resource(resource: &Resource) -> Value {
+fn group_version_resource(resource: &Resource) -> Value {
     let (def, served) = (resource.def(), resource.served());
     json!({"group": def.group, "version": served.version, "resource": def.plural})
 }
@@ -226,14 +226,14 @@ impl PatchBytes {
 }
 
 impl ReceivedResponse {
-    /// Validates an `admission.k8s.io/v1` response. `kind` contains the API version and kind of the review.
-    fn check(&self, uid: &str, kind: (String, String), may_patch: bool) -> Result<(), String> {
+    /// Validates an `admission.k8s.io/v1` response. `type_meta` contains the API version and kind of the review.
+    fn check(&self, uid: &str, type_meta: (String, String), may_patch: bool) -> Result<(), String> {
         if self.uid != uid {
             return Err(format!("expected response.uid={uid:?}, got {:?}", self.uid));
         }
-        if (kind.0.as_str(), kind.1.as_str()) != ("admission.k8s.io/v1", "AdmissionReview") {
+        if (type_meta.0.as_str(), type_meta.1.as_str()) != ("admission.k8s.io/v1", "AdmissionReview") {
             let expected = "admission.k8s.io/v1, Kind=AdmissionReview";
-            return Err(format!("expected webhook response of {expected}, got {}, Kind={}", kind.0, kind.1));
+            return Err(format!("expected webhook response of {expected}, got {}, Kind={}", type_meta.0, type_meta.1));
         }
         let has_patch = self.patch.as_ref().is_some_and(|patch| !patch.is_empty());
         match (has_patch, self.patch_type.as_deref()) {
@@ -266,10 +266,10 @@ impl Response {
         let invalid = |cause: String| format!("received invalid webhook response: {cause}");
         let review: ReceivedReview = serde_json::from_slice(body)
             .map_err(|e| format!("failed to call webhook: couldn't get version/kind; json parse error: {e}"))?;
-        let kind = (review.api_version, review.kind);
+        let type_meta = (review.api_version, review.kind);
         let response = review.response.ok_or_else(|| invalid("webhook response was absent".into()))?;
         if version == "v1" {
-            response.check(uid, kind, may_patch).map_err(invalid)?;
+            response.check(uid, type_meta, may_patch).map_err(invalid)?;
         }
         let patch = response.patch.filter(|_| may_patch).map(read_patch).transpose();
         Ok(Self {
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn denial_contains_the_status_of_the_webhook() {
+    fn denial_contains_the_status_from_the_webhook() {
         let denial = |status: Value| {
             let response = read("v1", json!({"uid": "1", "allowed": false, "status": status}), false);
             let status = response.expect("a response").denial("a.b.c").expect("a denial");

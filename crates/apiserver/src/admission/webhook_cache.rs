@@ -14,11 +14,11 @@ pub(super) struct Webhook {
     pub(super) connections: WebhookConnections,
 }
 
-type Compiled = (u64, Arc<[Webhook]>);
+type WebhooksAtRevision = (u64, Arc<[Webhook]>);
 
 /// The compiled webhooks, keyed by the resource name of their configurations (mutating or validating).
 #[derive(Default)]
-pub(crate) struct WebhookCache(Mutex<HashMap<&'static str, Compiled>>);
+pub(crate) struct WebhookCache(Mutex<HashMap<&'static str, WebhooksAtRevision>>);
 
 impl WebhookCache {
     /// Returns the webhooks of all configurations of one kind, sorted by configuration name.

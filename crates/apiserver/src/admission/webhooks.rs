@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-const MUTATING: &str = "mutatingwebhookconfigurations";
-const VALIDATING: &str = "validatingwebhookconfigurations";
+const MUTATING_CONFIGURATIONS: &str = "mutatingwebhookconfigurations";
+const VALIDATING_CONFIGURATIONS: &str = "validatingwebhookconfigurations";
 
 /// One call of a webhook.
 struct Call<'a> {
@@ -30,7 +30,7 @@ struct Call<'a> {
 
 impl Call<'_> {
     /// Returns the key of an audit annotation about this call.
-    fn annotation(&self, topic: &str) -> String {
+    fn annotation_key(&self, topic: &str) -> String {
         format!("{topic}.webhook.admission.k8s.io/round_{}_index_{}", self.round, self.index)
     }
 }
@@ -46,7 +46,7 @@ impl AdmissionPipeline<'_> {
         if self.is_exempt() {
             return Ok(());
         }
-        let load = || self.server.admission.webhooks.load(&self.server.storage.kinds, MUTATING);
+        let load = || self.server.admission.webhooks.load(&self.server.storage.kinds, MUTATING_CONFIGURATIONS);
         let webhooks = Arc::clone(rounds.webhooks.get_or_insert_with(load));
         let reinvocation = &mut rounds.webhook_calls;
         reinvocation.begin_round(obj.as_deref());
@@ -64,7 +64,7 @@ impl AdmissionPipeline<'_> {
             let (configuration, name) = (&webhook.hook.configuration, &webhook.hook.name);
             let mutated = matches!(changed, Ok(true));
             let annotation = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
-            self.auth.add_audit_annotation(call.annotation("mutation"), annotation.to_string());
+            self.auth.add_audit_annotation(call.annotation_key("mutation"), annotation.to_string());
             reinvocation.add_call(index, webhook.hook.reinvoke_if_needed, changed?);
         }
         reinvocation.end_round(obj.as_deref());
@@ -95,7 +95,7 @@ impl AdmissionPipeline<'_> {
         let (configuration, name) = (&hook.configuration, &hook.name);
         let annotation =
             json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
-        self.auth.add_audit_annotation_at(Level::Request, call.annotation("patch"), annotation.to_string());
+        self.auth.add_audit_annotation_at(Level::Request, call.annotation_key("patch"), annotation.to_string());
         Ok(changed)
     }
 
@@ -109,7 +109,7 @@ impl AdmissionPipeline<'_> {
         if self.is_exempt() {
             return Ok(());
         }
-        let webhooks = self.server.admission.webhooks.load(&self.server.storage.kinds, VALIDATING);
+        let webhooks = self.server.admission.webhooks.load(&self.server.storage.kinds, VALIDATING_CONFIGURATIONS);
         let mut matching = Vec::new();
         for webhook in webhooks.iter() {
             let Some(matched) = self.match_resource(&webhook.hook.matches, request, obj) else { continue };
@@ -153,8 +153,10 @@ impl AdmissionPipeline<'_> {
                     error,
                     "cannot call the admission webhook; ignoring it because of its failure policy"
                 );
-                self.auth
-                    .add_audit_annotation(call.annotation(&format!("failed-open.{}", call.stage)), hook.name.clone());
+                self.auth.add_audit_annotation(
+                    call.annotation_key(&format!("failed-open.{}", call.stage)),
+                    hook.name.clone(),
+                );
                 Ok(None)
             }
             Err(error) => Err(Status::internal(format!("failed calling webhook {:?}: {error}", hook.name))),

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-const FRONT_PROXY_CA: &str = "requestheader-client-ca-file";
+const FRONT_PROXY_CA_KEY: &str = "requestheader-client-ca-file";
 /// The last line of a certificate.
 const CERTIFICATE_END: &str = "-----END CERTIFICATE-----\n";
 /// Delay before a failed write is retried.
@@ -30,7 +30,7 @@ pub(super) async fn run(server: &ServerState, client: &Arc<dyn Transport>, term:
     let fields = format!("metadata.name={NAME}");
     let selection = Selection { namespace: NAMESPACE.into(), fields, ..Selection::default() };
     let stop = server.tasks.stop.child_token();
-    let informer = Informer::start(Arc::clone(client), resource(), selection, None, stop.clone());
+    let informer = Informer::start(Arc::clone(client), config_map_resource(), selection, None, stop.clone());
     let _stop = stop.drop_guard();
     informer.wait_for_sync().await;
     let mut changes = informer.subscribe();
@@ -49,7 +49,7 @@ pub(super) async fn run(server: &ServerState, client: &Arc<dyn Transport>, term:
     }
 }
 
-fn resource() -> Resource {
+fn config_map_resource() -> Resource {
     Resource::new("", "v1", "configmaps")
 }
 
@@ -62,18 +62,18 @@ async fn sync_config_map(
     let stored = informer.get(&NamespacedName::new(NAMESPACE, NAME));
     let Some(stored) = stored.and_then(|item| item.object.deserialize::<ConfigMap>().ok()) else {
         let metadata = json!({"name": NAME, "namespace": NAMESPACE});
-        let data = data(authorities, &BTreeMap::new());
+        let data = desired_data(authorities, &BTreeMap::new());
         let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-        let created = ensure(client, &resource(), NAMESPACE, body).await;
+        let created = ensure(client, &config_map_resource(), NAMESPACE, body).await;
         return created.map_err(|error| Status::internal(error.to_string()));
     };
     let stored = stored.data.unwrap_or_default();
-    let data = data(authorities, &stored);
+    let data = desired_data(authorities, &stored);
     if data.iter().all(|(key, value)| stored.get(*key) == Some(value)) {
         return Ok(());
     }
     let target = Target {
-        resource: resource(),
+        resource: config_map_resource(),
         namespace: NAMESPACE.into(),
         name: NAME.into(),
         subresource: String::new(),
@@ -84,17 +84,17 @@ async fn sync_config_map(
     client.write(&target, Write::Patch(MERGE_PATCH, patch.into())).await.map(drop)
 }
 
-fn data(authorities: &ClientAuthorities, stored: &BTreeMap<String, String>) -> BTreeMap<&'static str, String> {
+fn desired_data(authorities: &ClientAuthorities, stored: &BTreeMap<String, String>) -> BTreeMap<&'static str, String> {
     let list = |name: &str| json!([name]).to_string();
-    let mut front_proxy = authorities.front_proxy.clone();
+    let mut front_proxy_cas = authorities.front_proxy.clone();
     if authorities.is_switching {
-        let previous = stored.get(FRONT_PROXY_CA).map(String::as_str).unwrap_or_default();
+        let previous = stored.get(FRONT_PROXY_CA_KEY).map(String::as_str).unwrap_or_default();
         let missing = previous.split_inclusive(CERTIFICATE_END).filter(|ca| !authorities.front_proxy.contains(*ca));
-        front_proxy.extend(missing);
+        front_proxy_cas.extend(missing);
     }
     BTreeMap::from([
         (CLIENT_CA_KEY, authorities.client.clone()),
-        (FRONT_PROXY_CA, front_proxy),
+        (FRONT_PROXY_CA_KEY, front_proxy_cas),
         ("requestheader-allowed-names", list(FRONT_PROXY_CLIENT)),
         ("requestheader-username-headers", list(headers::USER)),
         ("requestheader-uid-headers", list(headers::UID)),
@@ -110,13 +110,13 @@ mod tests {
     #[test]
     fn previous_cas_stay_published_during_rotation() {
         let ca = |name: &str| format!("-----BEGIN CERTIFICATE-----\n{name}\n{CERTIFICATE_END}");
-        let stored = BTreeMap::from([(FRONT_PROXY_CA.to_owned(), ca("old") + &ca("new"))]);
+        let stored = BTreeMap::from([(FRONT_PROXY_CA_KEY.to_owned(), ca("old") + &ca("new"))]);
         let published = |is_switching| {
             let authorities = ClientAuthorities { client: ca("users"), front_proxy: ca("new"), is_switching };
-            data(&authorities, &stored)
+            desired_data(&authorities, &stored)
         };
-        assert_eq!(published(true)[FRONT_PROXY_CA], ca("new") + &ca("old"));
-        assert_eq!(published(false)[FRONT_PROXY_CA], ca("new"));
+        assert_eq!(published(true)[FRONT_PROXY_CA_KEY], ca("new") + &ca("old"));
+        assert_eq!(published(false)[FRONT_PROXY_CA_KEY], ca("new"));
         assert_eq!(published(false)["requestheader-username-headers"], r#"["X-Remote-User"]"#);
     }
 }

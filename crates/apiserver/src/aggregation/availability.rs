@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Backoff after the first failure. It doubles with each further failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 /// Number of concurrent requests in a check. One response is sufficient.
-const ATTEMPTS: usize = 5;
+const CONCURRENT_PROBES: usize = 5;
 const FAILED_DISCOVERY: &str = "FailedDiscoveryCheck";
 
 /// The condition `Available`, without its transition time.
@@ -91,7 +91,8 @@ pub(super) async fn run(server: &Arc<ServerState>, client: &Arc<dyn Transport>, 
 /// Returns false for a local APIService whose `Available` condition is already correct.
 fn needs_check(service: &APIService) -> bool {
     let is_local = service.spec.as_ref().is_none_or(|spec| spec.service.is_none());
-    !is_local || !condition(service).is_some_and(|condition| Availability::local().matches_condition(&condition))
+    !is_local
+        || !available_condition(service).is_some_and(|condition| Availability::local().matches_condition(&condition))
 }
 
 /// Returns true if only the status has changed and the condition still exists.
@@ -104,11 +105,11 @@ fn is_status_change(delta: &Delta) -> bool {
         Some(tree)
     };
     let new = delta.new.as_ref().and_then(|item| item.object.deserialize::<APIService>().ok());
-    let has_condition = new.is_some_and(|service| condition(&service).is_some());
+    let has_condition = new.is_some_and(|service| available_condition(&service).is_some());
     has_condition && without_status(&delta.old) == without_status(&delta.new)
 }
 
-fn condition(service: &APIService) -> Option<APIServiceCondition> {
+fn available_condition(service: &APIService) -> Option<APIServiceCondition> {
     let conditions = service.status.as_ref()?.conditions.as_ref()?;
     conditions.iter().find(|condition| condition.type_ == AVAILABLE).cloned()
 }
@@ -158,7 +159,7 @@ impl Check {
     }
 
     async fn run(self, stop: CancellationToken) {
-        let Some(target) = self.target.clone() else { return self.write_local().await };
+        let Some(target) = self.target.clone() else { return self.mark_local_available().await };
         let services = self.start_informer(Resource::new("", "v1", "services"), &target, true, &stop);
         let slices = Resource::new("discovery.k8s.io", "v1", "endpointslices");
         let slices = self.start_informer(slices, &target, false, &stop);
@@ -168,8 +169,8 @@ impl Check {
         loop {
             // The next check covers all changes up to now.
             while service_changes.try_recv().is_ok() || slice_changes.try_recv().is_ok() {}
-            let service = objects::<Service>(&services).pop();
-            let problem = endpoint_problem(&target, service.as_ref(), &objects(&slices));
+            let service = list_objects::<Service>(&services).pop();
+            let problem = endpoint_problem(&target, service.as_ref(), &list_objects(&slices));
             let availability = match problem {
                 Some(problem) => problem,
                 None => self.probe(&target).await,
@@ -205,7 +206,7 @@ impl Check {
         Informer::start(Arc::clone(&self.client), resource, selection, None, stop.clone())
     }
 
-    async fn write_local(&self) {
+    async fn mark_local_available(&self) {
         let mut failures = 0;
         while let Err(error) = self.write(&Availability::local()).await {
             tracing::debug!(name = %self.name, %error, "cannot update the status of the APIService");
@@ -230,7 +231,7 @@ impl Check {
             // log each broken connection as an error.
             self.server.tasks.spawn_until_stop(request)
         };
-        let mut responses: FuturesUnordered<_> = (0..ATTEMPTS).map(probe).collect();
+        let mut responses: FuturesUnordered<_> = (0..CONCURRENT_PROBES).map(probe).collect();
         let mut failure = String::new();
         while let Some(response) = responses.next().await {
             match response {
@@ -247,7 +248,7 @@ impl Check {
     /// Updates the condition if it differs. Keeps other conditions.
     async fn write(&self, availability: &Availability) -> Result<(), Status> {
         let Some(object) = self.server.storage.kinds.get(GROUP, PLURAL, "", &self.name) else { return Ok(()) };
-        let stored = object.deserialize::<APIService>().ok().and_then(|service| condition(&service));
+        let stored = object.deserialize::<APIService>().ok().and_then(|service| available_condition(&service));
         if stored.as_ref().is_some_and(|condition| availability.matches_condition(condition)) {
             return Ok(());
         }
@@ -280,7 +281,7 @@ impl Check {
     }
 }
 
-fn objects<T: DeserializeOwned>(informer: &Informer) -> Vec<T> {
+fn list_objects<T: DeserializeOwned>(informer: &Informer) -> Vec<T> {
     informer.list().iter().filter_map(|item| item.object.deserialize().ok()).collect()
 }
 

@@ -32,7 +32,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for this server's own requests, as opposed to proxied requests.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a document in bytes. Kubernetes' own OpenAPI document is 4 MB.
-const MAX_DOCUMENT: usize = 32 << 20;
+const MAX_DOCUMENT_BYTES: usize = 32 << 20;
 const PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 
 /// Connects to extension API servers.
@@ -162,7 +162,7 @@ impl ExtensionServer {
         set_user(request.headers_mut(), user)?;
         let exchange = async {
             let (parts, body) = self.send(connector, request).await?.into_parts();
-            let body = Limited::new(body, MAX_DOCUMENT).collect().await.map_err(|e| e.to_string())?.to_bytes();
+            let body = Limited::new(body, MAX_DOCUMENT_BYTES).collect().await.map_err(|e| e.to_string())?.to_bytes();
             Ok(Document { status: parts.status, headers: parts.headers, body })
         };
         tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err("context deadline exceeded".into()))

@@ -54,8 +54,8 @@ async fn exchange(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, String> {
     let upgrade = request.headers().get(header::UPGRADE).cloned();
-    let client = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
-    prepare(&mut request, auth, audit_id, upgrade)?;
+    let client_upgrade = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
+    rewrite_request(&mut request, auth, audit_id, upgrade)?;
     let mut response = target.send(&server.connections.aggregator.connector, request).await?;
     if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
         return Ok(text_response(StatusCode::BAD_GATEWAY, REDIRECT_REJECTED));
@@ -65,12 +65,12 @@ async fn exchange(
         confine_to_path(response.headers_mut());
         return Ok(response.map(Body::from_body));
     }
-    let Some(client) = client else { return Err("unexpected protocol switch".into()) };
-    Ok(switch_protocols(response, client, &server.tasks))
+    let Some(client_upgrade) = client_upgrade else { return Err("unexpected protocol switch".into()) };
+    Ok(switch_protocols(response, client_upgrade, &server.tasks))
 }
 
 /// Rewrites a client's request into the request that the front proxy sends.
-fn prepare(
+fn rewrite_request(
     request: &mut Request<Body>,
     auth: &AuthorizedRequest,
     audit_id: &str,

@@ -43,23 +43,23 @@ pub(super) fn remove_credentials(headers: &mut HeaderMap) {
 /// # Errors
 /// If a value contains characters that are not allowed in headers.
 pub(super) fn set_user(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
-    add(headers, USER, &user.name)?;
+    append_header(headers, USER, &user.name)?;
     if !user.uid.is_empty() {
-        add(headers, UID, &user.uid)?;
+        append_header(headers, UID, &user.uid)?;
     }
     for group in &user.groups {
-        add(headers, GROUP, group)?;
+        append_header(headers, GROUP, group)?;
     }
     for (key, values) in &user.extra {
         let name = format!("{EXTRA_PREFIX}{}", utf8_percent_encode(key, ESCAPED));
         for value in values {
-            add(headers, &name, value)?;
+            append_header(headers, &name, value)?;
         }
     }
     Ok(())
 }
 
-fn add(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), String> {
+fn append_header(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), String> {
     let invalid = || format!("invalid value of the header {name}: {value:?}");
     let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
     let name = HeaderName::try_from(name).map_err(|_| format!("invalid header {name:?}"))?;

@@ -5,7 +5,7 @@ use crate::object::ObjectMeta;
 use smol_str::SmolStr;
 
 /// A field that is selectable for every kind.
-const NAME: &str = "metadata.name";
+const NAME_FIELD: &str = "metadata.name";
 
 /// The part of the metadata that a term compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl FieldSelector {
     }
     /// Returns the selector for objects with this name.
     pub fn name_selector(name: &str) -> String {
-        let mut text = format!("{NAME}=");
+        let mut text = format!("{NAME_FIELD}=");
         for c in name.chars() {
             if matches!(c, '\\' | ',' | '=') {
                 text.push('\\');
@@ -64,7 +64,7 @@ impl FieldSelector {
     }
     /// Returns the name that the selector text requires (`metadata.name=x`); None if it requires no name or is invalid.
     pub fn required_name(text: &str) -> Option<SmolStr> {
-        Self::required_value(text, NAME)
+        Self::required_value(text, NAME_FIELD)
     }
     /// Returns the value that the selector text requires for `field`; None if it requires no value or is invalid.
     pub fn required_value(text: &str, field: &str) -> Option<SmolStr> {
@@ -106,15 +106,15 @@ fn field_value(meta: &ObjectMeta, source: Source) -> &str {
 
 fn resolve_field(def: &KindDef, field: &str) -> Result<Source, String> {
     // Built-in kinds without selectable fields of their own accept the namespace even if they are cluster-scoped.
-    let has_default_fields = def.selectable_fields.is_empty() && !def.is_custom();
+    let has_only_default_fields = def.selectable_fields.is_empty() && !def.is_custom();
     match field {
-        NAME => return Ok(Source::Name),
-        "metadata.namespace" if def.namespaced() || has_default_fields => return Ok(Source::Namespace),
+        NAME_FIELD => return Ok(Source::Name),
+        "metadata.namespace" if def.namespaced() || has_only_default_fields => return Ok(Source::Namespace),
         _ => {}
     }
     let is_field = |s: &crate::kind::SelectableField| s.path == field || s.alias.as_deref() == Some(field);
     def.selectable_fields.iter().position(is_field).map(Source::Field).ok_or_else(|| {
-        if has_default_fields {
+        if has_only_default_fields {
             format!("\"{field}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
         } else {
             format!("field label not supported: {field}")
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_scoped_kinds_with_the_default_fields_accept_the_namespace() {
+    fn cluster_scoped_kinds_with_only_the_default_fields_accept_a_namespace_selector() {
         let roles = kinds::find("rbac.authorization.k8s.io", "clusterroles").expect("a kind");
         for (text, want) in [("metadata.namespace!=a", true), ("metadata.namespace=a", false)] {
             assert_eq!(FieldSelector::parse(roles, text).expect(text).matches(&ObjectMeta::default()), want, "{text}");

@@ -73,16 +73,16 @@ impl Requirement {
             Operator::DoesNotExist => value.is_none(),
             Operator::In => value.is_some_and(|v| self.has_value(v)),
             Operator::NotIn => value.is_none_or(|v| !self.has_value(v)),
-            Operator::GreaterThan => self.compares_integers(value, |actual, bound| actual > bound),
-            Operator::LessThan => self.compares_integers(value, |actual, bound| actual < bound),
+            Operator::GreaterThan => self.satisfies_integer_bound(value, |actual, bound| actual > bound),
+            Operator::LessThan => self.satisfies_integer_bound(value, |actual, bound| actual < bound),
         }
     }
     fn has_value(&self, value: &str) -> bool {
         self.values.binary_search_by(|candidate| candidate.as_str().cmp(value)).is_ok()
     }
-    fn compares_integers(&self, value: Option<&str>, test: fn(i64, i64) -> bool) -> bool {
+    fn satisfies_integer_bound(&self, value: Option<&str>, compare: fn(i64, i64) -> bool) -> bool {
         let bound = self.values.first().and_then(|v| v.parse().ok());
-        matches!((value.and_then(|v| v.parse().ok()), bound), (Some(actual), Some(bound)) if test(actual, bound))
+        matches!((value.and_then(|v| v.parse().ok()), bound), (Some(actual), Some(bound)) if compare(actual, bound))
     }
 }
 
@@ -110,9 +110,9 @@ impl Selector {
     /// Returns a selector for objects with all these labels (the selector map of a Service or
     /// ReplicationController). An absent or empty map selects nothing.
     pub fn from_map(map: Option<&Value>) -> Self {
-        let pairs: Vec<_> =
+        let requirements: Vec<_> =
             map.into_iter().filter_map(Value::as_object).flatten().filter_map(equality_requirement).collect();
-        if pairs.is_empty() { Self::Nothing } else { Self::sorted(pairs) }
+        if requirements.is_empty() { Self::Nothing } else { Self::sorted(requirements) }
     }
     /// Parses a LabelSelector object: absent selects nothing, `{}` everything.
     ///
@@ -122,8 +122,8 @@ impl Selector {
         let Some(selector) = selector.filter(|s| !s.is_null()) else { return Ok(Self::Nothing) };
         let mut requirements: Vec<_> =
             tree::entries(selector, "matchLabels").filter_map(equality_requirement).collect();
-        for e in tree::list(selector, "matchExpressions") {
-            requirements.push(expression_requirement(e)?);
+        for expression in tree::list(selector, "matchExpressions") {
+            requirements.push(expression_requirement(expression)?);
         }
         Ok(Self::sorted(requirements))
     }
@@ -156,30 +156,32 @@ fn equality_requirement((key, value): (&String, &Value)) -> Option<Requirement> 
     Some(Requirement { key: key.into(), operator: Operator::In, values: vec![value.as_str()?.into()] })
 }
 
-fn expression_requirement(e: &Value) -> Result<Requirement, String> {
-    let operator = match tree::text(e, "operator") {
+fn expression_requirement(expression: &Value) -> Result<Requirement, String> {
+    let operator = match tree::text(expression, "operator") {
         "In" => Operator::In,
         "NotIn" => Operator::NotIn,
         "Exists" => Operator::Exists,
         "DoesNotExist" => Operator::DoesNotExist,
         other => return Err(format!("\"{other}\" is not a valid label selector operator")),
     };
-    let mut values: Vec<SmolStr> = tree::list(e, "values").iter().filter_map(Value::as_str).map(SmolStr::new).collect();
+    let mut values: Vec<SmolStr> =
+        tree::list(expression, "values").iter().filter_map(Value::as_str).map(SmolStr::new).collect();
     values.sort();
-    Ok(Requirement { key: tree::text(e, "key").into(), operator, values })
+    Ok(Requirement { key: tree::text(expression, "key").into(), operator, values })
 }
 
 impl fmt::Display for Requirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let set = |f: &mut fmt::Formatter<'_>, word: &str| write!(f, "{} {word} ({})", self.key, self.values.join(","));
+        let write_set =
+            |f: &mut fmt::Formatter<'_>, word: &str| write!(f, "{} {word} ({})", self.key, self.values.join(","));
         let first = self.values.first().map(SmolStr::as_str).unwrap_or_default();
         match self.operator {
             Operator::Exists => f.write_str(&self.key),
             Operator::DoesNotExist => write!(f, "!{}", self.key),
             Operator::In if self.values.len() == 1 => write!(f, "{}={first}", self.key),
-            Operator::In => set(f, "in"),
+            Operator::In => write_set(f, "in"),
             Operator::NotIn if self.values.len() == 1 => write!(f, "{}!={first}", self.key),
-            Operator::NotIn => set(f, "notin"),
+            Operator::NotIn => write_set(f, "notin"),
             Operator::GreaterThan => write!(f, "{}>{first}", self.key),
             Operator::LessThan => write!(f, "{}<{first}", self.key),
         }

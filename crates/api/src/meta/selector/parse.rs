@@ -127,7 +127,7 @@ fn unexpected_token(token: Token<'_>, message_suffix: &str) -> String {
     format!("found '{}'{message_suffix}", token.text())
 }
 
-fn check_problems(field: &str, value: &str, problems: &[String]) -> Parsed<()> {
+fn problems_to_result(field: &str, value: &str, problems: &[String]) -> Parsed<()> {
     if problems.is_empty() {
         Ok(())
     } else {
@@ -136,7 +136,7 @@ fn check_problems(field: &str, value: &str, problems: &[String]) -> Parsed<()> {
 }
 
 fn check_key(key: &str) -> Parsed<()> {
-    check_problems("key", key, &names::qualified_name(key))
+    problems_to_result("key", key, &names::qualified_name(key))
 }
 
 fn check_values(key: &str, operator: Operator, values: &[SmolStr]) -> Parsed<()> {
@@ -152,7 +152,7 @@ fn check_values(key: &str, operator: Operator, values: &[SmolStr]) -> Parsed<()>
     values
         .iter()
         .enumerate()
-        .try_for_each(|(i, v)| check_problems(&format!("values[{i}][{key}]"), v, &names::label_value(v)))
+        .try_for_each(|(i, v)| problems_to_result(&format!("values[{i}][{key}]"), v, &names::label_value(v)))
 }
 
 /// Parses comma-separated requirements.

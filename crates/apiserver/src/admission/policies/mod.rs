@@ -17,7 +17,7 @@ use kybern_extensions::webhook::{MatchAttributes, MatchResources};
 use serde_json::Value;
 
 /// Resources whose objects are never stored.
-const REVIEWS: [(&str, &str); 6] = [
+const UNSTORED_RESOURCES: [(&str, &str); 6] = [
     ("authentication.k8s.io", "tokenreviews"),
     ("authentication.k8s.io", "selfsubjectreviews"),
     ("authorization.k8s.io", "subjectaccessreviews"),
@@ -49,7 +49,7 @@ impl AdmissionPipeline<'_> {
     /// stored.
     fn is_exempt_from_policies(&self) -> bool {
         let is_policy = self.is_exempt() && !self.def.plural.ends_with("webhookconfigurations");
-        is_policy || REVIEWS.contains(&(self.def.group.as_str(), self.def.plural.as_str()))
+        is_policy || UNSTORED_RESOURCES.contains(&(self.def.group.as_str(), self.def.plural.as_str()))
     }
 
     /// Returns the policies that match the request, with their parameters, in evaluation order. A misconfigured policy
@@ -67,17 +67,22 @@ impl AdmissionPipeline<'_> {
             if self.is_excluded(&common.matches, request) {
                 continue;
             }
-            let kind = match common.param_kind.as_ref().map(|kind| self.parameter_resource(kind)).transpose() {
-                Ok(kind) => kind,
+            let param_resource = match common
+                .param_kind
+                .as_ref()
+                .map(|param_resource| self.parameter_resource(param_resource))
+                .transpose()
+            {
+                Ok(param_resource) => param_resource,
                 Err(cause) => {
                     let message = format!("failed to configure policy: {cause}");
                     invocations.push(Err(ConfigurationError { policy: common, binding: None, message }));
                     continue;
                 }
             };
-            for binding in bindings.iter().filter(|binding| self.is_bound(binding, request, obj)) {
-                let parameters = match (&kind, &binding.param_ref) {
-                    (Some(kind), Some(param_ref)) => self.parameters(kind, param_ref).await,
+            for binding in bindings.iter().filter(|binding| self.binding_matches(binding, request, obj)) {
+                let parameters = match (&param_resource, &binding.param_ref) {
+                    (Some(param_resource), Some(param_ref)) => self.parameters(param_resource, param_ref).await,
                     _ => Ok(vec![Value::Null]),
                 };
                 match parameters {
@@ -99,7 +104,7 @@ impl AdmissionPipeline<'_> {
 
     /// Returns true if the binding applies the policy to the request. The binding's rules may match another version of
     /// the resource than the policy's rules.
-    fn is_bound(&self, binding: &Binding, request: &Request<'_>, obj: Option<&Value>) -> bool {
+    fn binding_matches(&self, binding: &Binding, request: &Request<'_>, obj: Option<&Value>) -> bool {
         let Some(matches) = &binding.matches else { return true };
         let is_covered = matches.has_no_rules() || self.matches_any_version(matches, request, MatchResources::matches);
         is_covered && !self.is_excluded(matches, request) && self.matches_selectors(matches, request, obj)

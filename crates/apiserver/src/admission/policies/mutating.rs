@@ -96,13 +96,13 @@ impl AdmissionPipeline<'_> {
         calls.begin_round(Some(obj));
         let load = || self.server.admission.mutating_policies.load(&self.server.storage.kinds);
         let bound = load();
-        let current;
+        let reloaded;
         let mut matching = self.find_invocations(&bound, request, Some(obj)).await;
         if matching.iter().any(Result::is_err) {
             // A missing parameter may have just been written through another server.
             self.server.storage.cache_barrier().await?;
-            current = load();
-            matching = self.find_invocations(&current, request, Some(obj)).await;
+            reloaded = load();
+            matching = self.find_invocations(&reloaded, request, Some(obj)).await;
         }
         // As in Kubernetes, all configuration errors are listed before mutation errors. (Validating policies report
         // errors in evaluation order.)

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The audit annotation that lists violations.
-const VIOLATIONS: &str = "validation.policy.admission.k8s.io/validation_failure";
+const VIOLATIONS_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
 /// Maximum number of violations in the annotation; further ones are omitted.
 const MAX_VIOLATIONS: usize = 50;
 
@@ -98,7 +98,7 @@ impl AdmissionPipeline<'_> {
 }
 
 /// Returns the phrase that identifies a policy and its binding in messages.
-fn names(policy: &Policy, binding: &Binding) -> String {
+fn describe_policy(policy: &Policy, binding: &Binding) -> String {
     format!("ValidatingAdmissionPolicy '{}' with binding '{}'", policy.name, binding.name)
 }
 
@@ -148,34 +148,34 @@ impl<'a> PolicyReport<'a> {
         }
         denial.or_else(|| {
             let error = decision.annotation_errors.first()?;
-            Some(self.denial(&names(policy, binding), error, "Invalid"))
+            Some(self.denial(&describe_policy(policy, binding), error, "Invalid"))
         })
     }
 
     /// Applies the binding's actions to a violation. Returns the Status for the client if the request is denied.
     fn enforce(&mut self, policy: &Policy, binding: &Binding, message: &str, reason: &str) -> Option<Status> {
-        let names = names(policy, binding);
+        let subject = describe_policy(policy, binding);
         if binding.warns {
-            self.warnings.push(format!("Validation failed for {names}: {message}"));
+            self.warnings.push(format!("Validation failed for {subject}: {message}"));
         }
         if !binding.denies {
             return None;
         }
-        Some(self.denial(&names, message, reason))
+        Some(self.denial(&subject, message, reason))
     }
 
     /// Returns the denial for a misconfigured policy or binding. It applies regardless of the binding's actions.
     fn configuration_denial(&self, error: &ConfigurationError<'_>) -> Status {
-        let names = match error.binding {
-            Some(binding) => names(error.policy, binding),
+        let subject = match error.binding {
+            Some(binding) => describe_policy(error.policy, binding),
             None => format!("ValidatingAdmissionPolicy '{}'", error.policy.name),
         };
-        self.denial(&names, &error.message, "Invalid")
+        self.denial(&subject, &error.message, "Invalid")
     }
 
-    fn denial(&self, names: &str, message: &str, reason: &str) -> Status {
+    fn denial(&self, subject: &str, message: &str, reason: &str) -> Status {
         let def = self.admission.def;
-        let full_message = format!("{names} denied request: {message}");
+        let full_message = format!("{subject} denied request: {message}");
         let mut status = Status::forbidden(&def.group, &def.plural, self.name, &full_message);
         status.reason = match reason {
             "Forbidden" => Reason::Forbidden,
@@ -193,7 +193,9 @@ impl<'a> PolicyReport<'a> {
     fn finish(self) -> Result<(), Status> {
         self.admission.auth.warn(self.warnings);
         if !self.audit_violations.is_empty() {
-            self.admission.auth.add_audit_annotation(VIOLATIONS.into(), Value::from(self.audit_violations).to_string());
+            self.admission
+                .auth
+                .add_audit_annotation(VIOLATIONS_ANNOTATION.into(), Value::from(self.audit_violations).to_string());
         }
         for (key, values) in self.annotations {
             self.admission.auth.add_audit_annotation(key, values.join(", "));
