@@ -1,7 +1,8 @@
 //! Collects the descriptions of the Kubernetes API for `kubectl explain` from the documentation of the
 //! k8s-openapi crate, so that this repository holds no copy of them.
 //!
-//! The result is one compressed text: `=DEFINITION<tab>DESCRIPTION`, then ` FIELD<tab>DESCRIPTION`.
+//! The result is one compressed text file. It has a line `=DEFINITION<tab>DESCRIPTION` for each type, followed by a
+//! line ` FIELD<tab>DESCRIPTION` for each of its fields.
 
 use flate2::{Compression, write::GzEncoder};
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// The sources that determine the documents.
+/// The source files and directories that determine the content of the OpenAPI documents.
 const OPENAPI_SOURCES: [&str; 4] = ["src/openapi.rs", "src/openapi", "../api/schema", "../extensions/src/openapi.rs"];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -22,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         Ok(root) => collect_descriptions(&root, &mut text)?,
         Err(e) => println!("cargo::warning=kubectl explain will have no descriptions: {e}"),
     }
-    // Clients cache documents by this hash, so it changes whenever a document may have changed.
+    // Clients cache the OpenAPI documents by this hash, so it must change whenever a document may have changed.
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
     for input in OPENAPI_SOURCES {
@@ -72,7 +73,7 @@ fn hash_files(path: &Path, hasher: &mut DefaultHasher) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Reads the documentation of the single type that a file defines.
+/// Appends to `text` the descriptions of the one type that a source file defines, and of its fields.
 fn extract_descriptions(source: &str, text: &mut String) {
     let Some(name) = source.lines().find_map(|l| l.strip_prefix("// Generated from definition ")) else { return };
     let json_names: BTreeMap<&str, &str> = source.lines().filter_map(json_name).collect();
@@ -83,10 +84,10 @@ fn extract_descriptions(source: &str, text: &mut String) {
             doc.push(words.trim());
         } else if line.starts_with("pub struct ") && !in_struct {
             in_struct = true;
-            push(text, '=', name, &mut doc);
+            push_entry(text, '=', name, &mut doc);
         } else if let (true, Some(field)) = (in_struct, line.strip_prefix("pub ")) {
             let field = field.split(':').next().unwrap_or_default();
-            push(text, ' ', json_names.get(field).unwrap_or(&field), &mut doc);
+            push_entry(text, ' ', json_names.get(field).unwrap_or(&field), &mut doc);
         } else if in_struct && line == "}" {
             return;
         } else if !line.starts_with('#') {
@@ -95,18 +96,18 @@ fn extract_descriptions(source: &str, text: &mut String) {
     }
 }
 
-/// Parses `"imagePullPolicy" => Field::Key_image_pull_policy,`.
+/// Parses a line such as `"imagePullPolicy" => Field::Key_image_pull_policy,` into the Rust and JSON field names.
 fn json_name(line: &str) -> Option<(&str, &str)> {
     let (json, field) = line.trim().split_once(" => Field::Key_")?;
     Some((field.trim_end_matches(','), json.trim_matches('"')))
 }
 
-fn push(text: &mut String, mark: char, name: &str, doc: &mut Vec<&str>) {
+fn push_entry(text: &mut String, mark: char, name: &str, doc: &mut Vec<&str>) {
     text.push(mark);
     text.push_str(name);
     text.push('\t');
-    // Paragraphs stay separate, but a line feed would end the entry. Rust's documentation escapes some
-    // characters.
+    // Join the lines with U+0001, which keeps paragraphs separate; a line feed would end the entry. Then undo the
+    // backslash escapes that the doc comments contain.
     let plain = doc.join("\u{1}");
     let plain =
         [r"\<", r"\>", r"\[", r"\]", r"\\"].iter().fold(plain, |text, escaped| text.replace(escaped, &escaped[1..]));

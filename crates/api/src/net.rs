@@ -5,9 +5,9 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-/// The group of ServiceCIDRs and IPAddresses.
+/// The API group of ServiceCIDRs and IPAddresses.
 pub const GROUP: &str = "networking.k8s.io";
-/// The resource whose objects define the ranges of service addresses.
+/// The resource whose objects define the address ranges for Services.
 pub const SERVICE_CIDRS: &str = "servicecidrs";
 /// The resource whose objects record the allocated addresses.
 pub const IP_ADDRESSES: &str = "ipaddresses";
@@ -17,9 +17,9 @@ pub const DEFAULT_SERVICE_CIDR: &str = "kubernetes";
 pub const SERVICE_CIDR_FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// The label that holds the family of an IPAddress.
 pub const IP_FAMILY_LABEL: &str = "ipaddress.kubernetes.io/ip-family";
-/// The label that names the component that manages an IPAddress.
+/// The label that says which component manages an IPAddress.
 pub const MANAGED_BY_LABEL: &str = "ipaddress.kubernetes.io/managed-by";
-/// The value of `MANAGED_BY_LABEL` for service addresses.
+/// The value of `MANAGED_BY_LABEL` on IPAddresses that were allocated for Services.
 pub const IP_ALLOCATOR: &str = "ipallocator.k8s.io";
 
 /// An address family, named `IPv4` or `IPv6` as in Kubernetes.
@@ -48,7 +48,7 @@ impl IpFamily {
         }
     }
 
-    /// Returns the family with this name.
+    /// Returns the family called `name`: `IPv4` or `IPv6`.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|f| f.as_str() == name)
     }
@@ -62,7 +62,7 @@ impl IpFamily {
     }
 }
 
-/// The addresses of a cluster's pods or services: an IPv4 range, and with dual stack also an IPv6 range.
+/// The address ranges for a cluster's pods or Services: an IPv4 range and, in a dual-stack cluster, an IPv6 range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClusterCidrs {
     /// The IPv4 range.
@@ -77,18 +77,18 @@ impl ClusterCidrs {
         [Some(IpNet::V4(self.v4)), self.v6.map(IpNet::V6)].into_iter().flatten()
     }
 
-    /// Returns the address at this offset of each range, counted from the network address.
+    /// Returns, for each range, the address that is `offset` above its network address.
     pub fn addresses_at(self, offset: u32) -> impl Iterator<Item = IpAddr> {
         self.ranges().map(move |range| address_at(range, offset))
     }
 
-    /// Returns the range of one family.
+    /// Returns the range for `family`, if the cluster has one.
     pub fn range(self, family: IpFamily) -> Option<IpNet> {
         self.ranges().find(|r| IpFamily::of(r.addr()) == family)
     }
 }
 
-/// Returns the address at this offset of a range, counted from the network address.
+/// Returns the address that is `offset` above the range's network address.
 pub fn address_at(range: IpNet, offset: u32) -> IpAddr {
     match range {
         IpNet::V4(net) => Ipv4Addr::from(u32::from(net.network()).saturating_add(offset)).into(),

@@ -19,7 +19,7 @@ pub struct OwnerRef {
     pub name: SmolStr,
     /// UID of the owner.
     pub uid: SmolStr,
-    /// True for the managing controller.
+    /// True when the owner is the object's managing controller.
     #[serde(default)]
     pub controller: bool,
     /// True when the reference blocks the owner's foreground deletion.
@@ -27,7 +27,7 @@ pub struct OwnerRef {
     pub block_owner_deletion: bool,
 }
 
-/// The metadata that is parsed once, at commit, and kept with the bytes.
+/// The metadata that is parsed once, when a write is committed, and kept with the object's bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObjectMeta {
     /// metadata.name
@@ -48,10 +48,10 @@ pub struct ObjectMeta {
     pub owner_references: Vec<OwnerRef>,
     /// metadata.finalizers
     pub finalizers: Vec<SmolStr>,
-    /// The kind's selectable fields (without metadata.name and metadata.namespace), in the order of
-    /// the kind's [`crate::kind::KindDef::selectable_fields`].
+    /// The values of the fields that field selectors can match (other than metadata.name and metadata.namespace), in
+    /// the order of the kind's [`crate::kind::KindDef::selectable_fields`].
     pub selectable_fields: Vec<SmolStr>,
-    /// The object's table row, cached when it is first requested.
+    /// The object's row in a Table response (as printed by `kubectl get`), cached when it is first requested.
     pub table_row: CachedRow,
 }
 
@@ -61,7 +61,7 @@ impl ObjectMeta {
         let found = self.labels.binary_search_by(|(k, _)| k.as_str().cmp(key));
         found.ok().map(|index| self.labels[index].1.as_str())
     }
-    /// Returns the managing controller's reference.
+    /// Returns the owner reference to the managing controller.
     pub fn controller(&self) -> Option<&OwnerRef> {
         self.owner_references.iter().find(|o| o.controller)
     }
@@ -74,8 +74,8 @@ impl ObjectMeta {
 /// An object as it is stored, listed and watched.
 ///
 /// `bytes` is one JSON object that begins with `{"metadata":{`, without `kind` and `apiVersion` (see
-/// [`crate::kind::ServedVersion::prefix`]), and with `metadata.resourceVersion` filled in. A clone increments
-/// two reference counts.
+/// [`crate::kind::ServedVersion::prefix`]), and with `metadata.resourceVersion` filled in. Cloning is cheap: it only
+/// increments two reference counts.
 #[derive(Debug, Clone)]
 pub struct Object {
     /// The parsed metadata.
@@ -87,12 +87,12 @@ pub struct Object {
 }
 
 impl Object {
-    /// Decodes the object into a typed or partial view, which the caller should drop after use. Managed fields are left
-    /// out: no component reads them, an update that omits them preserves them, and they make up as much as half of an
-    /// object.
+    /// Decodes the object into `T`, which may declare only some of the fields. Callers should not cache the result.
+    /// `metadata.managedFields` is left out, because no component reads it, an update that omits it preserves it, and
+    /// it can make up half of an object.
     ///
     /// # Errors
-    /// When the view's types do not match the stored JSON.
+    /// When `T` does not match the stored JSON.
     pub fn deserialize<T: serde::de::DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         let stripped = codec::without_managed_fields(&self.bytes);
         serde_json::from_slice(stripped.as_deref().unwrap_or(&self.bytes))
@@ -109,11 +109,11 @@ impl Object {
 /// The type of a watch event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EventType {
-    /// The object was created, or started to match.
+    /// The object was created, or started to match the watch's selectors.
     Added,
     /// The object changed.
     Modified,
-    /// The object was deleted, or stopped matching.
+    /// The object was deleted, or stopped matching the watch's selectors.
     Deleted,
 }
 

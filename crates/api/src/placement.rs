@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration};
 
-/// Prevents new pods from being scheduled.
+/// The taint effect that prevents new pods from being scheduled.
 pub const NO_SCHEDULE: &str = "NoSchedule";
-/// Prevents new pods from being scheduled and evicts existing ones.
+/// The taint effect that prevents new pods from being scheduled and evicts existing ones.
 pub const NO_EXECUTE: &str = "NoExecute";
 
 /// True when the toleration matches the taint.
@@ -17,7 +17,7 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     effect_matches && key.map_or(exists, |k| k == taint.key && value_matches())
 }
 
-/// Returns the first taint with one of these effects that no toleration matches.
+/// Returns the first taint that has one of `effects` and is not matched by any toleration.
 pub fn find_untolerated_taint<'t>(
     taints: &'t [Taint],
     tolerations: &[Toleration],
@@ -29,7 +29,8 @@ pub fn find_untolerated_taint<'t>(
         .find(|taint| !tolerations.iter().any(|t| tolerates(t, taint)))
 }
 
-/// True when a node with this name and these labels satisfies the pod's nodeSelector and required affinity.
+/// True when the node called `name` satisfies the pod's nodeSelector and required node affinity. `label` looks up the
+/// node's labels.
 pub fn matches_node_affinity<'n>(spec: &PodSpec, name: &'n str, label: impl Fn(&str) -> Option<&'n str>) -> bool {
     let matches_node_selector = spec.node_selector.iter().flatten().all(|(k, v)| label(k) == Some(v.as_str()));
     let required = spec
@@ -41,7 +42,7 @@ pub fn matches_node_affinity<'n>(spec: &PodSpec, name: &'n str, label: impl Fn(&
         && required.is_none_or(|r| r.node_selector_terms.iter().any(|t| matches_node_selector_term(t, name, &label)))
 }
 
-/// True when a node with this name and these labels matches a term. An empty term matches no node.
+/// True when the node called `name` matches a term. `label` looks up the node's labels. An empty term matches no node.
 pub fn matches_node_selector_term<'n>(
     term: &NodeSelectorTerm,
     name: &'n str,

@@ -87,7 +87,7 @@ pub enum ListType {
     Map(Box<[SmolStr]>),
 }
 
-/// The strategic merge rules of a field.
+/// The strategic merge patch rules for a field.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PatchStrategy {
     /// Merges lists instead of replacing them: by [`Self::merge_key`], or as a set of scalars if there is no merge key.
@@ -100,21 +100,21 @@ pub struct PatchStrategy {
     pub merge_key: Option<SmolStr>,
 }
 
-/// The rules of a value besides its type. Most values have none.
+/// The rules for how a value is merged. Most values have none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// The type of a list.
+    /// For a list, how its items are identified (`x-kubernetes-list-type`).
     pub list_type: ListType,
     /// True when `list_type` was set explicitly, so that OpenAPI publishes it.
     pub list_type_set: bool,
-    /// True when apply treats the object as one value (`x-kubernetes-map-type: atomic`).
+    /// True when server-side apply treats the object as one value (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
-    /// True when apply merges the object's fields although its definition is atomic (`x-kubernetes-map-type:
-    /// granular`).
+    /// True when server-side apply merges the object's fields although its definition is atomic
+    /// (`x-kubernetes-map-type: granular`).
     pub granular: bool,
     /// The strategic merge rules.
     pub patch: PatchStrategy,
-    /// The default value of a field that is a list key.
+    /// The default value of a field that identifies items in a list, such as a port's `protocol`.
     pub default: Option<SmolStr>,
 }
 
@@ -127,7 +127,7 @@ static NO_RULES: Rules = Rules {
     default: None,
 };
 
-/// A node of a schema: the type of a value and its rules.
+/// A node in a schema: the type of a value and its rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SchemaNode {
     /// The type.
@@ -148,21 +148,21 @@ impl SchemaNode {
     pub fn rules(&self) -> &Rules {
         self.rules.as_deref().unwrap_or(&NO_RULES)
     }
-    /// Returns the definition of an object.
+    /// Returns the definition if this node describes an object with named fields.
     pub fn definition(&self) -> Option<&Definition> {
         match &self.ty {
             Type::Object(reference) => Some(reference.definition()),
             _ => None,
         }
     }
-    /// Returns the node of a list's items or a map's values.
+    /// Returns the schema for a list's items or a map's values.
     pub fn element(&self) -> Option<&SchemaNode> {
         match &self.ty {
             Type::List(item) | Type::Map(item) => Some(item),
             _ => self.is_unknown_field().then(unknown_field),
         }
     }
-    /// Returns the node of the member `name` of an object or map; None when it is unknown or free-form.
+    /// Returns the schema for the member called `name` in an object or map; None when it is unknown or free-form.
     pub fn member(&self, name: &str) -> Option<&SchemaNode> {
         match &self.ty {
             Type::Object(reference) => {
@@ -174,16 +174,17 @@ impl SchemaNode {
             _ => self.is_unknown_field().then(unknown_field),
         }
     }
-    /// True for a value that the schema of its custom resource does not declare ([`unknown_field`]).
+    /// True if this node stands for a field that a custom resource's schema does not declare ([`unknown_field`]).
     fn is_unknown_field(&self) -> bool {
         self.ty == Type::Any && self.rules().granular
     }
-    /// True when apply treats this value as atomic. An undeclared field of a custom resource is atomic unless its value
-    /// is an object.
+    /// True when server-side apply treats `value` as atomic. An undeclared field of a custom resource is atomic unless
+    /// its value is an object.
     pub fn is_atomic_at(&self, value: &Value) -> bool {
         if self.is_unknown_field() { !value.is_object() } else { self.is_atomic() }
     }
-    /// True when apply treats the value as atomic: scalars, free-form values, atomic lists and objects.
+    /// True when server-side apply treats values with this schema as atomic: scalars, free-form values, and lists and
+    /// objects that are marked as atomic.
     pub fn is_atomic(&self) -> bool {
         match &self.ty {
             Type::Object(reference) => {
@@ -198,11 +199,11 @@ impl SchemaNode {
     }
 }
 
-/// The node of values without a schema.
+/// The node for values that have no schema.
 pub static ANY: SchemaNode = SchemaNode::from_type(Type::Any);
 
-/// Returns the node for an undeclared field that a custom resource preserves. Apply merges such a field if its value is
-/// an object.
+/// Returns the node for an undeclared field that a custom resource preserves. Server-side apply merges such a field if
+/// its value is an object.
 pub fn unknown_field() -> &'static SchemaNode {
     static UNDECLARED: LazyLock<SchemaNode> =
         LazyLock::new(|| SchemaNode::new(Type::Any, Rules { granular: true, ..Rules::default() }));
@@ -239,31 +240,31 @@ pub struct Definition {
     pub name: SmolStr,
     /// Sorted by name.
     pub fields: Box<[Field]>,
-    /// True when apply treats the object as one value.
+    /// True when server-side apply treats the object as one value.
     pub atomic: bool,
     /// True when fields besides the declared ones are kept.
     pub free_form: bool,
-    /// True when empty optional lists and maps are omitted, as Go's types do. False for custom resources.
+    /// True when empty optional lists and maps are omitted, as with Go's `omitempty`. False for custom resources.
     pub omit_empty: bool,
     /// The kind that this definition describes, if there is exactly one.
     pub gvk: Option<GroupVersionKind>,
 }
 
 impl Definition {
-    /// Returns the field with this name.
+    /// Returns the field called `name`.
     pub fn field(&self, name: &str) -> Option<&Field> {
         self.field_index(name).map(|index| &self.fields[index])
     }
-    /// Returns the position in [`Self::fields`] of the field with this name.
+    /// Returns the position in [`Self::fields`] of the field called `name`.
     pub(crate) fn field_index(&self, name: &str) -> Option<usize> {
         self.fields.binary_search_by(|field| compare_names(field.name.as_str(), name)).ok()
     }
-    /// True for raw JSON in Kubernetes' own types, which need not be an object (`default: 5` in a
+    /// True for the built-in types that hold arbitrary JSON, which need not be an object (such as `default: 5` in a
     /// CustomResourceDefinition).
     pub fn is_any_value(&self) -> bool {
         self.free_form && self.omit_empty && self.fields.is_empty()
     }
-    /// True for an object of a custom resource that keeps undeclared fields.
+    /// True for an object within a custom resource whose undeclared fields are kept.
     fn preserves_unknown_fields(&self) -> bool {
         self.free_form && !self.omit_empty
     }
@@ -273,17 +274,18 @@ impl Definition {
     }
 }
 
-/// Orders two field names like `str::cmp`. Most names differ in their first byte, which avoids a call to `memcmp`.
+/// Orders two field names like `str::cmp`. Most names differ in their first byte, so comparing that first usually
+/// avoids a call to `memcmp`.
 pub(crate) fn compare_names(left: &str, right: &str) -> Ordering {
     left.as_bytes().first().cmp(&right.as_bytes().first()).then_with(|| left.cmp(right))
 }
 
-/// Returns the built-in definition with this name.
+/// Returns the built-in definition called `name`.
 pub fn find(name: &str) -> Option<&'static Definition> {
     definition_index(name).map(|index| &table::builtin().definitions[usize::from(index)])
 }
 
-/// Returns a node for the built-in definition with this name.
+/// Returns a node for the built-in definition called `name`.
 pub fn node(name: &str) -> Option<SchemaNode> {
     definition_index(name).map(|index| SchemaNode::from_type(Type::Object(DefinitionRef::Builtin(index))))
 }
@@ -299,7 +301,7 @@ pub fn find_kind(group: &str, version: &str, kind: &str) -> Option<&'static Defi
     all().iter().find(|d| d.gvk.as_ref().is_some_and(matches_gvk))
 }
 
-/// Parses a type in the notation of the built-in table, such as `s` or `[i`.
+/// Parses a type in the notation of the built-in table, such as `s` (a string) or `[i` (a list of 32-bit integers).
 pub(crate) fn type_of(word: &str) -> Type {
     table::type_of(word, &|name| definition_index(name))
 }

@@ -1,6 +1,6 @@
 //! Signals that can stop a container.
 
-/// All signals, in the order of their numbers in the CRI, which start at 1.
+/// All signals, in the order of the CRI's `Signal` enum, in which the first has the number 1.
 pub const STOP_SIGNALS: [&str; 65] = [
     "SIGABRT",
     "SIGALRM",
@@ -69,7 +69,8 @@ pub const STOP_SIGNALS: [&str; 65] = [
     "SIGRTMAX",
 ];
 
-/// Returns the CRI number of a signal. Returns 0 for an unknown signal, which leaves the choice to the runtime.
+/// Returns a signal's number in the CRI's `Signal` enum. Returns 0 for an unknown signal, which lets the runtime choose
+/// the signal.
 pub fn runtime_number(signal: &str) -> i32 {
     let position = STOP_SIGNALS.iter().position(|s| *s == signal);
     position.and_then(|p| i32::try_from(p + 1).ok()).unwrap_or(0)

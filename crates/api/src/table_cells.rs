@@ -1,11 +1,12 @@
-//! Table rows of objects. For a given version of an object only the ages change, so everything else is encoded once.
+//! The rows of Table responses, which `kubectl get` prints. For a given revision of an object only the ages change, so
+//! everything else is encoded once.
 
 use crate::meta::time;
 use jiff::Timestamp;
 use serde_json::Value;
 use std::sync::OnceLock;
 
-/// A cell of a row.
+/// A cell in a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CellValue {
     /// A constant value.
@@ -14,7 +15,7 @@ pub enum CellValue {
     WithAge {
         /// The text before the age.
         before: String,
-        /// Seconds since the epoch, as for [`time::age`].
+        /// The time from which the age is measured, in seconds since the epoch, as for [`time::age`].
         since: i64,
         /// The text after the age.
         after: &'static str,
@@ -46,7 +47,7 @@ impl From<Value> for CellValue {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EncodedCells {
     text: Box<str>,
-    /// The positions of the ages as offsets into `text`, with their start times.
+    /// For each age, the offset in `text` at which to insert it and the time from which it is measured.
     ages: Box<[(usize, i64)]>,
 }
 
@@ -62,7 +63,7 @@ impl EncodedCells {
                 CellValue::Fixed(value) => text.push_str(&value.to_string()),
                 CellValue::WithAge { before, since, after } => {
                     text.push_str(&Value::from(before.as_str()).to_string());
-                    text.pop();
+                    text.pop(); // Remove the closing quote; `after` continues the same JSON string.
                     ages.push((text.len(), *since));
                     text.push_str(&Value::from(*after).to_string()[1..]);
                 }
@@ -72,12 +73,12 @@ impl EncodedCells {
         Self { text: text.into(), ages: ages.into() }
     }
 
-    /// Appends the list, with the ages computed for the time `now`.
+    /// Appends the JSON list to `out`, with the ages computed for the time `now`.
     pub fn write(&self, now: Timestamp, out: &mut Vec<u8>) {
         let mut start = 0;
         for (offset, since) in &self.ages {
             out.extend_from_slice(&self.text.as_bytes()[start..*offset]);
-            // An age needs no escapes.
+            // An age contains nothing that JSON would need to escape.
             out.extend_from_slice(time::age(now, *since).as_bytes());
             start = *offset;
         }
@@ -85,12 +86,12 @@ impl EncodedCells {
     }
 }
 
-/// The cached data for an object's table rows.
+/// The cached data from which an object's table row is written.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TableRow {
     /// The cells.
     pub cells: EncodedCells,
-    /// The length of the metadata in the object's bytes.
+    /// The length of the `metadata` JSON within the object's stored bytes.
     pub metadata_len: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Pod templates, as stored by workloads and their revisions.
+//! Pod templates, as stored in workloads and their revisions.
 
 use crate::codec;
 use crate::kinds::pod_defaults;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 const POD_TEMPLATE_SPEC: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 
-/// Converts a template to the form in which this release stores it.
+/// Converts a template to the form in which this release of Kybern stores it.
 ///
 /// Older releases stored zero values that this release omits, and had fewer defaults. Templates must be compared in
 /// this form; otherwise a workload's next update would look like a new template and replace its pods.

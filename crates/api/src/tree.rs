@@ -1,7 +1,7 @@
-//! Reads JSON trees by dotted paths and sets defaults in them.
+//! Reads values from JSON trees by dotted path, and sets defaults.
 //!
 //! No function panics on a tree of the wrong shape: a missing value, or one of another type, counts as absent.
-//! The readers do not allocate, and neither do the default setters when a value exists.
+//! The functions that read do not allocate, and those that set a default allocate only if the value is missing.
 
 use serde_json::{Map, Value};
 use std::collections::HashMap;
@@ -9,14 +9,14 @@ use std::collections::HashMap;
 /// Represents an absent value.
 pub static NULL: Value = Value::Null;
 
-/// Returns the value at a dotted path, for example `spec.template.metadata`. Keys that contain dots (labels)
-/// cannot be addressed: read their map and index it.
+/// Returns the value at a dotted path, for example `spec.template.metadata`. Keys that contain dots, such as label
+/// keys, cannot be part of a path; look up the map that holds them, and index it.
 pub fn at<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
     split_path(path, '.').try_fold(tree, |v, key| v.as_object()?.get(key))
 }
 
-/// Splits a path into its keys. A `char` pattern would call `memchr` and `memcmp` for each key, which is slower for
-/// such short strings than an array pattern.
+/// Splits a path into its keys. The pattern is an array because a `char` pattern would call `memchr` and `memcmp` for
+/// each key, which is slower for such short strings.
 fn split_path(path: &str, separator: char) -> impl Iterator<Item = &str> {
     path.split([separator])
 }
@@ -90,7 +90,7 @@ pub fn is_unset(value: Option<&Value>) -> bool {
     }
 }
 
-/// Sets `key` of an object when it is absent, null or the empty string. Do not use this for fields that are pointers in
+/// Sets `key` in an object when it is absent, null or the empty string. Do not use this for fields that are pointers in
 /// Kubernetes' Go types: there an empty string counts as set, and is usually invalid.
 pub fn set_default(obj: &mut Value, key: &str, value: impl Into<Value>) {
     if let Some(map) = obj.as_object_mut()
@@ -109,7 +109,7 @@ pub fn set_if_absent(obj: &mut Value, key: &str, value: impl Into<Value>) {
     }
 }
 
-/// Like [`set_default`], for a number for which zero means unset.
+/// Like [`set_default`], but for numeric fields in which zero means unset.
 pub fn set_default_if_zero(obj: &mut Value, key: &str, value: i64) {
     if let Some(map) = obj.as_object_mut()
         && map.get(key).is_none_or(|v| v.is_null() || v.as_i64() == Some(0))
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn readers_treat_a_wrong_shape_as_absent() {
-        let tree = json!({"spec": {"a": 1, "b": "x", "c": [1, 2]}, "status": "no object"});
+        let tree = json!({"spec": {"a": 1, "b": "x", "c": [1, 2]}, "status": "not an object"});
         assert_eq!(int(&tree, "spec.a"), Some(1));
         assert_eq!(text(&tree, "spec.a"), "");
         assert_eq!(text(&tree, "spec.b"), "x");

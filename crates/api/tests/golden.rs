@@ -13,11 +13,11 @@ use std::path::Path;
 struct Golden {
     group: String,
     plural: String,
-    /// The body that is sent and the object that is read back, both without kind, apiVersion and, where it does
-    /// not matter, metadata. The object may omit zero values that are always written (`status: {}`).
+    /// Pairs of a request body and the object that is read back after defaulting. Both omit `kind` and `apiVersion`,
+    /// and `metadata` unless it matters. The object may omit zero values that are always written (`status: {}`).
     #[serde(default)]
     defaulted: Vec<Defaulted>,
-    /// Stored objects and their cells, one hour after their creation.
+    /// Stored objects, each with the cells of its table row one hour after its creation.
     #[serde(default)]
     rows: Vec<(Value, Vec<Value>)>,
 }
@@ -60,7 +60,7 @@ fn read_files<F: serde::de::DeserializeOwned>(directory: &str) -> Vec<F> {
     paths.iter().map(|path| parse_file(path)).collect()
 }
 
-/// `kybern-extensions` implements and tests the behaviour of kinds in these groups.
+/// The kinds in these groups are implemented and tested in `kybern-extensions`.
 const TESTED_IN_EXTENSIONS: [&str; 2] = ["admissionregistration.k8s.io", "apiextensions.k8s.io"];
 
 fn served_kinds() -> impl Iterator<Item = &'static KindDef> {
@@ -73,7 +73,7 @@ fn has_verb(def: &KindDef, verb: &str) -> bool {
     def.verbs.iter().any(|v| v == verb)
 }
 
-/// Adds the metadata that every object has.
+/// Adds a name and, for a namespaced kind, a namespace, unless the tree already has metadata.
 fn with_metadata(def: &KindDef, tree: &Value) -> Value {
     let mut tree = tree.clone();
     if tree.get("metadata").is_none() {
@@ -90,7 +90,7 @@ fn without_type_meta(mut tree: Value) -> Value {
     tree
 }
 
-/// Returns the tree that a create stores for a body, in the stored version.
+/// Returns the object that a create request with this body would store, converted to the storage version.
 fn create(def: &KindDef, version: &ServedVersion, body_type: BodyType, bytes: &[u8]) -> Value {
     let decoded = codec::decode_body(body_type, bytes, def, version, FieldValidation::Strict);
     let mut tree = decoded.unwrap_or_else(|e| panic!("{} {}: {e}", def.kind, String::from_utf8_lossy(bytes))).tree;
@@ -111,7 +111,7 @@ fn without_empty_lists(tree: &Value) -> Value {
     }
 }
 
-/// Encodes a stored tree as protobuf and decodes it again.
+/// Checks that a stored tree is unchanged after it is encoded as protobuf and decoded again.
 fn check_protobuf_round_trip(def: &KindDef, version: &ServedVersion, tree: &Value) -> Result<(), String> {
     let served_tree = codec::served_tree(def, version, tree.clone());
     let bytes = codec::to_protobuf(served_tree.to_string().as_bytes())
@@ -163,7 +163,7 @@ fn every_served_kind_has_golden_data_and_validation_cases() {
     assert!(missing.is_empty(), "{}", missing.join("\n"));
 }
 
-/// Reviews that are never invalid, and kinds that no client writes.
+/// Review kinds that accept any input, and kinds that no client writes.
 const KINDS_WITHOUT_VALIDATION: [&str; 4] =
     ["ComponentStatus", "SelfSubjectReview", "SelfSubjectRulesReview", "TokenReview"];
 
@@ -188,7 +188,7 @@ fn defaults_match_the_golden_files() {
             assert_eq!(create(def, version, BodyType::Yaml, yaml.as_bytes()), stored, "{} as YAML", golden.plural);
             let mut again = stored.clone();
             def.strategy.set_defaults(&mut again);
-            assert_eq!(again, stored, "{} defaulted twice", golden.plural);
+            assert_eq!(again, stored, "{} must not change when defaulted again", golden.plural);
             if let Err(error) = check_protobuf_round_trip(def, version, &stored) {
                 failures.insert(format!("{} as protobuf", golden.plural), format!("{stored}\n{error}"));
             }

@@ -18,14 +18,15 @@ fn join_sorted<S: AsRef<str>>(words: &[S]) -> String {
     words.join(",")
 }
 
-/// Returns `name=Kind[verbs]`, with the group and version of a body from another group.
+/// Formats a subresource as `name=Kind[verbs]`. The kind is prefixed with its group and version if they differ from the
+/// parent resource's.
 fn format_subresource(def: &KindDef, s: &Subresource) -> String {
     let is_same_group_version = s.group == def.group && s.version == def.served[0].version;
     let kind = if is_same_group_version { s.kind.to_string() } else { format!("{}/{}:{}", s.group, s.version, s.kind) };
     format!("{}={kind}[{}]", s.name, join_sorted(&s.verbs))
 }
 
-/// Formats a row like a line of the reference data.
+/// Formats one version of a kind like a line in the reference data.
 fn resource_line(def: &KindDef, version: &str) -> String {
     let api_version = if def.group.is_empty() { version.to_owned() } else { format!("{}/{version}", def.group) };
     let scope = if def.scope == Scope::Namespaced { "namespaced" } else { "cluster" };
@@ -52,7 +53,7 @@ fn table_of_kinds_matches_the_reference_data() {
         .collect();
     let missing: Vec<_> = want.difference(&have).collect();
     let unexpected: Vec<_> = have.difference(&want).collect();
-    assert!(missing.is_empty() && unexpected.is_empty(), "missing: {missing:#?}\nwrong: {unexpected:#?}");
+    assert!(missing.is_empty() && unexpected.is_empty(), "missing: {missing:#?}\nunexpected: {unexpected:#?}");
 }
 
 #[test]

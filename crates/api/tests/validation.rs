@@ -2,8 +2,8 @@
 //! with the causes that Kubernetes returns for them.
 //!
 //! `set` modifies the object before it is created, `update` modifies it afterwards, and `expect` lists the causes as
-//! `field: message` (a message that ends in `...` is a prefix). Pointers follow RFC 6901; a null value removes the
-//! field.
+//! `field: message` (a message that ends in `...` is a prefix). Each modification is a JSON pointer (RFC 6901) and a
+//! value; a null value removes the field.
 
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::kind::{Context, KindDef};
@@ -45,7 +45,7 @@ fn set_pointer(tree: &mut Value, pointer: &str, value: &Value) {
             Ok(i) if i < list.len() => list[i] = value.clone(),
             _ => list.push(value.clone()),
         },
-        _ => panic!("no parent of {pointer}"),
+        _ => panic!("the parent of {pointer} is not an object or list"),
     }
 }
 
@@ -57,7 +57,7 @@ fn decode_and_validate(def: &KindDef, body: &Value, old: Option<&Value>, subreso
     let mut tree = decoded.unwrap_or_else(|e| panic!("{body}: {e}")).tree;
     def.strategy.prepare(&ctx, &mut tree, old);
     let mut causes = Vec::new();
-    // Reviews have no name.
+    // Reviews, such as TokenReview, support only `create` and have no name, so their metadata is not validated.
     if def.verbs != ["create"] {
         validate::metadata(&ctx, &tree, old, &mut causes);
     }
@@ -102,7 +102,7 @@ fn validation_errors_match_the_cases() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    assert!(count > 100, "{count} cases were found");
+    assert!(count > 100, "only {count} cases were found");
 }
 
 #[test]
@@ -132,14 +132,14 @@ fn defaulting_is_idempotent_and_strategies_tolerate_malformed_trees() {
     }
 }
 
-/// A list length at which validation with quadratic cost would not finish.
+/// A list length at which validation with quadratic cost would not finish in a reasonable time.
 const LONG_LIST_LEN: usize = 50_000;
 
 fn long_list(item: impl Fn(usize) -> Value) -> Value {
     (0..LONG_LIST_LEN).map(item).collect()
 }
 
-/// Creates and updates an object, and computes its columns.
+/// Validates an object as for a create and for an update, and computes its table cells.
 fn run_strategy(group: &str, plural: &str, subresource: &str, object: &Value) {
     let def = kinds::find(group, plural).expect("a kind");
     let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };

@@ -1,6 +1,6 @@
-//! Measures requests in this process, without sockets and without a disk: `cargo bench -p kybern-apiserver
-//! --bench costs`. ONLY=get, patch, status, list, watch or stages selects one benchmark; COUNT sets the number of
-//! pods. `stages` shows the cost of each step of a create and of a merge patch.
+//! Measures the cost of API requests within this process, without sockets or a disk: `cargo bench -p kybern-apiserver
+//! --bench costs`. Set ONLY to get, patch, status, list, watch or stages to run a single benchmark, and COUNT to change
+//! the number of pods. `stages` shows the cost of each step of a create and of a merge patch.
 //!
 //! On a busy machine, count instructions instead: `valgrind --tool=callgrind target/release/deps/costs-...
 //! --bench` with COUNT=500.
@@ -63,7 +63,7 @@ async fn send(server: &TestServer, method: &str, path: &str, content_type: &str,
     server.http(request).await.code
 }
 
-/// Runs `work` for each number up to `count` and prints the mean duration.
+/// Runs `work` for each index in `0..count` and prints the mean duration. `work` returns an HTTP status code.
 async fn measure(label: &str, count: usize, work: impl AsyncFn(usize) -> u16) {
     let start = Instant::now();
     for i in 0..count {
@@ -78,13 +78,13 @@ fn print_result(label: &str, elapsed: Duration, count: usize) {
     println!("{label:28} {:9.1} us {:10.0}/s", seconds_each * 1e6, 1.0 / seconds_each);
 }
 
-/// Reads a number from the environment. Profilers make every run slow, so they need lower counts.
+/// Reads a number from an environment variable. This allows lower counts under a profiler, which slows every run down.
 fn env_number(name: &str, default: usize) -> usize {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 fn main() {
-    // `cargo test` builds and starts benches too; they have nothing to check.
+    // `cargo test` also builds and runs benchmarks, but this one has nothing to test.
     if !std::env::args().any(|arg| arg == "--bench") {
         return;
     }
@@ -145,7 +145,7 @@ async fn bench_requests() {
     if is_selected("list") {
         measure("list all pods", 20, async |_| send(&server, "GET", PODS, "", Bytes::new()).await).await;
         let no_match_path = format!("{PODS}?labelSelector=app%3Dnone");
-        measure("list none of all pods", 50, async |_| send(&server, "GET", &no_match_path, "", Bytes::new()).await)
+        measure("list pods, none match", 50, async |_| send(&server, "GET", &no_match_path, "", Bytes::new()).await)
             .await;
     }
 }
@@ -201,7 +201,7 @@ fn measure_stage<T: Clone, R>(label: &str, input: &T, work: impl Fn(&mut T) -> R
     print_result(label, elapsed, count);
 }
 
-/// The steps of a write that need no server.
+/// Measures the individual steps of a write, outside the server.
 struct Stages {
     def: &'static KindDef,
     node: SchemaNode,
@@ -231,7 +231,7 @@ impl Stages {
         pod
     }
 
-    /// Measures the steps of admission and validation, which also fill in the rest of `pod`.
+    /// Measures the steps of admission and validation. They also modify `pod`, as they would in a real create.
     async fn admit(&self, test_server: &TestServer, pod: &mut Value) {
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
         let code = test_server.call("POST", "/api/v1/namespaces/default/serviceaccounts", &account).await.code;
@@ -283,8 +283,8 @@ impl Stages {
         });
     }
 
-    /// Measures the steps from the object to the stored bytes, and the decoding that every server and controller does
-    /// when it receives them.
+    /// Measures the steps from the object to the stored bytes, and the decoding that every API server and controller
+    /// does when it receives those bytes.
     async fn store(&self, pod: &Value) -> Bytes {
         measure_stage("encode", pod, |pod| codec::encode(self.def, pod));
         let encoded = codec::encode(self.def, pod);
@@ -360,7 +360,7 @@ async fn stages() {
     let bytes = stages.store(&pod).await;
     stages.patch(&bytes);
     let request = http::Request::new(http_body_util::Empty::<Bytes>::new());
-    println!("the future of a request has {} bytes", size_of_val(&*test_server.server.handle(request)));
+    println!("the future that handles a request takes {} bytes", size_of_val(&*test_server.server.handle(request)));
 
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("audit.log");

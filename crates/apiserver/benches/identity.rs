@@ -1,5 +1,5 @@
-//! Measures the CPU time of authentication and authorisation on one core: `cargo xtask bench identity`. For comparison,
-//! it also measures one signing operation of the crypto library.
+//! Measures the CPU time of authentication and authorisation on one core: `cargo xtask bench identity`. As a baseline,
+//! it also measures how long the crypto library takes to create one signature.
 
 #![recursion_limit = "256"]
 
@@ -24,13 +24,13 @@ const HANDSHAKES: usize = 1_500;
 const PODS: usize = 4_000;
 
 fn main() {
-    // `cargo test` builds and starts benches too; they have nothing to check.
+    // `cargo test` also builds and runs benchmarks, but this one has nothing to test.
     if !std::env::args().any(|arg| arg == "--bench") {
         return;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let signature_micros = signature_cost();
-    print_row("a signature of the crypto library (P-256)", signature_micros, "");
+    print_row("baseline: create one P-256 signature", signature_micros, "");
     runtime.block_on(async {
         let fixture = Fixture::new().await;
         fixture.bench_requests();
@@ -171,8 +171,8 @@ fn list_pods_attributes(user: UserInfo) -> Attributes {
     Attributes { user, verb: "list".into(), version, resource, namespace, ..Attributes::default() }
 }
 
-/// Waits until the server's cache, which the authoriser reads, contains every write so far. A list request does not
-/// return before that.
+/// Waits until the server's cache, which the authoriser reads, contains every write so far. It sends a list request,
+/// which returns only once the cache has caught up.
 async fn wait_for_caches(server: &TestServer) {
     let response = server.call("GET", &format!("{RBAC}/clusterrolebindings"), &Value::Null).await;
     assert_eq!(response.code, 200, "{}", response.text());
@@ -184,7 +184,7 @@ async fn create(server: &TestServer, path: &str, body: &Value) -> Value {
     response.json()
 }
 
-/// Measures the server's part of full handshakes; the client runs on another thread.
+/// Measures the server's side of full TLS handshakes; the client runs on another thread.
 fn bench_handshakes(signature_micros: f64) {
     #[expect(clippy::disallowed_methods, reason = "rustls also checks certificates against the system clock")]
     let now = jiff::Timestamp::now();
@@ -223,11 +223,11 @@ fn bench_handshakes(signature_micros: f64) {
         micros,
         &format!("<= 667 us (1,500/s); now {:.0}/s", 1e6 / micros),
     );
-    println!("{:<58} {:>10.1}", "  in signatures of the crypto library", micros / signature_micros);
+    println!("{:<58} {:>10.1}", "  as a multiple of the baseline signature", micros / signature_micros);
 }
 
-/// Measures pod creation with and without a quota. Alternates between the two namespaces, so that other load on the
-/// machine affects both alike.
+/// Measures pod creation in a namespace with a quota and in one without. Alternates between the two, so that other load
+/// on the machine affects both alike.
 async fn bench_quotas() {
     const BATCHES: usize = 20;
     let server = Builder::default().start().await;

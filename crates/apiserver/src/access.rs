@@ -32,14 +32,15 @@ impl Access {
     /// Authenticates a request.
     ///
     /// # Errors
-    /// 401 if authentication fails; 500 ServerTimeout if the server has not finished recovering.
+    /// 401 if authentication fails; 500 ServerTimeout if the server has just started and does not catch up with the
+    /// cluster in time.
     pub(crate) async fn authenticate(&self, credentials: Credentials<'_>) -> Result<UserInfo, Status> {
         if !is_health_path(credentials.path) {
             self.storage.recovery.wait().await?;
         }
         let outcome = match self.run_authenticators(&credentials).await {
-            // The service account may have just been created through another server. Unauthenticated clients can
-            // trigger this read barrier, so it is rate-limited.
+            // The service account may have just been created through another API server, so wait for the cache to catch
+            // up and try again. The wait is rate-limited, because unauthenticated clients can trigger it.
             AuthOutcome::NotFound(_) => {
                 self.storage.shared_cache_barrier().await?;
                 self.authenticator.authenticate(&credentials, self.storage.kinds.as_ref())
@@ -82,8 +83,8 @@ impl Access {
         Decision::NoOpinion("the external authorizers have not answered".into())
     }
 
-    /// Authorizes a request and returns the reason for allowing it. If the authorizer has no opinion, retries once
-    /// after a read barrier before it denies the request.
+    /// Authorizes a request and returns the reason for allowing it. If the authorizer has no opinion, waits for the
+    /// cache to catch up with recent writes and retries once before denying the request.
     pub(crate) async fn check_access(&self, attributes: &Attributes) -> Result<String, Status> {
         match self.authorize(attributes).await {
             Decision::Allow(reason) => return Ok(reason),
@@ -100,7 +101,7 @@ impl Access {
     }
 }
 
-/// Escapes a client's input, so that a browser that displays it sees no markup.
+/// Escapes text from a client, so that a browser that displays it does not interpret it as markup.
 fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

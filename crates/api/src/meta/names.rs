@@ -4,7 +4,7 @@ use crate::kind::NameRule;
 
 /// Maximum length of a DNS-1123 subdomain, in bytes.
 pub const SUBDOMAIN_MAX: usize = 253;
-/// Maximum length of a DNS label, label value and name part of a qualified name, in bytes.
+/// Maximum length in bytes of a DNS label, a label value, or the name part of a qualified name.
 pub const LABEL_MAX: usize = 63;
 
 const LABEL_MESSAGE: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
@@ -18,7 +18,7 @@ const CONFIG_KEY_MESSAGE: &str = "a valid config key must consist of alphanumeri
 const ENV_NAME_MESSAGE: &str =
     "a valid environment variable name must consist only of printable ASCII characters other than '='";
 
-/// The validation errors of a string; empty when it is valid.
+/// The validation errors for a string; empty when it is valid.
 pub type Problems = Vec<String>;
 
 fn too_long(max: usize) -> String {
@@ -76,7 +76,7 @@ pub fn search_domain(text: &str) -> Problems {
     length_and_format_problems(text, SUBDOMAIN_MAX, text.split('.').all(is_search_label), SEARCH_DOMAIN_MESSAGE)
 }
 
-/// Validates a DNS-1123 subdomain after `*.`.
+/// Validates a wildcard domain: `*.` followed by a DNS-1123 subdomain.
 pub fn wildcard_subdomain(text: &str) -> Problems {
     let domain = text.strip_prefix("*.").unwrap_or_default();
     length_and_format_problems(text, SUBDOMAIN_MAX, domain.split('.').all(is_dns_label), WILDCARD_MESSAGE)
@@ -97,7 +97,7 @@ pub fn path_segment(text: &str) -> Problems {
     }
 }
 
-/// Validates `[prefix/]name`: label keys, resource names, finalizers, taint keys.
+/// Validates `[prefix/]name`, the format of label keys, resource names, finalizers and taint keys.
 pub fn qualified_name(text: &str) -> Problems {
     let mut out = Problems::new();
     let mut parts = text.split('/');
@@ -134,7 +134,7 @@ pub fn label_value(text: &str) -> Problems {
     length_and_format_problems(text, LABEL_MAX, text.is_empty() || is_name_part(text), LABEL_VALUE_MESSAGE)
 }
 
-/// Validates a key of a ConfigMap or Secret.
+/// Validates a key in a ConfigMap or Secret.
 pub fn config_key(text: &str) -> Problems {
     let is_allowed = |b: &u8| b.is_ascii_alphanumeric() || b"-_.".contains(b);
     let mut out = length_and_format_problems(

@@ -42,7 +42,7 @@ pub(super) fn validate(owners: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Returns group and version; both are empty when the text is neither `VERSION` nor `GROUP/VERSION`.
+/// Splits an `apiVersion` into group and version; both are empty when it is neither `VERSION` nor `GROUP/VERSION`.
 fn split_api_version(api_version: &str) -> (&str, &str) {
     match api_version.split_once('/') {
         None => ("", api_version),
@@ -113,7 +113,7 @@ mod tests {
         let text =
             "Only one reference can have Controller set to true. Found \"true\" in references for Pod/p0 and Pod/p2";
         assert!(causes_for_controllers(3)[1].message.ends_with(text));
-        assert_eq!(causes_for_controllers(30_000).len(), 1, "causes are limited, since each quotes all references");
+        assert_eq!(causes_for_controllers(30_000).len(), 1, "each cause quotes all references, so few are kept");
     }
 
     #[test]

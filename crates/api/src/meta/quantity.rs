@@ -5,7 +5,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// The family of suffixes with which a quantity was written and is printed.
+/// The family of suffixes that a quantity was written with. It is printed with the same family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Format {
     /// `n u m`, none, `k M G T P E`
@@ -47,15 +47,15 @@ impl Quantity {
     /// Zero.
     pub const ZERO: Self = Self { nano: 0, format: Format::DecimalSi };
 
-    /// Creates a quantity of whole units, printed in decimal.
+    /// Creates a quantity from a number of whole units. It is printed with decimal suffixes.
     pub fn from_int(value: i64) -> Self {
         Self { nano: i128::from(value) * NANO, format: Format::DecimalSi }
     }
-    /// Creates a quantity of thousandths, printed in decimal.
+    /// Creates a quantity from a number of thousandths. It is printed with decimal suffixes.
     pub fn from_milli(value: i64) -> Self {
         Self { nano: i128::from(value) * (NANO / 1000), format: Format::DecimalSi }
     }
-    /// Creates a quantity of bytes, printed with binary suffixes.
+    /// Creates a quantity from a number of bytes. It is printed with binary suffixes.
     pub fn from_bytes(value: i64) -> Self {
         Self { nano: i128::from(value) * NANO, format: Format::BinarySi }
     }
@@ -70,11 +70,11 @@ impl Quantity {
             _ => Err(ParseError::Form),
         }
     }
-    /// Returns whole units, rounded up.
+    /// Returns the amount in whole units, rounded up.
     pub fn value(self) -> i64 {
         self.in_units_rounded_up(NANO)
     }
-    /// Returns thousandths, rounded up: CPU in millicores.
+    /// Returns the amount in thousandths (millicores, for CPU), rounded up.
     pub fn milli(self) -> i64 {
         self.in_units_rounded_up(NANO / 1000)
     }
@@ -83,7 +83,7 @@ impl Quantity {
         let ceiling = if self.nano.rem_euclid(unit) == 0 { floor } else { floor + 1 };
         i64::try_from(ceiling).unwrap_or(if ceiling < 0 { i64::MIN } else { i64::MAX })
     }
-    /// Returns the quantity rounded up to thousandths, the precision of resources.
+    /// Returns the quantity rounded up to thousandths, the precision with which resource amounts are stored.
     pub fn rounded_to_milli(self) -> Self {
         let milli = NANO / 1000;
         let remainder = self.nano.rem_euclid(milli);
@@ -185,8 +185,8 @@ fn split(text: &str) -> Option<(bool, &str, &str, &str)> {
     (!whole.is_empty() || !fraction.is_empty()).then_some((negative, whole, fraction, suffix))
 }
 
-/// Converts `WHOLE.FRACTION` with a scale to units of 10⁻⁹, rounded up and limited to [`MAX`]. The running time depends
-/// only on the number of digits, not on the exponent.
+/// Converts `WHOLE.FRACTION` times `scale` to units of 10⁻⁹, rounded up and limited to [`MAX`]. The running time
+/// depends only on the number of digits, not on the exponent.
 fn to_nano(whole: &str, fraction: &str, scale: Scale) -> i128 {
     let (factor, exponent) = match scale {
         Scale::Two(power) => (1_i128 << power, 0),
@@ -194,11 +194,11 @@ fn to_nano(whole: &str, fraction: &str, scale: Scale) -> i128 {
     };
     let digits = || whole.bytes().chain(fraction.bytes()).map(|digit| i128::from(digit - b'0'));
     let digit_count = whole.len() + fraction.len();
-    // The number of digits before the decimal point, once the unit is 10⁻⁹.
+    // The number of digits before the decimal point after the conversion to units of 10⁻⁹.
     let point = (whole.len() + 9).saturating_add_signed(exponent);
     let integer = digits().take(point).fold(0_i128, |number, digit| (number * 10 + digit).min(MAX));
     let trailing_zeros = point.saturating_sub(digit_count).min(MAX_DIGITS) as u32;
-    // Long multiplication of the digits after the point, from right to left.
+    // Multiply the digits after the point by `factor`, from right to left, as in long multiplication.
     let (mut carry, mut has_remainder) = (0_i128, false);
     for digit in digits().rev().take(digit_count.saturating_sub(point)) {
         let product = digit * factor + carry;

@@ -1,4 +1,4 @@
-//! Formats and parses times as Kubernetes does, and durations as kubectl and Go do.
+//! Formats and parses times as Kubernetes does. Formats durations as kubectl does, and parses them as Go does.
 
 use jiff::Timestamp;
 
@@ -7,12 +7,12 @@ pub fn from_epoch_seconds(epoch: i64) -> String {
     Timestamp::from_second(epoch).map(|t| t.to_string()).unwrap_or_default()
 }
 
-/// Formats a `Time`: whole seconds.
+/// Formats a Kubernetes `Time`, which has whole seconds.
 pub fn rfc3339(at: Timestamp) -> String {
     from_epoch_seconds(at.as_second())
 }
 
-/// Formats a `MicroTime`: six fraction digits.
+/// Formats a Kubernetes `MicroTime`, which has six decimal places.
 pub fn rfc3339_micro(at: Timestamp) -> String {
     format!("{at:.6}")
 }
@@ -22,7 +22,7 @@ pub fn parse(text: &str) -> Option<Timestamp> {
     text.parse().ok()
 }
 
-/// Parses a time in a tree, as seconds since the epoch.
+/// Parses a time in a JSON value and returns it as seconds since the epoch.
 pub fn parse_value(value: Option<&serde_json::Value>) -> Option<i64> {
     value?.as_str().and_then(parse).map(Timestamp::as_second)
 }
@@ -33,7 +33,7 @@ pub fn age(now: Timestamp, created: i64) -> String {
     if created == 0 { "<unknown>".to_owned() } else { human_duration(now.as_second() - created) }
 }
 
-/// Returns the [`age`] of a time in a tree, or `fallback` when there is none.
+/// Returns the [`age`] of the time in a JSON value, or `fallback` when there is no valid time.
 pub fn age_of(now: Timestamp, value: Option<&serde_json::Value>, fallback: &str) -> String {
     parse_value(value).map_or_else(|| fallback.to_owned(), |at| age(now, at))
 }
@@ -63,7 +63,7 @@ pub fn human_duration(seconds: i64) -> String {
     }
 }
 
-/// Units of Go's durations, in nanoseconds.
+/// The units in Go's duration syntax, each with its length in nanoseconds.
 const UNITS: [(&str, i128); 8] = [
     ("ns", 1),
     ("us", 1_000),
@@ -78,7 +78,7 @@ const UNITS: [(&str, i128); 8] = [
 /// Parses a Go duration, such as `1h30m` or `-1.5s`, into nanoseconds.
 ///
 /// # Errors
-/// Go's message.
+/// When `text` is not a valid duration. The message is the one that Go returns.
 pub fn go_duration(text: &str) -> Result<i64, String> {
     let invalid = || format!("time: invalid duration \"{text}\"");
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -108,8 +108,8 @@ fn split_digits(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
 }
 
-/// Converts `WHOLE.FRACTION` units to nanoseconds; None when the number is too large. Fractions of a nanosecond are
-/// truncated.
+/// Multiplies `WHOLE.FRACTION` by `unit_nanos` to get nanoseconds; None when the number is too large. Fractions of a
+/// nanosecond are truncated.
 fn in_nanoseconds(whole: &str, fraction: &str, unit_nanos: i128) -> Option<i128> {
     let fraction = &fraction[..fraction.len().min(18)];
     let number = |digits: &str| if digits.is_empty() { Some(0) } else { digits.parse::<u64>().ok().map(i128::from) };

@@ -6,10 +6,11 @@ use crate::validate::field::Field;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashSet};
 
-/// Maximum size of all annotations' keys and values together, in bytes.
+/// Maximum total size of an object's annotation keys and values, in bytes.
 pub const ANNOTATIONS_MAX: usize = 256 * 1024;
 
-/// Validates `metadata` of an object whose system fields are set; `old` is the stored object, on update.
+/// Validates an object's `metadata`, after the server has set fields such as `uid`. On update, `old` is the stored
+/// object.
 pub fn validate(def: &KindDef, obj: &Value, old: Option<&Value>, out: &mut Causes) {
     let root = Field::root(obj);
     let meta = root.field("metadata");
@@ -95,7 +96,7 @@ fn validate_finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Caus
     if has("orphan") && has("foregroundDeletion") {
         finalizers.invalid("finalizer orphan and foregroundDeletion cannot be both set", out);
     }
-    // Custom resources and their definitions have always allowed finalizers without a domain.
+    // Custom resources and CRDs have always allowed finalizers without a domain.
     if !def.is_custom() && def.group != "apiextensions.k8s.io" {
         finalizers.items().for_each(|finalizer| finalizer_domain(&finalizer, out));
     }

@@ -1,4 +1,4 @@
-//! ResourceQuota: computes the usage of objects and determines the quotas that they are charged to.
+//! ResourceQuota accounting: computes how much an object uses and determines which quotas it is charged to.
 //!
 //! These pure functions are shared by admission (which checks for missing requests and limits), the registry (which
 //! charges an object in the transaction that writes it) and the controller (which maintains status.used). [`usage`]
@@ -27,13 +27,13 @@ pub fn add(total: &mut ResourceList, amounts: &ResourceList) {
     }
 }
 
-/// Returns the quantities of a JSON object. Invalid ones are skipped, since validation rejects them.
+/// Returns the quantities in a JSON object. Invalid ones are skipped, since validation rejects them.
 pub fn resource_list(list: Option<&Value>) -> ResourceList {
     let entries = list.and_then(Value::as_object).into_iter().flatten();
     entries.filter_map(|(name, v)| Some((SmolStr::new(name), Quantity::from_value(v).ok()?))).collect()
 }
 
-/// Returns the resource name that counts objects of a kind: `count/pods`, `count/deployments.apps`.
+/// Returns the name under which a quota limits the number of objects of a kind: `count/pods`, `count/deployments.apps`.
 pub fn object_count_name(def: &KindDef) -> SmolStr {
     match def.group.as_str() {
         "" => format_smolstr!("count/{}", def.plural),
@@ -41,15 +41,16 @@ pub fn object_count_name(def: &KindDef) -> SmolStr {
     }
 }
 
-/// True when quotas can count objects of this kind.
+/// True when a recount of quota usage must list this kind. Kinds that share another kind's storage are left out, so
+/// that no object is counted twice.
 pub fn is_countable(def: &KindDef) -> bool {
     is_charged(def) && def.storage_resource.is_none()
 }
 
-/// True when objects written through this kind are charged to quotas.
+/// True when writing an object of this kind is charged to quotas.
 pub fn is_charged(def: &KindDef) -> bool {
-    // Objects that have a TTL are not charged. The versions of a custom resource share one storage resource, and writes
-    // through any of them are charged.
+    // Objects that expire, such as events, are not charged. A custom resource is charged in all of its versions,
+    // although they share one storage resource.
     def.namespaced() && def.ttl.is_none() && (def.storage_resource.is_none() || def.is_custom())
 }
 
@@ -63,12 +64,13 @@ pub fn usage(def: &KindDef, obj: &Value) -> ResourceList {
     used
 }
 
-/// Converts an amount to a counter's unit: thousandths for CPU, whole units for everything else, rounded up.
+/// Converts an amount to the integer that a usage counter holds: thousandths for CPU, whole units for everything else,
+/// rounded up.
 pub fn to_counter(name: &str, amount: Quantity) -> i64 {
     if is_cpu(name) { amount.milli() } else { amount.value() }
 }
 
-/// Converts a counter's value to an amount in the format of `example`.
+/// Converts the value of a usage counter back to an amount, in the same format as `example`.
 pub fn from_counter(name: &str, count: i64, example: Quantity) -> Quantity {
     let amount = if is_cpu(name) { Quantity::from_milli(count) } else { Quantity::from_int(count) };
     amount.formatted_like(example)
@@ -78,7 +80,7 @@ fn is_cpu(name: &str) -> bool {
     matches!(name, "cpu" | "requests.cpu" | "limits.cpu")
 }
 
-/// The parts of a quota that determine the charges.
+/// The parts of a ResourceQuota that determine what is charged to it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Quota {
     /// metadata.name

@@ -6,14 +6,14 @@ use crate::tree;
 use serde_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 
-/// Resources whose unprefixed name in a quota means their requests. Quotas also accept them with the prefixes
-/// `requests.` and `limits.`.
+/// Resources that a quota may list without a prefix (`cpu` means `requests.cpu`). Quotas also accept them with the
+/// prefixes `requests.` and `limits.`.
 const COMPUTE_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-/// The values that every container must set when a quota limits them.
+/// The requests and limits that every container must set if a quota lists them.
 const REQUIRED_IN_CONTAINERS: [&str; 6] =
     ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
-/// Returns a pod's usage except for the object count; empty once the pod has terminated.
+/// Returns a pod's usage, without the `count/pods` entry; empty once the pod has terminated.
 pub fn usage(pod: &Value) -> ResourceList {
     if matches!(tree::text(pod, "status.phase"), "Succeeded" | "Failed") {
         return ResourceList::new();
@@ -47,14 +47,14 @@ fn is_extended_resource(name: &str) -> bool {
     name.split_once('/').is_some_and(|(domain, _)| domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io"))
 }
 
-/// Returns a pod's peak usage: the amounts of its containers, or the pod-level amounts where they are set, plus the
-/// overhead. `list_name` is `requests` or `limits`.
+/// Returns a pod's peak usage: the amounts that its containers need, or the pod-level amounts where they are set, plus
+/// the overhead. `list_name` is `requests` or `limits`.
 pub fn pod_resources(spec: &Value, list_name: &str) -> ResourceList {
     let mut sum = containers_resources(spec, list_name);
     sum.extend(declared_resources(spec, list_name));
     let mut overhead = resource_list(spec.get("overhead"));
     if list_name == "limits" {
-        // The overhead adds to existing limits only.
+        // The overhead is only added to limits that are set.
         overhead.retain(|name, _| sum.get(name).is_some_and(|a| !a.is_zero()));
     }
     add(&mut sum, &overhead);
@@ -95,7 +95,8 @@ fn raise_to_at_least(target: &mut ResourceList, minimums: &ResourceList) {
     }
 }
 
-/// True when the pod matches a scope that exists only for pods. `qos_class` is the pod's QoS class.
+/// True when the pod matches `scope`; false for a scope that does not apply to pods. `qos_class` is the pod's QoS
+/// class.
 pub fn in_scope(pod: &Value, qos_class: &str, scope: &Scope) -> bool {
     let has_deadline = || tree::int(pod, "spec.activeDeadlineSeconds").is_some_and(|s| s >= 0);
     match scope.name.as_str() {
@@ -123,7 +124,7 @@ fn uses_cross_namespace_affinity(pod: &Value) -> bool {
 
 /// Returns an error message if containers omit values that a quota limits, such as `must specify limits.cpu for: c`.
 pub fn missing_for_quota<'a>(pod: &Value, limited_resources: impl Iterator<Item = &'a SmolStr>) -> Option<String> {
-    // If the pod sets a value at pod level, its containers need not set it.
+    // If a value is set at the pod level, the containers need not set it.
     let pod_level = to_quota_resources(
         &resource_list(tree::at(pod, "spec.resources.requests")),
         &resource_list(tree::at(pod, "spec.resources.limits")),

@@ -7,13 +7,13 @@ use smol_str::SmolStr;
 /// The operator of a scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operator {
-    /// The object's value is one of the scope's values.
+    /// The value that the scope examines, such as a pod's priority class, is one of the scope's values.
     In,
-    /// The object's value is not one of the scope's values.
+    /// The examined value is not one of the scope's values.
     NotIn,
-    /// There is a value.
+    /// The examined value is set.
     Exists,
-    /// There is no value.
+    /// The examined value is not set.
     DoesNotExist,
 }
 
@@ -29,11 +29,11 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// Creates a scope without values.
+    /// Creates a scope with the operator `Exists`, which is what an entry in `spec.scopes` means.
     pub fn exists(name: &str) -> Self {
         Self { name: name.into(), operator: Operator::Exists, values: Vec::new() }
     }
-    /// Parses an expression of a scope selector.
+    /// Parses an expression in `spec.scopeSelector`.
     pub fn from_expression(expression: &Value) -> Self {
         let operator = match tree::text(expression, "operator") {
             "In" => Operator::In,

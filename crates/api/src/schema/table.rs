@@ -22,7 +22,7 @@ pub(super) fn builtin() -> &'static Builtin {
 }
 
 /// Parses the table. The text is compiled into the binary, so errors in it are not reported at run time: unknown types
-/// become free-form values, and the tests of [`super`] check the table.
+/// become free-form values. The tests in [`super`] check the table instead.
 fn parse(text: &'static str) -> Builtin {
     let names: Vec<&'static str> =
         text.lines().filter_map(|l| l.strip_prefix('=')).filter_map(|l| l.split(' ').next()).collect();

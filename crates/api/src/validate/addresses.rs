@@ -26,7 +26,7 @@ pub fn validate_cidr(range: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the addresses and names in `status.loadBalancer.ingress`.
+/// Validates the IP addresses and hostnames in `status.loadBalancer.ingress`.
 pub fn validate_load_balancer_status(list: &Field<'_, '_>, out: &mut Causes) {
     for entry in list.items() {
         let (address, name) = (entry.field("ip"), entry.field("hostname"));

@@ -19,9 +19,9 @@ pub(super) enum ContainerType {
     Ephemeral,
 }
 
-/// The parts of a pod that the validation of its containers needs.
+/// The parts of a pod that are needed to validate its containers.
 pub(super) struct PodContext<'v> {
-    /// The valid volumes.
+    /// The pod's volumes that passed validation.
     pub(super) volumes: Volumes<'v>,
     /// The names of the resource claims.
     pub(super) claims: BTreeSet<&'v str>,

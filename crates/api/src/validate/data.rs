@@ -1,10 +1,10 @@
-//! Validation of the keys and the size of ConfigMaps and Secrets.
+//! Validation of the data in ConfigMaps and Secrets: its keys, size and immutability.
 
 use super::Field;
 use crate::kind::Causes;
 use crate::meta::names;
 
-/// Maximum size of all values together, in bytes.
+/// Maximum total size of all values, in bytes.
 const DATA_BYTES_MAX: usize = 1024 * 1024;
 
 /// The encoding of a map's values.
@@ -25,7 +25,8 @@ impl Encoding {
     }
 }
 
-/// Validates the keys and the total size of these maps.
+/// Validates the keys and the total size of the data. `maps` lists the fields that hold it, such as `data` and
+/// `binaryData`.
 pub fn data_keys(root: &Field<'_, '_>, maps: &[(&str, Encoding)], out: &mut Causes) {
     let mut size = 0;
     for (i, (name, encoding)) in maps.iter().enumerate() {
@@ -44,7 +45,8 @@ pub fn data_keys(root: &Field<'_, '_>, maps: &[(&str, Encoding)], out: &mut Caus
     }
 }
 
-/// Rejects changes to the data of an immutable object, and rejects unsetting `immutable`.
+/// Rejects changes to the data of an immutable object, and rejects unsetting `immutable`. `maps` lists the fields that
+/// hold the data.
 pub fn immutable_data(new: &Field<'_, '_>, old: &Field<'_, '_>, maps: &[&str], out: &mut Causes) {
     const MESSAGE: &str = "field is immutable when `immutable` is set";
     if !old.field("immutable").flag() {

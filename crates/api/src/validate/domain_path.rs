@@ -1,10 +1,10 @@
-//! Validation of the names of controllers, such as `example.com/controller`.
+//! Validation of controller names, such as `example.com/controller`.
 
 use super::Field;
 use crate::kind::Causes;
 use crate::meta::names;
 
-/// Requires a domain, a slash and a path.
+/// Requires a name of the form `DOMAIN/PATH`.
 pub(crate) fn domain_prefixed_path(name: &Field<'_, '_>, out: &mut Causes) {
     if !name.require(out) {
         return;

@@ -1,4 +1,4 @@
-//! Validation of references to the fields and resources of a pod, in environment variables and in volumes.
+//! Validation of downward API references: environment variables and volumes that expose a pod's fields or resources.
 
 use super::Field;
 use super::quantities::quantity;

@@ -74,7 +74,7 @@ pub(super) fn env_from(sources: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Requires an emptyDir volume for each variable that is read from a file.
+/// Checks that each variable that is read from a file (`fileKeyRef`) refers to an emptyDir volume.
 pub(super) fn env_file_volumes(spec: &Field<'_, '_>, out: &mut Causes) {
     let volumes = LazyCell::new(|| tree::index_by(tree::list(spec.value, "volumes"), "name"));
     for list in ["initContainers", "containers", "ephemeralContainers"] {

@@ -1,4 +1,4 @@
-//! A cursor for validation: a value and its path.
+//! `Field`, the cursor with which validation walks an object: a value and its path.
 //!
 //! Moving the cursor allocates nothing. The path is only formatted for an error.
 
@@ -36,8 +36,8 @@ pub const POSITIVE: &str = "must be greater than zero";
 
 /// Maximum number of causes in an error.
 const CAUSES_MAX: usize = 1000;
-/// Total length of the causes, in bytes, after which no more are added. Without this limit, the cause for each item of
-/// a list could quote the whole list.
+/// Total length of the causes, in bytes, after which no more are added. Without this limit an error could become huge,
+/// because each item in a list can add a cause that quotes the whole list.
 const CAUSES_BYTES_MAX: usize = 1 << 20;
 
 /// The zero values that Kubernetes prints for a missing string or number whose Go type is not a pointer.
@@ -45,7 +45,7 @@ static EMPTY: Value = Value::String(String::new());
 static ZERO: LazyLock<Value> = LazyLock::new(|| 0.into());
 
 impl<'p, 'v> Field<'p, 'v> {
-    /// Returns the root of an object.
+    /// Returns a cursor at the root of an object.
     pub fn root(value: &'v Value) -> Self {
         Self { parent: None, element: PathElement::Root, value }
     }
@@ -125,7 +125,7 @@ impl<'p, 'v> Field<'p, 'v> {
         self.len() == 0
     }
 
-    /// Adds `Required value[: text]`.
+    /// Adds the cause `Required value[: text]` to `out`.
     pub fn required(&self, text: &str, out: &mut Causes) {
         let colon = if text.is_empty() { "" } else { ": " };
         self.report("FieldValueRequired", format_args!("Required value{colon}{text}"), out);
@@ -134,7 +134,7 @@ impl<'p, 'v> Field<'p, 'v> {
     pub fn invalid(&self, text: &str, out: &mut Causes) {
         self.invalid_value(self.value, text, out);
     }
-    /// Like [`Self::invalid`], but formats the text only if the cause is within the limits and is actually added.
+    /// Like [`Self::invalid`], but does not format `text` if `out` already holds too many causes to add this one.
     pub fn invalid_lazily(&self, text: fmt::Arguments<'_>, out: &mut Causes) {
         self.report("FieldValueInvalid", format_args!("Invalid value: {}: {text}", self.value), out);
     }
@@ -225,8 +225,8 @@ impl<'p, 'v> Field<'p, 'v> {
             self.invalid(&format!("must be between {} and {}, inclusive", range.start(), range.end()), out);
         }
     }
-    /// Checks a string with a function from [`crate::meta::names`] if the field is present. See
-    /// [`Self::optional_one_of`] for empty strings.
+    /// Checks a string with a function from [`crate::meta::names`] if the field is present. An empty string counts as
+    /// present; [`Self::optional_one_of`] explains why.
     pub fn valid_if_present(&self, check: fn(&str) -> Vec<String>, out: &mut Causes) {
         if self.is_present() {
             self.invalid_each(check(self.text()), out);
@@ -244,7 +244,7 @@ impl<'p, 'v> Field<'p, 'v> {
             self.invalid_each(check(self.text()), out);
         }
     }
-    /// Rejects a change of the value.
+    /// Rejects any change to the value.
     pub fn immutable(&self, old: &Field<'_, '_>, out: &mut Causes) {
         if self.value != old.value {
             self.invalid(IMMUTABLE, out);

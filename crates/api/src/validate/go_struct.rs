@@ -1,5 +1,5 @@
-//! Formats structs in error messages the way Kubernetes does. It prints its internal Go types, so the output uses Go
-//! field names and includes unset fields.
+//! Formats structs in error messages the way Kubernetes does. Kubernetes prints its internal Go types, so the output
+//! uses Go field names and includes unset fields.
 
 use super::Field;
 use crate::kind::Causes;

@@ -1,4 +1,4 @@
-//! Validation rules that several kinds share, and the field cursor.
+//! Validation rules that several kinds share, and `Field`, the cursor with which they walk an object.
 
 mod addresses;
 mod container;
@@ -50,12 +50,12 @@ pub use workload::{
 use crate::kind::{Causes, Context};
 use serde_json::Value;
 
-/// Validates metadata, see [`crate::meta::validate`].
+/// Validates an object's metadata; see [`crate::meta::validate`].
 pub fn metadata(ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
     crate::meta::validate(ctx.def, obj, old, out);
 }
 
-/// Returns the warnings for a valid object, from its kind's strategy and from its pod template.
+/// Returns the warnings for a valid object: those specific to its kind, and those about its pod template.
 pub fn warnings(ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
     let strategy = &ctx.def.strategy;
     let mut messages = strategy.warnings(ctx, obj, old);

@@ -5,7 +5,8 @@ use super::volumes::{Volumes, validate_descending_path, validate_no_backsteps};
 use crate::kind::Causes;
 use std::collections::HashSet;
 
-/// Validates `volumeMounts` and `volumeDevices`. A volume cannot be used in both lists, and each path must be unique.
+/// Validates `volumeMounts` and `volumeDevices`. The same volume cannot appear in both lists, and each path must be
+/// unique.
 pub(super) fn mounts(container: &Field<'_, '_>, volumes: &Volumes<'_>, out: &mut Causes) {
     let (mounts, devices) = (container.field("volumeMounts"), container.field("volumeDevices"));
     let context = container.field("securityContext");

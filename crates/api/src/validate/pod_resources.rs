@@ -6,7 +6,7 @@ use crate::kind::Causes;
 use crate::quota::{ResourceList, pod::containers_resources};
 use serde_json::Value;
 
-/// Validates `spec.resources` by itself and against the containers' resources.
+/// Validates `spec.resources`, both on its own and against the containers' resources.
 pub(super) fn pod_resources(spec: &Field<'_, '_>, out: &mut Causes) {
     let resources = spec.field("resources");
     if !resources.is_present() {
@@ -56,7 +56,7 @@ fn validate_at_least_container_sums(
 /// Checks that no container's limit exceeds the pod's limit.
 fn validate_container_limits(resources: &Field<'_, '_>, containers: &Field<'_, '_>, out: &mut Causes) {
     let limits = resources.field("limits");
-    // Kubernetes reports the path `spec.resources.containers[0][cpu].limits`, which does not exist.
+    // Kubernetes reports the error at `spec.resources.containers[0][cpu].limits`, although there is no such field.
     let reported_path = resources.field("containers");
     for container in reported_path.with_value(containers.value).items() {
         for (name, limit) in container.field("resources").field("limits").entries() {

@@ -8,7 +8,7 @@ use crate::kind::Causes;
 use crate::meta::{self, names};
 use std::collections::HashSet;
 
-/// Maximum active deadline in seconds.
+/// Maximum value of `activeDeadlineSeconds`.
 const DEADLINE_MAX: i64 = i32::MAX as i64;
 const NAMESERVERS_MAX: usize = 3;
 const DNS_SEARCHES_MAX: usize = 32;
@@ -16,7 +16,7 @@ const DNS_SEARCH_BYTES_MAX: usize = 2048;
 /// Maximum length of a hostname on Linux.
 const HOSTNAME_MAX: usize = 64;
 
-/// Validates the spec of a pod. [`super::pod_update()`] checks changes.
+/// Validates the spec of a pod. On update, [`super::pod_update()`] also checks which fields have changed.
 pub fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
     pod_spec(spec, true, out);
     if !spec.field("serviceAccountName").is_set() {
@@ -35,7 +35,7 @@ pub fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the spec of a pod or template, reporting errors in the same order as Kubernetes.
+/// Validates the spec of a pod (if `is_pod`) or of a template, reporting errors in the same order as Kubernetes.
 pub(super) fn pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     validate_containers(spec, is_pod, out);
     pod_resources(spec, out);
@@ -62,7 +62,7 @@ pub(super) fn pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     }
     scheduling::tolerations(&spec.field("tolerations"), out);
     validate_host_aliases(&spec.field("hostAliases"), out);
-    // schedulerName may have any value.
+    // `schedulerName` is not checked, because it may have any value.
     for key in ["priorityClassName", "runtimeClassName"] {
         spec.field(key).valid_if_present(names::subdomain, out);
     }

@@ -11,8 +11,8 @@ use std::collections::{HashMap, HashSet};
 
 const IMMUTABLE_MESSAGE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// Validates an update of a pod. The update may change images, shorten the deadline and add tolerations. While the pod
-/// has scheduling gates, it may also remove gates and narrow the node selector and node affinity.
+/// Validates an update to a pod. The update may change images, shorten `activeDeadlineSeconds` and add tolerations.
+/// While the pod has scheduling gates, the update may also remove gates and narrow the node selector and node affinity.
 pub fn pod_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     if new.value == old.value {
         return;
@@ -122,7 +122,7 @@ fn restore_node_affinity(spec: &mut Value, old: &Value) {
     }
 }
 
-/// Restores the old value of a key in each item of a list, if both lists have the same length.
+/// Restores the old value of `key` in each item of the field `list`, if the old and new lists have the same length.
 fn restore_in_each_item(spec: &mut Value, old: &Value, list: &str, key: &str) {
     let old = tree::list(old, list);
     if let Some(Value::Array(items)) = spec.get_mut(list)
@@ -132,7 +132,7 @@ fn restore_in_each_item(spec: &mut Value, old: &Value, list: &str, key: &str) {
     }
 }
 
-/// Returns the old and new values of the top-level fields that differ.
+/// Formats the top-level fields that differ as a diff: `-` lines for the old values, `+` lines for the new ones.
 fn format_diff(new: &Value, old: &Value) -> String {
     let empty = serde_json::Map::new();
     let (new, old) = (new.as_object().unwrap_or(&empty), old.as_object().unwrap_or(&empty));
@@ -185,7 +185,7 @@ fn validate_scheduling_gates_update(new: &Field<'_, '_>, old: &Field<'_, '_>, ou
     }
 }
 
-/// Validates an update of `ephemeralcontainers`. Containers may be added, but not changed or removed.
+/// Validates an update to the `ephemeralcontainers` subresource. Containers may be added, but not changed or removed.
 pub fn pod_ephemeral_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let (list, old_list) = (new.field("ephemeralContainers"), old.field("ephemeralContainers"));
     let new_by_name: HashMap<&str, Field<'_, '_>> = list.items().map(|c| (tree::text(c.value, "name"), c)).collect();
@@ -205,8 +205,8 @@ pub fn pod_ephemeral_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &
 /// The resources that a resize may change.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Validates an update of `resize`. It may only change CPU and memory of the pod and its containers. Existing
-/// values may be changed, but not removed.
+/// Validates an update to the `resize` subresource. It may change only the CPU and memory requests and limits of the
+/// pod and its containers. Existing values may be changed, but not removed.
 pub fn pod_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     validate_pod_level_resize(new, old, out);
     let errors_before = out.len();
@@ -268,7 +268,8 @@ fn require_same_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, list_name: 
     }
 }
 
-/// Checks that no limit or request is removed; changing and adding them is allowed. `subject` starts the error message.
+/// Checks that no limit or request is removed; changing and adding them is allowed. The error message begins with
+/// `subject`.
 fn validate_resources_not_removed(new: &Field<'_, '_>, old: &Field<'_, '_>, subject: &str, out: &mut Causes) {
     for list in ["requests", "limits"] {
         let (new_list, old_list) = (new.field(list), old.field(list));

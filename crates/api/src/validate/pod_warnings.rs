@@ -29,7 +29,8 @@ const DEPRECATED_ANNOTATIONS: &DeprecatedKeys = &[
     ("security.alpha.kubernetes.io/sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
     ("security.alpha.kubernetes.io/unsafe-sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
 ];
-/// Deprecated volume types. The warnings are Kubernetes' messages, plus the CSI driver that replaces a removed type.
+/// Deprecated volume types. The warnings are those of Kubernetes, extended to name the CSI driver that replaces a
+/// removed type.
 const DEPRECATED_VOLUME_TYPES: &DeprecatedKeys = &[
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
@@ -157,7 +158,7 @@ fn warn_fractional_bytes(resources: &Field<'_, '_>, out: &mut Vec<String>) {
     }
 }
 
-/// Warns about a seccomp annotation, which has no effect, unless `seccompProfile` is set too.
+/// Warns that a seccomp annotation has no effect. There is no warning if `seccompProfile` is also set.
 fn warn_seccomp_annotation(pod_or_container: &Field<'_, '_>, annotation: &Field<'_, '_>, out: &mut Vec<String>) {
     if annotation.is_present() && !pod_or_container.field("securityContext").field("seccompProfile").is_present() {
         warn(annotation, "non-functional in v1.27+; use the \"seccompProfile\" field instead", out);

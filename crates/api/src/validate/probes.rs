@@ -39,7 +39,8 @@ fn check_probe(probe: &Field<'_, '_>, is_readiness: bool, grace_period: Option<i
     }
 }
 
-/// Validates the first handler that is set. Any additional handler is rejected without being validated.
+/// Validates the first of `handler_types` that is set in a hook or probe. Any additional handler is rejected without
+/// being validated.
 fn validate_handler(parent: &Field<'_, '_>, handler_types: &[&str], grace_period: Option<i64>, out: &mut Causes) {
     let mut handlers = handler_types
         .iter()

@@ -6,7 +6,7 @@ use crate::kind::Causes;
 use crate::meta::names;
 use crate::meta::quantity::Quantity;
 
-/// Returns the quantity of a field, or `None` if it is missing or malformed.
+/// Returns the quantity in a field, or `None` if it is missing or malformed.
 pub fn quantity(field: &Field<'_, '_>) -> Option<Quantity> {
     Quantity::from_value(field.value).ok()
 }
@@ -23,10 +23,10 @@ pub fn non_negative_quantity(field: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Resources without a domain that containers can request.
+/// The resource names without a domain prefix that containers can request.
 const CONTAINER_RESOURCES: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
 
-/// All resources without a domain.
+/// All resource names that are valid without a domain prefix.
 const STANDARD_RESOURCES: [&str; 20] = [
     "configmaps",
     "cpu",
@@ -54,7 +54,7 @@ pub(super) fn is_hugepages(name: &str) -> bool {
     name.starts_with("hugepages-")
 }
 
-/// Returns true for a valid extended resource name, such as containers use to request devices.
+/// Returns true for a valid extended resource name. Containers use such names to request devices.
 pub fn is_extended_resource(name: &str) -> bool {
     has_third_party_domain(name)
         && !name.starts_with("requests.")
@@ -73,7 +73,7 @@ pub fn is_overcommit_allowed(name: &str) -> bool {
     is_native && !is_hugepages(name)
 }
 
-/// Validates the name of any resource, which is the key of this entry.
+/// Validates a resource name in any resource list. `name` is the key of `entry`.
 pub fn validate_resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
     let reported_name = name.into();
     let problems = names::qualified_name(name);
@@ -85,7 +85,7 @@ pub fn validate_resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Cause
     problems.iter().for_each(|problem| entry.invalid_value(&reported_name, problem, out));
 }
 
-/// Validates the name of a container's resource, which is the key of this entry.
+/// Validates a resource name in a container's requests or limits. `name` is the key of `entry`.
 pub fn validate_container_resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
     let reported_name = name.into();
     for problem in names::qualified_name(name) {
@@ -109,7 +109,7 @@ pub fn container_resources(resources: &Field<'_, '_>, out: &mut Causes) {
     validate_resource_requirements(resources, validate_container_resource, out);
 }
 
-/// Validates the overhead of a pod's runtime.
+/// Validates a pod's `spec.overhead`. As in Kubernetes, errors are reported under `spec.overhead.limits`.
 pub(super) fn pod_overhead(overhead: &Field<'_, '_>, out: &mut Causes) {
     let limits = overhead.field("limits");
     for (name, entry) in limits.with_value(overhead.value).entries() {
@@ -155,7 +155,7 @@ pub(super) fn validate_resource_requirements(
     }
 }
 
-/// Requires a multiple of the page size for huge pages.
+/// Checks that an amount of huge pages is a multiple of the page size.
 fn validate_hugepages_multiple(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
     let Some(page_size) = name.strip_prefix("hugepages-") else { return };
     let page_size =

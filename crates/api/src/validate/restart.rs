@@ -1,4 +1,4 @@
-//! Validation of restart policies of containers.
+//! Validation of container restart policies.
 
 use super::Field;
 use crate::kind::Causes;
@@ -8,7 +8,7 @@ const ACTIONS: [&str; 2] = ["Restart", "RestartAllContainers"];
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
 
-/// Validates `restartPolicy` and `restartPolicyRules` of a container.
+/// Validates a container's `restartPolicy` and `restartPolicyRules`.
 pub(super) fn restart_policy(container: &Field<'_, '_>, out: &mut Causes) {
     let (policy, rules) = (container.field("restartPolicy"), container.field("restartPolicyRules"));
     if !policy.is_present() && !rules.is_empty() {

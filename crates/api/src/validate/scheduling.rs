@@ -105,7 +105,7 @@ fn validate_pod_affinity_term(term: &Field<'_, '_>, out: &mut Causes) {
         selectors::validate_label_selector(&term.field(key), out);
     }
     for namespace in term.field("namespaces").items() {
-        // Kubernetes reports the path `namespace`, although the field is `namespaces`.
+        // Kubernetes reports the error on `namespace`, although the field is called `namespaces`.
         term.field("namespace").with_value(namespace.value).invalid_each(names::label(namespace.text()), out);
     }
     validate_label_keys(term, out);
@@ -130,7 +130,7 @@ fn check_toleration(toleration: &Field<'_, '_>, out: &mut Causes) {
         effect.or_empty().invalid("effect must be 'NoExecute' when `tolerationSeconds` is set", out);
     }
     let value = toleration.field("value");
-    // Kubernetes reports the value with the path of the operator.
+    // Kubernetes reports an invalid `value` on the `operator` field.
     let reject = |reason: &str, out: &mut Causes| operator.invalid_value(value.value, reason, out);
     match operator.text() {
         "" | "Equal" => {
@@ -226,7 +226,8 @@ fn validate_label_keys(parent: &Field<'_, '_>, out: &mut Causes) {
     let mut selector_keys: HashSet<&str> = labels.entries().map(|(key, _)| key).collect();
     for expression in selector.field("matchExpressions").items() {
         let key = expression.field("key");
-        // Each key has already been merged into a new pod's selector once, so only a second occurrence is an error.
+        // The server has already added each of the `matchLabelKeys` to a new pod's selector, so only a second
+        // occurrence is an error.
         let repeated = !selector_keys.insert(key.text());
         if let Some(index) = key_indexes.get(key.text()).filter(|_| repeated) {
             // Kubernetes appends the key's index to the parent's path, omitting `matchLabelKeys`.

@@ -4,7 +4,7 @@ use super::go_struct::{GoStruct, GoType};
 use super::{Field, security_profiles, windows};
 use crate::kind::Causes;
 
-/// Maximum user and group ID.
+/// Maximum value of a user or group ID.
 const ID_MAX: i64 = i32::MAX as i64;
 
 /// Validates the security context of a container. `host_users` is false if the pod has its own user namespace.

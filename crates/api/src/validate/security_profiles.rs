@@ -35,8 +35,8 @@ pub(super) fn app_armor(context: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the type and `localhostProfile` of a profile. Returns the profile name if the type is Localhost and the
-/// name is set.
+/// Validates a profile's `type` and `localhostProfile`. Returns the profile name if the type is Localhost and the name
+/// is set. `field_name` and `mechanism` (`seccomp` or `AppArmor`) appear in the error messages.
 fn validate_profile<'v>(
     profile: &Field<'_, 'v>,
     field_name: &str,

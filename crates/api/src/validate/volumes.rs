@@ -9,18 +9,18 @@ use crate::meta::{self, names};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
-/// The pod's valid volumes by name, for the validation of its containers.
+/// The pod's valid volumes by name. The containers' mounts and devices are checked against them.
 pub(super) struct Volumes<'v>(HashMap<&'v str, &'v Value>);
 
 impl<'v> Volumes<'v> {
-    /// Returns the volume with this name.
+    /// Returns the volume called `name`.
     pub(super) fn get(&self, name: &str) -> Option<&'v Value> {
         self.0.get(name).copied()
     }
 }
 
-/// The volume sources in Kubernetes' order, each with its required fields. A volume must have exactly one source. Any
-/// additional source is rejected without being validated.
+/// The volume sources in the order in which Kubernetes checks them, each with its required fields. A volume must have
+/// exactly one source. Any additional source is rejected without being validated.
 const SOURCES: [(&str, &[&str]); 30] = [
     ("emptyDir", &[]),
     ("hostPath", &["path"]),
@@ -54,7 +54,7 @@ const SOURCES: [(&str, &[&str]); 30] = [
     ("image", &[]),
 ];
 
-/// Validates `spec.volumes` of a pod or a template.
+/// Validates `spec.volumes` in a pod or a template, and returns the volumes that are valid.
 pub(super) fn volumes<'v>(volumes: &Field<'_, 'v>, is_pod: bool, out: &mut Causes) -> Volumes<'v> {
     let mut valid = HashMap::new();
     for volume in volumes.items() {
@@ -136,7 +136,7 @@ pub(crate) fn claim_template_metadata(metadata: &Field<'_, '_>, out: &mut Causes
     }
 }
 
-/// Validates options that volume sources of pods and persistent volumes have in common.
+/// Validates the `azureDisk` and `iscsi` options, which are the same in a pod's volumes and in PersistentVolumes.
 pub(crate) fn validate_source_options(parent: &Field<'_, '_>, out: &mut Causes) {
     let (disk, iscsi) = (parent.field("azureDisk"), parent.field("iscsi"));
     disk.field("cachingMode").optional_one_of(&["None", "ReadOnly", "ReadWrite"], out);
@@ -147,7 +147,7 @@ pub(crate) fn validate_source_options(parent: &Field<'_, '_>, out: &mut Causes) 
     }
 }
 
-/// The valid hostPath types. The empty type means that the path is not checked before it is mounted.
+/// The valid hostPath types. The empty string means that the path is not checked before it is mounted.
 const HOST_PATH_TYPES: [&str; 8] =
     ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 
@@ -266,7 +266,7 @@ pub(super) fn validate_descending_path(path: &Field<'_, '_>, out: &mut Causes) {
     validate_no_backsteps(path, out);
 }
 
-/// Rejects a path with `..`.
+/// Rejects a path that has a `..` segment, which Kubernetes calls a backstep.
 pub(crate) fn validate_no_backsteps(path: &Field<'_, '_>, out: &mut Causes) {
     if path.text().split('/').any(|part| part == "..") {
         path.invalid("must not contain '..'", out);

@@ -4,14 +4,14 @@ use super::Field;
 use crate::kind::Causes;
 use crate::meta::names;
 
-/// Maximum size of a group managed service account's credential spec, in bytes.
+/// Maximum size of the credential spec for a group Managed Service Account (gMSA), in bytes.
 const CREDENTIAL_SPEC_MAX: usize = 64 * 1024;
 /// Exclusive upper limit for the length of the domain in `runAsUserName`.
 const DOMAIN_LIMIT: usize = 256;
 /// Maximum length of a username.
 const USER_MAX: usize = 104;
 
-/// The pod fields that are not supported on Windows, in Kubernetes' order.
+/// The pod fields that are not supported on Windows, in the order in which Kubernetes checks them.
 const NOT_IN_WINDOWS_PODS: [&str; 15] = [
     "securityContext.appArmorProfile",
     "securityContext.seLinuxOptions",
@@ -43,7 +43,7 @@ const NOT_IN_WINDOWS_CONTAINERS: [&str; 10] = [
     "runAsGroup",
 ];
 
-/// Validates `os`, and rejects the fields that this operating system does not support.
+/// Validates `spec.os`, and rejects the fields that the pod's operating system does not support.
 pub(super) fn operating_system(spec: &Field<'_, '_>, out: &mut Causes) {
     let os = spec.field("os");
     let name = os.field("name");
@@ -83,7 +83,7 @@ fn forbid_fields(parent: &Field<'_, '_>, fields: &[&str], message: &str, out: &m
     }
 }
 
-/// Validates `windowsOptions` of a pod or container.
+/// Validates the `windowsOptions` of a pod or container.
 pub(super) fn options(options: &Field<'_, '_>, out: &mut Causes) {
     options.field("gmsaCredentialSpecName").valid_if_present(names::subdomain, out);
     let spec = options.field("gmsaCredentialSpec");
@@ -136,7 +136,7 @@ fn validate_user_name(text: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Returns true for a NetBIOS name: up to 15 characters that do not start with a period.
+/// Returns true for a NetBIOS name: up to 15 characters, the first of which is not a period.
 fn is_netbios_name(domain: &str) -> bool {
     !domain.starts_with('.') && (1..=15).contains(&domain.len()) && !domain.contains(|c| r#"\/:*?"<>|"#.contains(c))
 }

@@ -1,11 +1,11 @@
-//! Validation rules that workloads with a template and a selector share.
+//! Validation rules shared by the workloads that have a template and a selector.
 
 use super::field::{Field, NOT_NEGATIVE};
 use crate::kind::Causes;
 use crate::tree;
 use serde_json::Value;
 
-/// Rejects a change of a workload's selector.
+/// Rejects any change to a workload's selector.
 pub fn immutable_selector(spec: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
     let selector = spec.field("selector");
     if old.is_some_and(|old| tree::at(old, "spec.selector") != Some(selector.value)) {
@@ -13,15 +13,15 @@ pub fn immutable_selector(spec: &Field<'_, '_>, old: Option<&Value>, out: &mut C
     }
 }
 
-/// Rejects negative counts in a status.
+/// Rejects negative values in the status fields `count_fields`.
 pub fn non_negative_counts(status: &Field<'_, '_>, count_fields: &[&str], out: &mut Causes) {
     for name in count_fields {
         status.field(name).not_negative(out);
     }
 }
 
-/// Rejects the counts in `count_fields` that exceed the status field `limit_field`. Error messages call that field
-/// `limit_name`.
+/// Rejects values in the status fields `count_fields` that exceed the status field `limit_field`. Error messages refer
+/// to that field as `limit_name`.
 pub fn counts_up_to(
     status: &Field<'_, '_>,
     count_fields: &[&str],
@@ -67,7 +67,7 @@ pub fn int_or_percent(field: &Field<'_, '_>, out: &mut Causes) {
 
 fn parse_percent(field: &Field<'_, '_>) -> Option<u64> {
     let digits = field.text().strip_suffix('%').filter(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))?;
-    // A number with too many digits exceeds every limit.
+    // A number that overflows `u64` is treated as the maximum, so that it exceeds every limit.
     Some(digits.parse().unwrap_or(u64::MAX))
 }
 

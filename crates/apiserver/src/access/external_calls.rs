@@ -1,4 +1,5 @@
-//! Collects the external calls that a synchronous decision depends on, runs them and repeats the decision.
+//! Lets synchronous code make decisions that depend on external calls, such as to an authorization webhook. The code
+//! queues the calls that it needs, and is run again after they have completed.
 
 use super::{Access, MAX_EXTERNAL_CALLS};
 use kybern_api::attributes::Attributes;
@@ -18,7 +19,8 @@ impl<'a> ExternalCalls<'a> {
         self.access
     }
 
-    /// Runs an additional authorization check. If the decision is pending, queues the external call that resolves it.
+    /// Runs an authorization check as part of the larger decision. If the result is pending, queues the external call
+    /// that resolves it.
     pub(crate) fn decision(&self, attributes: &Attributes) -> Decision {
         let decision = self.access.authorizer.authorize(attributes, self.access.storage.kinds.as_ref());
         if decision == Decision::Pending {

@@ -17,7 +17,7 @@ const ANONYMOUS: &str = "system:anonymous";
 const UNAUTHENTICATED: &str = "system:unauthenticated";
 
 impl Access {
-    /// Returns the effective user of a request: the caller, or the user that the headers name.
+    /// Returns the effective user of a request: the caller, or the user that the impersonation headers specify.
     ///
     /// # Errors
     /// 400 if groups, a UID or extra fields are requested without a user; 403 if the caller lacks permission.
@@ -72,7 +72,7 @@ fn impersonation_requests(caller: &UserInfo, target: &UserInfo) -> Vec<Attribute
         ..Attributes::default()
     };
     let mut out = Vec::new();
-    match service_account(&target.name) {
+    match parse_service_account(&target.name) {
         Some((namespace, name)) => out.push(request("", "serviceaccounts", "", namespace, name)),
         None => out.push(request("", "users", "", "", &target.name)),
     }
@@ -86,7 +86,7 @@ fn impersonation_requests(caller: &UserInfo, target: &UserInfo) -> Vec<Attribute
     out
 }
 
-fn service_account(name: &str) -> Option<(&str, &str)> {
+fn parse_service_account(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')
 }
 
@@ -94,7 +94,7 @@ fn service_account(name: &str) -> Option<(&str, &str)> {
 /// `system:unauthenticated`. A user who is already in `system:unauthenticated` is not marked as authenticated.
 fn add_implied_groups(mut user: UserInfo) -> UserInfo {
     if user.groups.is_empty()
-        && let Some((namespace, name)) = service_account(&user.name)
+        && let Some((namespace, name)) = parse_service_account(&user.name)
     {
         user.groups = UserInfo::service_account(namespace, name).groups;
     }

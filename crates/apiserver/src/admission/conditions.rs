@@ -35,7 +35,8 @@ impl AdmissionPipeline<'_> {
         }
     }
 
-    /// Returns the attributes that the CEL variable `authorizer.requestResource` checks.
+    /// Returns the attributes that the CEL variable `authorizer.requestResource` checks access to: those of the
+    /// request's own resource, for the object called `name`.
     pub(super) fn request_resource(&self, name: &str) -> authorizer::AccessAttributes {
         authorizer::AccessAttributes {
             group: self.def.group.to_string(),

@@ -9,13 +9,14 @@ use kybern_extensions::webhook::{EXEMPT_RESOURCES, GROUP, MatchAttributes, Match
 use serde_json::Value;
 
 impl AdmissionPipeline<'_> {
-    /// Returns true for requests on webhook configurations and policies. They are exempt so that they can always be
-    /// deleted.
+    /// Returns true for requests on webhook configurations and admission policies. They are exempt from webhooks, so
+    /// that a broken one can always be deleted.
     pub(super) fn is_exempt(&self) -> bool {
         self.def.group == GROUP && EXEMPT_RESOURCES.contains(&self.def.plural.as_str())
     }
 
-    /// Returns the resource in the version that matches a rule, or `None` if the request does not match.
+    /// Returns the request's resource in the version that one of the rules matches, or `None` if the rules or selectors
+    /// do not match the request.
     pub(super) fn match_resource(
         &self,
         criteria: &MatchResources,
@@ -32,7 +33,7 @@ impl AdmissionPipeline<'_> {
         self.matches_selectors(criteria, request, obj).then_some(matched)
     }
 
-    /// Returns the request's attributes for this version of the resource.
+    /// Returns the attributes that rules are matched against, for the request as if it were made to `resource`.
     pub(super) fn match_attributes<'r>(&'r self, resource: &'r Resource, request: &Request<'r>) -> MatchAttributes<'r> {
         MatchAttributes {
             operation: review::operation(request.operation),

@@ -3,7 +3,7 @@
 //! `stages` runs the admission steps and documents their order. `webhooks` calls webhooks and `policies` evaluates
 //! policies. `webhook_cache` caches the compiled webhooks, and `matching` finds the webhooks and policies that match a
 //! request. `review` encodes AdmissionReviews and decodes their responses, and `object` converts and patches the object
-//! under admission. `reinvocation` decides which mutating webhooks and policies are called twice.
+//! under admission. `reinvocation` decides which mutating webhooks and policies are called a second time.
 
 mod conditions;
 mod matching;

@@ -19,7 +19,8 @@ pub(super) fn subresource_with_own_kind<'r>(def: &'r KindDef, subresource: &str)
     def.subresource(subresource).filter(|sub| sub.kind != def.kind)
 }
 
-/// Returns the object in the form that is sent to admission webhooks. Only for kinds without a conversion webhook.
+/// Returns the object in the form that is sent to admission webhooks. Use this only for kinds without a conversion
+/// webhook.
 fn to_review_object(resource: &Resource, subresource: &str, mut tree: Value) -> Value {
     let def = resource.def();
     let Some(sub) = subresource_with_own_kind(def, subresource) else {
@@ -33,7 +34,7 @@ fn to_review_object(resource: &Resource, subresource: &str, mut tree: Value) -> 
 }
 
 impl AdmissionPipeline<'_> {
-    /// Returns the conversion webhook of the objects under admission, if only a webhook can convert them.
+    /// Returns the conversion webhook for the objects under admission; `None` if they can be converted without one.
     fn conversion(&self) -> Option<&Conversion> {
         self.resource
             .kind
@@ -42,8 +43,8 @@ impl AdmissionPipeline<'_> {
             .filter(|_| subresource_with_own_kind(self.def, self.subresource).is_none())
     }
 
-    /// Returns the new and the old object for webhooks that match this version of the resource. A missing object
-    /// is null.
+    /// Converts the new and the old object to `matched`, the version of the resource that a webhook or policy matches.
+    /// A missing object becomes null.
     ///
     /// # Errors
     /// 500 if the objects cannot be converted.
@@ -71,7 +72,7 @@ impl AdmissionPipeline<'_> {
         self.decode_patched(matched, tree, FieldValidation::Ignore)
     }
 
-    /// Decodes a patched object in the matched version, and sets defaults.
+    /// Decodes a patched object, which is in the version `matched`, and sets defaults.
     pub(super) fn decode_patched(
         &self,
         matched: &Resource,
@@ -85,7 +86,8 @@ impl AdmissionPipeline<'_> {
         }
     }
 
-    /// Replaces `obj` with `patched`, which is in the matched version. Returns false if the object has not changed.
+    /// Replaces `obj` with `patched`, after converting that back from the version `matched`. Returns false if the
+    /// object has not changed.
     ///
     /// # Errors
     /// 500 if the patched object cannot be converted.
@@ -137,7 +139,8 @@ impl AdmissionPipeline<'_> {
     }
 }
 
-/// Decodes a patched object of a subresource that has its own kind. The options of connect requests have no schema.
+/// Decodes a patched object for a subresource that has its own kind. An object without a schema, such as
+/// PodExecOptions, only loses its `apiVersion` and `kind`.
 fn decode_subresource_object(sub: &Subresource, mut tree: Value, validation: FieldValidation) -> Result<Value, Status> {
     let definition = definition_of(&sub.group, &sub.version, &sub.kind);
     if schema::node(&definition).is_none() {

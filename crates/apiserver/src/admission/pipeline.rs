@@ -23,7 +23,7 @@ pub struct AdmissionPipeline<'a> {
     pub namespace: &'a str,
     /// True if nothing will be stored.
     pub dry_run: bool,
-    /// The options as sent by the client.
+    /// The request's options, such as DeleteOptions, as sent by the client.
     pub options: &'a Value,
 }
 
@@ -37,7 +37,7 @@ impl std::fmt::Debug for AdmissionPipeline<'_> {
 }
 
 impl<'a> AdmissionPipeline<'a> {
-    /// Creates the pipeline for the object that the request path names.
+    /// Creates the pipeline for the object that the request path refers to.
     pub fn new(server: &'a ServerState, auth: &'a AuthorizedRequest, resource: &'a Resource) -> Self {
         Self {
             server,

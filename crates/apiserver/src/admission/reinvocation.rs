@@ -9,7 +9,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PolicyCall(pub(super) [String; 3]);
 
-/// The rounds of mutating admission of one request.
+/// The state that is kept between the two rounds of mutating admission for one request.
 #[derive(Default)]
 pub(crate) struct MutationRounds {
     /// The webhooks. They are loaded once, so that both rounds use the same list.
@@ -31,7 +31,8 @@ pub(super) struct Reinvocation<K> {
     /// Number of rounds that have started.
     rounds_started: usize,
     is_needed: bool,
-    /// Reinvocable webhooks or policies that were called since the object last changed.
+    /// Reinvocable webhooks or policies (`reinvocationPolicy: IfNeeded`) that were called since the object last
+    /// changed.
     called: BTreeSet<K>,
     /// Webhooks or policies to call in the second round.
     due: BTreeSet<K>,
@@ -52,8 +53,8 @@ impl<K> Default for Reinvocation<K> {
 }
 
 impl<K: Ord> Reinvocation<K> {
-    /// Starts a round. If other steps have changed the object since the previous round, the reinvocable webhooks are
-    /// due again.
+    /// Starts a round. If other admission steps have changed the object since the previous round, the reinvocable
+    /// webhooks become due for another call.
     pub(super) fn begin_round(&mut self, obj: Option<&Value>) {
         if self.first_round_result.take().is_some_and(|first_round_result| Some(&first_round_result) != obj) {
             self.due.append(&mut self.called);
@@ -61,7 +62,7 @@ impl<K: Ord> Reinvocation<K> {
         self.rounds_started += 1;
     }
 
-    /// Returns the number of the current round, from 0.
+    /// Returns the zero-based number of the current round.
     pub(super) fn round(&self) -> usize {
         self.rounds_started.saturating_sub(1)
     }
@@ -71,7 +72,8 @@ impl<K: Ord> Reinvocation<K> {
         self.round() == 0 || self.due.contains(webhook)
     }
 
-    /// Records a call. If it changed the object, the reinvocable webhooks that were called before it are due again.
+    /// Records a call. If it changed the object, the reinvocable webhooks that were called before it become due for
+    /// another call.
     pub(super) fn add_call(&mut self, webhook: K, is_reinvocable: bool, changed: bool) {
         if changed {
             self.schedule_reinvocation();
@@ -100,8 +102,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Returns the webhooks that are due in the second round. `calls` contains for each webhook whether it is
-    /// reinvocable, and whether it changes the object.
+    /// Returns the webhooks that are due in the second round. `calls` says for each webhook whether it is reinvocable
+    /// and whether it changes the object. `after_plugins` is the object at the start of the second round.
     fn due_in_second_round(calls: &[(bool, bool)], after_plugins: &Value) -> Vec<usize> {
         let object = json!({"a": 1});
         let mut reinvocation = Reinvocation::<usize>::default();

@@ -21,7 +21,7 @@ pub(super) fn operation(operation: Operation) -> &'static str {
     }
 }
 
-/// The request of an AdmissionReview, without the uid, which is new for each call.
+/// The `request` field of an AdmissionReview, without the uid, which is new for each call.
 #[derive(Debug)]
 pub(super) struct ReviewRequest {
     pub(super) object: Value,
@@ -44,9 +44,9 @@ impl ReviewRequest {
         let [object, old_object] = pipeline.objects_for_review(matched, [obj, request.old]).await?;
         let user = request.user;
         let mut attributes = json!({
-            "kind": kind(matched, pipeline.subresource),
+            "kind": group_version_kind(matched, pipeline.subresource),
             "resource": group_version_resource(matched),
-            "requestKind": kind(pipeline.resource, pipeline.subresource),
+            "requestKind": group_version_kind(pipeline.resource, pipeline.subresource),
             "requestResource": group_version_resource(pipeline.resource),
             "operation": operation(request.operation),
             "userInfo": {"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra},
@@ -101,7 +101,8 @@ impl ReviewRequest {
     }
 }
 
-/// Caches the review requests for the final object, one for each version in which it is reviewed.
+/// Caches the review requests during validating admission, when the object no longer changes. There is one for each API
+/// version in which the object is reviewed.
 #[derive(Default)]
 pub(crate) struct Reviews(Vec<(Resource, Arc<ReviewRequest>)>);
 
@@ -127,7 +128,7 @@ impl Reviews {
     }
 }
 
-fn kind(resource: &Resource, subresource: &str) -> Value {
+fn group_version_kind(resource: &Resource, subresource: &str) -> Value {
     let (def, served) = (resource.def(), resource.served());
     match subresource_with_own_kind(def, subresource) {
         Some(sub) => json!({"group": sub.group, "version": sub.version, "kind": sub.kind}),
@@ -201,7 +202,7 @@ struct ReceivedResponse {
     audit_annotations: Option<BTreeMap<String, String>>,
 }
 
-/// Bytes as Go's JSON package reads them: in base64 or as an array of numbers.
+/// Bytes in either form that Go's JSON package accepts: base64 or an array of numbers.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum PatchBytes {
@@ -226,7 +227,7 @@ impl PatchBytes {
 }
 
 impl ReceivedResponse {
-    /// Validates an `admission.k8s.io/v1` response. `type_meta` contains the API version and kind of the review.
+    /// Validates an `admission.k8s.io/v1` response. `type_meta` holds the API version and kind of the review.
     fn check(&self, uid: &str, type_meta: (String, String), may_patch: bool) -> Result<(), String> {
         if self.uid != uid {
             return Err(format!("expected response.uid={uid:?}, got {:?}", self.uid));

@@ -4,14 +4,14 @@
 //! 2. MutatingAdmissionPolicies
 //! 3. mutating webhooks
 //! 4. steps 1 to 3 again, if a policy or a webhook has changed the object
-//! 5. (`writer`: the kind's own validation)
+//! 5. the kind's own validation (run by `registry::writer`)
 //! 6. validating built-in plugins
 //! 7. ValidatingAdmissionPolicies
 //! 8. validating webhooks
-//! 9. (`writer`: quotas)
+//! 9. quota checks (run by `registry::writer`)
 //!
-//! If a request is rejected because of other objects, it is checked again after a read barrier, because those objects
-//! may have just been written through another server.
+//! If a request is rejected because of other objects, it is checked again once the cache has caught up, because those
+//! objects may have just been written through another API server.
 
 use super::pipeline::AdmissionPipeline;
 use super::reinvocation::MutationRounds;
@@ -33,8 +33,8 @@ const AWAIT_OBJECT_ATTEMPTS: usize = 10;
 const AWAIT_OBJECT_DELAY: Duration = Duration::from_millis(150);
 
 impl AdmissionPipeline<'_> {
-    /// Runs mutating and validating admission, for objects that are not stored in the form in which they were
-    /// sent.
+    /// Runs mutating and then validating admission. This is for objects that are not stored as they were sent, such as
+    /// a Binding or an Eviction.
     pub async fn admit(
         &self,
         operation: Operation,
@@ -46,8 +46,8 @@ impl AdmissionPipeline<'_> {
         self.validate(operation, name, obj.as_deref(), old).await
     }
 
-    /// Runs mutating admission, and repeats it once if a policy or a webhook has changed the object. Returns true if
-    /// the object was changed in this way, because it may then contain arbitrary content.
+    /// Runs mutating admission, and repeats it once if a policy or a webhook has changed the object. Returns true in
+    /// that case, so that the caller can reset fields that they were not supposed to change.
     pub async fn mutate(
         &self,
         operation: Operation,
@@ -192,13 +192,14 @@ impl AdmissionPipeline<'_> {
     }
 }
 
-/// Returns the request as webhooks and policies see it: a create request has no old object. Only the built-in plugins
-/// receive the pod of an Eviction as the old object.
+/// Returns the request as webhooks and policies see it, in which a create has no old object. When an Eviction is
+/// created, the built-in plugins receive the pod as the old object, but webhooks and policies do not.
 fn request_for_review<'r>(request: &Request<'r>) -> Request<'r> {
     Request { old: request.old.filter(|_| request.operation != Operation::Create), ..*request }
 }
 
-/// Returns true if the rejection may be caused by a cache that has not yet seen a write made through another server.
+/// Returns true if the rejection may be caused by a cache that has not yet seen a write made through another API
+/// server.
 fn may_be_caused_by_stale_cache(status: &Status) -> bool {
     matches!(status.reason, Reason::NotFound | Reason::Forbidden | Reason::Invalid)
 }

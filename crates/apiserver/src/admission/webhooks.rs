@@ -17,12 +17,12 @@ use tokio::time::Instant;
 const MUTATING_CONFIGURATIONS: &str = "mutatingwebhookconfigurations";
 const VALIDATING_CONFIGURATIONS: &str = "validatingwebhookconfigurations";
 
-/// One call of a webhook.
+/// One call to a webhook.
 struct Call<'a> {
     webhook: &'a Webhook,
-    /// The stage as audit annotations name it: `mutation` or `validating`.
+    /// The stage, as it is spelled in audit annotations: `mutation` or `validating`.
     stage: &'static str,
-    /// 0, or 1 in the second round of mutating admission.
+    /// 1 in the second round of mutating admission, otherwise 0.
     round: usize,
     /// The webhook's index: among all mutating webhooks, or among the matching validating webhooks.
     index: usize,

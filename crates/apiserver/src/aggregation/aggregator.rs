@@ -1,4 +1,4 @@
-//! The state of the aggregated APIs.
+//! The state of the aggregation layer: the APIServices, and what their extension API servers serve.
 
 use super::client::Connector;
 use super::services::{self, ApiServiceCache, ApiServices, RemoteApi};
@@ -13,10 +13,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The documents of extension API servers, by `/apis/GROUP/VERSION`.
+/// The discovery and OpenAPI documents fetched from extension API servers, keyed by `/apis/GROUP/VERSION`.
 pub(super) type RemoteDocuments = HashMap<String, Arc<RemoteDocument>>;
 
-/// The documents of an extension API server for one group version.
+/// The discovery and OpenAPI documents fetched from an extension API server for one group version.
 #[derive(Clone, Default)]
 pub(crate) struct RemoteDocument {
     /// The resources, in the format of aggregated discovery. `None` until they have been fetched.
@@ -50,7 +50,7 @@ impl RemoteDocument {
     }
 }
 
-/// The APIServices, and the documents of their servers.
+/// The APIServices, and the discovery and OpenAPI documents fetched from their extension API servers.
 pub(crate) struct Aggregator {
     pub(crate) connector: Connector,
     services: ApiServiceCache,
@@ -80,7 +80,7 @@ impl Aggregator {
         self.services(kinds).find(group, version).cloned()
     }
 
-    /// Returns the last known documents of a group version.
+    /// Returns the most recently fetched documents for a group version.
     pub(crate) fn document(&self, api: &RemoteApi) -> Arc<RemoteDocument> {
         self.documents.load().get(&api.path()).cloned().unwrap_or_default()
     }
@@ -90,7 +90,7 @@ impl Aggregator {
         services.remote().iter().filter_map(|api| self.document(api).spec.clone()).collect()
     }
 
-    /// Returns a receiver for the resources of extension API servers, as their discovery documents describe them.
+    /// Returns a watch channel with the resources that extension API servers list in their discovery documents.
     pub(crate) fn resources(&self) -> watch::Receiver<Arc<AggregatedResources>> {
         self.resources.subscribe()
     }

@@ -1,7 +1,7 @@
-//! Checks the servers of APIServices, and updates the condition `Available`.
+//! Checks the extension API server behind each APIService, and updates the APIService's `Available` condition.
 //!
-//! A check runs whenever the APIService, its Service or its EndpointSlices change. In addition, every server is checked
-//! every 30 seconds, as in Kubernetes.
+//! A check runs whenever the APIService, its Service or its EndpointSlices change. In addition, every extension API
+//! server is checked every 30 seconds, as in Kubernetes.
 
 use super::client::ExtensionServer;
 use super::services::AVAILABLE;
@@ -29,15 +29,15 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Interval between the checks of an available server. Also the maximum backoff after a failure.
+/// Interval between checks while a server is available. Also the maximum backoff after a failure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Backoff after the first failure. It doubles with each further failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
-/// Number of concurrent requests in a check. One response is sufficient.
+/// Number of concurrent requests in a check. The check passes if any of them succeeds.
 const CONCURRENT_PROBES: usize = 5;
 const FAILED_DISCOVERY: &str = "FailedDiscoveryCheck";
 
-/// The condition `Available`, without its transition time.
+/// The `Available` condition, without its transition time.
 #[derive(Debug, PartialEq, Eq)]
 struct Availability {
     status: &'static str,
@@ -68,7 +68,7 @@ struct RunningCheck {
     _stop: DropGuard,
 }
 
-/// Checks the servers of all APIServices.
+/// Runs a checking task for each APIService that needs one.
 pub(super) async fn run(server: &Arc<ServerState>, client: &Arc<dyn Transport>, informer: &Informer, term: u64) {
     let mut changes = informer.subscribe();
     let mut checks: HashMap<SmolStr, RunningCheck> = HashMap::new();
@@ -88,14 +88,15 @@ pub(super) async fn run(server: &Arc<ServerState>, client: &Arc<dyn Transport>, 
     }
 }
 
-/// Returns false for a local APIService whose `Available` condition is already correct.
+/// Returns false for a local APIService (one that this API server serves itself) whose `Available` condition is already
+/// correct.
 fn needs_check(service: &APIService) -> bool {
     let is_local = service.spec.as_ref().is_none_or(|spec| spec.service.is_none());
     !is_local
         || !available_condition(service).is_some_and(|condition| Availability::local().matches_condition(&condition))
 }
 
-/// Returns true if only the status has changed and the condition still exists.
+/// Returns true if only the status has changed and the `Available` condition still exists.
 fn is_status_change(delta: &Delta) -> bool {
     let without_status = |item: &Option<Item>| {
         let mut tree = item.as_ref()?.object.tree().ok()?;
@@ -128,7 +129,7 @@ struct Check {
     client: Arc<dyn Transport>,
     /// Name of the APIService.
     name: SmolStr,
-    /// `None` for a local APIService.
+    /// The extension API server; `None` for a local APIService, which this API server serves itself.
     target: Option<Arc<ExtensionServer>>,
     path: String,
     term: u64,
@@ -167,7 +168,7 @@ impl Check {
         let (mut service_changes, mut slice_changes) = (services.subscribe(), slices.subscribe());
         let mut failures = 0;
         loop {
-            // The next check covers all changes up to now.
+            // Discard queued notifications, because the check below covers all changes so far.
             while service_changes.try_recv().is_ok() || slice_changes.try_recv().is_ok() {}
             let service = list_objects::<Service>(&services).pop();
             let problem = endpoint_problem(&target, service.as_ref(), &list_objects(&slices));
@@ -215,7 +216,7 @@ impl Check {
         }
     }
 
-    /// Requests a discovery document from the server.
+    /// Checks that the extension API server responds to a request for its discovery document.
     async fn probe(&self, target: &Arc<ExtensionServer>) -> Availability {
         let url = target.url(&self.path);
         let probe = |_| {
@@ -245,7 +246,7 @@ impl Check {
         Availability::unavailable(FAILED_DISCOVERY, format!("failing or missing response from {url}: {failure}"))
     }
 
-    /// Updates the condition if it differs. Keeps other conditions.
+    /// Updates the `Available` condition if it differs from `availability`. Keeps other conditions.
     async fn write(&self, availability: &Availability) -> Result<(), Status> {
         let Some(object) = self.server.storage.kinds.get(GROUP, PLURAL, "", &self.name) else { return Ok(()) };
         let stored = object.deserialize::<APIService>().ok().and_then(|service| available_condition(&service));
@@ -293,7 +294,7 @@ fn next_check_delay(failures: u32) -> Duration {
     }
 }
 
-/// Returns the reason why the server cannot be reached, according to its Service and EndpointSlices.
+/// Returns the reason why the extension API server cannot be reached, if its Service and EndpointSlices reveal one.
 fn endpoint_problem(
     target: &ExtensionServer,
     service: Option<&Service>,

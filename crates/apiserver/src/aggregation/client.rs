@@ -1,4 +1,5 @@
-//! Connections to extension API servers: HTTP/1.1 over TLS, through the node of a ready endpoint of their Service.
+//! Connections to extension API servers. They use HTTP/1.1 over TLS, and are routed through the node that hosts a ready
+//! endpoint of the server's Service.
 
 use super::headers::set_user;
 use crate::config::{ClientAuthorities, FrontProxy};
@@ -24,10 +25,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio_rustls::TlsConnector;
 
-/// Maximum number of idle connections.
+/// Maximum number of connections that are kept for reuse, per extension API server.
 const MAX_CONNECTIONS: usize = 32;
-/// How long a connection is reused after the start of its last request. Servers usually close idle connections after 90
-/// seconds.
+/// How long a connection stays eligible for reuse after the start of its last request. Servers usually close idle
+/// connections after 90 seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for this server's own requests, as opposed to proxied requests.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,7 +45,7 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// Creates a connector that presents the identity of `front_proxy`.
+    /// Creates a connector that authenticates with the client certificate in `front_proxy`.
     pub(crate) fn new(
         network: PodNetwork,
         front_proxy: Option<FrontProxy>,
@@ -54,13 +55,13 @@ impl Connector {
         Self { network, front_proxy, clock, tasks }
     }
 
-    /// Returns the current client certificate authorities.
+    /// Returns the CAs that currently sign client certificates.
     fn authorities(&self) -> Option<Arc<ClientAuthorities>> {
         self.front_proxy.as_ref().map(|proxy| Arc::clone(&proxy.authorities.borrow()))
     }
 }
 
-/// The extension API server of an APIService, and the connections to it.
+/// The extension API server behind an APIService, and the connections to it.
 pub(super) struct ExtensionServer {
     pub(super) namespace: String,
     pub(super) service: String,
@@ -74,11 +75,11 @@ pub(super) struct ExtensionServer {
 struct Connection {
     sender: SendRequest<Body>,
     last_used: Instant,
-    /// The client certificate authorities that were current when the connection was opened.
+    /// The CAs for client certificates at the time the connection was opened. It is not reused once they have changed.
     authorities: Option<Arc<ClientAuthorities>>,
 }
 
-/// A complete response.
+/// A response whose body has been read completely.
 pub(super) struct Document {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
@@ -106,12 +107,12 @@ impl ExtensionServer {
         settings(self) == settings(other) && self.ca_bundle == other.ca_bundle
     }
 
-    /// Returns the name in the server's certificate.
+    /// Returns the Service's DNS name, which the server's certificate must contain.
     fn host(&self) -> String {
         format!("{}.{}.svc", self.service, self.namespace)
     }
 
-    /// Returns the URL of a path.
+    /// Returns the URL for a path on this server.
     pub(super) fn url(&self, path: &str) -> String {
         format!("https://{}:{}{path}", self.host(), self.port)
     }
@@ -126,7 +127,7 @@ impl ExtensionServer {
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, String> {
         let authority = format!("{}:{}", self.host(), self.port);
-        request.headers_mut().insert(header::HOST, authority.parse().map_err(|_| "invalid name of the Service")?);
+        request.headers_mut().insert(header::HOST, authority.parse().map_err(|_| "invalid Service name")?);
         while let Some(mut connection) = self.take_idle(connector) {
             match connection.sender.try_send_request(request).await {
                 Ok(response) => {
@@ -217,7 +218,7 @@ impl ExtensionServer {
         let Some(front_proxy) = front_proxy else { return Ok(config) };
         let mut config = Arc::unwrap_or_clone(config);
         config.client_auth_cert_resolver = front_proxy.identity.clone();
-        // A resumed session would keep using the previous certificate.
+        // A resumed TLS session would keep using the previous client certificate after a rotation.
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }

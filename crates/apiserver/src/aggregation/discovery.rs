@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Adds the groups of extension API servers to the document of `/apis`.
+/// Adds the groups that extension API servers serve to the `/apis` discovery document.
 pub(crate) fn complete_group_list(mut list: Value, services: &ApiServices) -> Value {
     let new_group = |group: &str| json!({"name": group, "versions": []});
     let new_version =
@@ -26,7 +26,7 @@ pub(crate) fn complete_group_list(mut list: Value, services: &ApiServices) -> Va
     list
 }
 
-/// Returns the document of `/apis/GROUP` from the complete document of `/apis`.
+/// Extracts the `/apis/GROUP` discovery document from the complete `/apis` document.
 pub(crate) fn find_group(mut list: Value, group: &str) -> Option<Value> {
     let groups = list["groups"].as_array_mut()?;
     let mut body = groups.iter_mut().find(|body| body["name"] == group).map(Value::take)?;
@@ -35,7 +35,7 @@ pub(crate) fn find_group(mut list: Value, group: &str) -> Option<Value> {
     Some(body)
 }
 
-/// Adds the groups of extension API servers to the aggregated document of `/apis`.
+/// Adds the groups that extension API servers serve to the `/apis` document in the aggregated discovery format.
 pub(crate) fn complete_aggregated(
     mut document: Value,
     services: &ApiServices,
@@ -88,7 +88,7 @@ fn add_versions(
     });
 }
 
-/// An entry of an APIResourceList.
+/// An entry in an APIResourceList.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ApiResource {

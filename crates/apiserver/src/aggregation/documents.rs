@@ -1,4 +1,4 @@
-//! Fetches the discovery and OpenAPI documents of extension API servers whenever an APIService changes, and once a
+//! Fetches the discovery and OpenAPI documents from extension API servers whenever an APIService changes, and once a
 //! minute.
 
 use super::aggregator::{Aggregator, RemoteDocument, RemoteDocuments};
@@ -41,7 +41,7 @@ async fn refresh(aggregator: &Aggregator, services: &ApiServices) {
     aggregator.replace_documents(documents, resources);
 }
 
-/// Reads the documents of a group version. If a request fails, the previous document is kept.
+/// Fetches the documents for a group version. If a request fails, the previous document is kept.
 async fn read(connector: &Connector, api: &RemoteApi, previous: &RemoteDocument) -> RemoteDocument {
     if !api.is_available {
         return RemoteDocument { is_current: false, ..previous.clone() };

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The error message for redirects. They are rejected because a client that follows one would send its credentials to a
 /// host that the extension API server chooses.
 const REDIRECT_REJECTED: &str = "the backend attempted to redirect this request, which is not permitted";
-/// Timeout of discovery requests, which clients send before all others.
+/// Timeout for discovery requests. It is short because clients wait for discovery before they send anything else.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -69,7 +69,8 @@ async fn exchange(
     Ok(switch_protocols(response, client_upgrade, &server.tasks))
 }
 
-/// Rewrites a client's request into the request that the front proxy sends.
+/// Rewrites a client's request into the one that this server, acting as the front proxy, sends to the extension API
+/// server.
 fn rewrite_request(
     request: &mut Request<Body>,
     auth: &AuthorizedRequest,

@@ -1,4 +1,5 @@
-//! Headers of requests to extension API servers: the authenticated user replaces the client's credentials.
+//! Headers in requests to extension API servers. The client's credentials are replaced by headers that identify the
+//! authenticated user.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use kybern_api::attributes::UserInfo;
@@ -9,7 +10,8 @@ pub(super) const UID: &str = "X-Remote-Uid";
 pub(super) const GROUP: &str = "X-Remote-Group";
 pub(super) const EXTRA_PREFIX: &str = "X-Remote-Extra-";
 
-/// Prefixes of headers that are removed from clients' requests, because they identify the user.
+/// Prefixes of the headers that are removed from client requests, because a client could use them to claim another
+/// identity.
 const REMOVED_PREFIXES: [&str; 2] = ["x-remote-", "impersonate-"];
 /// Characters that are percent-encoded in header names: every character that is not allowed there, and the percent
 /// sign.
@@ -60,7 +62,7 @@ pub(super) fn set_user(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), S
 }
 
 fn append_header(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), String> {
-    let invalid = || format!("invalid value of the header {name}: {value:?}");
+    let invalid = || format!("invalid value for header {name}: {value:?}");
     let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
     let name = HeaderName::try_from(name).map_err(|_| format!("invalid header {name:?}"))?;
     headers.append(name, value);

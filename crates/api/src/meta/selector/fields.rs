@@ -1,4 +1,4 @@
-//! Field selectors, resolved to a kind's selectable fields.
+//! Field selectors. Parsing checks each field against the fields that a kind allows selecting by.
 
 use crate::kind::KindDef;
 use crate::object::ObjectMeta;
@@ -19,18 +19,18 @@ enum Source {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Term {
     source: Source,
-    equal: bool,
+    equal: bool, // True for `=` and `==`, false for `!=`.
     value: SmolStr,
 }
 
-/// A field selector of one kind: the conjunction of its terms.
+/// A field selector for one kind. An object matches if it satisfies all terms.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FieldSelector {
     terms: Vec<Term>,
 }
 
 impl FieldSelector {
-    /// Parses `metadata.name=a,spec.nodeName!=b` and resolves it to a kind's selectable fields.
+    /// Parses a selector such as `metadata.name=a,spec.nodeName!=b` and looks up its fields in the kind `def`.
     ///
     /// # Errors
     /// The message for a 400 response: invalid syntax, or a field that the kind does not support.
@@ -38,7 +38,8 @@ impl FieldSelector {
         let to_term = |(field, equal, value)| Ok(Term { source: resolve_field(def, field)?, equal, value });
         Ok(Self { terms: Self::terms(text)?.into_iter().map(to_term).collect::<Result<_, String>>()? })
     }
-    /// Parses a field selector without resolving it to a kind. Each term is `(field, requires equality, value)`.
+    /// Parses a field selector without checking its fields against a kind. Each term is `(field, requires equality,
+    /// value)`.
     ///
     /// # Errors
     /// The message for a 400 response.
@@ -51,7 +52,7 @@ impl FieldSelector {
         }
         Ok(terms)
     }
-    /// Returns the selector for objects with this name.
+    /// Returns the text of a selector that matches the objects called `name`.
     pub fn name_selector(name: &str) -> String {
         let mut text = format!("{NAME_FIELD}=");
         for c in name.chars() {
@@ -83,11 +84,11 @@ impl FieldSelector {
     pub fn name(&self) -> Option<&str> {
         self.required(Source::Name)
     }
-    /// Returns the only namespace that can match.
+    /// Returns the only namespace that can match, if the selector requires one.
     pub fn namespace(&self) -> Option<&str> {
         self.required(Source::Namespace)
     }
-    /// Returns the required value of the kind's selectable field at `index`, if there is one.
+    /// Returns the value that the selector requires for the kind's selectable field at `index`, if any.
     pub fn field(&self, index: usize) -> Option<&str> {
         self.required(Source::Field(index))
     }
@@ -105,7 +106,8 @@ fn field_value(meta: &ObjectMeta, source: Source) -> &str {
 }
 
 fn resolve_field(def: &KindDef, field: &str) -> Result<Source, String> {
-    // Built-in kinds without selectable fields of their own accept the namespace even if they are cluster-scoped.
+    // Built-in kinds without selectable fields of their own accept `metadata.namespace` even if they are
+    // cluster-scoped.
     let has_only_default_fields = def.selectable_fields.is_empty() && !def.is_custom();
     match field {
         NAME_FIELD => return Ok(Source::Name),
@@ -152,7 +154,7 @@ fn split_at_operator(term: &str) -> Option<(&str, bool, &str)> {
     Some((field, equal, value))
 }
 
-/// Resolves `\\`, `\,` and `\=`. An operator sign in a value must be escaped.
+/// Resolves the escape sequences `\\`, `\,` and `\=`. An unescaped `=` in a value is an error.
 fn unescape(value: &str) -> Result<SmolStr, String> {
     if !value.contains(['\\', '=']) {
         return Ok(value.into());

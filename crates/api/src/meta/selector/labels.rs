@@ -86,7 +86,7 @@ impl Requirement {
     }
 }
 
-/// A label selector: the conjunction of its requirements.
+/// A label selector. An object matches if it satisfies all requirements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selector {
     /// Selects no object (an absent LabelSelector).
@@ -235,7 +235,7 @@ mod tests {
             assert_eq!(
                 Selector::parse(&selector.to_string()).as_ref(),
                 Ok(&selector),
-                "{text} printed and parsed again"
+                "{text} must survive printing and parsing"
             );
         }
     }

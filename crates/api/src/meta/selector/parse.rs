@@ -97,7 +97,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses `(a, b)`. An empty element is the empty value.
+    /// Parses a set of values, such as `(a, b)`. An omitted element, as in `(a,,b)`, stands for the empty string.
     fn set(&mut self) -> Parsed<Vec<SmolStr>> {
         self.expect("(", " expected: '('")?;
         if self.peek() == Token::Symbol(")") {

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A kind of policy.
+/// The trait that ValidatingAdmissionPolicies and MutatingAdmissionPolicies implement, so that they can share code.
 pub(crate) trait AdmissionPolicy {
     /// The resource name of the policies.
     const POLICIES: &'static str;
@@ -30,7 +30,8 @@ pub(super) struct BoundPolicy<P> {
 /// The compiled policies, with the revisions of the policies and bindings that they were compiled from.
 type Compiled<P> = ((u64, u64), Arc<[BoundPolicy<P>]>);
 
-/// Caches the compiled policies of one kind that have bindings. Recompiles them when a policy or binding changes.
+/// Caches the compiled policies of one kind, omitting those without bindings. Recompiles them when a policy or binding
+/// changes.
 pub(crate) struct PolicyCache<P>(Mutex<Option<Compiled<P>>>);
 
 impl<P> Default for PolicyCache<P> {

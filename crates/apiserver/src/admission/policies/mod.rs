@@ -36,7 +36,7 @@ struct Invocation<'p, P> {
     parameter: Value,
 }
 
-/// The error of a policy or binding that matches a request, but cannot be applied to it.
+/// An error in a policy or binding that matches a request but cannot be applied to it.
 struct ConfigurationError<'p> {
     policy: &'p Policy,
     /// None if the error is in the policy itself.
@@ -45,8 +45,8 @@ struct ConfigurationError<'p> {
 }
 
 impl AdmissionPipeline<'_> {
-    /// Returns true for policies and bindings, so that they can always be deleted, and for resources that are never
-    /// stored.
+    /// Returns true for requests that no policy applies to: requests on policies and bindings, so that those can always
+    /// be deleted, and requests on resources that are never stored.
     fn is_exempt_from_policies(&self) -> bool {
         let is_policy = self.is_exempt() && !self.def.plural.ends_with("webhookconfigurations");
         is_policy || UNSTORED_RESOURCES.contains(&(self.def.group.as_str(), self.def.plural.as_str()))
@@ -102,8 +102,8 @@ impl AdmissionPipeline<'_> {
         invocations
     }
 
-    /// Returns true if the binding applies the policy to the request. The binding's rules may match another version of
-    /// the resource than the policy's rules.
+    /// Returns true if the binding applies the policy to the request. The binding's rules and the policy's rules may
+    /// match different versions of the resource.
     fn binding_matches(&self, binding: &Binding, request: &Request<'_>, obj: Option<&Value>) -> bool {
         let Some(matches) = &binding.matches else { return true };
         let is_covered = matches.has_no_rules() || self.matches_any_version(matches, request, MatchResources::matches);
@@ -128,7 +128,8 @@ impl AdmissionPipeline<'_> {
             || (matches.matches_equivalent && self.server.storage.kinds.equivalents(self.resource).iter().any(holds))
     }
 
-    /// Returns the namespace of the request, without managed fields and owners; null for cluster-scoped resources.
+    /// Returns the Namespace object for the request, without managed fields and owner references; null for
+    /// cluster-scoped resources.
     fn namespace_object(&self) -> Value {
         let found = (!self.namespace.is_empty() && !self.is_namespace())
             .then(|| self.server.storage.kinds.get("", "namespaces", "", self.namespace));
@@ -142,13 +143,14 @@ impl AdmissionPipeline<'_> {
         tree
     }
 
-    /// Finds the resource of a policy's parameters by API version and kind.
+    /// Finds the resource for a policy's `paramKind`, given its API version and kind.
     fn parameter_resource(&self, (api_version, kind): &(String, String)) -> Result<Resource, String> {
         let found = self.server.storage.kinds.find_by_kind(api_version, kind);
         found.ok_or_else(|| format!("failed to find resource referenced by paramKind: '{api_version}, Kind={kind}'"))
     }
 
-    /// Returns the parameters of a binding, in the version that the policy names.
+    /// Returns the parameter objects that a binding's `paramRef` selects, in the version that the policy's `paramKind`
+    /// specifies.
     async fn parameters(&self, resource: &Resource, param_ref: &ParamRef) -> Result<Vec<Value>, String> {
         let def = resource.def();
         let namespace = match &param_ref.namespace {

@@ -1,4 +1,4 @@
-//! Applies MutatingAdmissionPolicies to the object of a request, for each binding with its parameters.
+//! Applies MutatingAdmissionPolicies to the object in a request, once for each binding and parameter.
 
 use super::cache::AdmissionPolicy;
 use super::{ConfigurationError, Invocation};
@@ -32,7 +32,7 @@ impl AdmissionPolicy for MutatingPolicy {
     }
 }
 
-/// Returns the key that identifies an invocation across both rounds.
+/// Returns the key that identifies an invocation in both rounds of mutating admission.
 fn policy_call(invocation: &Invocation<'_, MutatingPolicy>) -> PolicyCall {
     let parameter_field = |field| text(&invocation.parameter, field);
     let parameter = format!("{}/{}", parameter_field("metadata.namespace"), parameter_field("metadata.name"));
@@ -59,10 +59,10 @@ impl From<Status> for MutationError {
     }
 }
 
-/// The state of a round, in which all matching policies are applied.
+/// The state of one round of mutating admission, in which all matching policies are applied.
 struct PolicyRound<'r> {
     calls: &'r mut Reinvocation<PolicyCall>,
-    /// The Namespace object of the request.
+    /// The Namespace object for the request.
     namespace: Value,
     /// The message and reason of each denial so far.
     denials: Vec<(String, Reason)>,
@@ -71,7 +71,7 @@ struct PolicyRound<'r> {
 }
 
 impl PolicyRound<'_> {
-    /// Records an error of a policy, unless its failure policy ignores it.
+    /// Records a policy's error as a denial, unless its failure policy is Ignore.
     fn add_failure(&mut self, invocation: &Invocation<'_, MutatingPolicy>, error: &str) {
         if !invocation.policy.policy.ignores_failure {
             let (policy, binding) = (&invocation.policy.policy.name, &invocation.binding.name);
@@ -99,7 +99,7 @@ impl AdmissionPipeline<'_> {
         let reloaded;
         let mut matching = self.find_invocations(&bound, request, Some(obj)).await;
         if matching.iter().any(Result::is_err) {
-            // A missing parameter may have just been written through another server.
+            // A missing parameter may have just been written through another API server.
             self.server.storage.cache_barrier().await?;
             reloaded = load();
             matching = self.find_invocations(&reloaded, request, Some(obj)).await;
@@ -126,7 +126,8 @@ impl AdmissionPipeline<'_> {
         self.reject_if_denied(request.name, round.denials)
     }
 
-    /// Applies the mutations of a policy if its conditions are met and it is due in this round.
+    /// Applies a policy's mutations if its match conditions are met. In the second round, does so only if the policy is
+    /// due for reinvocation.
     async fn apply_mutating_policy(
         &self,
         invocation: &Invocation<'_, MutatingPolicy>,
@@ -186,7 +187,7 @@ impl AdmissionPipeline<'_> {
         self.server.access.resolve_decision(decide).await
     }
 
-    /// Applies one mutation, then the defaults. Returns false if the object has not changed.
+    /// Applies one mutation and then sets defaults. Returns false if the object has not changed.
     async fn apply_mutation(
         &self,
         invocation: &Invocation<'_, MutatingPolicy>,

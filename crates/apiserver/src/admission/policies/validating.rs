@@ -1,4 +1,4 @@
-//! Evaluates ValidatingAdmissionPolicies, for each binding with its parameters.
+//! Evaluates ValidatingAdmissionPolicies, once for each binding and parameter.
 
 use super::cache::AdmissionPolicy;
 use super::{ConfigurationError, Invocation};
@@ -42,7 +42,7 @@ impl AdmissionPipeline<'_> {
         }
         let mut report = self.evaluate_policies(request, obj, reviews).await?;
         if report.denial.is_some() {
-            // A policy, a parameter or the namespace may have just been changed through another server.
+            // A policy, a parameter or the namespace may have just been changed through another API server.
             self.server.storage.cache_barrier().await?;
             report = self.evaluate_policies(request, obj, reviews).await?;
         }
@@ -183,7 +183,7 @@ impl<'a> PolicyReport<'a> {
             _ => Reason::Invalid,
         };
         status.code = status.reason.code();
-        // kubectl shows the causes of an invalid object instead of the message.
+        // For an Invalid status, kubectl shows the causes instead of the message, so repeat the message as a cause.
         let cause = Cause { message: full_message, ..Cause::default() };
         status.details.get_or_insert_default().causes.push(cause);
         status
