@@ -135,18 +135,19 @@ pub(super) fn validate_ephemeral(c: &Field<'_, '_>, targets: &HashSet<&str>, out
 fn validate_ports(ports: &Field<'_, '_>, out: &mut Causes) {
     let mut names_seen = Unique::default();
     for port in ports.items() {
-        let (name, port_number, host_port) = (port.field("name"), port.field("containerPort"), port.field("hostPort"));
+        let (name, container_port, host_port) =
+            (port.field("name"), port.field("containerPort"), port.field("hostPort"));
         let problems = if name.is_set() { names::port_name(name.text()) } else { Vec::new() };
         if problems.is_empty() {
             names_seen.check(&name, out);
         }
         name.invalid_each(problems, out);
-        match port_number.int().unwrap_or_default() {
-            0 => port_number.required("", out),
-            n => port_number.invalid_each(names::port_number(n), out),
+        match container_port.int().unwrap_or_default() {
+            0 => container_port.required("", out),
+            n => container_port.invalid_each(names::port_number(n), out),
         }
-        if let Some(port_number) = host_port.int().filter(|port_number| *port_number != 0) {
-            host_port.invalid_each(names::port_number(port_number), out);
+        if let Some(number) = host_port.int().filter(|number| *number != 0) {
+            host_port.invalid_each(names::port_number(number), out);
         }
         port.field("protocol").one_of(&["SCTP", "TCP", "UDP"], out);
     }

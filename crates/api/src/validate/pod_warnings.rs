@@ -199,7 +199,9 @@ mod tests {
     #[test]
     fn deprecated_and_ineffective_fields_cause_warnings() {
         let pod = json!({
-            "metadata": {"annotations": {"scheduler.alpha.kubernetes.io/critical-pod": "", (POD_SECCOMP_ANNOTATION): "x"}},
+            "metadata": {
+                "annotations": {"scheduler.alpha.kubernetes.io/critical-pod": "", (POD_SECCOMP_ANNOTATION): "x"},
+            },
             "spec": {
                 "nodeSelector": {"beta.kubernetes.io/os": "linux", "kubernetes.io/arch": "arm64"},
                 "affinity": {

@@ -157,9 +157,8 @@ pub(super) fn validate_resource_requirements(
 
 /// Checks that an amount of huge pages is a multiple of the page size.
 fn validate_hugepages_multiple(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
-    let Some(page_size) = name.strip_prefix("hugepages-") else { return };
-    let page_size =
-        page_size.parse::<Quantity>().ok().filter(|page_size| page_size.is_integer()).map_or(0, Quantity::value);
+    let Some(size) = name.strip_prefix("hugepages-") else { return };
+    let page_size = size.parse::<Quantity>().ok().filter(|size| size.is_integer()).map_or(0, Quantity::value);
     if let Some(amount) = quantity(entry).filter(|amount| page_size <= 0 || amount.value() % page_size != 0) {
         entry.invalid(&format!("{amount} is not positive integer multiple of {name}"), out);
     }

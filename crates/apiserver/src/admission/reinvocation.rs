@@ -56,7 +56,7 @@ impl<K: Ord> Reinvocation<K> {
     /// Starts a round. If other admission steps have changed the object since the previous round, the reinvocable
     /// webhooks become due for another call.
     pub(super) fn begin_round(&mut self, obj: Option<&Value>) {
-        if self.first_round_result.take().is_some_and(|first_round_result| Some(&first_round_result) != obj) {
+        if self.first_round_result.take().is_some_and(|result| Some(&result) != obj) {
             self.due.append(&mut self.called);
         }
         self.rounds_started += 1;

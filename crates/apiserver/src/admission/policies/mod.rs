@@ -67,11 +67,7 @@ impl AdmissionPipeline<'_> {
             if self.is_excluded(&common.matches, request) {
                 continue;
             }
-            let param_resource = match common
-                .param_kind
-                .as_ref()
-                .map(|param_resource| self.parameter_resource(param_resource))
-                .transpose()
+            let param_resource = match common.param_kind.as_ref().map(|kind| self.parameter_resource(kind)).transpose()
             {
                 Ok(param_resource) => param_resource,
                 Err(cause) => {
