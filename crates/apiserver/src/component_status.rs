@@ -57,7 +57,10 @@ async fn statuses(storage: &Storage) -> Vec<Object> {
     let components = LEADER_COMPONENTS
         .iter()
         .map(|(name, lease)| (*name, store_health.clone().and_then(|()| check_leader(storage, lease))));
-    components.chain([(ETCD_NAME, store_health.clone())]).filter_map(|(name, health)| status(name, health)).collect()
+    components
+        .chain([(ETCD_NAME, store_health.clone())])
+        .filter_map(|(name, health)| component_status(name, health))
+        .collect()
 }
 
 /// Checks that a server has taken the component's Lease, and therefore runs the component.
@@ -70,7 +73,7 @@ fn check_leader(storage: &Storage, lease: &str) -> Result<(), String> {
     lease_object.map(drop).ok_or_else(|| format!("no server has taken the lease kube-system/{lease}"))
 }
 
-fn status(name: &str, health: Result<(), String>) -> Option<Object> {
+fn component_status(name: &str, health: Result<(), String>) -> Option<Object> {
     let condition = match health {
         Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),
         Err(error) => json!({"type": "Healthy", "status": "False", "error": error}),

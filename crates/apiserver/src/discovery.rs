@@ -49,8 +49,8 @@ pub fn group_list(kinds: &[&KindDef]) -> Value {
 pub fn resource_list(kinds: &[&KindDef], group: &str, version: &str) -> Option<Value> {
     let mut resources = Vec::new();
     for (def, served) in kinds_in_version(kinds, group, version) {
-        resources.push(resource(def));
-        resources.extend(def.subresources.iter().map(|s| subresource(def, served, s)));
+        resources.push(resource_entry(def));
+        resources.extend(def.subresources.iter().map(|s| subresource_entry(def, served, s)));
     }
     if resources.is_empty() {
         return None;
@@ -156,19 +156,19 @@ fn sorted<'a>(verbs: impl IntoIterator<Item = &'a smol_str::SmolStr>) -> Vec<&'a
     verbs
 }
 
-fn resource(def: &KindDef) -> Value {
+fn resource_entry(def: &KindDef) -> Value {
     let mut body = json!({
         "name": def.plural, "singularName": def.singular, "namespaced": def.namespaced(), "kind": def.kind,
         "verbs": verbs(def),
     });
-    add_names(&mut body, def);
+    add_short_names_and_categories(&mut body, def);
     if def.verbs.iter().any(|v| v == "get") && !is_component_status(def) {
         body["storageVersionHash"] = storage_version_hash(def).into();
     }
     body
 }
 
-fn add_names(body: &mut Value, def: &KindDef) {
+fn add_short_names_and_categories(body: &mut Value, def: &KindDef) {
     if !def.short_names.is_empty() {
         body["shortNames"] = json!(def.short_names);
     }
@@ -177,7 +177,7 @@ fn add_names(body: &mut Value, def: &KindDef) {
     }
 }
 
-fn subresource(def: &KindDef, served: &ServedVersion, sub: &Subresource) -> Value {
+fn subresource_entry(def: &KindDef, served: &ServedVersion, sub: &Subresource) -> Value {
     let mut body = json!({
         "name": format!("{}/{}", def.plural, sub.name), "singularName": "", "namespaced": def.namespaced(),
         "kind": sub.kind, "verbs": sorted(&sub.verbs),
@@ -212,7 +212,7 @@ fn aggregated_resource(def: &KindDef, served: &ServedVersion) -> Value {
         "singularResource": def.singular,
         "verbs": verbs(def),
     });
-    add_names(&mut body, def);
+    add_short_names_and_categories(&mut body, def);
     let subresources: Vec<Value> = def
         .subresources
         .iter()

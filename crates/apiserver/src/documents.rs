@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn paths_map_to_discovery_documents() {
-        let kind = |path: &str| {
+        let document_kind = |path: &str| {
             let address = ([127, 0, 0, 1], 6443).into();
             let body = discovery_body(&kinds(), &ApiServices::default(), address, path)?;
             Some(body["kind"].as_str().unwrap_or_default().to_owned())
@@ -252,7 +252,7 @@ mod tests {
             ("/api/v1", None),
         ];
         for (path, expected) in cases {
-            assert_eq!(kind(path).as_deref(), expected, "{path}");
+            assert_eq!(document_kind(path).as_deref(), expected, "{path}");
         }
     }
 

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_that_is_too_large_for_the_store_names_the_limit() {
+    fn error_for_an_oversized_write_states_the_limit() {
         let status = from_store_error(StoreError::TooLarge(2 * MAX_TXN_BYTES));
         assert_eq!(status.reason, Reason::RequestEntityTooLarge);
         assert_eq!(status.message, format!("Request entity too large: limit is {MAX_TXN_BYTES}"));

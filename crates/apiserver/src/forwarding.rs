@@ -54,14 +54,14 @@ pub(crate) fn switch_protocols(mut response: Response<Incoming>, client: OnUpgra
     let (drain, record) = (tasks.drain.clone(), RecordSlot::default());
     response.extensions_mut().insert(record.clone());
     tasks.spawn(async move {
-        join(client, backend, drain).await;
+        copy_between(client, backend, drain).await;
         drop(record);
     });
     response.map(|_| Body::empty())
 }
 
 /// Copies data in both directions between two upgraded connections, until they close or the server drains.
-async fn join(client: OnUpgrade, backend: OnUpgrade, drain: CancellationToken) {
+async fn copy_between(client: OnUpgrade, backend: OnUpgrade, drain: CancellationToken) {
     let copy = async {
         let (client, backend) = tokio::try_join!(client, backend)?;
         tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(backend))

@@ -91,48 +91,49 @@ impl ManagedFieldsEntry {
             && (operation == Operation::Apply || self.api_version == writer.api_version)
     }
 
-    /// Creates an entry from its field set and its string members, which `text` looks up by name. Returns None if any
+    /// Creates an entry from its field set and its string members, which `string_member` looks up by name. Returns None if any
     /// of them is invalid.
-    fn from_fields(text: impl Fn(&str) -> String, fields: Option<FieldSet>) -> Option<Self> {
-        let operation = match text("operation").as_str() {
+    fn from_fields(string_member: impl Fn(&str) -> String, fields: Option<FieldSet>) -> Option<Self> {
+        let operation = match string_member("operation").as_str() {
             "Apply" => Operation::Apply,
             "Update" => Operation::Update,
             _ => return None,
         };
-        let api_version = text("apiVersion");
-        if text("fieldsType") != "FieldsV1" || api_version.is_empty() {
+        let api_version = string_member("apiVersion");
+        if string_member("fieldsType") != "FieldsV1" || api_version.is_empty() {
             return None;
         }
-        let (manager, subresource, time) = (text("manager"), text("subresource"), text("time"));
+        let (manager, subresource, time) =
+            (string_member("manager"), string_member("subresource"), string_member("time"));
         Some(Self { manager, operation, api_version, subresource, time, fields: fields? })
     }
 
     /// Reads an entry that a client has sent.
     fn read(entry: &Value) -> Option<Self> {
-        let text = |key: &str| entry[key].as_str().unwrap_or_default().to_owned();
-        Self::from_fields(text, FieldSet::read(&entry["fieldsV1"]))
+        let string_member = |key: &str| entry[key].as_str().unwrap_or_default().to_owned();
+        Self::from_fields(string_member, FieldSet::read(&entry["fieldsV1"]))
     }
 
     /// Reads an entry of a stored object.
     fn read_stored(json: &str) -> Option<Self> {
         let members: Vec<Member<'_>> = codec::members(json).collect();
         let value = |key: &str| members.iter().find(|member| member.name == key).map(|member| member.value);
-        let text = |key: &str| value(key).map(unquote).unwrap_or_default();
-        Self::from_fields(text, value("fieldsV1").and_then(FieldSet::read_stored))
+        let string_member = |key: &str| value(key).map(unquote).unwrap_or_default();
+        Self::from_fields(string_member, value("fieldsV1").and_then(FieldSet::read_stored))
     }
 
     /// Appends the entry as JSON, with its fields in the order in which all objects are stored.
     fn write(&self, out: &mut String) {
         let operation = if self.operation == Operation::Apply { "Apply" } else { "Update" };
         out.push('{');
-        push_text(out, "apiVersion", &self.api_version);
-        push_text(out, "fieldsType", "FieldsV1");
+        push_string_member(out, "apiVersion", &self.api_version);
+        push_string_member(out, "fieldsType", "FieldsV1");
         out.push_str(",\"fieldsV1\":");
         out.push_str(self.fields.as_json());
-        push_text(out, "manager", &self.manager);
-        push_text(out, "operation", operation);
-        push_text(out, "subresource", &self.subresource);
-        push_text(out, "time", &self.time);
+        push_string_member(out, "manager", &self.manager);
+        push_string_member(out, "operation", operation);
+        push_string_member(out, "subresource", &self.subresource);
+        push_string_member(out, "time", &self.time);
         out.push('}');
     }
 }
@@ -146,7 +147,7 @@ fn unquote(json: &str) -> String {
 }
 
 /// Appends a string member to a JSON object, unless `text` is empty.
-fn push_text(out: &mut String, key: &str, text: &str) {
+fn push_string_member(out: &mut String, key: &str, text: &str) {
     if !text.is_empty() {
         push_comma(out);
         push_string(out, "", key);
@@ -209,7 +210,7 @@ pub fn read_entries(tree: &Value) -> Vec<ManagedFieldsEntry> {
 /// Writes entries into a tree in Kubernetes' order, omitting empty entries.
 pub fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
     entries.retain(|e| !e.fields.is_empty());
-    cap_managers(&mut entries);
+    cap_update_entries(&mut entries);
     entries.sort_by(|a, b| {
         let b = (b.operation, &b.time, &b.manager, &b.api_version, &b.subresource);
         (a.operation, &a.time, &a.manager, &a.api_version, &a.subresource).cmp(&b)
@@ -284,9 +285,10 @@ fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, wri
 }
 
 /// Merges the oldest Update entries beyond the limit into one per version.
-fn cap_managers(entries: &mut Vec<ManagedFieldsEntry>) {
-    let updates = |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
-    while updates(entries) > MAX_UPDATE_ENTRIES {
+fn cap_update_entries(entries: &mut Vec<ManagedFieldsEntry>) {
+    let count_updates =
+        |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
+    while count_updates(entries) > MAX_UPDATE_ENTRIES {
         let oldest = (0..entries.len())
             .filter(|i| entries[*i].operation == Operation::Update && entries[*i].manager != ANCIENT_MANAGER)
             .min_by(|a, b| entries[*a].time.cmp(&entries[*b].time));

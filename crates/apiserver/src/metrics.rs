@@ -75,7 +75,8 @@ impl ResponseLabels {
 }
 
 /// Bucket bounds in seconds: a subset of Kubernetes' own.
-const BUCKETS: [f64; 15] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 5.0, 15.0, 30.0, 60.0];
+const DURATION_BUCKETS: [f64; 15] =
+    [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 5.0, 15.0, 30.0, 60.0];
 
 const HOUR: f64 = 3600.0;
 const DAY: f64 = 24.0 * HOUR;
@@ -98,7 +99,7 @@ const LIFETIME_BUCKETS: [f64; 14] = [
 ];
 
 fn histogram() -> Histogram {
-    Histogram::new(BUCKETS)
+    Histogram::new(DURATION_BUCKETS)
 }
 
 /// The time series in which a completed request is recorded.

@@ -49,7 +49,7 @@ async fn route(
             let services = server.connections.aggregator.services(&server.storage.kinds);
             return Some(Ok(server.metrics.render(server.access.flow_controller.counts(), services.availability())));
         }
-        "/metrics/slis" => return Some(Ok(check_metrics(server).await)),
+        "/metrics/slis" => return Some(Ok(health_check_metrics(server).await)),
         _ => {}
     }
     if let Some(response) = health::serve(server, path, &auth.query).await {
@@ -62,7 +62,7 @@ async fn route(
 }
 
 /// Runs the health checks and renders their results.
-async fn check_metrics(server: &ServerState) -> Response<Body> {
+async fn health_check_metrics(server: &ServerState) -> Response<Body> {
     for r#type in ["healthz", "livez", "readyz"] {
         for (name, is_healthy) in health::run_checks(server, r#type).await {
             server.metrics.observe_check(r#type, name, is_healthy);
@@ -73,12 +73,12 @@ async fn check_metrics(server: &ServerState) -> Response<Body> {
 
 /// Serves the OIDC discovery document and the public keys of the service account token issuer.
 fn serve_issuer(server: &ServerState, path: &str) -> Result<Option<Response<Body>>, Status> {
-    const KEYS: &str = "/openid/v1/jwks";
+    const JWKS_PATH: &str = "/openid/v1/jwks";
     let Some(issuer) = &server.access.issuer else { return Ok(None) };
     let (tree, media) = match path {
-        KEYS => (issuer.jwks().map_err(|e| Status::internal(e.to_string()))?, "application/jwk-set+json"),
+        JWKS_PATH => (issuer.jwks().map_err(|e| Status::internal(e.to_string()))?, "application/jwk-set+json"),
         "/.well-known/openid-configuration" => {
-            (issuer.discovery(&format!("https://{}{KEYS}", server.config.advertise_address)), "application/json")
+            (issuer.discovery(&format!("https://{}{JWKS_PATH}", server.config.advertise_address)), "application/json")
         }
         _ => return Ok(None),
     };
@@ -88,9 +88,9 @@ fn serve_issuer(server: &ServerState, path: &str) -> Result<Option<Response<Body
 /// Returns the version as indented JSON, whatever format the client prefers.
 fn version(headers: &HeaderMap, query: &Query) -> Result<Response<Body>, Status> {
     negotiate(headers, query, Offer::Json)?;
-    let (major, minor, git) = VERSION;
+    let (major, minor, git_version) = VERSION;
     let body = json!({
-        "major": major, "minor": minor, "gitVersion": git, "gitCommit": "", "gitTreeState": "clean", "buildDate": "",
+        "major": major, "minor": minor, "gitVersion": git_version, "gitCommit": "", "gitTreeState": "clean", "buildDate": "",
         "goVersion": "", "compiler": "rustc", "platform": format!("{}/{}", std::env::consts::OS, arch()),
         "emulationMajor": major, "emulationMinor": minor, "minCompatibilityMajor": major, "minCompatibilityMinor": "35",
     });

@@ -262,12 +262,12 @@ impl<'a> Hashes<'a> {
     /// Returns the hash of the document with this key. A v3 document only depends on its group version.
     fn get(&self, key: &str) -> String {
         let version = key.strip_prefix("apis/").and_then(|path| path.split_once('/'));
-        let is_in = |kind: &&&ServedKind| {
+        let is_in_document = |kind: &&&ServedKind| {
             key.starts_with("v2.") || version.is_some_and(|(group, name)| kind.is_in(group, name))
         };
         let mut hasher = self.built_in.clone();
         hasher.update(key);
-        self.custom.iter().filter(is_in).for_each(|kind| hasher.update(kind.identity()));
+        self.custom.iter().filter(is_in_document).for_each(|kind| hasher.update(kind.identity()));
         if key.starts_with("v2.") {
             self.remote.iter().for_each(|spec| hasher.update(&spec.hash));
         }

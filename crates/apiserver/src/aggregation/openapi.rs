@@ -16,8 +16,8 @@ use std::sync::Arc;
 pub(crate) fn complete_index(mut index: Value, services: &ApiServices, aggregator: &Aggregator) -> Value {
     for api in services.remote() {
         let (document, path) = (aggregator.document(api), api.path());
-        let converted = || Some(format!("/openapi/v3{path}?hash={}", document.spec.as_ref()?.hash));
-        if let Some(url) = document.v3_url.clone().or_else(converted) {
+        let converted_url = || Some(format!("/openapi/v3{path}?hash={}", document.spec.as_ref()?.hash));
+        if let Some(url) = document.v3_url.clone().or_else(converted_url) {
             index["paths"][path.trim_start_matches('/')] = json!({"serverRelativeURL": url});
         }
     }

@@ -5,7 +5,7 @@ use super::GROUP;
 use kybern_api::kinds::metrics;
 
 /// The priorities of the built-in groups.
-const BUILT_IN_GROUPS: [(&str, i32); 21] = [
+const BUILT_IN_GROUP_PRIORITIES: [(&str, i32); 21] = [
     ("", 18_000),
     ("apps", 17_800),
     ("events.k8s.io", 17_750),
@@ -31,22 +31,22 @@ const BUILT_IN_GROUPS: [(&str, i32); 21] = [
 ];
 
 /// The priority of a custom resource's group.
-const CUSTOM_GROUP: i32 = 1_000;
+const CUSTOM_GROUP_PRIORITY: i32 = 1_000;
 /// The priority of the metrics API's group, as the metrics server registers it.
-const METRICS_GROUP: i32 = 100;
+const METRICS_GROUP_PRIORITY: i32 = 100;
 /// The priority of every version of a group that is not built in.
-const CUSTOM_VERSION: i32 = 100;
+const CUSTOM_VERSION_PRIORITY: i32 = 100;
 
 /// Returns the priority of a group.
 pub(crate) fn group_priority(group: &str) -> i32 {
-    let built_in = BUILT_IN_GROUPS.iter().find(|(name, _)| *name == group).map(|(_, priority)| *priority);
-    built_in.unwrap_or(if group == metrics::GROUP { METRICS_GROUP } else { CUSTOM_GROUP })
+    let built_in = BUILT_IN_GROUP_PRIORITIES.iter().find(|(name, _)| *name == group).map(|(_, priority)| *priority);
+    built_in.unwrap_or(if group == metrics::GROUP { METRICS_GROUP_PRIORITY } else { CUSTOM_GROUP_PRIORITY })
 }
 
 /// Returns the priority of a version in its group.
 pub(super) fn version_priority(group: &str, version: &str) -> i32 {
-    if !BUILT_IN_GROUPS.iter().any(|(name, _)| *name == group) {
-        return CUSTOM_VERSION;
+    if !BUILT_IN_GROUP_PRIORITIES.iter().any(|(name, _)| *name == group) {
+        return CUSTOM_VERSION_PRIORITY;
     }
     match (group, version) {
         ("", _) => 1,
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn every_built_in_group_has_a_priority() {
         for def in kybern_api::kinds::table().iter().filter(|def| def.support != Support::NotServed) {
-            assert!(BUILT_IN_GROUPS.iter().any(|(name, _)| *name == def.group), "{}", def.group);
+            assert!(BUILT_IN_GROUP_PRIORITIES.iter().any(|(name, _)| *name == def.group), "{}", def.group);
         }
         assert_eq!((group_priority("example.com"), group_priority("metrics.k8s.io")), (1_000, 100));
     }

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The label of automatically managed APIServices.
-const LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
+const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// Label value for APIServices that are synced once at each start.
 const ON_START: &str = "onstart";
 /// Label value for APIServices that are always kept in sync.
@@ -94,7 +94,9 @@ impl Registration<'_> {
         for version in served {
             self.register(version).await?;
         }
-        for item in self.informer.list().iter().filter(|item| item.object.metadata.label(LABEL) == Some(self.label)) {
+        for item in
+            self.informer.list().iter().filter(|item| item.object.metadata.label(AUTOMANAGED_LABEL) == Some(self.label))
+        {
             let (version, group) = item.object.metadata.name.split_once('.').unwrap_or_default();
             if !served.contains(&(group.to_owned(), version.to_owned())) {
                 self.delete(item).await?;
@@ -112,12 +114,12 @@ impl Registration<'_> {
         let Some(item) = self.informer.get(&NamespacedName::new("", name.as_str())) else {
             let body = json!({
                 "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
-                "metadata": {"name": name, "labels": {LABEL: self.label}}, "spec": spec,
+                "metadata": {"name": name, "labels": {AUTOMANAGED_LABEL: self.label}}, "spec": spec,
             });
             let created = ensure(self.client, &Resource::new(GROUP, "v1", PLURAL), "", body).await;
             return created.map_err(|error| Status::internal(error.to_string()));
         };
-        let is_managed = matches!(item.object.metadata.label(LABEL), Some(ON_START | ALWAYS));
+        let is_managed = matches!(item.object.metadata.label(AUTOMANAGED_LABEL), Some(ON_START | ALWAYS));
         match reset_patch(&item, spec).filter(|_| is_managed) {
             Some(patch) => self.write(&name, Write::Patch(MERGE_PATCH, patch.to_string().into())).await,
             None => Ok(()),
@@ -153,9 +155,9 @@ fn reset_patch(item: &Item, mut spec: Value) -> Option<Value> {
     let is_local = stored.service.is_none()
         && stored.ca_bundle.is_none_or(|bundle| bundle.0.is_empty())
         && !stored.insecure_skip_tls_verify.unwrap_or_default();
-    let has_priorities = spec["groupPriorityMinimum"] == stored.group_priority_minimum
+    let priorities_match = spec["groupPriorityMinimum"] == stored.group_priority_minimum
         && spec["versionPriority"] == stored.version_priority;
-    if is_local && has_priorities {
+    if is_local && priorities_match {
         return None;
     }
     for key in ["service", "caBundle", "insecureSkipTLSVerify"] {

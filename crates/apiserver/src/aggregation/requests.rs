@@ -25,7 +25,7 @@ use std::time::Duration;
 const JSON: &str = "application/json";
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response in bytes.
-const MAX_RESPONSE: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// Sends an authorized request to an extension API server.
 ///
@@ -37,18 +37,18 @@ pub(crate) async fn send_request(
     auth: &AuthorizedRequest,
     payload: RequestBody,
 ) -> Result<VerbOutput, Status> {
-    let a = &auth.attributes;
-    let client = RemoteClient { connector: &aggregator.connector, api, user: &a.user };
-    let resource = Resource::new(&a.group, &a.version, &a.resource);
+    let attributes = &auth.attributes;
+    let client = RemoteClient { connector: &aggregator.connector, api, user: &attributes.user };
+    let resource = Resource::new(&attributes.group, &attributes.version, &attributes.resource);
     // In a list request, the name comes from the field selector and must not be part of the path.
-    let name = if auth.verb == Verb::List { "" } else { &a.name };
-    let mut path = object_path(&resource, &a.namespace, name, &a.subresource);
+    let name = if auth.verb == Verb::List { "" } else { &attributes.name };
+    let mut path = object_path(&resource, &attributes.namespace, name, &attributes.subresource);
     push_query(&mut path, auth.query.pairs());
     if auth.verb == Verb::DeleteCollection {
-        if aggregator.document(api).lacks_verb(&a.resource, "deletecollection") {
-            client.delete_each(&resource, &a.namespace, &path).await?;
+        if aggregator.document(api).lacks_verb(&attributes.resource, "deletecollection") {
+            client.delete_each(&resource, &attributes.namespace, &path).await?;
         } else {
-            client.delete_collection(&resource, &a.namespace, &path, payload).await?;
+            client.delete_collection(&resource, &attributes.namespace, &path, payload).await?;
         }
         return Ok(VerbOutput::Tree(json!({}), 200));
     }
@@ -58,7 +58,7 @@ pub(crate) async fn send_request(
         Verb::Update => Method::PUT,
         Verb::Patch => Method::PATCH,
         Verb::Delete => Method::DELETE,
-        verb => return Err(not_allowed(&a.group, &a.resource, verb)),
+        verb => return Err(not_allowed(&attributes.group, &attributes.resource, verb)),
     };
     let response = client.call(method, &path, payload).await?;
     Ok(match auth.verb {
@@ -97,7 +97,7 @@ impl RemoteClient<'_> {
         payload: RequestBody,
     ) -> Result<(), Status> {
         match self.call(Method::DELETE, path, payload).await {
-            Err(status) if is_unsupported(&status) => self.delete_each(resource, namespace, path).await,
+            Err(status) if is_not_found_or_unsupported(&status) => self.delete_each(resource, namespace, path).await,
             result => result.map(drop),
         }
     }
@@ -105,7 +105,7 @@ impl RemoteClient<'_> {
     /// Deletes the objects at the path of a collection one by one.
     async fn delete_each(&self, resource: &Resource, namespace: &str, path: &str) -> Result<(), Status> {
         let list = match self.call(Method::GET, path, RequestBody::default()).await {
-            Err(status) if is_unsupported(&status) => return Ok(()),
+            Err(status) if is_not_found_or_unsupported(&status) => return Ok(()),
             list => list?,
         };
         let options = DeleteOptions { propagation: Some(Propagation::Background), ..DeleteOptions::default() };
@@ -113,7 +113,7 @@ impl RemoteClient<'_> {
         for object in parse_page(&list)?.items {
             let path = object_path(resource, namespace, &object.metadata.name, "");
             match self.call(Method::DELETE, &path, body.clone()).await {
-                Err(status) if !is_unsupported(&status) => return Err(status),
+                Err(status) if !is_not_found_or_unsupported(&status) => return Err(status),
                 _ => {}
             }
         }
@@ -132,13 +132,13 @@ impl RemoteClient<'_> {
         let headers = request.headers_mut();
         headers.insert(header::ACCEPT, HeaderValue::from_static(JSON));
         if !content_type.is_empty() {
-            let media = HeaderValue::try_from(content_type).map_err(|e| Status::bad_request(e.to_string()))?;
-            headers.insert(header::CONTENT_TYPE, media);
+            let media_type = HeaderValue::try_from(content_type).map_err(|e| Status::bad_request(e.to_string()))?;
+            headers.insert(header::CONTENT_TYPE, media_type);
         }
         set_user(headers, self.user).map_err(unavailable)?;
         let exchange = async {
             let (parts, body) = self.api.server.send(self.connector, request).await?.into_parts();
-            let body = Limited::new(body, MAX_RESPONSE).collect().await.map_err(|e| e.to_string())?.to_bytes();
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|e| e.to_string())?.to_bytes();
             Ok::<_, String>((parts.status, body))
         };
         let result = tokio::time::timeout(TIMEOUT, exchange).await;
@@ -150,7 +150,7 @@ impl RemoteClient<'_> {
 }
 
 /// Returns true if the object or collection does not exist, or the server does not support the method for it.
-fn is_unsupported(status: &Status) -> bool {
+fn is_not_found_or_unsupported(status: &Status) -> bool {
     matches!(status.reason, Reason::NotFound | Reason::MethodNotAllowed)
 }
 

@@ -31,10 +31,10 @@ impl RemoteSpec {
         let (mut paths, mut all_definitions) = (take("paths"), take("definitions"));
         let prefix = format!("{path}/");
         paths.retain(|path, _| path.starts_with(&prefix));
-        let (mut definitions, mut todo) = (Map::new(), references(&Value::Object(paths.clone())));
+        let (mut definitions, mut todo) = (Map::new(), referenced_definitions(&Value::Object(paths.clone())));
         while let Some(name) = todo.pop_first() {
             let Some(definition) = all_definitions.remove(&name) else { continue };
-            todo.extend(references(&definition));
+            todo.extend(referenced_definitions(&definition));
             definitions.insert(name, definition);
         }
         let content = json!([paths, definitions]).to_string();
@@ -64,19 +64,21 @@ impl RemoteSpec {
     fn new_names(&self, existing: &Map<String, Value>) -> BTreeMap<String, String> {
         let mut names = BTreeMap::new();
         loop {
-            let differs = |(name, definition): &(&String, &Value)| {
-                let uses_renamed = || references(definition).iter().any(|used| names.contains_key(used));
+            let is_conflicting = |(name, definition): &(&String, &Value)| {
+                let uses_renamed = || referenced_definitions(definition).iter().any(|used| names.contains_key(used));
                 let same_name = existing.get(*name);
                 !names.contains_key(*name) && same_name.is_some_and(|other| other != *definition || uses_renamed())
             };
-            let conflicts: Vec<&String> = self.definitions.iter().filter(differs).map(|(name, _)| name).collect();
+            let conflicts: Vec<&String> =
+                self.definitions.iter().filter(is_conflicting).map(|(name, _)| name).collect();
             if conflicts.is_empty() {
                 return names;
             }
             for name in conflicts {
-                let is_free = |new: &String| !existing.contains_key(new) && !self.definitions.contains_key(new);
-                let new = (2..).map(|number: u32| format!("{name}_v{number}")).find(is_free);
-                names.insert(name.clone(), new.unwrap_or_default());
+                let is_free =
+                    |new_name: &String| !existing.contains_key(new_name) && !self.definitions.contains_key(new_name);
+                let new_name = (2..).map(|number: u32| format!("{name}_v{number}")).find(is_free);
+                names.insert(name.clone(), new_name.unwrap_or_default());
             }
         }
     }
@@ -154,27 +156,27 @@ fn convert_parameter(parameter: &mut Value) {
 }
 
 /// Returns the names of the definitions that a part of a document uses.
-fn references(part: &Value) -> BTreeSet<String> {
+fn referenced_definitions(part: &Value) -> BTreeSet<String> {
     let definition_name = |text: &str| text.strip_prefix(V2_PREFIX).map(str::to_owned);
     match part {
         Value::Object(map) => {
             let direct = map.get("$ref").and_then(Value::as_str).and_then(definition_name);
-            direct.into_iter().chain(map.values().flat_map(references)).collect()
+            direct.into_iter().chain(map.values().flat_map(referenced_definitions)).collect()
         }
-        Value::Array(items) => items.iter().flat_map(references).collect(),
+        Value::Array(items) => items.iter().flat_map(referenced_definitions).collect(),
         _ => BTreeSet::new(),
     }
 }
 
-fn for_each_reference(part: &mut Value, change: &mut impl FnMut(&mut String)) {
+fn for_each_reference(part: &mut Value, update: &mut impl FnMut(&mut String)) {
     match part {
         Value::Object(map) => {
             if let Some(Value::String(reference)) = map.get_mut("$ref") {
-                change(reference);
+                update(reference);
             }
-            map.values_mut().for_each(|value| for_each_reference(value, change));
+            map.values_mut().for_each(|value| for_each_reference(value, update));
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| for_each_reference(item, change)),
+        Value::Array(items) => items.iter_mut().for_each(|item| for_each_reference(item, update)),
         _ => {}
     }
 }
@@ -184,8 +186,8 @@ fn rename_references(part: &mut Value, names: &BTreeMap<String, String>) {
         return;
     }
     for_each_reference(part, &mut |reference| {
-        if let Some(new) = reference.strip_prefix(V2_PREFIX).and_then(|name| names.get(name)) {
-            *reference = format!("{V2_PREFIX}{new}");
+        if let Some(new_name) = reference.strip_prefix(V2_PREFIX).and_then(|name| names.get(name)) {
+            *reference = format!("{V2_PREFIX}{new_name}");
         }
     });
 }

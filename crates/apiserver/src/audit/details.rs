@@ -33,9 +33,12 @@ impl AuditDetails {
 
     /// Sets the identity of the object in the request's body.
     pub(crate) fn set_object(&self, object: &Value) {
-        let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default().to_owned();
-        let identity =
-            ObjectIdentity { name: text("name"), uid: text("uid"), resource_version: text("resourceVersion") };
+        let metadata_field = |key: &str| object["metadata"][key].as_str().unwrap_or_default().to_owned();
+        let identity = ObjectIdentity {
+            name: metadata_field("name"),
+            uid: metadata_field("uid"),
+            resource_version: metadata_field("resourceVersion"),
+        };
         self.0.lock().object = identity;
     }
 

@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Maximum size of a logged object in bytes. A larger object is omitted, and the event is annotated as truncated.
-const MAX_OBJECT: usize = 100 << 10;
+const MAX_OBJECT_BYTES: usize = 100 << 10;
 /// Maximum length of client-supplied text, in characters. Longer text is truncated.
-const MAX_TEXT: usize = 1024;
+const MAX_TEXT_CHARS: usize = 1024;
 /// Maximum length of an annotation from admission, in bytes. Longer values are truncated.
-const MAX_ANNOTATION: usize = 100 << 10;
+const MAX_ANNOTATION_BYTES: usize = 100 << 10;
 
 /// An audit event: what is known about a request at one stage.
 #[derive(Debug, Clone, Default)]
@@ -45,19 +45,19 @@ pub struct Event {
 impl Event {
     /// Returns the approximate size of the event in memory.
     pub(super) fn approximate_size(&self) -> usize {
-        let object = |o: &Option<Bytes>| o.as_ref().map_or(0, Bytes::len);
+        let object_size = |o: &Option<Bytes>| o.as_ref().map_or(0, Bytes::len);
         size_of::<Self>()
             + 512
             + self.uri.len()
             + self.user_agent.len()
             + self.details.size()
-            + object(&self.request_object)
-            + object(&self.response_object)
+            + object_size(&self.request_object)
+            + object_size(&self.response_object)
     }
 
     /// Returns the object, or empty bytes if it is too large.
     pub(super) fn empty_if_too_large(bytes: Bytes) -> Bytes {
-        if bytes.len() <= MAX_OBJECT { bytes } else { Bytes::new() }
+        if bytes.len() <= MAX_OBJECT_BYTES { bytes } else { Bytes::new() }
     }
 
     /// Returns the event as JSON.
@@ -114,7 +114,7 @@ impl Event {
         let from_admission = self.details.annotations_at(self.level);
         let mut annotations: BTreeMap<&str, &str> = BTreeMap::new();
         for (key, value) in &from_admission {
-            annotations.insert(key.as_str(), &value[..value.floor_char_boundary(MAX_ANNOTATION)]);
+            annotations.insert(key.as_str(), &value[..value.floor_char_boundary(MAX_ANNOTATION_BYTES)]);
         }
         if let Some((decision, reason)) = &self.decision {
             annotations.insert("authorization.k8s.io/decision", decision);
@@ -137,13 +137,18 @@ impl Event {
         if !self.uri.is_empty() {
             return Cow::Borrowed(&self.uri);
         }
-        let a = &self.attributes;
-        let mut uri =
-            if a.group.is_empty() { format!("/api/{}", a.version) } else { format!("/apis/{}/{}", a.group, a.version) };
-        if !a.namespace.is_empty() && a.resource != "namespaces" {
-            uri += &format!("/namespaces/{}", a.namespace);
+        let attributes = &self.attributes;
+        let mut uri = if attributes.group.is_empty() {
+            format!("/api/{}", attributes.version)
+        } else {
+            format!("/apis/{}/{}", attributes.group, attributes.version)
+        };
+        if !attributes.namespace.is_empty() && attributes.resource != "namespaces" {
+            uri += &format!("/namespaces/{}", attributes.namespace);
         }
-        for part in [&a.resource, &a.name, &a.subresource].into_iter().filter(|p| !p.is_empty()) {
+        for part in
+            [&attributes.resource, &attributes.name, &attributes.subresource].into_iter().filter(|p| !p.is_empty())
+        {
             uri += &format!("/{part}");
         }
         uri.into()
@@ -210,12 +215,12 @@ fn write_user(out: &mut Vec<u8>, user: &UserInfo) {
     object.finish();
 }
 
-/// Truncates client-supplied text to `MAX_TEXT` characters.
+/// Truncates client-supplied text to `MAX_TEXT_CHARS` characters.
 fn truncate(text: &str) -> &str {
-    if text.len() <= MAX_TEXT {
+    if text.len() <= MAX_TEXT_CHARS {
         return text;
     }
-    text.char_indices().nth(MAX_TEXT).map_or(text, |(end, _)| &text[..end])
+    text.char_indices().nth(MAX_TEXT_CHARS).map_or(text, |(end, _)| &text[..end])
 }
 
 #[cfg(test)]
@@ -249,7 +254,7 @@ mod tests {
             attributes,
             impersonated_user: Some(UserInfo { name: "joe".into(), ..UserInfo::default() }),
             source_ips: vec![IpAddr::from([192, 0, 2, 7]), IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])],
-            user_agent: "ü".repeat(MAX_TEXT + 1),
+            user_agent: "ü".repeat(MAX_TEXT_CHARS + 1),
             code: 201,
             request_object: Some(Bytes::from_static(br#"{"b":1,"a":{"d":null,"c":[1.5]}}"#)),
             response_object: Some(Bytes::new()),
@@ -260,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_has_all_fields() {
+    fn all_event_fields_are_serialized() {
         let expected = json!({
             "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "RequestResponse", "auditID": "id",
             "stage": "ResponseComplete", "requestURI": "/apis/apps/v1/namespaces/shop/deployments", "verb": "create",
@@ -268,7 +273,7 @@ mod tests {
                 "extra": {"scopes": ["view"]}},
             "impersonatedUser": {"username": "joe"},
             "sourceIPs": ["192.0.2.7", "::1"],
-            "userAgent": "ü".repeat(MAX_TEXT),
+            "userAgent": "ü".repeat(MAX_TEXT_CHARS),
             "objectRef": {"resource": "deployments", "apiVersion": "v1", "apiGroup": "apps", "namespace": "shop",
                 "name": "web", "uid": "1-2", "resourceVersion": "7"},
             "responseStatus": {"metadata": {}, "code": 201},
@@ -283,7 +288,7 @@ mod tests {
 
     #[test]
     fn serialization_matches_the_json_value() {
-        let failure = Status::forbidden("apps", "deployments", "web", &"x".repeat(MAX_TEXT + 1));
+        let failure = Status::forbidden("apps", "deployments", "web", &"x".repeat(MAX_TEXT_CHARS + 1));
         let forbidden = Event { code: 403, failure: Some(Box::new(failure)), ..complete_event() };
         for event in [complete_event(), forbidden, Event::default()] {
             let mut text = Vec::new();

@@ -72,9 +72,9 @@ pub(super) fn write_string(out: &mut Vec<u8>, text: &str) {
 }
 
 /// Appends an array of strings.
-pub(super) fn write_strings(out: &mut Vec<u8>, texts: &[String]) {
+pub(super) fn write_strings(out: &mut Vec<u8>, strings: &[String]) {
     out.push(b'[');
-    for (index, text) in texts.iter().enumerate() {
+    for (index, text) in strings.iter().enumerate() {
         if index > 0 {
             out.push(b',');
         }

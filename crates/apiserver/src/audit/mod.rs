@@ -108,7 +108,7 @@ impl Auditor {
         if config.level == Level::None {
             return None;
         }
-        let must_omit_bodies = config.level > Level::Metadata && self.has_credentials(attributes);
+        let must_omit_bodies = config.level > Level::Metadata && self.may_contain_credentials(attributes);
         let level = if must_omit_bodies { Level::Metadata } else { config.level };
         let attributes = Attributes { user: user.clone(), ..attributes.clone() };
         let now = self.clock.now();
@@ -137,14 +137,14 @@ impl Auditor {
     }
 
     /// Returns true if the bodies of the request or response may contain credentials.
-    fn has_credentials(&self, a: &Attributes) -> bool {
-        if !a.is_resource() {
+    fn may_contain_credentials(&self, attributes: &Attributes) -> bool {
+        if !attributes.is_resource() {
             return false;
         }
-        self.kinds.find(&a.group, &a.version, &a.resource).is_none_or(|resource| {
+        self.kinds.find(&attributes.group, &attributes.version, &attributes.resource).is_none_or(|resource| {
             let def = resource.def();
             let has_credentials_body =
-                def.subresource(&a.subresource).is_some_and(|sub| sub.group == CREDENTIALS_GROUP);
+                def.subresource(&attributes.subresource).is_some_and(|sub| sub.group == CREDENTIALS_GROUP);
             def.encrypted || def.group == CREDENTIALS_GROUP || has_credentials_body
         })
     }

@@ -110,19 +110,19 @@ struct GroupResources {
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-struct PolicyFile {
+struct RawPolicy {
     api_version: String,
     kind: String,
     #[serde(rename = "metadata")]
     _metadata: Value,
-    rules: Vec<RuleFile>,
+    rules: Vec<RawRule>,
     omit_stages: Vec<String>,
     omit_managed_fields: bool,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-struct RuleFile {
+struct RawRule {
     level: String,
     users: Vec<String>,
     user_groups: Vec<String>,
@@ -148,7 +148,7 @@ impl Policy {
     /// # Errors
     /// If the policy is invalid. The error names the first invalid field.
     pub fn parse(text: &str) -> Result<Self, PolicyError> {
-        let file: PolicyFile = serde_saphyr::from_str(text).map_err(|e| PolicyError(e.to_string()))?;
+        let file: RawPolicy = serde_saphyr::from_str(text).map_err(|e| PolicyError(e.to_string()))?;
         if file.api_version != API_VERSION || file.kind != "Policy" {
             let found = format!("{}, {}", file.api_version, file.kind);
             return Err(PolicyError(format!("must be apiVersion {API_VERSION}, kind Policy, not {found}")));
@@ -156,10 +156,11 @@ impl Policy {
         if file.rules.is_empty() {
             return Err(PolicyError("rules: Required value: a policy without rules logs nothing".into()));
         }
-        let omit = parse_stages(&file.omit_stages, "omitStages")?;
+        let omit_stages = parse_stages(&file.omit_stages, "omitStages")?;
         let rules = file.rules.into_iter().enumerate();
-        let rules = rules.map(|(i, rule)| validate_rule(rule, &format!("rules[{i}]"), omit, file.omit_managed_fields));
-        Ok(Self { rules: rules.collect::<Result<_, _>>()?, omit_stages: omit })
+        let rules =
+            rules.map(|(i, rule)| validate_rule(rule, &format!("rules[{i}]"), omit_stages, file.omit_managed_fields));
+        Ok(Self { rules: rules.collect::<Result<_, _>>()?, omit_stages })
     }
 
     /// Returns the default policy.
@@ -171,19 +172,20 @@ impl Policy {
     }
 
     /// Returns the settings of the first matching rule. If no rule matches, the request is not logged.
-    pub fn evaluate(&self, a: &Attributes) -> RequestAuditConfig {
-        self.evaluate_for(&a.user, a)
+    pub fn evaluate(&self, attributes: &Attributes) -> RequestAuditConfig {
+        self.evaluate_for(&attributes.user, attributes)
     }
 
     /// Like [`Self::evaluate`], but takes the user separately, because the attributes may not contain it yet.
-    pub(super) fn evaluate_for(&self, user: &UserInfo, a: &Attributes) -> RequestAuditConfig {
-        let none = RequestAuditConfig { level: Level::None, omit_stages: self.omit_stages, omit_managed_fields: false };
-        self.rules.iter().find(|rule| rule.matches(user, a)).map_or(none, |rule| rule.config)
+    pub(super) fn evaluate_for(&self, user: &UserInfo, attributes: &Attributes) -> RequestAuditConfig {
+        let not_logged =
+            RequestAuditConfig { level: Level::None, omit_stages: self.omit_stages, omit_managed_fields: false };
+        self.rules.iter().find(|rule| rule.matches(user, attributes)).map_or(not_logged, |rule| rule.config)
     }
 }
 
 fn validate_rule(
-    rule: RuleFile,
+    rule: RawRule,
     field: &str,
     policy_omit_stages: Stages,
     omit_managed_fields: bool,
@@ -264,35 +266,39 @@ fn is_empty_or_contains(list: &[String], value: &str) -> bool {
 }
 
 impl Rule {
-    fn matches(&self, user: &UserInfo, a: &Attributes) -> bool {
-        if !is_empty_or_contains(&self.users, &user.name) || !is_empty_or_contains(&self.verbs, &a.verb) {
+    fn matches(&self, user: &UserInfo, attributes: &Attributes) -> bool {
+        if !is_empty_or_contains(&self.users, &user.name) || !is_empty_or_contains(&self.verbs, &attributes.verb) {
             return false;
         }
         if !self.groups.is_empty() && !self.groups.iter().any(|g| user.is_in(g)) {
             return false;
         }
         if !self.namespaces.is_empty() || !self.resources.is_empty() {
-            return a.is_resource() && is_empty_or_contains(&self.namespaces, &a.namespace) && self.matches_resource(a);
+            return attributes.is_resource()
+                && is_empty_or_contains(&self.namespaces, &attributes.namespace)
+                && self.matches_resource(attributes);
         }
-        self.paths.is_empty() || (!a.is_resource() && self.paths.iter().any(|pattern| path_matches(pattern, &a.path)))
+        self.paths.is_empty()
+            || (!attributes.is_resource() && self.paths.iter().any(|pattern| path_matches(pattern, &attributes.path)))
     }
 
-    fn matches_resource(&self, a: &Attributes) -> bool {
-        self.resources.is_empty() || self.resources.iter().any(|entry| entry.group == a.group && entry.matches(a))
+    fn matches_resource(&self, attributes: &Attributes) -> bool {
+        self.resources.is_empty()
+            || self.resources.iter().any(|entry| entry.group == attributes.group && entry.matches(attributes))
     }
 }
 
 impl GroupResources {
-    fn matches(&self, a: &Attributes) -> bool {
+    fn matches(&self, attributes: &Attributes) -> bool {
         if self.resources.is_empty() {
             return true;
         }
-        is_empty_or_contains(&self.resource_names, &a.name)
+        is_empty_or_contains(&self.resource_names, &attributes.name)
             && self.resources.iter().any(|pattern| match pattern.split_once('/') {
-                None => pattern == "*" || (a.subresource.is_empty() && *pattern == a.resource),
-                Some(("*", sub)) => !a.subresource.is_empty() && sub == a.subresource,
-                Some((resource, "*")) => resource == a.resource,
-                Some((resource, sub)) => resource == a.resource && sub == a.subresource,
+                None => pattern == "*" || (attributes.subresource.is_empty() && *pattern == attributes.resource),
+                Some(("*", sub)) => !attributes.subresource.is_empty() && sub == attributes.subresource,
+                Some((resource, "*")) => resource == attributes.resource,
+                Some((resource, sub)) => resource == attributes.resource && sub == attributes.subresource,
             })
     }
 }
@@ -317,23 +323,23 @@ mod tests {
         refused: String,
     }
 
-    fn attributes(line: &str) -> Attributes {
+    fn parse_request(line: &str) -> Attributes {
         let words: Vec<&str> = line.split_whitespace().collect();
         let mut user_parts = words[0].split(',').map(str::to_owned);
         let user =
             UserInfo { name: user_parts.next().expect("a user"), groups: user_parts.collect(), ..UserInfo::default() };
-        let mut a = Attributes { user, verb: words[1].into(), ..Attributes::default() };
+        let mut attributes = Attributes { user, verb: words[1].into(), ..Attributes::default() };
         if words[2].starts_with('/') {
-            a.path = words[2].into();
-            return a;
+            attributes.path = words[2].into();
+            return attributes;
         }
         let mut resource_parts = words[2].split('/').map(str::to_owned);
-        a.group = resource_parts.next().filter(|g| g != "core").unwrap_or_default();
-        a.resource = resource_parts.next().expect("a resource");
-        a.subresource = resource_parts.next().unwrap_or_default();
-        a.namespace = words.get(3).copied().filter(|n| *n != "-").unwrap_or_default().into();
-        a.name = words.get(4).copied().unwrap_or_default().into();
-        a
+        attributes.group = resource_parts.next().filter(|g| g != "core").unwrap_or_default();
+        attributes.resource = resource_parts.next().expect("a resource");
+        attributes.subresource = resource_parts.next().unwrap_or_default();
+        attributes.namespace = words.get(3).copied().filter(|n| *n != "-").unwrap_or_default().into();
+        attributes.name = words.get(4).copied().unwrap_or_default().into();
+        attributes
     }
 
     #[test]
@@ -353,7 +359,7 @@ mod tests {
             };
             assert!(case.refused.is_empty(), "{}: the invalid policy was accepted", case.name);
             for (line, expected) in case.requests {
-                let config = policy.evaluate(&attributes(&line));
+                let config = policy.evaluate(&parse_request(&line));
                 let mut actual = config.level.as_str().to_owned();
                 for stage in Stage::ALL.into_iter().filter(|s| config.omit_stages.contains(*s)) {
                     actual += &format!(" -{}", stage.as_str());

@@ -96,11 +96,11 @@ impl RotatingFile {
         let log_error = |error: &io::Error| tracing::warn!(%error, "cannot delete old files of the audit log");
         let mut backups = list_backups(&self.settings.path).inspect_err(log_error).unwrap_or_default();
         backups.sort();
-        let too_many = backups.len().saturating_sub(self.settings.max_backups);
-        let oldest = self.clock.now().saturating_sub(self.settings.max_age).unwrap_or(Timestamp::MIN);
-        let oldest = backup_path(&self.settings.path, oldest);
+        let excess_count = backups.len().saturating_sub(self.settings.max_backups);
+        let cutoff = self.clock.now().saturating_sub(self.settings.max_age).unwrap_or(Timestamp::MIN);
+        let cutoff = backup_path(&self.settings.path, cutoff);
         for (i, path) in backups.iter().enumerate() {
-            if i < too_many || *path < oldest {
+            if i < excess_count || *path < cutoff {
                 match std::fs::remove_file(path) {
                     Err(error) if error.kind() != ErrorKind::NotFound => log_error(&error),
                     _ => {}
@@ -113,19 +113,19 @@ impl RotatingFile {
 /// Splits the text at line ends into a first chunk of at most `first_limit` bytes and further chunks of at most
 /// `later_limit` bytes. A line that exceeds the limit gets its own chunk.
 fn split_lines(lines: &[u8], first_limit: u64, later_limit: u64) -> Vec<&[u8]> {
-    let (mut out, mut start, mut limit) = (Vec::new(), 0, first_limit);
+    let (mut chunks, mut start, mut limit) = (Vec::new(), 0, first_limit);
     let mut end = 0;
     for line in lines.split_inclusive(|b| *b == b'\n') {
         if (end + line.len() - start) as u64 > limit && end > start {
-            out.push(&lines[start..end]);
+            chunks.push(&lines[start..end]);
             (start, limit) = (end, later_limit);
         }
         end += line.len();
     }
     if end > start {
-        out.push(&lines[start..end]);
+        chunks.push(&lines[start..end]);
     }
-    out
+    chunks
 }
 
 fn open(path: &Path) -> io::Result<(File, Metadata)> {
@@ -191,7 +191,7 @@ mod tests {
         Arc::new(FixedClock::new("2026-01-02T03:04:05Z".parse().expect("a time")))
     }
 
-    fn sizes(dir: &Path) -> Vec<(String, u64)> {
+    fn file_sizes(dir: &Path) -> Vec<(String, u64)> {
         let entries = std::fs::read_dir(dir.join("logs")).expect("a directory").map(|e| e.expect("an entry"));
         let mut all: Vec<_> = entries
             .map(|e| (e.file_name().to_string_lossy().into_owned(), e.metadata().expect("a size").len()))
@@ -201,13 +201,13 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_bounded_in_size_number_and_age() {
+    fn rotation_limits_file_size_count_and_age() {
         let (dir, clock) = (tempfile::tempdir().expect("a directory"), clock());
         let mut log = open_log(dir.path(), &clock);
         // Writes 35 lines of 10 bytes at once. A file holds 100 bytes, and two rotated files are kept besides
         // the current one.
         log.append("123456789\n".repeat(35).as_bytes()).expect("written");
-        let found = sizes(dir.path());
+        let found = file_sizes(dir.path());
         assert_eq!(found.len(), 3, "{found:?}");
         assert!(found.iter().all(|(_, size)| *size <= 100), "{found:?}");
         assert_eq!(found.iter().map(|(_, size)| size).sum::<u64>(), 250, "{found:?}");
@@ -215,7 +215,7 @@ mod tests {
         clock.advance(Duration::from_secs(25 * 3600));
         drop(log);
         let mut log = open_log(dir.path(), &clock);
-        assert_eq!(sizes(dir.path()).len(), 1, "expired files are also deleted at startup");
+        assert_eq!(file_sizes(dir.path()).len(), 1, "expired files are also deleted at startup");
         log.append(b"x\n").expect("written");
         let text = std::fs::read_to_string(dir.path().join("logs/audit.log")).expect("text");
         assert!(text.ends_with("123456789\n\nx\n"), "the first write after a restart starts a new line: {text:?}");

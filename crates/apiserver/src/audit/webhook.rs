@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failed_batch_is_retried_and_finally_dropped() {
+    async fn failed_batch_is_retried_and_eventually_dropped() {
         let (endpoint, webhook, cancel, task) = start(4);
         webhook.push(Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;

@@ -122,24 +122,24 @@ impl KindCache {
     fn replace_state(&self, state: &mut State, objects: Objects, revision: u64) {
         // The new window starts beyond the position of every open watcher, so that no watcher mistakes it for the old
         // window.
-        let first = state.window.end() + 1;
-        *state = State { objects, window: Window::new(revision, first, self.bounds), filled_at: revision };
+        let first_index = state.window.end() + 1;
+        *state = State { objects, window: Window::new(revision, first_index, self.bounds), filled_at: revision };
         self.changed.store(revision, Ordering::Release);
     }
 
     /// Applies the changes of one revision. `now` is the current time in seconds.
     pub(super) fn apply(&self, changes: impl IntoIterator<Item = (Bytes, Option<Object>)>, revision: u64, now: i64) {
-        let mut s = self.state.write();
-        if revision <= s.filled_at {
+        let mut state = self.state.write();
+        if revision <= state.filled_at {
             return;
         }
         for (suffix, current) in changes {
             let previous = match &current {
-                Some(object) => s.objects.insert(suffix.clone(), object.clone()),
-                None => s.objects.remove(&suffix),
+                Some(object) => state.objects.insert(suffix.clone(), object.clone()),
+                None => state.objects.remove(&suffix),
             };
             if current.is_some() || previous.is_some() {
-                s.window.push(Change::new(suffix, current, previous, revision), now);
+                state.window.push(Change::new(suffix, current, previous, revision), now);
             }
         }
         self.changed.store(revision, Ordering::Release);
@@ -163,18 +163,18 @@ impl KindCache {
     /// Returns the current state. `applied` is the revision that all caches have reached, and must be read *before*
     /// this call: the state contains every change up to it, and possibly later changes of this kind.
     pub fn snapshot(&self, applied: u64) -> Snapshot {
-        let s = self.state.read();
-        Snapshot { revision: applied.max(self.changed_at()), objects: s.objects.clone() }
+        let state = self.state.read();
+        Snapshot { revision: applied.max(self.changed_at()), objects: state.objects.clone() }
     }
 
     /// Returns the state at an older revision, or `None` if it is older than the window.
     pub fn snapshot_at(&self, revision: u64) -> Option<Snapshot> {
-        let s = self.state.read();
-        if revision < s.window.base() {
+        let state = self.state.read();
+        if revision < state.window.base() {
             return None;
         }
-        let mut objects = s.objects.clone();
-        for change in s.window.changes_since(revision) {
+        let mut objects = state.objects.clone();
+        for change in state.window.changes_since(revision) {
             match &change.previous {
                 Some(object) => objects.insert(change.suffix.clone(), object.clone()),
                 None => objects.remove(&change.suffix),
@@ -195,8 +195,8 @@ impl KindCache {
 
     /// Returns the current state and the index of the next change.
     pub(super) fn snapshot_and_position(&self, applied: u64) -> (Snapshot, u64) {
-        let s = self.state.read();
-        (Snapshot { revision: applied.max(self.changed_at()), objects: s.objects.clone() }, s.window.end())
+        let state = self.state.read();
+        (Snapshot { revision: applied.max(self.changed_at()), objects: state.objects.clone() }, state.window.end())
     }
 
     /// Copies up to `limit` changes, starting at `position`. Returns false if they were dropped.

@@ -128,13 +128,13 @@ impl Caches {
     /// Applies all changes after the revision `loaded_revision` until the store stops. Reloads the caches if the watch
     /// falls behind.
     pub async fn run(&self, store: Arc<dyn Store>, loaded_revision: u64) {
-        let mut from = loaded_revision;
+        let mut start_revision = loaded_revision;
         loop {
-            match self.follow(store.as_ref(), from).await {
+            match self.follow(store.as_ref(), start_revision).await {
                 Error::Stopped => return,
                 error => tracing::debug!(%error, "the watch of the store fell behind; reloading the caches"),
             }
-            from = self.fill(store.view().as_ref());
+            start_revision = self.fill(store.view().as_ref());
         }
     }
 

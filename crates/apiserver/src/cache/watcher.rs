@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 /// Number of changes that are read from the window at a time, enough to fill a large write.
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 
 /// An item of a watch.
 #[derive(Debug, Clone)]
@@ -174,7 +174,7 @@ impl Watcher {
         let WatcherOptions { prefix, selector, .. } = &self.options;
         let candidates = initial.snapshot.objects.candidates(prefix, start.as_deref(), selector);
         for (taken, (suffix, object)) in candidates.enumerate() {
-            if taken == BATCH {
+            if taken == BATCH_SIZE {
                 initial.next = Some(suffix.clone());
                 break;
             }
@@ -192,10 +192,10 @@ impl Watcher {
     fn take_changes(&mut self, out: &mut Vec<WatcherEvent>) -> Result<(), Status> {
         loop {
             let mut changes = std::mem::take(&mut self.scratch);
-            if !self.cache.read(self.position, BATCH, &mut changes) {
+            if !self.cache.read(self.position, BATCH_SIZE, &mut changes) {
                 return Err(too_old(self.delivered_revision, self.cache.oldest()));
             }
-            let is_last_batch = changes.len() < BATCH;
+            let is_last_batch = changes.len() < BATCH_SIZE;
             self.position += changes.len() as u64;
             for change in changes.drain(..) {
                 if change.revision <= self.start_revision || !change.suffix.starts_with(self.options.prefix.as_bytes())
@@ -219,9 +219,9 @@ impl Watcher {
     fn bookmark(&mut self, out: &mut Vec<WatcherEvent>) -> Result<(), Status> {
         let applied = self.caches.applied();
         self.take_changes(out)?;
-        let last = self.options.deadline - LAST_BOOKMARK_MARGIN;
-        self.last_bookmark_sent = self.bookmark_at >= last;
-        self.bookmark_at = (self.bookmark_at + BOOKMARK_INTERVAL).min(last);
+        let last_bookmark_at = self.options.deadline - LAST_BOOKMARK_MARGIN;
+        self.last_bookmark_sent = self.bookmark_at >= last_bookmark_at;
+        self.bookmark_at = (self.bookmark_at + BOOKMARK_INTERVAL).min(last_bookmark_at);
         if out.is_empty() {
             out.push(WatcherEvent::Bookmark(applied.max(self.delivered_revision), false));
         }

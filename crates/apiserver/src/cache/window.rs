@@ -55,7 +55,7 @@ impl Change {
         *self.frames.lock() = Vec::new();
     }
 
-    fn weight(&self) -> usize {
+    fn approximate_size(&self) -> usize {
         let len = |o: &Option<Object>| o.as_ref().map_or(0, |o| o.bytes.len());
         // The previous state is shared with the preceding change or the initial list, so count only the larger state.
         len(&self.previous).max(len(&self.current)) + 256
@@ -110,7 +110,7 @@ impl Window {
 
     /// Appends a change at `now` (seconds), and drops changes that exceed the limits.
     pub fn push(&mut self, change: Change, now: i64) {
-        self.bytes += change.weight();
+        self.bytes += change.approximate_size();
         self.changes.push_back((now, Arc::new(change)));
         if let Some(at) = self.changes.len().checked_sub(MAX_CHANGES_WITH_FRAMES) {
             self.changes[at].1.drop_frames();
@@ -124,7 +124,7 @@ impl Window {
             if self.bytes <= self.bounds.bytes && now - at <= self.bounds.age {
                 break;
             }
-            self.bytes -= oldest.weight();
+            self.bytes -= oldest.approximate_size();
             self.base = oldest.revision;
             self.changes.pop_front();
             self.first += 1;
@@ -160,38 +160,38 @@ mod tests {
 
     #[test]
     fn drops_changes_by_age_and_reports_them_as_gone() {
-        let mut w = Window::new(10, 0, Bounds { bytes: 1 << 20, age: 300 });
+        let mut window = Window::new(10, 0, Bounds { bytes: 1 << 20, age: 300 });
         for (revision, at) in [(11, 0), (15, 100), (20, 350)] {
-            w.push(change(revision), at);
+            window.push(change(revision), at);
         }
-        assert_eq!(w.base(), 11, "the change at second 0 is too old at second 350");
-        assert_eq!(w.index_after(10), None);
-        assert_eq!(w.index_after(11), Some(1));
-        assert_eq!(w.index_after(15), Some(2));
-        assert_eq!(w.index_after(99), Some(3));
+        assert_eq!(window.base(), 11, "the change at second 0 is too old at second 350");
+        assert_eq!(window.index_after(10), None);
+        assert_eq!(window.index_after(11), Some(1));
+        assert_eq!(window.index_after(15), Some(2));
+        assert_eq!(window.index_after(99), Some(3));
         let mut out = Vec::new();
-        assert!(!w.read(0, 9, &mut out), "index 0 is gone");
-        assert!(w.read(1, 9, &mut out));
+        assert!(!window.read(0, 9, &mut out), "index 0 is gone");
+        assert!(window.read(1, 9, &mut out));
         assert_eq!(out.iter().map(|c| c.revision).collect::<Vec<_>>(), [15, 20]);
     }
 
     #[test]
     fn drops_old_changes_without_a_new_change() {
-        let mut w = Window::new(10, 0, Bounds { bytes: 1 << 20, age: 300 });
-        w.push(change(11), 0);
-        w.drop_old_changes(300);
-        assert_eq!(w.base(), 10);
-        w.drop_old_changes(301);
-        assert_eq!((w.base(), w.end(), w.index_after(11)), (11, 1, Some(1)));
+        let mut window = Window::new(10, 0, Bounds { bytes: 1 << 20, age: 300 });
+        window.push(change(11), 0);
+        window.drop_old_changes(300);
+        assert_eq!(window.base(), 10);
+        window.drop_old_changes(301);
+        assert_eq!((window.base(), window.end(), window.index_after(11)), (11, 1, Some(1)));
     }
 
     #[test]
     fn drops_changes_by_size() {
-        let mut w = Window::new(0, 0, Bounds { bytes: 600, age: 300 });
+        let mut window = Window::new(0, 0, Bounds { bytes: 600, age: 300 });
         for revision in 1..=5 {
-            w.push(change(revision), 0);
+            window.push(change(revision), 0);
         }
-        assert_eq!((w.base(), w.end()), (3, 5));
+        assert_eq!((window.base(), window.end()), (3, 5));
     }
 
     #[test]

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiters_receive_the_failure_of_a_call_but_not_its_cancellation() {
+    async fn waiters_fail_if_the_call_fails_but_not_if_it_is_cancelled() {
         let cache = ConversionCache::default();
         let mut slots = vec![None];
         for fails in [true, false] {

@@ -23,8 +23,8 @@ pub(crate) async fn list_page(
     options: &ListOptions,
 ) -> Result<ListPage, Status> {
     let start = options.start.as_deref().map(str::as_bytes);
-    let is_named = |object: &Object| selector.name().is_none_or(|name| object.metadata.name == name);
-    let found = snapshot.range(prefix, start).filter(|(_, object)| is_named(object));
+    let matches_name = |object: &Object| selector.name().is_none_or(|name| object.metadata.name == name);
+    let found = snapshot.range(prefix, start).filter(|(_, object)| matches_name(object));
     let (suffixes, stored): (Vec<Bytes>, Vec<Object>) = found.map(|(s, o)| (s.clone(), o.clone())).unzip();
     let limit = if options.limit == 0 { usize::MAX } else { options.limit };
     let mut page =

@@ -105,13 +105,13 @@ impl Converter {
             return Ok(objects);
         };
         let is_storage_version = resource.api_version() == storage.api_version();
-        let is_plain = |object: &Object| is_storage_version && storage.is_plain(&object.bytes);
-        if objects.iter().all(is_plain) {
+        let needs_no_conversion = |object: &Object| is_storage_version && storage.is_plain(&object.bytes);
+        if objects.iter().all(needs_no_conversion) {
             return Ok(objects);
         }
         let keys: Vec<Key> = objects.iter().map(|object| Key::new(resource, object)).collect();
         let mut converted: Vec<Option<Object>> =
-            objects.iter().map(|object| is_plain(object).then(|| object.clone())).collect();
+            objects.iter().map(|object| needs_no_conversion(object).then(|| object.clone())).collect();
         while converted.iter().any(Option::is_none) {
             let claim = self.cache.claim(&keys, &mut converted);
             let claimed: Vec<Object> = claim.indexes().iter().map(|index| objects[*index].clone()).collect();
@@ -189,11 +189,11 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn calls_are_bounded_in_number_and_size() {
+    fn objects_per_call_are_limited_by_count_and_total_size() {
         let object = |size: usize| Object { metadata: Arc::default(), revision: 1, bytes: Bytes::from(vec![0; size]) };
-        let sizes = |objects| split_into_calls(objects).iter().map(Vec::len).collect::<Vec<_>>();
-        assert_eq!(sizes(vec![object(10); 1001]), [500, 500, 1]);
-        assert_eq!(sizes(vec![object(MAX_BYTES), object(1), object(1), object(2 * MAX_BYTES)]), [1, 2, 1]);
-        assert_eq!(sizes(Vec::new()), [0; 0]);
+        let objects_per_call = |objects| split_into_calls(objects).iter().map(Vec::len).collect::<Vec<_>>();
+        assert_eq!(objects_per_call(vec![object(10); 1001]), [500, 500, 1]);
+        assert_eq!(objects_per_call(vec![object(MAX_BYTES), object(1), object(1), object(2 * MAX_BYTES)]), [1, 2, 1]);
+        assert_eq!(objects_per_call(Vec::new()), [0; 0]);
     }
 }

@@ -104,15 +104,15 @@ impl WatchConversion {
             WatcherEvent::Change(_, change) => {
                 let current = change.current.as_ref().and_then(|_| converted.next());
                 let previous = change.previous.as_ref().and_then(|_| converted.next());
-                let is_same = changed_objects(&change)
+                let is_unchanged = changed_objects(&change)
                     .zip(current.iter().chain(&previous))
                     .all(|(stored, object)| Arc::ptr_eq(&stored.metadata, &object.metadata));
                 // An event that conversion did not change can share its encoded frames with other watches.
-                let change = match is_same {
+                let change = match is_unchanged {
                     true => change,
                     false => Arc::new(Change::new(change.suffix.clone(), current, previous, change.revision)),
                 };
-                self.selector.event_type(&change).map(|kind| WatcherEvent::Change(kind, change))
+                self.selector.event_type(&change).map(|event_type| WatcherEvent::Change(event_type, change))
             }
             WatcherEvent::Bookmark(..) => Some(event),
         }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 /// The default priority levels of type Limited: name, shares, lendable percentage, queues and hand size. A level with
 /// no queues rejects requests instead of queuing them.
-const LIMITED: [(&str, u32, u32, u32, u32); 7] = [
+const LIMITED_LEVELS: [(&str, u32, u32, u32, u32); 7] = [
     ("system", 30, 33, 64, 6),
     ("node-high", 40, 25, 64, 6),
     ("leader-election", 10, 0, 16, 4),
@@ -44,7 +44,7 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
 fn levels() -> Vec<Value> {
     let level = |name: &str, spec: Value| object("PriorityLevelConfiguration", name, spec);
     let exempt = json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}});
-    let limited = LIMITED.into_iter().map(|(name, shares, lendable, queues, hand_size)| {
+    let limited = LIMITED_LEVELS.into_iter().map(|(name, shares, lendable, queues, hand_size)| {
         let response = if queues == 0 {
             json!({"type": "Reject"})
         } else {
@@ -71,12 +71,12 @@ fn service_account_subjects(names: &[&str]) -> Value {
     names.iter().map(account).collect()
 }
 
-fn resource_rule(verbs: &[&str], group: &str, names: &[&str], namespaces: &[&str], cluster: bool) -> Value {
-    let mut rule = json!({"verbs": verbs, "apiGroups": [group], "resources": names});
+fn resource_rule(verbs: &[&str], group: &str, resources: &[&str], namespaces: &[&str], cluster_scope: bool) -> Value {
+    let mut rule = json!({"verbs": verbs, "apiGroups": [group], "resources": resources});
     if !namespaces.is_empty() {
         rule["namespaces"] = json!(namespaces);
     }
-    if cluster {
+    if cluster_scope {
         rule["clusterScope"] = true.into();
     }
     rule

@@ -38,14 +38,14 @@ pub(super) fn uid_header(uid: Option<&str>) -> Option<HeaderValue> {
 }
 
 /// The shares of a priority level, before their conversion to seats.
-struct Shares {
+struct LevelShares {
     level: PriorityLevel,
     shares: usize,
     lendable: usize,
     borrowing: Option<usize>,
 }
 
-impl Shares {
+impl LevelShares {
     fn from_api(configuration: PriorityLevelConfiguration) -> Option<Self> {
         let spec = configuration.spec?;
         let number = |n: Option<i32>, default: usize| n.and_then(|n| usize::try_from(n).ok()).unwrap_or(default);
@@ -81,9 +81,9 @@ impl Shares {
 
 /// Distributes `capacity` seats among the priority levels.
 pub(super) fn allocate_seats(configurations: Vec<PriorityLevelConfiguration>, capacity: usize) -> Vec<PriorityLevel> {
-    let shares: Vec<Shares> = configurations.into_iter().filter_map(Shares::from_api).collect();
+    let shares: Vec<LevelShares> = configurations.into_iter().filter_map(LevelShares::from_api).collect();
     let total: usize = shares.iter().map(|s| s.shares).sum::<usize>().max(1);
-    let seats = |s: Shares| {
+    let seats = |s: LevelShares| {
         let nominal = capacity.saturating_mul(s.shares).div_ceil(total);
         let percent = |p: usize| (nominal.saturating_mul(p) + 50) / 100;
         let (lendable, borrowing_limit) = (percent(s.lendable.min(100)), s.borrowing.map(percent));

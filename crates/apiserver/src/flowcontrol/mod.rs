@@ -30,8 +30,8 @@ const SCHEMAS: &str = "flowschemas";
 const LEVELS: &str = "prioritylevelconfigurations";
 /// Maximum time that a request waits for a seat. The request's own deadline may expire earlier.
 const REQUEST_WAIT_LIMIT: Duration = Duration::from_secs(15);
-static SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
-static LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
+static SCHEMA_UID_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
+static LEVEL_UID_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
 /// The priority levels and flow schemas at one revision.
 #[derive(Debug, Default)]
@@ -101,7 +101,9 @@ pub(crate) struct Classification {
 impl Classification {
     /// Moves the UIDs into the headers of the response.
     pub(crate) fn add_headers(&mut self, headers: &mut HeaderMap) {
-        for (name, uid) in [(&SCHEMA_UID, self.flow_schema_uid.take()), (&LEVEL_UID, self.priority_level_uid.take())] {
+        for (name, uid) in
+            [(&SCHEMA_UID_HEADER, self.flow_schema_uid.take()), (&LEVEL_UID_HEADER, self.priority_level_uid.take())]
+        {
             if let Some(uid) = uid {
                 headers.insert(name, uid);
             }

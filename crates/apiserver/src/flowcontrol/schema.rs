@@ -7,8 +7,8 @@ use k8s_openapi::api::flowcontrol::v1::{
 };
 use kybern_api::attributes::{Attributes, UserInfo};
 
-const ALL: &str = "*";
-const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
+const WILDCARD: &str = "*";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 /// The sort key for the order of precedence.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,34 +70,34 @@ impl Schema {
 
 fn matches_subject(subject: &Subject, user: &UserInfo) -> bool {
     if let Some(subject_user) = &subject.user {
-        return subject_user.name == ALL || subject_user.name == user.name;
+        return subject_user.name == WILDCARD || subject_user.name == user.name;
     }
     if let Some(group) = &subject.group {
-        return group.name == ALL || user.is_in(&group.name);
+        return group.name == WILDCARD || user.is_in(&group.name);
     }
     let Some(account) = &subject.service_account else { return false };
-    let parsed = user.name.strip_prefix(SERVICE_ACCOUNT).and_then(|n| n.split_once(':'));
-    parsed.is_some_and(|(ns, name)| ns == account.namespace && (account.name == ALL || name == account.name))
+    let parsed = user.name.strip_prefix(SERVICE_ACCOUNT_PREFIX).and_then(|n| n.split_once(':'));
+    parsed.is_some_and(|(ns, name)| ns == account.namespace && (account.name == WILDCARD || name == account.name))
 }
 
-fn contains_or_all(list: &[String], value: &str) -> bool {
-    list.iter().any(|l| l == ALL || l == value)
+fn contains_value_or_wildcard(list: &[String], value: &str) -> bool {
+    list.iter().any(|l| l == WILDCARD || l == value)
 }
 
 fn matches_resource_rule(rule: &ResourcePolicyRule, request: &Attributes) -> bool {
     let sub = request.subresource.as_str();
     let matches_resource = |rule: &String| match rule.split_once('/') {
         Some((resource, subresource)) => resource == request.resource && subresource == sub,
-        None => rule == ALL || sub.is_empty() && *rule == request.resource,
+        None => rule == WILDCARD || sub.is_empty() && *rule == request.resource,
     };
     let is_in_scope = if request.namespace.is_empty() {
         rule.cluster_scope.unwrap_or(false)
     } else {
-        contains_or_all(rule.namespaces.as_deref().unwrap_or_default(), &request.namespace)
+        contains_value_or_wildcard(rule.namespaces.as_deref().unwrap_or_default(), &request.namespace)
     };
     is_in_scope
-        && contains_or_all(&rule.verbs, &request.verb)
-        && contains_or_all(&rule.api_groups, &request.group)
+        && contains_value_or_wildcard(&rule.verbs, &request.verb)
+        && contains_value_or_wildcard(&rule.api_groups, &request.group)
         && rule.resources.iter().any(matches_resource)
 }
 
@@ -106,7 +106,7 @@ fn matches_non_resource_rule(rule: &NonResourcePolicyRule, request: &Attributes)
         Some(prefix) => request.path.starts_with(prefix),
         None => *url == request.path,
     };
-    contains_or_all(&rule.verbs, &request.verb) && rule.non_resource_urls.iter().any(covers)
+    contains_value_or_wildcard(&rule.verbs, &request.verb) && rule.non_resource_urls.iter().any(covers)
 }
 
 #[cfg(test)]
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn subjects_are_users_groups_and_service_accounts() {
+    fn subjects_match_users_groups_and_service_accounts() {
         let rule = json!([{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "clusterScope": true, "namespaces": ["*"]}]);
         let matches = |subject: Value, name: &str| {
             let flow_schema = schema(&json!({"subjects": [subject], "resourceRules": rule}));
@@ -162,14 +162,14 @@ mod tests {
         let flow_schema = schema(&json!({"subjects": subjects,
             "resourceRules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods", "pods/status"], "namespaces": ["a"]}],
             "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/logs/*"]}]}));
-        let matches =
+        let matches_resource =
             |verb, resource, namespace| flow_schema.matches(&user("joe"), &request(verb, resource, namespace));
-        assert!(matches("get", "pods", "a") && matches("get", "pods/status", "a"));
+        assert!(matches_resource("get", "pods", "a") && matches_resource("get", "pods/status", "a"));
         assert!(
-            !matches("list", "pods", "a")
-                && !matches("get", "pods/log", "a")
-                && !matches("get", "pods", "b")
-                && !matches("get", "pods", "")
+            !matches_resource("list", "pods", "a")
+                && !matches_resource("get", "pods/log", "a")
+                && !matches_resource("get", "pods", "b")
+                && !matches_resource("get", "pods", "")
         );
         let path =
             |path: &str| flow_schema.matches(&user("joe"), &Attributes { path: path.into(), ..request("get", "", "") });

@@ -263,8 +263,9 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    fn level(name: &str, nominal: usize, reserved: usize, length: usize) -> PriorityLevel {
-        let queuing = (length > 0).then_some(Queuing { queues: 8, hand_size: 2, queue_length_limit: length });
+    fn level(name: &str, nominal: usize, reserved: usize, queue_length: usize) -> PriorityLevel {
+        let queuing =
+            (queue_length > 0).then_some(Queuing { queues: 8, hand_size: 2, queue_length_limit: queue_length });
         PriorityLevel { name: name.into(), nominal, reserved, queuing, ..PriorityLevel::default() }
     }
 
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn cancelled_requests_that_leave_a_queue_no_longer_count_as_waiting() {
+    fn cancelled_requests_are_not_counted_as_waiting() {
         let seats = Seats::new(1);
         let queuing = Some(Queuing { queues: 1, hand_size: 1, queue_length_limit: 9 });
         seats.configure_levels(&[PriorityLevel { queuing, ..level("a", 1, 1, 0) }]);

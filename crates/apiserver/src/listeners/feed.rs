@@ -111,9 +111,9 @@ impl Subscription {
         let mut changes = self.transport.watch(resource, selection, last_revision).await.map_err(WatchEnd::Failed)?;
         while let Some(change) = changes.next().await {
             match change.map_err(WatchEnd::Failed)? {
-                WatchEvent::Object(kind, object) => {
+                WatchEvent::Object(event_type, object) => {
                     last_revision = object.revision;
-                    self.send_object(kind, object).await?;
+                    self.send_object(event_type, object).await?;
                 }
                 WatchEvent::Bookmark(revision) => {
                     last_revision = revision;
@@ -135,17 +135,17 @@ impl Subscription {
         Ok(revision)
     }
 
-    async fn send_object(&self, kind: EventType, object: Object) -> Result<(), Disconnected> {
-        let kind = match kind {
+    async fn send_object(&self, event_type: EventType, object: Object) -> Result<(), Disconnected> {
+        let event_type = match event_type {
             EventType::Added => Type::Added,
             EventType::Modified => Type::Modified,
             EventType::Deleted => Type::Deleted,
         };
-        self.send(kind, object.revision, object.bytes).await
+        self.send(event_type, object.revision, object.bytes).await
     }
 
-    async fn send(&self, kind: Type, revision: u64, object: Bytes) -> Result<(), Disconnected> {
-        let event = FeedEvent { id: self.id, r#type: kind.into(), revision, object };
+    async fn send(&self, event_type: Type, revision: u64, object: Bytes) -> Result<(), Disconnected> {
+        let event = FeedEvent { id: self.id, r#type: event_type.into(), revision, object };
         self.out.send(event).await.map_err(|_| Disconnected)
     }
 }

@@ -30,11 +30,11 @@ use tonic::{Request, Response, Streaming};
 use tower_service::Service;
 
 /// Maximum size of an agent's message: a status update carries a whole object.
-const MAX_MESSAGE: usize = 4 << 20;
+const MAX_MESSAGE_BYTES: usize = 4 << 20;
 /// Maximum size of a response to an agent: a page of objects.
-const MAX_RESPONSE: usize = 32 << 20;
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
 /// The user agent of the agents' requests, and the field manager of their writes.
-const AGENT: &str = "kybern-agent";
+const NODE_USER_AGENT: &str = "kybern-agent";
 /// Time within which an agent must identify itself on a reverse stream.
 const HELLO_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -69,7 +69,10 @@ where
 {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default();
     let result = if service == NodeServer::<NodeService>::NAME {
-        NodeServer::new(NodeService(Arc::clone(server))).max_decoding_message_size(MAX_MESSAGE).call(request).await
+        NodeServer::new(NodeService(Arc::clone(server)))
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .call(request)
+            .await
     } else if service == RelayServer::<RelayService>::NAME {
         RelayServer::new(RelayService(NodeService(Arc::clone(server)))).call(request).await
     } else {
@@ -111,7 +114,7 @@ fn http_request(call: Request<CallRequest>) -> Result<http::Request<Body>, tonic
     if let Some(expiry) = extensions.get::<CertificateExpiry>() {
         builder = builder.extension(*expiry);
     }
-    let request = builder.header(http::header::USER_AGENT, AGENT).body(Body::from_body(Full::new(call.body)));
+    let request = builder.header(http::header::USER_AGENT, NODE_USER_AGENT).body(Body::from_body(Full::new(call.body)));
     request.map_err(|e| tonic::Status::invalid_argument(e.to_string()))
 }
 
@@ -146,7 +149,8 @@ impl Node for NodeService {
     ) -> Result<Response<Self::FeedStream>, tonic::Status> {
         let user = self.authenticate(&request, "/kybern.node.v1.Node/Feed").await?;
         let quorum_token = self.0.storage.quorum.stream_token().map_err(to_grpc)?;
-        let (events, task) = feed::run(LocalTransport::new(Arc::clone(&self.0), user, AGENT), request.into_inner());
+        let (events, task) =
+            feed::run(LocalTransport::new(Arc::clone(&self.0), user, NODE_USER_AGENT), request.into_inner());
         self.spawn(async move {
             quorum_token.run_until_cancelled(task).await;
         });
@@ -156,7 +160,7 @@ impl Node for NodeService {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, tonic::Status> {
         let response = handle(&self.0, http_request(request)?).await;
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE).collect().await;
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|e| tonic::Status::out_of_range(e.to_string()))?.to_bytes();
         Ok(Response::new(CallResponse { code: head.status.as_u16().into(), body }))
     }
@@ -207,12 +211,12 @@ impl Node for NodeService {
             .open(&node, open::StreamTarget::Blob(Blob { digest, offset }))
             .await
             .map_err(to_grpc)?;
-        let head = BlobChunk { size: channel.opened.length, bytes: Bytes::new() };
-        let rest = channel.bytes().map(|bytes| match bytes {
+        let size_chunk = BlobChunk { size: channel.opened.length, bytes: Bytes::new() };
+        let data_chunks = channel.bytes().map(|bytes| match bytes {
             Ok(bytes) => Ok(BlobChunk { size: 0, bytes }),
             Err(e) => Err(tonic::Status::unavailable(e.to_string())),
         });
-        let chunks = futures::stream::iter([Ok(head)]).chain(rest);
+        let chunks = futures::stream::iter([Ok(size_chunk)]).chain(data_chunks);
         Ok(Response::new(chunks.take_until(self.0.tasks.drain.clone().cancelled_owned()).boxed()))
     }
 

@@ -17,9 +17,9 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
-static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+static AUDIT_ID_HEADER: HeaderName = HeaderName::from_static("audit-id");
 /// Maximum length of a client-supplied audit ID. A longer ID is replaced.
-const MAX_AUDIT_ID: usize = 64;
+const MAX_AUDIT_ID_LENGTH: usize = 64;
 
 /// Serves one request. Every failure becomes a response with a Status.
 pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Response<Body> {
@@ -41,7 +41,7 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resp
     }
     drop(in_flight);
     if let Ok(id) = HeaderValue::from_str(&id) {
-        response.headers_mut().insert(AUDIT_ID.clone(), id);
+        response.headers_mut().insert(AUDIT_ID_HEADER.clone(), id);
     }
     tracing::debug!(%method, code = response.status().as_u16(), "request served");
     if head_only { response.map(|_| Body::empty()) } else { response }
@@ -49,9 +49,9 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resp
 
 /// Returns the client-supplied audit ID if it is valid, or a new one.
 fn request_id(server: &ServerState, headers: &HeaderMap) -> String {
-    let client_id = headers.get(&AUDIT_ID).and_then(|v| v.to_str().ok());
+    let client_id = headers.get(&AUDIT_ID_HEADER).and_then(|v| v.to_str().ok());
     client_id
-        .filter(|id| (1..=MAX_AUDIT_ID).contains(&id.len()))
+        .filter(|id| (1..=MAX_AUDIT_ID_LENGTH).contains(&id.len()))
         .map_or_else(|| server.access.auditor.next_id(), str::to_owned)
 }
 

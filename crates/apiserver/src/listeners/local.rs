@@ -35,7 +35,7 @@ pub struct LocalTransport {
 }
 
 /// The user agent of the server's own requests.
-const SERVER_AGENT: &str = "kybern-apiserver";
+const SERVER_USER_AGENT: &str = "kybern-apiserver";
 
 /// The response to a request.
 struct Response {
@@ -47,15 +47,19 @@ struct Response {
 }
 
 impl LocalTransport {
-    /// Creates the transport of a component. `agent` is its user agent and the field manager of its writes.
-    pub(crate) fn new(server: Arc<ServerState>, user: UserInfo, agent: &str) -> Self {
-        Self { server, user, user_agent: agent.to_owned() }
+    /// Creates the transport of a component. `user_agent` is its user agent and the field manager of its writes.
+    pub(crate) fn new(server: Arc<ServerState>, user: UserInfo, user_agent: &str) -> Self {
+        Self { server, user, user_agent: user_agent.to_owned() }
     }
 
     /// Creates a transport with the server's own identity, which can write objects before any RBAC role exists.
     pub(crate) fn for_server(server: Arc<ServerState>) -> Self {
         let groups = vec!["system:masters".into(), "system:authenticated".into()];
-        Self::new(server, UserInfo { name: "system:apiserver".into(), groups, ..UserInfo::default() }, SERVER_AGENT)
+        Self::new(
+            server,
+            UserInfo { name: "system:apiserver".into(), groups, ..UserInfo::default() },
+            SERVER_USER_AGENT,
+        )
     }
 
     /// Sends a request and records its result for the audit log. `term` is the writer's leader term, or 0.
@@ -227,11 +231,11 @@ fn event_stream(
 }
 
 fn to_watch_event(item: WatcherEvent, resource: Option<&ServedResource>) -> Result<Option<WatchEvent>, Status> {
-    let (kind, object) = match item {
+    let (event_type, object) = match item {
         WatcherEvent::Initial(object) => (EventType::Added, Some(object)),
-        WatcherEvent::Change(kind, change) => (kind, event_object(kind, &change)),
+        WatcherEvent::Change(event_type, change) => (event_type, event_object(event_type, &change)),
         WatcherEvent::Bookmark(revision, _) => return Ok(Some(WatchEvent::Bookmark(revision))),
     };
     let object = object.map(|object| convert(resource, object)).transpose()?;
-    Ok(object.map(|object| WatchEvent::Object(kind, object)))
+    Ok(object.map(|object| WatchEvent::Object(event_type, object)))
 }

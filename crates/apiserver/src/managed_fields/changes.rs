@@ -51,18 +51,19 @@ pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Owner
     let empty = Map::new();
     let (old, new) =
         (members(Some(old.unwrap_or(&empty_object))).unwrap_or(&empty), members(Some(new)).unwrap_or(&empty));
-    for (key, a, b) in paired_entries(old.iter(), new.iter()).filter(|(key, ..)| scope.covers(key)) {
+    for (key, old_value, new_value) in paired_entries(old.iter(), new.iter()).filter(|(key, ..)| scope.covers(key)) {
         let (node, always_present) = member(node, key);
         if key == "metadata" {
-            let (a, b) = (members(a).unwrap_or(&empty), members(b).unwrap_or(&empty));
+            let (old_value, new_value) = (members(old_value).unwrap_or(&empty), members(new_value).unwrap_or(&empty));
             let metadata = walk.begin(Element::Field(key));
-            for (key, a, b) in paired_entries(a.iter(), b.iter()).filter(|(key, ..)| !UNTRACKED_METADATA.contains(key))
+            for (key, old_value, new_value) in
+                paired_entries(old_value.iter(), new_value.iter()).filter(|(key, ..)| !UNTRACKED_METADATA.contains(key))
             {
-                walk.child(Element::Field(key), node.member(key).unwrap_or(&ANY), a, b, false);
+                walk.child(Element::Field(key), node.member(key).unwrap_or(&ANY), old_value, new_value, false);
             }
             walk.end(metadata);
         } else {
-            walk.child(Element::Field(key), node, a, b, always_present);
+            walk.child(Element::Field(key), node, old_value, new_value, always_present);
         }
     }
     Changes { touched: walk.touched.finish(), removed: walk.removed.finish() }
@@ -166,18 +167,18 @@ impl Walk {
         }
         match (old, new) {
             (Value::Object(old), Value::Object(new)) => {
-                for (key, a, b) in paired_entries(old.iter(), new.iter()) {
-                    let (inner, always_present) = member(node, key);
-                    self.child(Element::Field(key), inner, a, b, always_present);
+                for (key, old_value, new_value) in paired_entries(old.iter(), new.iter()) {
+                    let (member_node, always_present) = member(node, key);
+                    self.child(Element::Field(key), member_node, old_value, new_value, always_present);
                 }
                 true
             }
             (Value::Array(old), Value::Array(new)) => {
-                let item = node.element().unwrap_or(&ANY);
+                let item_node = node.element().unwrap_or(&ANY);
                 let (old, new) = (items_by_key(node, old), items_by_key(node, new));
                 let [old_items, new_items] = [&old, &new].map(|items| items.iter().map(|(key, value)| (key, *value)));
-                for (key, a, b) in paired_entries(old_items, new_items) {
-                    self.child(Element::Item(key), item, a, b, false);
+                for (key, old_value, new_value) in paired_entries(old_items, new_items) {
+                    self.child(Element::Item(key), item_node, old_value, new_value, false);
                 }
                 true
             }
@@ -279,9 +280,9 @@ fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) 
             }
         }
         Value::Array(items) => {
-            let item = node.element().unwrap_or(&ANY);
+            let item_node = node.element().unwrap_or(&ANY);
             for (key, value) in items_by_key(node, items) {
-                add_paths(set, Element::Item(&key), item, value);
+                add_paths(set, Element::Item(&key), item_node, value);
             }
         }
         _ => {}
@@ -296,7 +297,7 @@ fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map<String, Value>>
     }
     let children: Map<String, Value> = match value {
         Value::Object(map) if !map.is_empty() => {
-            let inner = |key: &str, value: &Value| {
+            let claimed_entry = |key: &str, value: &Value| {
                 let children = claimed_below(member(node, key).0, value);
                 if matches!(node.ty, Type::Map(_)) {
                     Some(with_self(children.unwrap_or_default()))
@@ -304,12 +305,12 @@ fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map<String, Value>>
                     children.map(Value::Object)
                 }
             };
-            map.iter().filter_map(|(key, value)| Some((field(key), inner(key, value)?))).collect()
+            map.iter().filter_map(|(key, value)| Some((field(key), claimed_entry(key, value)?))).collect()
         }
         Value::Array(items) => {
-            let item = node.element().unwrap_or(&ANY);
-            let inner = |value: &Value| with_self(claimed_below(item, value).unwrap_or_default());
-            items.iter().map(|value| (item_key(node, value), inner(value))).collect()
+            let item_node = node.element().unwrap_or(&ANY);
+            let claimed_entry = |value: &Value| with_self(claimed_below(item_node, value).unwrap_or_default());
+            items.iter().map(|value| (item_key(node, value), claimed_entry(value))).collect()
         }
         _ => return Some(Map::new()),
     };

@@ -69,9 +69,9 @@ impl FieldSet {
         if self.is_empty() || other.is_empty() {
             return;
         }
-        let mut rest = String::with_capacity(self.0.len());
-        subtract(&mut rest, &self.0, &other.0, has_self(&self.0));
-        self.0 = rest;
+        let mut difference_json = String::with_capacity(self.0.len());
+        subtract(&mut difference_json, &self.0, &other.0, has_self(&self.0));
+        self.0 = difference_json;
     }
     /// Returns the paths that are members of both sets, such as `.spec.replicas` or
     /// `.spec.containers[name="a"].image`.
@@ -100,12 +100,12 @@ fn has_self(element: &str) -> bool {
     element.strip_prefix('{').is_some_and(|children| children.starts_with(SELF_ELEMENT))
 }
 
-fn owns_itself(element: &str) -> bool {
+fn is_set_member(element: &str) -> bool {
     element == EMPTY || has_self(element)
 }
 
 /// Returns the children of two elements in order, except `.`. Children with the same name are paired.
-fn pairs<'a>(a: &'a str, b: &'a str) -> impl Iterator<Item = (Option<Member<'a>>, Option<Member<'a>>)> {
+fn paired_children<'a>(a: &'a str, b: &'a str) -> impl Iterator<Item = (Option<Member<'a>>, Option<Member<'a>>)> {
     let mut a = members(a).filter(|child| child.name != SELF).peekable();
     let mut b = members(b).filter(|child| child.name != SELF).peekable();
     std::iter::from_fn(move || {
@@ -125,12 +125,12 @@ fn unite(out: &mut String, a: &str, b: &str, is_member: bool) {
     if is_member {
         out.push_str(SELF_ELEMENT);
     }
-    for pair in pairs(a, b) {
+    for pair in paired_children(a, b) {
         match pair {
             (Some(a), Some(b)) => {
                 push_name(out, &a);
                 let has_children = a.value != EMPTY || b.value != EMPTY;
-                unite(out, a.value, b.value, has_children && (owns_itself(a.value) || owns_itself(b.value)));
+                unite(out, a.value, b.value, has_children && (is_set_member(a.value) || is_set_member(b.value)));
             }
             (Some(child), None) | (None, Some(child)) => {
                 push_comma(out);
@@ -148,13 +148,13 @@ fn subtract(out: &mut String, a: &str, b: &str, is_member: bool) {
     if is_member {
         out.push_str(SELF_ELEMENT);
     }
-    for pair in pairs(a, b) {
+    for pair in paired_children(a, b) {
         match pair {
             (Some(a), Some(b)) => {
                 let start = out.len();
                 push_name(out, &a);
                 let value_start = out.len();
-                subtract(out, a.value, b.value, owns_itself(a.value) && !owns_itself(b.value));
+                subtract(out, a.value, b.value, is_set_member(a.value) && !is_set_member(b.value));
                 if out[value_start..] == *EMPTY {
                     out.truncate(start);
                 } else if out[value_start..] == *ONLY_SELF {
@@ -173,10 +173,10 @@ fn subtract(out: &mut String, a: &str, b: &str, is_member: bool) {
 }
 
 fn collect_common_paths(a: &str, b: &str, path: &str, found: &mut Vec<String>) {
-    for pair in pairs(a, b) {
+    for pair in paired_children(a, b) {
         let (Some(a), Some(b)) = pair else { continue };
         let path = format!("{path}{}", describe_element(&a.name));
-        if owns_itself(a.value) && owns_itself(b.value) {
+        if is_set_member(a.value) && is_set_member(b.value) {
             found.push(path.clone());
         }
         collect_common_paths(a.value, b.value, &path, found);
@@ -214,15 +214,16 @@ fn push_name(out: &mut String, child: &Member<'_>) {
 /// Appends `prefix` and `text` as one JSON string. The prefix needs no escapes.
 pub(super) fn push_string(out: &mut String, prefix: &str, text: &str) {
     // Most strings need no escapes. This loop has no branches, so the compiler can compare many bytes at once.
-    let has_escapes = text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'));
-    if has_escapes && text.bytes().any(|byte| byte < b' ') {
+    let needs_escaping =
+        text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'));
+    if needs_escaping && text.bytes().any(|byte| byte < b' ') {
         out.push_str(&Value::from([prefix, text].concat()).to_string());
         return;
     }
     out.push('"');
     out.push_str(prefix);
     let mut rest = text;
-    while has_escapes && let Some(at) = rest.bytes().position(|byte| matches!(byte, b'"' | b'\\')) {
+    while needs_escaping && let Some(at) = rest.bytes().position(|byte| matches!(byte, b'"' | b'\\')) {
         out.push_str(&rest[..at]);
         out.push('\\');
         out.push_str(&rest[at..=at]);

@@ -72,15 +72,15 @@ fn oldest_update_entries_are_merged_and_entries_are_sorted_by_time() {
 #[test]
 fn an_unchanged_object_keeps_its_managed_fields() {
     let (def, node) = deployment();
-    let writer = |second| Writer {
+    let writer = |unix_time| Writer {
         manager: "m",
         subresource: "",
         api_version: "apps/v1",
-        now: jiff::Timestamp::from_second(second).unwrap(),
+        now: jiff::Timestamp::from_second(unix_time).unwrap(),
     };
     let mut first = serde_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}});
     update_managers(def, &node, None, &mut first, &writer(1));
-    let mut second = serde_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}});
-    update_managers(def, &node, Some(&first), &mut second, &writer(2));
-    assert_eq!(first, second);
+    let mut unix_time = serde_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}});
+    update_managers(def, &node, Some(&first), &mut unix_time, &writer(2));
+    assert_eq!(first, unix_time);
 }

@@ -118,12 +118,12 @@ impl Nodes {
     ///
     /// # Errors
     /// 503 with the node's name if no server has a stream to it; otherwise the error that the node returned.
-    pub async fn open(&self, node: &str, request: open::StreamTarget) -> Result<NodeChannel, Status> {
-        if let Some(channel) = self.open_local(node, request.clone()).await? {
+    pub async fn open(&self, node: &str, target: open::StreamTarget) -> Result<NodeChannel, Status> {
+        if let Some(channel) = self.open_local(node, target.clone()).await? {
             return Ok(channel);
         }
         if let Some(peers) = self.peers.get()
-            && let Some(channel) = peers.open(node, request).await?
+            && let Some(channel) = peers.open(node, target).await?
         {
             return Ok(channel);
         }
@@ -134,9 +134,9 @@ impl Nodes {
     ///
     /// # Errors
     /// The node's error.
-    pub async fn open_local(&self, node: &str, request: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
+    pub async fn open_local(&self, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
         let Some(link) = self.local.lock().get(node).cloned() else { return Ok(None) };
-        match link.open(request).await {
+        match link.open(target).await {
             Ok(channel) => Ok(Some(channel)),
             Err(OpenError::Lost) => Ok(None),
             Err(OpenError::Rejected(status)) => Err(status),
@@ -191,12 +191,12 @@ impl NodeLink {
         self.pending.lock().clear();
     }
     /// Opens a channel and waits for the node's response.
-    pub(crate) async fn open(&self, request: open::StreamTarget) -> Result<NodeChannel, OpenError> {
+    pub(crate) async fn open(&self, target: open::StreamTarget) -> Result<NodeChannel, OpenError> {
         let id = self.next_channel_id.fetch_add(1, Ordering::Relaxed);
         let channel = self.link.register(id).ok_or(OpenError::Lost)?;
         let (sender, receiver) = oneshot::channel();
         self.pending.lock().insert(id, sender);
-        let frame = ToNode { channel: id, frame: Some(to_node::Frame::Open(Open { stream_target: Some(request) })) };
+        let frame = ToNode { channel: id, frame: Some(to_node::Frame::Open(Open { stream_target: Some(target) })) };
         let sent = self.out.send(frame).is_ok() && !self.link.is_closed();
         let result =
             if sent { tokio::time::timeout(OPEN_TIMEOUT, receiver).await } else { Ok(Ok(Err(ChannelError::Lost))) };

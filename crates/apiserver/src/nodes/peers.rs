@@ -31,38 +31,38 @@ pub struct GrpcPeers {
     own_id: u64,
     servers: watch::Receiver<Vec<Server>>,
     connect: Connect,
-    channels: Mutex<HashMap<String, Channel>>,
+    connections: Mutex<HashMap<String, Channel>>,
 }
 
 impl GrpcPeers {
     /// Creates a client for the other servers. `own_id` is this server's ID in `servers`.
     pub fn new(own_id: u64, servers: watch::Receiver<Vec<Server>>, connect: Connect) -> Self {
-        Self { own_id, servers, connect, channels: Mutex::new(HashMap::new()) }
+        Self { own_id, servers, connect, connections: Mutex::new(HashMap::new()) }
     }
 
     /// Makes future channels use new connections. Open channels are not affected.
     pub fn reconnect(&self) {
-        self.channels.lock().clear();
+        self.connections.lock().clear();
     }
 
-    fn channel(&self, address: &str) -> Channel {
-        self.channels.lock().entry(address.to_owned()).or_insert_with(|| (self.connect)(address)).clone()
+    fn connection(&self, address: &str) -> Channel {
+        self.connections.lock().entry(address.to_owned()).or_insert_with(|| (self.connect)(address)).clone()
     }
 
     fn addresses(&self) -> Vec<String> {
         let servers = self.servers.borrow();
         let addresses: Vec<String> =
             servers.iter().filter(|s| s.id != self.own_id).map(|s| s.address.clone()).collect();
-        self.channels.lock().retain(|a, _| addresses.contains(a));
+        self.connections.lock().retain(|a, _| addresses.contains(a));
         addresses
     }
 }
 
 #[async_trait::async_trait]
 impl Peers for GrpcPeers {
-    async fn open(&self, node: &str, request: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
+    async fn open(&self, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
         for address in self.addresses() {
-            match tokio::time::timeout(PEER_TIMEOUT, relay(self.channel(&address), node, request.clone())).await {
+            match tokio::time::timeout(PEER_TIMEOUT, relay(self.connection(&address), node, target.clone())).await {
                 Ok(Ok(Some(channel))) => return Ok(Some(channel)),
                 Ok(Ok(None)) => {}
                 Ok(Err(status)) => return Err(status),
@@ -74,13 +74,13 @@ impl Peers for GrpcPeers {
 }
 
 /// Opens a channel through another server, on a dedicated link.
-async fn relay(channel: Channel, node: &str, request: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
+async fn relay(channel: Channel, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
     let (out, queue) = mpsc::unbounded_channel();
     let link = NodeLink::new(out);
     let mut name = Some(node.to_owned());
     let frames = UnboundedReceiverStream::new(queue)
         .map(move |frame| RelayFrame { node: name.take().unwrap_or_default(), frame: Some(frame) });
-    let open_channel = link.open(request);
+    let open_channel = link.open(target);
     let call_relay = async {
         match RelayClient::new(channel).open(frames).await {
             Ok(response) => {

@@ -16,7 +16,7 @@ const CACHE_TTL: Duration = Duration::from_secs(5);
 /// Timeout for a node's response.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a summary in bytes. A node with several hundred pods uses a tenth of it.
-const MAX_SUMMARY: usize = 8 << 20;
+const MAX_SUMMARY_BYTES: usize = 8 << 20;
 
 /// The part of a node's summary that the metrics API returns.
 #[derive(Debug, Default, Deserialize)]
@@ -96,7 +96,7 @@ async fn fetch_summary(nodes: &Nodes, node: &str) -> Result<Summary, Status> {
     let mut body = Vec::new();
     let failed = |e: &dyn std::fmt::Display| Status::internal(format!("statistics of node \"{node}\": {e}"));
     while let Some(data) = channel.receiver.recv().await.map_err(|e| failed(&e))? {
-        if body.len() + data.bytes.len() > MAX_SUMMARY {
+        if body.len() + data.bytes.len() > MAX_SUMMARY_BYTES {
             return Err(failed(&"too long"));
         }
         body.extend_from_slice(&data.bytes);

@@ -40,7 +40,7 @@ async fn unknown_node_returns_503_with_its_name() {
 }
 
 #[tokio::test]
-async fn rejected_channel_returns_the_status_of_the_node() {
+async fn rejected_channel_returns_the_status_from_the_node() {
     let nodes = Nodes::new();
     let (link, mut queue) = nodes.attach("n1");
     tokio::spawn(async move {

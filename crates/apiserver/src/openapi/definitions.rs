@@ -15,7 +15,7 @@ const TIME: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Time";
 const MICRO_TIME: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.MicroTime";
 const INT_OR_STRING: &str = "io.k8s.apimachinery.pkg.util.intstr.IntOrString";
 /// Kinds that exist in every group version.
-const SHARED: [&str; 2] =
+const SHARED_KINDS: [&str; 2] =
     ["io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent"];
 
 /// The definition from which all kinds take the descriptions of `apiVersion` and `kind`.
@@ -24,7 +24,7 @@ const TYPE_META: (&str, [&str; 2]) = ("io.k8s.apimachinery.pkg.apis.meta.v1.Dele
 const LIST: &str = "io.k8s.List";
 
 /// Returns `custom` plus the definitions of `roots` and of everything they refer to. `versions` are the group versions
-/// under which the `SHARED` kinds are listed.
+/// under which the `SHARED_KINDS` kinds are listed.
 pub(super) fn with_references(
     roots: Vec<String>,
     spec_version: SpecVersion,
@@ -171,7 +171,7 @@ fn object_schema(
     let kind = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
     if let Some(gvk) = &definition.gvk {
         body["x-kubernetes-group-version-kind"] = json!([kind(&gvk.group, &gvk.version, &gvk.kind)]);
-    } else if SHARED.contains(&definition.name.as_str()) {
+    } else if SHARED_KINDS.contains(&definition.name.as_str()) {
         let name = definition.short_name();
         body["x-kubernetes-group-version-kind"] = versions.iter().map(|(g, v)| kind(g, v, name)).collect();
     }
@@ -194,8 +194,8 @@ fn property(field: &Field, values: FieldValues, spec_version: SpecVersion, pendi
         body["enum"] = allowed;
     }
     if let Some(allowed) = values.item_enum_values(&field.name) {
-        let items = if matches!(field.node.ty, Type::Map(_)) { "additionalProperties" } else { "items" };
-        body[items]["enum"] = allowed;
+        let items_key = if matches!(field.node.ty, Type::Map(_)) { "additionalProperties" } else { "items" };
+        body[items_key]["enum"] = allowed;
     }
     let rules = field.node.rules();
     if rules.list_type_set {

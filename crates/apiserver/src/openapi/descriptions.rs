@@ -113,9 +113,16 @@ mod tests {
     fn columns_are_described() {
         for def in kinds::table() {
             for column in &def.columns {
-                let undescribed = def.plural == "runtimeclasses" && column.name == "Handler";
+                let lacks_description = def.plural == "runtimeclasses" && column.name == "Handler";
                 let text = of_column(def, &column.description);
-                assert_eq!(text.is_empty(), undescribed, "{} {}: {:?}", def.plural, column.name, column.description);
+                assert_eq!(
+                    text.is_empty(),
+                    lacks_description,
+                    "{} {}: {:?}",
+                    def.plural,
+                    column.name,
+                    column.description
+                );
             }
         }
         let node = kinds::find("", "pods").expect("pods").columns.iter().find(|c| c.name == "Node").expect("a column");

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn long_incompressible_texts_round_trip() {
+    fn long_incompressible_text_round_trips() {
         let digits: Vec<String> = (0..200_000_u32).map(|n| n.wrapping_mul(2_654_435_761).to_string()).collect();
         assert_round_trip(&[digits.concat(), "b".to_owned(), digits[..70_000].concat()]);
     }

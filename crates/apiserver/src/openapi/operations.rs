@@ -91,15 +91,15 @@ impl Paths {
             if sub.kind.ends_with("ProxyOptions") {
                 self.add(format!("{path}/{{path}}"), &kind.connect_operations(sub, "WithPath"));
             }
-            self.add(path, &kind.subresource(sub));
+            self.add(path, &kind.subresource_operations(sub));
         }
         if kind.allows("watch") {
             if def.namespaced() {
-                let all_namespaces = kind.watch("watchlist", "", "ListForAllNamespaces");
+                let all_namespaces = kind.watch_operation("watchlist", "", "ListForAllNamespaces");
                 self.add(format!("{base}/watch/{plural}"), &[all_namespaces]);
             }
-            self.add(format!("{base}/watch{collection}"), &[kind.watch("watchlist", kind.scope(), "List")]);
-            self.add(format!("{base}/watch{collection}/{{name}}"), &[kind.watch("watch", kind.scope(), "")]);
+            self.add(format!("{base}/watch{collection}"), &[kind.watch_operation("watchlist", kind.scope(), "List")]);
+            self.add(format!("{base}/watch{collection}/{{name}}"), &[kind.watch_operation("watch", kind.scope(), "")]);
         }
     }
 }
@@ -122,13 +122,13 @@ pub(super) fn discovery(groups: &[&str]) -> Vec<(String, Operation)> {
 
 /// Returns the path that lists a group's versions.
 pub(super) fn discovery_of_group(group: &str) -> (String, Operation) {
-    let id = format!("get{}APIGroup", capitalize(&group_name(group)));
-    (format!("/apis/{group}/"), Operation::discovery(id, group_name(group), Some("APIGroup")))
+    let id = format!("get{}APIGroup", capitalize(&camel_case_group(group)));
+    (format!("/apis/{group}/"), Operation::discovery(id, camel_case_group(group), Some("APIGroup")))
 }
 
 /// Returns the path that lists a group version's resources.
 pub(super) fn discovery_of_version(group: &str, version: &str) -> (String, Operation) {
-    let id = format!("get{}{}APIResources", capitalize(&group_name(group)), capitalize(version));
+    let id = format!("get{}{}APIResources", capitalize(&camel_case_group(group)), capitalize(version));
     let operation = Operation::discovery(id, tag(group, version), Some("APIResourceList"));
     (format!("/{}/", group_version_path(group, version)), operation)
 }
@@ -155,7 +155,7 @@ impl KindVersion<'_> {
 
     /// Builds an operation ID. `middle` goes between the version and the kind.
     fn id(&self, prefix: &str, middle: &str, suffix: &str) -> String {
-        let (group, version) = (capitalize(&self::group_name(&self.def.group)), capitalize(&self.served.version));
+        let (group, version) = (capitalize(&self::camel_case_group(&self.def.group)), capitalize(&self.served.version));
         format!("{prefix}{group}{version}{middle}{}{suffix}", self.def.kind)
     }
 
@@ -190,7 +190,7 @@ impl KindVersion<'_> {
         list.map(|o| Operation { id: self.id("list", "", "ForAllNamespaces"), ..o }).collect()
     }
 
-    fn watch(&self, action: &'static str, middle: &str, suffix: &str) -> Operation {
+    fn watch_operation(&self, action: &'static str, middle: &str, suffix: &str) -> Operation {
         Operation {
             action: Some(action),
             id: self.id("watch", middle, suffix),
@@ -200,7 +200,7 @@ impl KindVersion<'_> {
         }
     }
 
-    fn subresource(&self, sub: &Subresource) -> Vec<Operation> {
+    fn subresource_operations(&self, sub: &Subresource) -> Vec<Operation> {
         if sub.kind.ends_with("Options") {
             return self.connect_operations(sub, "");
         }
@@ -256,14 +256,14 @@ fn meta_definition(name: &str) -> Option<String> {
 }
 
 /// Returns a group's name in camel case: `core`, `apps`, `rbacAuthorization`.
-fn group_name(group: &str) -> String {
+fn camel_case_group(group: &str) -> String {
     let mut labels = group.trim_end_matches(".k8s.io").split('.');
     let first = labels.next().filter(|g| !g.is_empty()).unwrap_or("core");
     labels.fold(first.to_owned(), |word, label| word + &capitalize(label))
 }
 
 fn tag(group: &str, version: &str) -> String {
-    format!("{}_{version}", group_name(group))
+    format!("{}_{version}", camel_case_group(group))
 }
 
 /// Returns the name of this kind's definition.

@@ -90,9 +90,10 @@ pub(super) fn path_item(
     spec_version: SpecVersion,
     roots: &mut Vec<String>,
 ) -> Value {
-    let in_path = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let mut parameters: Vec<Value> =
-        in_path.map(|name| parameter(spec_version, "path", &(name, "string", "A segment of the path."))).collect();
+    let path_parameters = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let mut parameters: Vec<Value> = path_parameters
+        .map(|name| parameter(spec_version, "path", &(name, "string", "A segment of the path.")))
+        .collect();
     if operations.iter().all(|o| !matches!(o.action, None | Some("connect"))) {
         parameters.push(parameter(spec_version, "query", &PRETTY));
     }
@@ -107,17 +108,17 @@ pub(super) fn path_item(
     Value::Object(item)
 }
 
-fn parameter(spec_version: SpecVersion, location: &str, (name, kind, text): &(&str, &str, &str)) -> Value {
-    let mut body = json!({"name": name, "in": location, "description": text});
+fn parameter(spec_version: SpecVersion, location: &str, (name, value_type, description): &(&str, &str, &str)) -> Value {
+    let mut body = json!({"name": name, "in": location, "description": description});
     if location == "path" {
         body["required"] = true.into();
     }
     match spec_version {
         SpecVersion::V2 => {
-            body["type"] = (*kind).into();
+            body["type"] = (*value_type).into();
             body["uniqueItems"] = true.into();
         }
-        SpecVersion::V3 => body["schema"] = json!({"type": kind, "uniqueItems": true}),
+        SpecVersion::V3 => body["schema"] = json!({"type": value_type, "uniqueItems": true}),
     }
     body
 }

@@ -123,14 +123,14 @@ impl PolicyParser {
         let mut parsed = PolicyRule { any_port: tree::list(rule, "ports").is_empty(), ..PolicyRule::default() };
         let peers = tree::list(rule, peers_field);
         parsed.anybody = peers.is_empty();
-        let mut selected = Vec::new();
+        let mut pod_peers = Vec::new();
         for peer in peers {
             match tree::at(peer, "ipBlock").filter(|b| !b.is_null()) {
                 Some(block) => parsed.blocks.push(ip_block(block)),
                 None => {
                     let def = self.parse_peer(peer)?;
                     parsed.sets.push(self.add_set(def.clone()));
-                    selected.push(def);
+                    pod_peers.push(def);
                 }
             }
         }
@@ -145,7 +145,7 @@ impl PolicyParser {
                 }
                 // For egress, the name refers to a port of each peer, so the set contains both the peers and
                 // their port numbers.
-                Some(port) => out.extend(self.named_port_egress_rule(&parsed, &selected, &port)),
+                Some(port) => out.extend(self.named_port_egress_rule(&parsed, &pod_peers, &port)),
             }
         }
         if parsed.any_port || !parsed.ports.is_empty() {
@@ -158,15 +158,15 @@ impl PolicyParser {
     fn named_port_egress_rule(
         &mut self,
         rule: &PolicyRule,
-        selected: &[SetDef],
+        pod_peers: &[SetDef],
         port: &NamedPort,
     ) -> Option<PolicyRule> {
-        let all = SetDef {
+        let all_pods = SetDef {
             scope: NamespaceScope::Matching(Selector::everything()),
             pods: Selector::everything(),
             port: None,
         };
-        let peers = if rule.anybody { std::slice::from_ref(&all) } else { selected };
+        let peers = if rule.anybody { std::slice::from_ref(&all_pods) } else { pod_peers };
         let ports: Vec<_> =
             peers.iter().map(|p| self.add_named_port(SetDef { port: Some(port.clone()), ..p.clone() })).collect();
         (!ports.is_empty()).then(|| PolicyRule { anybody: true, ports, ..PolicyRule::default() })

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 #[derive(Deserialize)]
-struct File {
+struct CaseFile {
     objects: Vec<Value>,
     cases: Vec<Case>,
 }
@@ -88,7 +88,7 @@ impl ReceivedState {
         }
     }
 
-    fn members(&self, id: &str) -> String {
+    fn format_members(&self, id: &str) -> String {
         let format_member = |(address, port): &(IpAddr, u32)| match port {
             0 => address.to_string(),
             port => format!("{address}:{port}"),
@@ -97,8 +97,8 @@ impl ReceivedState {
         format!("[{}]", all.join(" "))
     }
 
-    fn rule(&self, rule: &PolicyRule) -> String {
-        let mut words: Vec<String> = rule.sets.iter().map(|id| self.members(id)).collect();
+    fn format_rule(&self, rule: &PolicyRule) -> String {
+        let mut words: Vec<String> = rule.sets.iter().map(|id| self.format_members(id)).collect();
         words.extend(rule.blocks.iter().map(|b| match b.except.is_empty() {
             true => b.cidr.clone(),
             false => format!("{} but {}", b.cidr, b.except.join(" ")),
@@ -113,7 +113,7 @@ impl ReceivedState {
                 ("", 0, _) => p.protocol.clone(),
                 ("", first, last) if first == last => format!("{}/{first}", p.protocol),
                 ("", first, last) => format!("{}/{first}-{last}", p.protocol),
-                (id, ..) => format!("{} {}", p.protocol, self.members(id)),
+                (id, ..) => format!("{} {}", p.protocol, self.format_members(id)),
             })
             .collect();
         let ports = if rule.any_port { "all".to_owned() } else { ports.join(", ") };
@@ -122,7 +122,7 @@ impl ReceivedState {
 
     fn to_json(&self) -> Value {
         let rules = |is_enabled: bool, rules: &[PolicyRule]| match is_enabled {
-            true => Value::from(rules.iter().map(|r| self.rule(r)).collect::<Vec<_>>()),
+            true => Value::from(rules.iter().map(|r| self.format_rule(r)).collect::<Vec<_>>()),
             false => Value::Null,
         };
         let mut out = serde_json::Map::new();
@@ -140,7 +140,7 @@ impl ReceivedState {
 #[test]
 fn network_policy_cases_from_yaml() {
     let text = include_str!("../../../cases/network-policy.yaml");
-    let file: File = serde_saphyr::from_str(text).expect("cases");
+    let file: CaseFile = serde_saphyr::from_str(text).expect("cases");
     for case in file.cases {
         let (mut index, mut revision) = (PolicyIndex::default(), 0);
         for tree in file.objects.iter().chain(&case.objects) {
@@ -176,9 +176,9 @@ fn network_policy_cases_from_yaml() {
 
 #[test]
 fn older_revision_of_a_policy_is_ignored() {
-    let policy = |types: &str| {
+    let policy = |policy_type: &str| {
         serde_json::json!({ "kind": "NetworkPolicy", "metadata": { "name": "p", "namespace": "a" },
-        "spec": { "podSelector": {}, "policyTypes": [types] } })
+        "spec": { "podSelector": {}, "policyTypes": [policy_type] } })
     };
     let pod = serde_json::json!({ "kind": "Pod", "metadata": { "name": "x", "namespace": "a" },
         "spec": { "nodeName": "n1" } });

@@ -28,10 +28,10 @@ impl NodePolicies {
             gone_sets: removed_keys(&old.sets, &self.sets),
             ..PolicyUpdate::default()
         };
-        for (name, policies) in changed(&old.pods, &self.pods) {
+        for (name, policies) in changed_entries(&old.pods, &self.pods) {
             update.pods.push(PolicyPod { name: name.clone(), policies: policies.clone() });
         }
-        update.policies = changed(&old.policies, &self.policies).map(|(_, p)| p.as_ref().clone()).collect();
+        update.policies = changed_entries(&old.policies, &self.policies).map(|(_, p)| p.as_ref().clone()).collect();
         for (id, (with_ports, new)) in &self.sets {
             match old.sets.get(id) {
                 Some((_, old_members)) if Arc::ptr_eq(old_members, new) => {}
@@ -47,7 +47,7 @@ fn removed_keys<T>(old: &BTreeMap<String, T>, new: &BTreeMap<String, T>) -> Vec<
     old.keys().filter(|k| !new.contains_key(*k)).cloned().collect()
 }
 
-fn changed<'a, T: PartialEq>(
+fn changed_entries<'a, T: PartialEq>(
     old: &'a BTreeMap<String, T>,
     new: &'a BTreeMap<String, T>,
 ) -> impl Iterator<Item = (&'a String, &'a T)> {
