@@ -12,7 +12,7 @@ use kybern_api::kind::KindDef;
 use kybern_api::object::Object;
 use serde_json::json;
 
-/// The components that run in the leading server, with the names of their Leases in `kube-system`.
+/// The components that run in the leader, with the names of their Leases in `kube-system`.
 const LEADER_COMPONENTS: [(&str, &str); 2] =
     [("scheduler", "kube-scheduler"), ("controller-manager", "kube-controller-manager")];
 /// The component name of the store, which clients expect to be etcd.

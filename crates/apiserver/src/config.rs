@@ -17,22 +17,23 @@ pub struct Config {
     pub member_id: u64,
     /// Ranges of service addresses and node ports.
     pub ranges: ServiceRanges,
-    /// Largest request body, in bytes. Default 3 MiB.
+    /// Maximum size of a request body, in bytes. Default 3 MiB.
     pub max_body: usize,
-    /// Timeout of requests that are not long-running. Default 60 s.
+    /// Timeout for requests that are not long-running. Default 60 s.
     pub request_timeout: Duration,
-    /// Timeout of write requests. Default 34 s.
+    /// Timeout for write requests. Default 34 s.
     pub write_timeout: Duration,
-    /// Maximum number of concurrent requests, except long-running and exempt ones. The priority levels share it.
-    /// Default 600.
+    /// Maximum number of concurrent requests, not counting long-running and exempt ones. API Priority and Fairness
+    /// divides this limit among the priority levels. Default 600.
     pub max_requests: usize,
-    /// Time for a client to send its headers. Default 32 s.
+    /// Time allowed for a client to send its headers. Default 32 s.
     pub header_timeout: Duration,
-    /// Time for a TLS handshake. Default 10 s.
+    /// Time allowed for a TLS handshake. Default 10 s.
     pub handshake_timeout: Duration,
-    /// Time for open requests to finish when the server stops. Default 10 s.
+    /// Time allowed for open requests to finish when the server stops. Default 10 s.
     pub drain_timeout: Duration,
-    /// Objects that are recreated whenever they are deleted, in addition to the built-in ones of every cluster.
+    /// Objects that are recreated whenever they are deleted, in addition to the built-in objects that every cluster
+    /// has.
     pub system_objects: Vec<serde_json::Value>,
     /// The server's identity for requests to extension API servers. If None, it presents no client certificate.
     pub front_proxy: Option<FrontProxy>,
@@ -50,12 +51,12 @@ pub struct FrontProxy {
     pub authorities: watch::Receiver<Arc<ClientAuthorities>>,
 }
 
-/// CAs of client certificates, as PEM.
+/// The CAs that sign client certificates, as PEM.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientAuthorities {
-    /// The CAs of users' certificates.
+    /// The CAs that sign users' certificates.
     pub client: String,
-    /// The CAs of the front proxy's certificate.
+    /// The CAs that sign the front proxy's certificate.
     pub front_proxy: String,
     /// True during a CA rotation, while some servers still use the front proxy's previous CAs.
     pub is_switching: bool,

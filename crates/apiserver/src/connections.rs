@@ -16,13 +16,13 @@ use tokio::sync::watch;
 
 /// The connections to other machines, and what they have reported.
 pub(crate) struct Connections {
-    /// The nodes that channels can be opened to.
+    /// The nodes whose agents this server can reach.
     pub(crate) nodes: Arc<Nodes>,
-    /// The pods and Services on these nodes.
+    /// Opens connections to pods and Services through these nodes.
     pub(crate) network: PodNetwork,
-    /// Sends each node the network policies of its pods.
+    /// Sends each node the network policies that apply to its pods.
     pub(crate) policy_streams: PolicyStreams,
-    /// The nodes' latest usage of CPU and memory.
+    /// The nodes' latest CPU and memory usage.
     pub(crate) node_summaries: SummaryCache,
     /// The list of live servers that is sent to the agents.
     pub(crate) servers: watch::Sender<Vec<Server>>,
@@ -31,7 +31,7 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// Creates the connections of a server to which no node has connected yet.
+    /// Creates the initial state, in which no node is connected.
     pub(crate) fn new(kinds: Arc<Kinds>, front_proxy: Option<FrontProxy>, clock: Arc<dyn Clock>, tasks: Tasks) -> Self {
         let nodes = Nodes::new();
         let network = PodNetwork::new(kinds, nodes.clone(), tasks.clone());

@@ -1,4 +1,5 @@
-//! Serves the console. Its files need no credentials: the page calls the API with the user's credentials.
+//! Serves the web console. Its files are served without authentication; the page itself calls the API with the user's
+//! credentials.
 
 use crate::response::body::Body;
 use crate::state::ServerState;
@@ -10,7 +11,8 @@ use http::request::Parts;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConsoleResponse;
 
-/// Returns the response to a request for the console; `None` for other requests, and if the console is turned off.
+/// Returns the response to a request for the console. Returns `None` for other requests, or if the console is turned
+/// off.
 pub(crate) fn serve(server: &ServerState, request: &Parts) -> Option<Response<Body>> {
     let mut response = server.config.console.as_ref()?.respond(request)?.map(Body::full);
     response.extensions_mut().insert(ConsoleResponse);

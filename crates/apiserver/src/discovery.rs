@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256, Sha512};
 use std::cmp::Reverse;
 
-/// Content type of aggregated documents.
+/// Content type of aggregated discovery documents.
 pub const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// True if any media range of the Accept header requests aggregated discovery, regardless of its position.
+/// True if the Accept header requests aggregated discovery in any of its media ranges, not necessarily the first.
 pub fn wants_aggregated(accept: &str) -> bool {
     let parameters = ["g=apidiscovery.k8s.io", "v=v2", "as=APIGroupDiscoveryList"];
     accept.split(',').any(|media| {
@@ -63,7 +63,7 @@ pub fn resource_list(kinds: &[&KindDef], group: &str, version: &str) -> Option<V
     Some(body)
 }
 
-/// Returns the aggregated discovery document of `/api` if `core` is true, otherwise of `/apis`.
+/// Returns the aggregated discovery document for `/api` if `core` is true, otherwise the one for `/apis`.
 pub fn aggregated(kinds: &[&KindDef], core: bool) -> Value {
     let items: Vec<Value> = groups(kinds)
         .into_iter()
@@ -117,7 +117,7 @@ fn versions<'a>(kinds: &[&'a KindDef], group: &str) -> Vec<&'a str> {
     let mut group_kinds: Vec<&KindDef> = served(kinds, group).collect();
     // The kinds with the most versions determine the order.
     group_kinds.sort_by_key(|def| std::cmp::Reverse(def.served.len()));
-    // Custom resources have a definition for each version.
+    // A custom resource has a separate `KindDef` for each version.
     if group_kinds.iter().any(|def| def.is_custom()) {
         group_kinds.sort_by_cached_key(|def| version_priority(&def.served[0].version));
     }
@@ -138,10 +138,10 @@ fn group_body(kinds: &[&KindDef], group: &str) -> Option<Value> {
     Some(json!({"name": group, "versions": versions, "preferredVersion": preferred}))
 }
 
-/// The verbs of a custom resource whose definition is being deleted.
+/// The verbs that a custom resource still supports while its CRD is being deleted.
 const TERMINATING_VERBS: [&str; 5] = ["delete", "deletecollection", "get", "list", "watch"];
 
-/// Returns the verbs of a resource in Kubernetes' order.
+/// Returns a resource's verbs in the order in which Kubernetes lists them.
 fn verbs(def: &KindDef) -> Vec<&str> {
     if !def.is_custom() {
         return sorted(&def.verbs);
@@ -189,8 +189,8 @@ fn subresource_entry(def: &KindDef, served: &ServedVersion, sub: &Subresource) -
     body
 }
 
-/// True if the subresource's kind belongs to a different group version than its path. A subresource of the resource's
-/// own kind is served in the version of the path.
+/// True if the subresource's kind belongs to a different group version than the one in its URL path. A subresource that
+/// has the same kind as its parent resource is always served in the path's version.
 fn has_other_group_version(def: &KindDef, served: &ServedVersion, sub: &Subresource) -> bool {
     sub.group != def.group || (sub.version != served.version && sub.kind != def.kind)
 }

@@ -24,14 +24,14 @@ use std::sync::Arc;
 
 const JSON: &str = "application/json";
 
-/// Returns the OpenAPI documents of the served kinds.
+/// Returns the OpenAPI documents for the served kinds.
 fn openapi(server: &ServerState, services: &ApiServices) -> OpenApi {
     let served = |kind: Arc<Kind>| ServedKind { def: kind.def.clone(), crd_identity: kind.crd_identity.clone() };
     let kinds = local_kinds(&server.storage.kinds, services).map(served).collect();
     OpenApi::new(kinds, server.documents.clone()).with_remote(server.connections.aggregator.specs(services))
 }
 
-/// Drops the documents of kinds that have changed or are no longer served.
+/// Drops the cached OpenAPI documents for kinds that have changed or are no longer served.
 pub(crate) fn drop_outdated(server: &ServerState) {
     openapi(server, &server.connections.aggregator.services(&server.storage.kinds)).drop_outdated();
 }
@@ -116,7 +116,7 @@ fn discovery_body(kinds: &[&KindDef], services: &ApiServices, address: SocketAdd
     }
 }
 
-/// Returns the document of `/`, which lists the paths.
+/// Returns the document at `/`, which lists the server's paths.
 fn root_paths(kinds: &[&KindDef], services: &ApiServices) -> Value {
     let mut paths: Vec<String> =
         ["/api", "/apis", "/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz", "/version"]

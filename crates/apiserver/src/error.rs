@@ -28,7 +28,7 @@ pub enum Error {
 /// Returns the API error for a request that failed in the store.
 pub fn from_store_error(error: StoreError) -> Status {
     match error {
-        // The write was not proposed, so the client may retry immediately, here or on another server.
+        // The write was never proposed to Raft, so the client may retry immediately, here or on another server.
         StoreError::NoLeader(_) | StoreError::Stopped | StoreError::Lagged => retry_later(),
         // The write may have been applied: the client must read before it retries. The server never proposes it
         // again.

@@ -1,4 +1,4 @@
-//! Forwards requests to other servers: pods, Services and extension API servers.
+//! Helpers for proxying requests to backends: pods, Services and extension API servers.
 
 use crate::audit::RecordSlot;
 use crate::response::body::{Body, BoxError};
@@ -39,7 +39,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
 /// Response headers that affect a page's whole origin: the scope of service workers, and stored data.
 const ORIGIN_WIDE: [&str; 2] = ["service-worker-allowed", "clear-site-data"];
 
-/// Removes the headers of a proxied response that would affect more than its own path. This is needed because proxied
+/// Removes the headers that would let a proxied response affect more than its own path. This is needed because proxied
 /// pages share their origin with the API and the console.
 pub(crate) fn confine_to_path(headers: &mut HeaderMap) {
     for name in ORIGIN_WIDE {

@@ -17,9 +17,11 @@ use tokio_rustls::server::TlsStream;
 
 /// Maximum number of concurrent handshakes.
 const MAX_CONCURRENT: usize = 64;
-/// A handshake that takes longer than this gives up its permit and continues without one.
+/// A handshake that takes longer than this gives up its permit and continues without one, so that slow clients do not
+/// block others.
 const PERMIT_TIMEOUT: Duration = Duration::from_millis(250);
-/// Clients give up after about ten seconds, so a handshake that starts later than this is wasted.
+/// Maximum time to wait for a permit. Clients give up after about ten seconds, so a handshake that starts later than
+/// this is wasted.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Grants the permits for handshakes.

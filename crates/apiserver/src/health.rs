@@ -12,24 +12,25 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Check {
     Ping,
-    /// A read barrier succeeds in the store, so there is a quorum.
+    /// The store can complete a linearizable read (a read barrier), which proves that there is a quorum.
     Store,
     /// The caches have caught up with the state that the cluster had when the server started.
     Caches,
     /// The server is not shutting down.
     Shutdown,
-    /// A check that the binary supplies, by its index in [`crate::Dependencies::health_checks`].
+    /// A check supplied by the program that runs this server, identified by its index in
+    /// [`crate::Dependencies::health_checks`].
     External(usize),
 }
 
-/// Timeout of the store check. A reachable quorum responds within this time.
+/// Timeout for the store check. A reachable quorum responds within this time.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const BUILT_IN_CHECKS: [(Check, &str); 4] =
     [(Check::Ping, "ping"), (Check::Store, "etcd"), (Check::Caches, "informer-sync"), (Check::Shutdown, "shutdown")];
 
-/// Returns the checks of an endpoint (`healthz`, `livez` or `readyz`). Liveness does not require a quorum: a restart
-/// would not restore it.
+/// Returns the checks that an endpoint (`healthz`, `livez` or `readyz`) runs. Liveness does not require a quorum,
+/// because restarting the server would not restore it.
 fn checks<'s>(
     endpoint: &str,
     external: &'s [(&'static str, HealthStatus)],
@@ -105,7 +106,7 @@ async fn run_check(server: &ServerState, check: Check) -> Result<(), String> {
     }
 }
 
-/// Returns the result of each check of a health path, by name.
+/// Runs an endpoint's checks, and returns each check's name and whether it passed.
 pub(crate) async fn run_checks(server: &ServerState, endpoint: &str) -> Vec<(&'static str, bool)> {
     let mut results = Vec::new();
     for (check, name) in checks(endpoint, &server.health_checks) {

@@ -6,11 +6,11 @@
 //! one port), [`ApiServer::handle`] (one HTTP request), [`ApiServer::transport`] (in-process clients).
 //!
 //! Invariants:
-//! - Only the request pipeline creates a [`request::AuthorizedRequest`], and verbs take it by value.
+//! - Only the request pipeline creates a [`request::AuthorizedRequest`], and verb handlers take it by value.
 //! - Only `registry::commit` writes to the store.
-//! - An object is serialised once, at commit, and lists and watches share those bytes.
+//! - An object is serialized once, at commit, and lists and watches share those bytes.
 //! - Only health checks are served before the store has caught up with its cluster.
-//! - A write whose outcome is unknown is never proposed again.
+//! - A write whose outcome is unknown is never proposed to Raft again.
 
 mod access;
 mod admission;

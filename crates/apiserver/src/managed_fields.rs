@@ -1,10 +1,11 @@
-//! Managed fields: records which manager set which field. It runs on every write, in a single walk over the changes.
+//! Managed fields: records which manager set which field. Every write updates this record, in a single walk over the
+//! changes.
 //!
-//! A write other than apply assigns the changed fields to its manager and removes them from all others
-//! ([`update_managers`]). Server-side apply ([`crate::patch`]) uses the same sets. Entries are compared without
-//! conversion, whatever version they were written in.
+//! A write other than apply assigns the changed fields to its manager and removes them from all other managers
+//! ([`update_managers`]). Server-side apply ([`crate::patch`]) uses the same field sets. Entries are compared without
+//! conversion, whatever API version they were written in.
 //!
-//! In a tree from a client, `metadata.managedFields` is a list. In a tree that is being written
+//! In a JSON tree from a client, `metadata.managedFields` is a list. In a tree that is being written to the store
 //! ([`codec::decode_for_update`]), it is a string that holds the list as JSON. This module reads both forms, and writes
 //! the string.
 
@@ -23,9 +24,9 @@ use kybern_api::tree;
 use serde_json::Value;
 use set::{push_comma, push_string};
 
-/// Maximum number of Update entries of an object; older ones are merged into one.
+/// Maximum number of Update entries per object. If there are more, the oldest ones are merged.
 const MAX_UPDATE_ENTRIES: usize = 10;
-/// The manager of the merged entry.
+/// The manager name for an entry that old Update entries were merged into.
 const ANCIENT_MANAGER: &str = "ancient-changes";
 /// Initial capacity in bytes, which is enough for most entries without their fields.
 const ENTRY_CAPACITY: usize = 192;
@@ -43,7 +44,7 @@ pub struct Writer<'a> {
     pub now: Timestamp,
 }
 
-/// The operation of an entry.
+/// The type of write that produced a managed fields entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     /// Server-side apply.
@@ -65,7 +66,7 @@ pub struct ManagedFieldsEntry {
     pub subresource: String,
     /// Time of the last change, RFC 3339; may be empty.
     pub time: String,
-    /// The fields.
+    /// The fields that the manager owns.
     pub fields: FieldSet,
 }
 
@@ -91,8 +92,8 @@ impl ManagedFieldsEntry {
             && (operation == Operation::Apply || self.api_version == writer.api_version)
     }
 
-    /// Creates an entry from its field set and its string members, which `string_member` looks up by name. Returns None if any
-    /// of them is invalid.
+    /// Creates an entry from its field set and its string members, which `string_member` looks up by name. Returns None
+    /// if any of them is invalid.
     fn from_fields(string_member: impl Fn(&str) -> String, fields: Option<FieldSet>) -> Option<Self> {
         let operation = match string_member("operation").as_str() {
             "Apply" => Operation::Apply,
@@ -114,7 +115,7 @@ impl ManagedFieldsEntry {
         Self::from_fields(string_member, FieldSet::read(&entry["fieldsV1"]))
     }
 
-    /// Reads an entry of a stored object.
+    /// Reads an entry from a stored object.
     fn read_stored(json: &str) -> Option<Self> {
         let members: Vec<Member<'_>> = codec::members(json).collect();
         let value = |key: &str| members.iter().find(|member| member.name == key).map(|member| member.value);
@@ -122,7 +123,7 @@ impl ManagedFieldsEntry {
         Self::from_fields(string_member, value("fieldsV1").and_then(FieldSet::read_stored))
     }
 
-    /// Appends the entry as JSON, with its fields in the order in which all objects are stored.
+    /// Appends the entry as JSON. Its keys are in alphabetical order, as in all stored objects.
     fn write(&self, out: &mut String) {
         let operation = if self.operation == Operation::Apply { "Apply" } else { "Update" };
         out.push('{');
@@ -169,7 +170,7 @@ pub enum OwnershipScope {
 }
 
 impl OwnershipScope {
-    /// Returns the scope of writes to this subresource; empty means the resource itself.
+    /// Returns the scope for writes to `subresource`, or to the resource itself if `subresource` is empty.
     pub fn of(def: &KindDef, subresource: &str) -> Self {
         match subresource {
             "status" => Self::StatusOnly,
@@ -189,7 +190,8 @@ impl OwnershipScope {
     }
 }
 
-/// Removes the entries from a tree; returns None when one of them is malformed.
+/// Removes the managed fields entries from a tree and returns them. Returns None if they are absent or one of them is
+/// malformed.
 pub fn take_entries(tree: &mut Value) -> Option<Vec<ManagedFieldsEntry>> {
     match tree.get_mut("metadata")?.as_object_mut()?.remove("managedFields")? {
         Value::String(list) => codec::items(&list).map(ManagedFieldsEntry::read_stored).collect(),
@@ -198,7 +200,7 @@ pub fn take_entries(tree: &mut Value) -> Option<Vec<ManagedFieldsEntry>> {
     }
 }
 
-/// Reads the entries of a tree without changing it.
+/// Reads the managed fields entries from a tree without changing it.
 pub fn read_entries(tree: &Value) -> Vec<ManagedFieldsEntry> {
     match tree::at(tree, "metadata.managedFields") {
         Some(Value::String(list)) => codec::items(list).filter_map(ManagedFieldsEntry::read_stored).collect(),
@@ -231,11 +233,11 @@ pub fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
     metadata.insert("managedFields".into(), list.into());
 }
 
-/// Records a create, an update or a patch other than apply in `new`.
+/// Updates the managed fields in `new` for a create, an update or a patch other than apply.
 ///
-/// Both trees are in the version of the request. `new` may carry the client's managedFields: valid entries are
-/// used, `[{}]` stops tracking, and anything else is replaced by the stored entries. Writes of subresources always
-/// use the stored entries. An untracked object stays untracked until it is applied.
+/// Both trees are in the request's API version. `new` may carry the client's managedFields: valid entries are used,
+/// `[{}]` stops tracking, and anything else is replaced by the stored entries. Writes to subresources always use the
+/// stored entries. An object without entries stays untracked until the next server-side apply.
 pub fn update_managers(def: &KindDef, node: &SchemaNode, old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) {
     if old.is_some() && writer.subresource.is_empty() && requests_tracking_reset(new) {
         put_entries(new, Vec::new());
@@ -284,7 +286,8 @@ fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, wri
     }
 }
 
-/// Merges the oldest Update entries beyond the limit into one per version.
+/// Merges the oldest Update entries until at most `MAX_UPDATE_ENTRIES` remain. There is one merged entry per API
+/// version and subresource.
 fn cap_update_entries(entries: &mut Vec<ManagedFieldsEntry>) {
     let count_updates =
         |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
@@ -302,7 +305,7 @@ fn cap_update_entries(entries: &mut Vec<ManagedFieldsEntry>) {
                 ancient.fields.unite(&old.fields);
                 ancient.time = ancient.time.clone().max(old.time);
             }
-            // Renaming alone does not reduce the number; the next iteration merges into this entry.
+            // Renaming the entry does not reduce the count yet, but later iterations can merge into it.
             None => entries.push(ManagedFieldsEntry { manager: ANCIENT_MANAGER.to_owned(), ..old }),
         }
     }

@@ -1,4 +1,4 @@
-//! Metrics of the API server, under Kubernetes' names.
+//! The API server's metrics, which have the same names as in Kubernetes.
 
 mod api_services;
 
@@ -18,8 +18,8 @@ use prometheus_client::registry::Registry;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-/// The labels of a request. Their values come from fixed sets or are names of served resources, so that clients cannot
-/// create arbitrary time series.
+/// The metric labels for a request. Their values come from fixed sets or are names of served resources, so that clients
+/// cannot create arbitrary time series.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RequestLabels {
     verb: &'static str,
@@ -31,7 +31,7 @@ pub struct RequestLabels {
 }
 
 impl RequestLabels {
-    /// Returns the labels of a request.
+    /// Returns the labels for a request.
     pub fn of(info: &RequestInfo) -> Self {
         let attributes = &info.attributes;
         let scope = match (attributes.name.is_empty(), attributes.namespace.is_empty()) {
@@ -74,7 +74,7 @@ impl ResponseLabels {
     }
 }
 
-/// Bucket bounds in seconds: a subset of Kubernetes' own.
+/// Bucket bounds for request durations in seconds: a subset of those that Kubernetes uses.
 const DURATION_BUCKETS: [f64; 15] =
     [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 5.0, 15.0, 30.0, 60.0];
 
@@ -123,8 +123,8 @@ pub struct Metrics {
     requests: Family<ResponseLabels, Counter>,
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     sli_durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
-    /// The series of the three families above, keyed by labels and response code, so that a request needs only one
-    /// lookup.
+    /// The time series from the three metric families above, keyed by labels and response code, so that a request needs
+    /// only one lookup.
     request_series: RwLock<HashMap<(RequestLabels, u16), RequestSeries>>,
     terminations: Family<ResponseLabels, Counter>,
     certificate_lifetimes: Histogram,
@@ -134,7 +134,7 @@ pub struct Metrics {
     checks: HealthCheckMetrics,
 }
 
-/// The label of a priority level.
+/// The metric label that identifies a priority level.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct LevelLabel {
     priority_level: String,
@@ -156,9 +156,9 @@ impl PriorityLevelMetrics {
         let mut add = |name: &str, help: &str, family: &Family<LevelLabel, Gauge>| {
             registry.register(format!("apiserver_flowcontrol_{name}"), help, family.clone());
         };
-        add("nominal_limit_seats", "Nominal number of seats of a priority level.", &metrics.nominal);
-        add("current_executing_requests", "Executing requests of a priority level.", &metrics.executing);
-        add("current_inqueue_requests", "Queued requests of a priority level.", &metrics.waiting);
+        add("nominal_limit_seats", "Nominal number of seats, by priority level.", &metrics.nominal);
+        add("current_executing_requests", "Executing requests, by priority level.", &metrics.executing);
+        add("current_inqueue_requests", "Queued requests, by priority level.", &metrics.waiting);
         metrics
     }
     fn set(&self, counts: Vec<(String, usize, usize, usize)>) {
@@ -180,7 +180,7 @@ impl PriorityLevelMetrics {
     }
 }
 
-/// The labels of a health check.
+/// The metric labels that identify a health check.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CheckLabel {
     name: &'static str,
@@ -217,7 +217,7 @@ impl std::fmt::Debug for Metrics {
     }
 }
 
-/// Counts a request as in flight until it is dropped.
+/// A guard that counts a request as in flight until the guard is dropped.
 #[derive(Debug)]
 pub struct InFlight(Gauge);
 
@@ -228,7 +228,8 @@ impl Drop for InFlight {
 }
 
 impl Metrics {
-    /// Registers the metrics in `registry`, alongside those of lower layers.
+    /// Registers the API server's metrics in `registry`, which may already hold those of other components, such as the
+    /// store.
     pub fn new(mut registry: Registry) -> Self {
         let requests = Family::<ResponseLabels, Counter>::default();
         let durations = Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
@@ -239,7 +240,7 @@ impl Metrics {
         registry.register("apiserver_request", "Requests served, by target and HTTP code.", requests.clone());
         registry.register(
             "apiserver_request_duration_seconds",
-            "Time from request line to response head.",
+            "Time from receiving a request until its response headers are ready.",
             durations.clone(),
         );
         let help = "Request duration without the time in queues and admission webhooks.";

@@ -71,7 +71,7 @@ async fn health_check_metrics(server: &ServerState) -> Response<Body> {
     server.metrics.render_checks()
 }
 
-/// Serves the OIDC discovery document and the public keys of the service account token issuer.
+/// Serves the service account token issuer's OIDC discovery document and public keys.
 fn serve_issuer(server: &ServerState, path: &str) -> Result<Option<Response<Body>>, Status> {
     const JWKS_PATH: &str = "/openid/v1/jwks";
     let Some(issuer) = &server.access.issuer else { return Ok(None) };

@@ -1,8 +1,8 @@
 //! OpenAPI v2 (JSON and protobuf) and v3 documents, generated from the kind definitions and the schema table.
 //!
-//! A document is built on the first request and cached in compressed form, so an idle server holds none. The v2
-//! document, which contains all kinds, is assembled from parts, so that a change to a custom resource only rebuilds the
-//! part for that resource.
+//! A document is built on the first request and cached in compressed form, so a server uses no memory for documents
+//! that nobody has requested. The v2 document, which contains all kinds, is assembled from parts, so that a change to a
+//! CRD only rebuilds the part for that CRD.
 
 mod common;
 mod definitions;
@@ -35,7 +35,8 @@ use v2::{Format, Part};
 
 /// Content type of the v2 document in protobuf.
 pub const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
-/// The type that clients send in Accept headers. It is not a valid media type, so responses use [`V2_PROTOBUF`].
+/// The type that clients send in Accept headers to request protobuf. It is not a valid media type, so responses use
+/// [`V2_PROTOBUF`].
 const V2_PROTOBUF_ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
 /// Returns true if the Accept header requests the v2 document in protobuf.
@@ -106,27 +107,27 @@ pub struct DocumentCache {
     building: Mutex<()>,
 }
 
-/// The documents of a set of kinds.
+/// The OpenAPI documents that describe a set of kinds.
 #[derive(Debug)]
 pub struct OpenApi {
     kinds: Vec<ServedKind>,
-    /// The extension API servers' parts of the v2 document.
+    /// The parts of the v2 document that come from extension API servers.
     remote: Vec<Arc<RemoteSpec>>,
     cache: Arc<DocumentCache>,
 }
 
 impl OpenApi {
-    /// Creates the documents of these kinds, except kinds that are not served. Reuses the content of `cache`.
+    /// Creates the documents for these kinds, except kinds that are not served. Reuses the contents of `cache`.
     pub fn new(kinds: Vec<ServedKind>, cache: Arc<DocumentCache>) -> Self {
         Self { kinds, remote: Vec::new(), cache }
     }
 
-    /// Adds the extension API servers' parts.
+    /// Adds the parts of the v2 document that come from extension API servers.
     pub(crate) fn with_remote(self, remote: Vec<Arc<RemoteSpec>>) -> Self {
         Self { remote, ..self }
     }
 
-    /// Drops cached documents and parts that do not belong to these kinds.
+    /// Drops cached documents and parts that no longer match the current kinds.
     pub fn drop_outdated(&self) {
         if self.cache.documents.lock().is_empty() && self.cache.parts.lock().is_empty() {
             return;
@@ -158,7 +159,7 @@ impl OpenApi {
         })
     }
 
-    /// Returns the parts of this server's own kinds.
+    /// Returns the parts of the v2 document that describe this server's own kinds.
     fn parts(&self, format: Format) -> Vec<Arc<Part>> {
         let (custom, built_in): (Vec<&ServedKind>, _) = self.kinds.iter().partition(|kind| kind.def.is_custom());
         let [built_in, custom_defs] =
@@ -182,7 +183,7 @@ impl OpenApi {
         part
     }
 
-    /// Returns the document of `/openapi/v3`, which lists the other documents.
+    /// Returns the document at `/openapi/v3`, which lists the other documents.
     pub fn v3_index(&self) -> Value {
         let hashes = Hashes::new(&self.kinds, &self.remote);
         let entry = |(path, _): (String, _)| {
@@ -193,9 +194,9 @@ impl OpenApi {
         json!({"paths": paths})
     }
 
-    /// Returns the document of `/openapi/v3/PATH`, or `None` if the path is not served. Paths are `api/v1`,
-    /// `apis/GROUP/VERSION`, `apis/GROUP`, `version` and the like. The hash in a client's URL is current if it
-    /// equals [`Self::hash`] of the path.
+    /// Returns the document at `/openapi/v3/PATH`, or `None` if the path is not served. Paths are `api/v1`,
+    /// `apis/GROUP/VERSION`, `apis/GROUP`, `version` and the like. The hash in a client's URL is current if it equals
+    /// what [`Self::hash`] returns for the path.
     pub fn v3(&self, path: &str) -> Option<Arc<Document>> {
         let kinds = self.defs();
         let (_, subject) = v3_paths(&kinds).into_iter().find(|(served, _)| served == path)?;
@@ -244,8 +245,8 @@ impl OpenApi {
 
 /// Computes the hashes of documents.
 struct Hashes<'a> {
-    /// The hash of all built-in kinds. Every document depends on it, because shared definitions list all built-in
-    /// versions.
+    /// The hash of all built-in kinds. Every document depends on it, because shared definitions such as DeleteOptions
+    /// list all built-in group versions.
     built_in: Sha256,
     custom: Vec<&'a ServedKind>,
     remote: &'a [Arc<RemoteSpec>],
@@ -259,7 +260,8 @@ impl<'a> Hashes<'a> {
         Self { built_in: hasher, custom, remote }
     }
 
-    /// Returns the hash of the document with this key. A v3 document only depends on its group version.
+    /// Returns the hash of the document with this cache key. A v3 document depends only on the built-in kinds and on
+    /// the custom kinds in its own group version.
     fn get(&self, key: &str) -> String {
         let version = key.strip_prefix("apis/").and_then(|path| path.split_once('/'));
         let is_in_document = |kind: &&&ServedKind| {
@@ -286,7 +288,7 @@ fn quoted(hash: &str) -> String {
     format!("\"{hash}\"")
 }
 
-/// The subject of a v3 document.
+/// What a v3 document describes.
 enum Subject<'a> {
     /// A group version.
     Version(&'a str, &'a str),

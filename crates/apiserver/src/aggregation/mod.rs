@@ -1,13 +1,13 @@
 //! Aggregated APIs (`apiregistration.k8s.io`): group versions that are served by extension API servers.
 //!
-//! `services` caches the APIServices, and `client` manages the connections. `forward` proxies the requests of clients,
-//! and `requests` sends the requests of in-process components. `documents` fetches the discovery and OpenAPI documents
-//! of extension API servers; `discovery` and `openapi` merge them with this server's documents. `aggregator` holds all
-//! of this state.
+//! `services` caches the APIServices, and `client` manages the connections to extension API servers. `forward` proxies
+//! client requests to these servers, and `requests` sends them the requests of in-process components. `documents`
+//! fetches their discovery and OpenAPI documents, which `discovery` and `openapi` merge with this server's documents.
+//! `aggregator` holds all of this state.
 //!
-//! `tasks` starts the background tasks. The leader checks the servers' availability (`availability`), registers the
-//! group versions of custom resources (`registration`) and publishes the CAs that extension API servers trust
-//! (`authentication`).
+//! `tasks` starts the background tasks. The Raft leader checks whether the extension API servers are available
+//! (`availability`), registers the group versions of custom resources (`registration`) and publishes the CAs that
+//! extension API servers trust (`authentication`).
 
 pub(crate) mod aggregator;
 mod authentication;
@@ -27,7 +27,7 @@ pub(crate) mod tasks;
 
 use kybern_api::attributes::UserInfo;
 
-/// The group of the APIServices.
+/// The API group that the APIService resource belongs to.
 pub(crate) const GROUP: &str = "apiregistration.k8s.io";
 const PLURAL: &str = "apiservices";
 

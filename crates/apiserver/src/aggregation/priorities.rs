@@ -1,5 +1,5 @@
 //! The default priorities of API groups and their versions, which determine their order in discovery. Higher priorities
-//! come first. An APIService can set other priorities.
+//! come first. An APIService can override the defaults.
 
 use super::GROUP;
 use kybern_api::kinds::metrics;
@@ -26,7 +26,7 @@ const BUILT_IN_GROUP_PRIORITIES: [(&str, i32); 21] = [
     ("discovery.k8s.io", 16_200),
     ("resource.k8s.io", 16_200),
     ("flowcontrol.apiserver.k8s.io", 16_100),
-    // The group of the APIServices themselves comes before all others.
+    // The group that serves the APIService resource comes before all others.
     (GROUP, i32::MAX),
 ];
 

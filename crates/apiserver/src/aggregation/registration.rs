@@ -19,9 +19,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The label of automatically managed APIServices.
+/// The label that marks automatically managed APIServices.
 const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
-/// Label value for APIServices that are synced once at each start.
+/// Label value for APIServices that are synced once each time the server starts.
 const ON_START: &str = "onstart";
 /// Label value for APIServices that are always kept in sync.
 const ALWAYS: &str = "true";
@@ -73,7 +73,7 @@ struct Registration<'a> {
     informer: &'a Informer,
     /// The value of the `automanaged` label on the APIServices that this registration manages.
     label: &'static str,
-    /// The leader's term, or 0 if the writes do not require leadership.
+    /// The leader's Raft term, or 0 if the writes do not require leadership.
     term: u64,
 }
 

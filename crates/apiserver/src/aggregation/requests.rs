@@ -30,7 +30,7 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// Sends an authorized request to an extension API server.
 ///
 /// # Errors
-/// The Status that the extension API server returned; 405 for a watch, which no component needs.
+/// The Status that the extension API server returned. Returns 405 for watch requests, because no component needs them.
 pub(crate) async fn send_request(
     aggregator: &Aggregator,
     api: &RemoteApi,
@@ -88,7 +88,8 @@ struct RemoteClient<'a> {
 }
 
 impl RemoteClient<'_> {
-    /// Deletes the objects at the path of a collection, one by one if the server cannot delete collections.
+    /// Deletes the collection at `path`. If the server does not support `deletecollection`, deletes the objects one by
+    /// one.
     async fn delete_collection(
         &self,
         resource: &Resource,
@@ -102,7 +103,7 @@ impl RemoteClient<'_> {
         }
     }
 
-    /// Deletes the objects at the path of a collection one by one.
+    /// Lists the collection at `path` and deletes its objects one by one.
     async fn delete_each(&self, resource: &Resource, namespace: &str, path: &str) -> Result<(), Status> {
         let list = match self.call(Method::GET, path, RequestBody::default()).await {
             Err(status) if is_not_found_or_unsupported(&status) => return Ok(()),
@@ -154,7 +155,7 @@ fn is_not_found_or_unsupported(status: &Status) -> bool {
     matches!(status.reason, Reason::NotFound | Reason::MethodNotAllowed)
 }
 
-/// Returns the Status in a response, or creates one from its text.
+/// Returns the Status in an error response. If the body is not a Status, it becomes the message of a new one.
 fn error_status(status: StatusCode, body: &[u8]) -> Status {
     let code = status.as_u16();
     Status::from_json(code, body).unwrap_or_else(|| {

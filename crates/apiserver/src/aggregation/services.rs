@@ -10,7 +10,7 @@ use kybern_api::attributes::Attributes;
 use kybern_api::environment::Lister;
 use std::sync::Arc;
 
-/// The type of an APIService's condition.
+/// The type of the condition that reports whether an APIService is available.
 pub(super) const AVAILABLE: &str = "Available";
 
 /// A group version that an extension API server serves.
@@ -41,7 +41,7 @@ pub(crate) struct ApiServices {
 }
 
 impl ApiServices {
-    /// Returns the group versions of extension API servers.
+    /// Returns the group versions that extension API servers serve.
     pub(crate) fn remote(&self) -> &[Arc<RemoteApi>] {
         &self.remote
     }
@@ -51,7 +51,7 @@ impl ApiServices {
         &self.availability
     }
 
-    /// Returns the extension API server of a group version.
+    /// Returns the remote API for a group version, or `None` if no extension API server serves it.
     pub(crate) fn find(&self, group: &str, version: &str) -> Option<&Arc<RemoteApi>> {
         self.remote.iter().find(|api| api.group == group && api.version == version)
     }

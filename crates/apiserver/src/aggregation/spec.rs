@@ -1,4 +1,5 @@
-//! Extracts one group version from an extension API server's OpenAPI v2 document, merges it and converts it to v3.
+//! Extracts one group version from an extension API server's OpenAPI v2 document. The result can be merged into this
+//! server's v2 document, or converted to v3.
 
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -8,7 +9,7 @@ use std::mem;
 const V2_PREFIX: &str = "#/definitions/";
 const V3_PREFIX: &str = "#/components/schemas/";
 
-/// The part of an OpenAPI v2 document for one group version.
+/// The part of an extension API server's OpenAPI v2 document that describes one group version.
 #[derive(Debug)]
 pub(crate) struct RemoteSpec {
     /// Hash of the content.
@@ -41,8 +42,8 @@ impl RemoteSpec {
         Ok(Self { hash: hex::encode_upper(Sha256::digest(content)), paths, definitions })
     }
 
-    /// Adds the paths and definitions to the server's own OpenAPI v2 document. Renames a definition if its name is
-    /// already in use.
+    /// Adds the paths and definitions to this server's own OpenAPI v2 document. Renames a definition if a different one
+    /// already has its name.
     pub(crate) fn merge_into(&self, document: &mut Value) {
         if let Some(existing) = document["definitions"].as_object_mut() {
             let names = self.new_names(existing);
@@ -143,7 +144,7 @@ fn media_types(types: Option<Value>) -> Vec<String> {
     if types.is_empty() { vec!["*/*".into()] } else { types }
 }
 
-/// Converts a parameter to version 3, which describes the value in a schema.
+/// Converts a parameter to version 3, where the keys that describe its value are nested under `schema`.
 fn convert_parameter(parameter: &mut Value) {
     let Some(parameter) = parameter.as_object_mut() else { return };
     let is_parameter_key =

@@ -25,8 +25,8 @@ pub(super) struct ObjectIdentity {
 }
 
 impl AuditDetails {
-    /// Adds an annotation to events of this level and above. Replaces an annotation with the same key, because
-    /// admission can run again for the same request.
+    /// Adds an annotation to events that are logged at `level` or above. Replaces an annotation with the same key,
+    /// because admission can run again for the same request.
     pub(crate) fn annotate(&self, level: Level, key: String, value: String) {
         self.0.lock().annotations.insert(key, (level, value));
     }
@@ -50,7 +50,7 @@ impl AuditDetails {
         }
     }
 
-    /// Returns the annotations of an event of this level.
+    /// Returns the annotations that belong in an event logged at `level`.
     pub(super) fn annotations_at(&self, level: Level) -> BTreeMap<String, String> {
         let details = self.0.lock();
         let logged = details.annotations.iter().filter(|(_, (min_level, _))| *min_level <= level);
@@ -61,7 +61,7 @@ impl AuditDetails {
         self.0.lock().object.clone()
     }
 
-    /// Returns the length of all keys and values, in bytes.
+    /// Returns the total length of the annotations' keys and values, in bytes.
     pub(super) fn size(&self) -> usize {
         self.0.lock().annotations.iter().map(|(key, (_, value))| key.len() + value.len()).sum()
     }

@@ -55,7 +55,7 @@ impl Event {
             + object_size(&self.response_object)
     }
 
-    /// Returns the object, or empty bytes if it is too large.
+    /// Returns the encoded object unchanged, or empty bytes if it is too large to log.
     pub(super) fn empty_if_too_large(bytes: Bytes) -> Bytes {
         if bytes.len() <= MAX_OBJECT_BYTES { bytes } else { Bytes::new() }
     }
@@ -67,7 +67,8 @@ impl Event {
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// Appends the event as JSON. All fields are in alphabetical order, like a `Value`'s keys.
+    /// Appends the event to `out` as JSON. The fields are in alphabetical order, as `serde_json::Value` would write
+    /// them.
     pub(super) fn write_json(&self, out: &mut Vec<u8>) {
         let mut is_truncated = false;
         let [request_object, response_object] = [&self.request_object, &self.response_object].map(|bytes| {

@@ -85,7 +85,7 @@ pub(super) fn write_strings(out: &mut Vec<u8>, strings: &[String]) {
 
 /// Appends any value through serde.
 pub(super) fn write_value<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
-    // Serialising the parts of an event into memory cannot fail.
+    // Serializing the parts of an event into memory cannot fail.
     let result = serde_json::to_writer(out, value);
     debug_assert!(result.is_ok());
 }

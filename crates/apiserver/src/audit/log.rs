@@ -16,21 +16,21 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Maximum memory of queued events. If the disk blocks for longer than it takes to fill the queue, events are
+/// Maximum total size of the queued events. If the disk blocks for longer than it takes to fill the queue, events are
 /// lost, but requests continue.
 const QUEUE_BYTES: usize = 8 << 20;
 /// Capacity in bytes that the write buffer retains between writes.
 const RETAINED_BYTES: usize = 256 << 10;
 /// Initial capacity of a line buffer in bytes, which is enough for most events without objects.
 const LINE_CAPACITY: usize = 1 << 10;
-/// Time that the thread waits for further events after the first one, so that they share one wake-up and one
+/// Time that the writer thread waits for further events after the first one, so that they share one wake-up and one
 /// write.
 const BATCH_MAX_WAIT: Duration = Duration::from_millis(50);
 
-/// The location of the log, and the limits of its rotation.
+/// The location of the audit log, and its rotation settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSettings {
-    /// The current file.
+    /// Path of the file that is currently being written.
     pub path: PathBuf,
     /// Size in bytes at which the file is rotated.
     pub max_size: u64,
@@ -71,7 +71,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// Opens the log and starts its thread.
+    /// Opens the log and starts its writer thread.
     ///
     /// # Errors
     /// If the file or its directory cannot be created.

@@ -1,9 +1,9 @@
 //! Audit logging: every request that the policy selects becomes an `audit.k8s.io/v1` Event.
 //!
 //! An `AuditRecord` is created when a request's user is authenticated or rejected, and emits an event for each stage of
-//! the request. If it is dropped without a response, the last event shows that the client disconnected or the handler
-//! panicked. For requests that may contain credentials (kinds that are encrypted at rest, tokens and token reviews),
-//! only metadata is logged, regardless of the policy.
+//! the request. If the record is dropped without a response, the last event shows that the client disconnected or the
+//! handler panicked. For requests that may contain credentials (kinds that are encrypted at rest, tokens and token
+//! reviews), only metadata is logged, regardless of the policy.
 
 mod details;
 mod event;
@@ -50,12 +50,12 @@ impl std::fmt::Debug for Audit {
     }
 }
 
-/// Objects of this API group contain credentials. A subresource can use such an object too: the body of
-/// `serviceaccounts/token` is a TokenRequest.
+/// Objects in this API group contain credentials. A subresource in another group can use such an object too: the body
+/// of `serviceaccounts/token` is a TokenRequest.
 const CREDENTIALS_GROUP: &str = "authentication.k8s.io";
-/// Status code of a request whose client disconnected before the response.
+/// Status code that is logged if the client disconnected before the response.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
-/// Status code of a request whose handler panicked.
+/// Status code that is logged if the handler panicked.
 const PANICKED: u16 = 500;
 
 /// Creates audit records.
@@ -66,7 +66,7 @@ pub(crate) struct Auditor {
     ids: RequestIds,
 }
 
-/// The metadata of a request for its audit events, in addition to its user and attributes.
+/// What audit events record about a request, besides its user and attributes.
 #[derive(Debug, Default)]
 pub(crate) struct RequestMetadata {
     /// The request ID. If empty, a new ID is generated.
@@ -96,7 +96,7 @@ impl Auditor {
         self.audit.is_some()
     }
 
-    /// Creates the record of a request by `user`, or returns `None` if the policy does not select it.
+    /// Creates the audit record for a request from `user`, or returns `None` if the policy does not select the request.
     pub(crate) fn start_record(
         &self,
         metadata: RequestMetadata,
@@ -216,7 +216,7 @@ impl AuditRecord {
         self.event.code = code;
     }
 
-    /// Emits the event for the start of a long-running request's response.
+    /// Emits the `ResponseStarted` event for a long-running request.
     pub(crate) fn start_response(&mut self, code: u16) {
         self.set_response_code(code);
         self.emit(Stage::ResponseStarted);

@@ -38,7 +38,7 @@ pub enum Stage {
     /// The user is authenticated, and the request has not been handled yet.
     #[default]
     RequestReceived,
-    /// The response of a long-running request has started.
+    /// The response to a long-running request has started.
     ResponseStarted,
     /// The response is complete.
     ResponseComplete,
@@ -78,7 +78,7 @@ pub struct RequestAuditConfig {
     pub level: Level,
     /// Stages for which no event is emitted.
     pub omit_stages: Stages,
-    /// True to omit `metadata.managedFields` of objects.
+    /// True to omit `metadata.managedFields` from logged objects.
     pub omit_managed_fields: bool,
 }
 

@@ -91,7 +91,7 @@ impl RotatingFile {
         Ok(())
     }
 
-    /// Deletes rotated files that exceed the maximum age or number. Failures are only logged.
+    /// Deletes rotated files that are too old, and the oldest ones if there are too many. Failures are only logged.
     fn prune(&self) {
         let log_error = |error: &io::Error| tracing::warn!(%error, "cannot delete old files of the audit log");
         let mut backups = list_backups(&self.settings.path).inspect_err(log_error).unwrap_or_default();
@@ -147,7 +147,7 @@ fn split_file_name(path: &Path) -> (String, String) {
     (part(path.file_stem()), if extension.is_empty() { extension } else { format!(".{extension}") })
 }
 
-/// Returns the name of a rotated file: `audit-2026-01-02T03-04-05.678.log` next to `audit.log`. The names sort
+/// Returns the path for a rotated file, such as `audit-2026-01-02T03-04-05.678.log` next to `audit.log`. The names sort
 /// by time.
 fn backup_path(path: &Path, time: Timestamp) -> PathBuf {
     let (stem, extension) = split_file_name(path);

@@ -1,5 +1,5 @@
-//! Sends audit events to a webhook in batches. As with the log, requests never wait for it: events that do not
-//! fit into the queue, or cannot be delivered after several attempts, are dropped and counted.
+//! Sends audit events to a webhook in batches. As with the audit log file, requests never wait for the webhook: events
+//! that do not fit into the queue, or cannot be delivered after several attempts, are dropped and counted.
 
 use super::Sink;
 use super::event::Event;
@@ -14,12 +14,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum memory of queued events.
+/// Maximum total size of the queued events.
 const QUEUE_BYTES: usize = 8 << 20;
 /// Maximum number and total size of the events in one batch.
 const BATCH_MAX_EVENTS: usize = 400;
 const BATCH_MAX_BYTES: usize = 1 << 20;
-/// Time to wait for further events after the first one.
+/// Time to wait for further events after the first one, so that they share a batch.
 const BATCH_MAX_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of attempts to send a batch. The delay between attempts doubles each time.
 const MAX_ATTEMPTS: u32 = 5;
@@ -92,7 +92,7 @@ impl Webhook {
         if batch.is_empty() {
             return false;
         }
-        // A panic drops this batch, and later batches are still sent.
+        // After a panic, only this batch is lost. Later batches are still sent.
         let is_accepted = catch_panic("audit webhook", self.post(&batch, max_attempts, cancel)).await.unwrap_or(false);
         let counter = if is_accepted { &self.sent } else { &self.dropped };
         counter.inc_by(batch.len() as u64);

@@ -42,7 +42,8 @@ struct State {
     filled_at: u64,
 }
 
-/// The cache of one stored kind. API groups that store the kind under the same keys share one cache.
+/// The cache for one stored kind. If several API groups serve the kind from the same storage keys, they share one
+/// cache.
 pub struct KindCache {
     keys: Keys,
     indexed_field: Option<usize>,
@@ -51,7 +52,7 @@ pub struct KindCache {
     /// Revision of the last change. Written while `state` is locked, so that a reader never sees a state older than
     /// this revision.
     changed: AtomicU64,
-    /// Notified after changes were appended, and when the cache was reset.
+    /// Wakes the watchers when changes are appended or the cache is reset.
     pub(super) notifier: Arc<WatchNotifier>,
     /// Cancelled to end the watches when the kind is removed or its definition changes.
     closed: CancellationToken,
@@ -79,12 +80,12 @@ impl KindCache {
         }
     }
 
-    /// Returns the keys of the kind's objects.
+    /// Returns the storage key layout for the kind's objects.
     pub fn keys(&self) -> &Keys {
         &self.keys
     }
 
-    /// Ends the watches of this cache.
+    /// Ends all watches on this cache.
     pub(crate) fn close(&self) {
         self.closed.cancel();
     }
@@ -97,7 +98,7 @@ impl KindCache {
     /// Replaces the contents with a complete state at `revision`. Open watches end with "too old resource
     /// version".
     pub(super) fn reset(&self, entries: impl Iterator<Item = (Bytes, Object)>, revision: u64) {
-        let objects = self.objects(entries);
+        let objects = self.build_objects(entries);
         self.replace_state(&mut self.state.write(), objects, revision);
         self.notifier.notify_all();
     }
@@ -107,11 +108,11 @@ impl KindCache {
     pub(super) fn fill(&self, read: impl FnOnce() -> (Vec<(Bytes, Object)>, u64)) {
         let mut state = self.state.write();
         let (entries, revision) = read();
-        let objects = self.objects(entries.into_iter());
+        let objects = self.build_objects(entries.into_iter());
         self.replace_state(&mut state, objects, revision);
     }
 
-    fn objects(&self, entries: impl Iterator<Item = (Bytes, Object)>) -> Objects {
+    fn build_objects(&self, entries: impl Iterator<Item = (Bytes, Object)>) -> Objects {
         let mut objects = Objects::new(self.indexed_field);
         for (suffix, object) in entries {
             objects.insert(suffix, object);
@@ -145,7 +146,7 @@ impl KindCache {
         self.changed.store(revision, Ordering::Release);
     }
 
-    /// Drops changes that exceed the window's limits at `now` (seconds).
+    /// Drops the oldest changes until the window is within its limits. `now` is the current time in seconds.
     pub(super) fn drop_old_changes(&self, now: i64) {
         self.state.write().window.drop_old_changes(now);
     }
@@ -155,7 +156,7 @@ impl KindCache {
         self.changed.load(Ordering::Acquire)
     }
 
-    /// Returns one object.
+    /// Returns the object with this key suffix (namespace and name).
     pub fn get(&self, suffix: &[u8]) -> Option<Object> {
         self.state.read().objects.get(suffix).cloned()
     }
@@ -167,7 +168,8 @@ impl KindCache {
         Snapshot { revision: applied.max(self.changed_at()), objects: state.objects.clone() }
     }
 
-    /// Returns the state at an older revision, or `None` if it is older than the window.
+    /// Returns the state at an earlier revision, or `None` if the window of recent changes does not reach back that
+    /// far.
     pub fn snapshot_at(&self, revision: u64) -> Option<Snapshot> {
         let state = self.state.read();
         if revision < state.window.base() {
@@ -188,18 +190,20 @@ impl KindCache {
         self.state.read().window.base()
     }
 
-    /// Returns the index of the first change after `revision`, or `None` if it may have been dropped.
+    /// Returns the position in the window of the first change after `revision`, or `None` if that change may have been
+    /// dropped.
     pub(super) fn position_after(&self, revision: u64) -> Option<u64> {
         self.state.read().window.index_after(revision)
     }
 
-    /// Returns the current state and the index of the next change.
+    /// Returns the current state, and the position in the window that the next change will have.
     pub(super) fn snapshot_and_position(&self, applied: u64) -> (Snapshot, u64) {
         let state = self.state.read();
         (Snapshot { revision: applied.max(self.changed_at()), objects: state.objects.clone() }, state.window.end())
     }
 
-    /// Copies up to `limit` changes, starting at `position`. Returns false if they were dropped.
+    /// Copies up to `limit` changes to `out`, starting at `position`. Returns false if they were already dropped from
+    /// the window.
     pub(super) fn read(&self, position: u64, limit: usize, out: &mut Vec<Arc<Change>>) -> bool {
         self.state.read().window.read(position, limit, out)
     }

@@ -1,4 +1,4 @@
-//! Implements `Lister`, through which authorization and admission read objects, on top of the watch cache.
+//! Implements `Lister` on top of the watch cache. Authorization and admission read objects through this trait.
 
 use crate::registry::kinds::Kinds;
 use kybern_api::environment::Lister;

@@ -1,8 +1,8 @@
 //! The watch cache: the stored objects of each kind, ready for lists and watches. The encoded objects are
 //! shared, not copied.
 //!
-//! One task ([`reflector`]) watches the store and applies every revision in order to the caches of the affected
-//! kinds. Then it advances the shared revision, so that kinds without changes advance as well.
+//! One task ([`reflector`]) watches the store and applies every revision in order to the caches of the affected kinds.
+//! Then it advances the revision that all caches share, so that unchanged kinds also count as up to date.
 
 pub mod kind;
 mod lister;

@@ -13,15 +13,15 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio::time::Instant;
 
-/// The delay that each throttled watcher adds between two notifications. It is roughly the time that the server and the
-/// client together spend on one notification.
+/// How much each throttled (remote) watcher adds to the interval between two notifications. It is roughly the time that
+/// the server and the client together spend on one notification.
 const DELAY_PER_WATCHER: Duration = Duration::from_micros(120);
 /// Delays below this are skipped, because a timer is not worthwhile.
 const MIN_DELAY: Duration = Duration::from_micros(500);
-/// Maximum delay.
+/// Maximum delay between two notifications.
 const MAX_DELAY: Duration = Duration::from_millis(20);
 
-/// The waiting watchers of one kind.
+/// Wakes the watchers that are waiting for changes to one kind.
 #[derive(Debug)]
 pub(super) struct WatchNotifier {
     immediate: Notify,
@@ -32,7 +32,7 @@ pub(super) struct WatchNotifier {
 
 #[derive(Debug)]
 struct Throttle {
-    /// Time of the last notification of throttled watchers.
+    /// When the throttled watchers were last notified.
     last_notified: Option<Instant>,
     /// True while a delayed notification is scheduled.
     scheduled: bool,
@@ -64,7 +64,7 @@ impl WatchNotifier {
         Subscription { notifier: Arc::clone(self), immediate }
     }
 
-    /// Notifies the watchers of changes.
+    /// Tells the watchers that there are new changes.
     pub(super) fn notify(self: &Arc<Self>) {
         self.immediate.notify_waiters();
         let watcher_count = u32::try_from(self.throttled_count.load(Ordering::Relaxed)).unwrap_or(u32::MAX);
@@ -91,7 +91,7 @@ impl WatchNotifier {
         });
     }
 
-    /// Notifies all watchers immediately, after a reset.
+    /// Notifies all watchers immediately, including throttled ones. Called after the cache is reset.
     pub(super) fn notify_all(&self) {
         self.immediate.notify_waiters();
         self.throttled.notify_waiters();

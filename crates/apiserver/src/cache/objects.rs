@@ -37,7 +37,7 @@ fn bloom_bits<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> u64 {
 #[derive(Debug, Clone, Default)]
 pub struct Objects {
     all: OrdMap<Bytes, ObjectEntry>,
-    /// Index in [`kybern_api::object::ObjectMeta::selectable_fields`] of the field in `by_field`.
+    /// The field that `by_field` indexes, as a position in [`kybern_api::object::ObjectMeta::selectable_fields`].
     indexed_field: Option<usize>,
     by_field: OrdSet<(SmolStr, Bytes)>,
 }
@@ -93,7 +93,7 @@ impl Objects {
         self.range_with_labels(prefix, start, 0)
     }
 
-    /// Returns the objects of a range whose Bloom filter contains all of `label_bits`.
+    /// Like `range`, but returns only the objects whose Bloom filter contains all of `label_bits`.
     fn range_with_labels<'a>(
         &'a self,
         prefix: &'a str,
@@ -105,7 +105,8 @@ impl Objects {
         all.filter(move |(_, entry)| entry.label_bloom & label_bits == label_bits).map(|(k, entry)| (k, &entry.object))
     }
 
-    /// Returns the objects of a range that may match a selector, using the index or the Bloom filters.
+    /// Like `range`, but uses the index or the Bloom filters to skip objects that cannot match `selector`. The caller
+    /// must still apply the selector to the results.
     pub fn candidates<'a>(
         &'a self,
         prefix: &'a str,

@@ -37,8 +37,8 @@ type Table = HashMap<Bytes, Arc<CacheEntry>>;
 struct PastRevisions(VecDeque<(i64, u64)>);
 
 impl PastRevisions {
-    /// Records the revision at `now`. Returns the newest recorded revision that is older than the maximum age of a
-    /// window.
+    /// Records the revision at `now`. Returns the newest recorded revision that is older than the age limit for a
+    /// cache's window of recent changes.
     fn add(&mut self, now: i64, revision: u64) -> Option<u64> {
         let expired = |sample: &(i64, u64)| now - sample.0 > Bounds::default().age;
         self.0.push_back((now, revision));
@@ -111,7 +111,7 @@ impl Caches {
         self.oldest_listed.load(Ordering::Relaxed)
     }
 
-    /// Waits until all caches are complete up to `revision`. Returns false after `timeout`.
+    /// Waits until all caches are complete up to `revision`. Returns false if that takes longer than `timeout`.
     pub async fn wait_applied(&self, revision: u64, timeout: Duration) -> bool {
         if self.applied() >= revision {
             return true;
@@ -145,9 +145,9 @@ impl Caches {
         self.fill(store.view_at(store.oldest()).unwrap_or_else(|_| store.view()).as_ref())
     }
 
-    /// Fills all caches from a view and returns its revision. After the reflector has fallen behind, pass the current
-    /// view, not the oldest: under load, the next commit would drop the oldest revision, and clients have already been
-    /// served newer state.
+    /// Fills all caches from a view of the store and returns the view's revision. After the reflector has fallen
+    /// behind, pass the current view, not the oldest: under load, the next commit would drop the oldest revision, and
+    /// clients have already been served newer state.
     fn fill(&self, view: &dyn View) -> u64 {
         let revision = view.revision();
         for entry in self.table.load().values() {
@@ -203,7 +203,7 @@ impl Caches {
         let now = self.clock.now().as_second();
         let mut rest = events;
         while let Some(first) = rest.first() {
-            // Neighbouring events of one kind are applied together. Few transactions change several kinds.
+            // Consecutive events for the same kind are applied together. Few transactions change several kinds.
             let prefix = resource_prefix(&first.key);
             let group_len = rest.iter().take_while(|e| resource_prefix(&e.key) == prefix).count();
             let (group, others) = rest.split_at(group_len);
@@ -221,13 +221,13 @@ impl Caches {
         }
     }
 
-    /// Returns the cache with this prefix.
+    /// Returns the cache for the kind that is stored under this key prefix.
     pub fn find(&self, prefix: &[u8]) -> Option<Arc<KindCache>> {
         self.table.load().get(prefix).map(|entry| entry.cache.clone())
     }
 }
 
-/// Returns a kind's objects in a view with their key suffixes.
+/// Decodes a kind's objects from a view of the store, and pairs each with its key suffix.
 fn decoded_objects<'a>(
     cache: &'a KindCache,
     decoder: &'a dyn Decoder,
@@ -281,7 +281,7 @@ mod tests {
         let mut applied = caches.applied.subscribe();
         tokio::select! {
             biased;
-            // The changes after the first revision were dropped.
+            // The store has already dropped the changes that followed revision 1.
             () = caches.run(store.clone(), 1) => panic!("the store has not stopped"),
             changed = applied.changed() => changed.expect("the caches still exist"),
         }

@@ -6,7 +6,7 @@ use kybern_api::kind::KindDef;
 use kybern_api::meta::selector::{FieldSelector, Selector as LabelSelector};
 use kybern_api::object::{EventType, ObjectMeta};
 
-/// A label and a field selector. `None` selects all objects.
+/// A label selector and a field selector. A selector that is `None` matches all objects.
 #[derive(Debug, Clone, Default)]
 pub struct Selector {
     labels: Option<LabelSelector>,
@@ -40,7 +40,7 @@ impl Selector {
         self.fields.as_ref()?.name()
     }
 
-    /// Returns the required value of the selectable field at `index`.
+    /// Returns the value that the selectable field at `index` must have, if the field selector requires one.
     pub fn field(&self, index: usize) -> Option<&str> {
         self.fields.as_ref()?.field(index)
     }

@@ -1,7 +1,7 @@
-//! A watch: a position in a kind's window, and a selector.
+//! A watcher, which consists of a position in a kind's window of recent changes and a selector.
 //!
-//! Watchers have no queue. They are woken after changes and read the shared window from their position. A
-//! watcher whose position has left the window was too slow, and its stream ends. It never skips changes.
+//! Watchers have no queue. They are woken after changes and read the shared window from their position. If a watcher is
+//! so slow that its position drops out of the window, its stream ends. A watcher never skips changes.
 
 use crate::cache::kind::{KindCache, Snapshot};
 use crate::cache::notifier::Subscription;
@@ -14,22 +14,22 @@ use kybern_api::object::{EventType, Object};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Number of changes that are read from the window at a time, enough to fill a large write.
+/// Number of changes that are read from the window at a time, enough to fill a large socket write.
 const BATCH_SIZE: usize = 256;
 
-/// An item of a watch.
+/// An event that a watcher delivers.
 #[derive(Debug, Clone)]
 pub enum WatcherEvent {
     /// An object that existed when the watch started.
     Initial(Object),
-    /// A change, with its type for this watch.
+    /// A change, and its event type as seen through this watch's selector.
     Change(EventType, Arc<Change>),
     /// All changes up to this revision were delivered. The flag is true if the bookmark marks the end of the initial
     /// objects.
     Bookmark(u64, bool),
 }
 
-/// The start of a watch.
+/// Where a watch starts.
 #[derive(Debug, Clone)]
 pub enum WatchStart {
     /// Starts at the current state. If the flag is true, the existing objects are sent first.
@@ -38,16 +38,17 @@ pub enum WatchStart {
     After(u64),
 }
 
-/// The options of a watch.
+/// The options for a watch.
 #[derive(Debug, Clone)]
 pub struct WatcherOptions {
     /// Selects the objects.
     pub selector: Selector,
-    /// The prefix that the key suffixes of the watched namespace start with. Empty for all namespaces.
+    /// Restricts the watch to one namespace: only objects whose key suffix starts with this prefix are watched. Empty
+    /// for all namespaces.
     pub prefix: String,
     /// True if bookmarks are requested.
     pub bookmarks: bool,
-    /// True if a bookmark marks the end of the initial objects.
+    /// True to send a bookmark that marks the end of the initial objects.
     pub initial_events_end: bool,
     /// True for in-process watches, which are notified immediately regardless of the number of watchers.
     pub immediate: bool,
@@ -75,7 +76,7 @@ pub struct Watcher {
     bookmark_at: Instant,
     last_bookmark_sent: bool,
     scratch: Vec<Arc<Change>>,
-    /// The error for a start revision that was already dropped. It is the first item.
+    /// Set if the start revision is older than the window. The first call to `next` returns this error.
     start_error: Option<Status>,
 }
 
@@ -85,18 +86,18 @@ impl std::fmt::Debug for Watcher {
     }
 }
 
-/// Interval of bookmarks.
+/// Interval between bookmarks.
 const BOOKMARK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
-/// Time between the last bookmark and the deadline.
+/// How long before the deadline the last bookmark is sent.
 const LAST_BOOKMARK_MARGIN: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Returns the error for a watch from a revision that was dropped.
+/// Returns the error for a watch from a revision that is no longer in the window.
 pub fn too_old(requested: u64, oldest: u64) -> Status {
     Status::new(Reason::Expired, format!("too old resource version: {requested} ({oldest})"))
 }
 
 impl Watcher {
-    /// Starts a watch on `cache`. If its start revision was dropped, the first item is the error.
+    /// Starts a watch on `cache`. If the start revision is older than the window, the first call to `next` fails.
     pub fn open(caches: Arc<Caches>, cache: Arc<KindCache>, start: WatchStart, options: WatcherOptions) -> Self {
         let mut start_error = None;
         let (initial, position, start_revision) = match start {
@@ -132,7 +133,7 @@ impl Watcher {
         }
     }
 
-    /// Appends the next items to `out` and waits until there is at least one. Returns false when the watch has
+    /// Waits until there is at least one event, and appends the next events to `out`. Returns false when the watch has
     /// ended.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A change of an object with its previous state.
+/// A change to an object, including the object's previous state.
 #[derive(Debug)]
 pub struct Change {
     /// The key without the kind's prefix.
@@ -20,10 +20,10 @@ pub struct Change {
     frames: Mutex<Vec<(FrameKey, Bytes)>>,
 }
 
-/// Identifies one encoding of a change for watches.
+/// Identifies one way of encoding a change as a watch event (a frame).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameKey {
-    /// The type of the event for the watcher.
+    /// The event type that the watcher sees.
     pub kind: EventType,
     /// Index of the requested resource (two API groups may share the same stored objects).
     pub resource: u32,
@@ -35,12 +35,13 @@ pub struct FrameKey {
 }
 
 impl Change {
-    /// Creates a change without encoded frames.
+    /// Creates a change that has not been encoded as a watch frame yet.
     pub fn new(suffix: Bytes, current: Option<Object>, previous: Option<Object>, revision: u64) -> Self {
         Self { suffix, current, previous, revision, frames: Mutex::new(Vec::new()) }
     }
 
-    /// Returns the frame for `key`. It is encoded once for each key while the change is recent.
+    /// Returns the encoded watch frame for `key`. While the change is recent, its frames are cached, so `build` runs
+    /// only once per key.
     pub fn frame(&self, key: FrameKey, build: impl FnOnce() -> Bytes) -> Bytes {
         let mut frames = self.frames.lock();
         if let Some((_, frame)) = frames.iter().find(|(k, _)| *k == key) {
@@ -62,10 +63,10 @@ impl Change {
     }
 }
 
-/// Limits of a window.
+/// The size and age limits for a window of recent changes.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
-    /// Total size of the changes in bytes.
+    /// Maximum total size of the changes in bytes.
     pub bytes: usize,
     /// Maximum age of a change in seconds.
     pub age: i64,
@@ -103,12 +104,13 @@ impl Window {
         self.base
     }
 
-    /// Returns the index of the next change.
+    /// Returns the index that the next change will get.
     pub fn end(&self) -> u64 {
         self.first + self.changes.len() as u64
     }
 
-    /// Appends a change at `now` (seconds), and drops changes that exceed the limits.
+    /// Appends a change, and drops the oldest changes until the window is within its limits. `now` is the current time
+    /// in seconds.
     pub fn push(&mut self, change: Change, now: i64) {
         self.bytes += change.approximate_size();
         self.changes.push_back((now, Arc::new(change)));
@@ -118,7 +120,7 @@ impl Window {
         self.drop_old_changes(now);
     }
 
-    /// Drops changes that exceed the limits.
+    /// Drops the oldest changes until the window is within its limits.
     pub fn drop_old_changes(&mut self, now: i64) {
         while let Some((at, oldest)) = self.changes.front() {
             if self.bytes <= self.bounds.bytes && now - at <= self.bounds.age {

@@ -1,4 +1,4 @@
-//! Caches converted objects by revision in bounded memory, and tracks the calls in progress.
+//! A size-limited cache of converted objects, keyed by revision. It also tracks the webhook calls in progress.
 
 use crate::registry::kinds::Resource;
 use kybern_api::error::Status;
@@ -9,7 +9,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum size in bytes of the recently used objects. The previous generation, of up to the same size, is also kept.
+/// Maximum size in bytes of the `recent` objects. When they exceed it, they replace the `older` objects, so the cache
+/// holds about twice this size.
 const MAX_BYTES: usize = 16 << 20;
 /// Approximate memory overhead of an object in addition to its JSON, in bytes.
 const OVERHEAD: usize = 512;
@@ -17,7 +18,7 @@ const OVERHEAD: usize = 512;
 /// Identifies one revision of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Key {
-    /// The kind's number, which changes with its definition.
+    /// The unique number that this server has assigned to the kind. It changes when the kind's definition changes.
     kind: u32,
     revision: u64,
     uid: SmolStr,
@@ -61,7 +62,7 @@ impl State {
     }
 }
 
-/// A conversion that other requests may wait for.
+/// A conversion in progress, which other requests may wait for.
 #[derive(Debug, Default)]
 pub(super) struct Call {
     done: CancellationToken,
@@ -72,7 +73,7 @@ impl Call {
     /// Waits for the call to finish. Its objects are then in the cache, unless they have already been evicted.
     ///
     /// # Errors
-    /// The error of the call, so that waiting requests do not call a failed webhook again.
+    /// The error that the call failed with, so that waiting requests do not call a failing webhook again.
     pub(super) async fn wait(&self) -> Result<(), Status> {
         self.done.cancelled().await;
         self.failure.get().cloned().map_or(Ok(()), Err)

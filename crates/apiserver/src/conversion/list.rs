@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kybern_api::error::Status;
 use kybern_api::object::Object;
 
-/// Returns a page of the objects under a prefix.
+/// Returns a page of the objects whose key suffix starts with `prefix`.
 ///
 /// # Errors
 /// 500 if one of them cannot be converted.

@@ -1,11 +1,11 @@
 //! Converts custom resources between versions by calling their conversion webhooks.
 //!
-//! Stored objects keep the version in which they were written. They are converted when a request reads or writes
-//! them in another version. All steps in between use the version of the request. Kinds without a conversion
-//! webhook do not need this module: `kybern_api` converts them.
+//! Stored objects keep the version in which they were written. They are converted when a request reads or writes them
+//! in another version. Everything between reading and storing an object uses the request's version. Kinds without a
+//! conversion webhook do not need this module: `kybern_api` converts them.
 //!
-//! `webhook` contains the settings and connections of a kind's webhook. `cache` caches converted objects by revision;
-//! `list` and `watch` select from them.
+//! `webhook` holds a kind's webhook settings and connections. `cache` caches converted objects by revision. `list` and
+//! `watch` convert the objects for lists and watches, and then apply the selectors.
 
 mod cache;
 pub(crate) mod list;
@@ -25,7 +25,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use webhook::Conversion;
 
-/// Maximum number of objects in a call. Webhooks take a few milliseconds per object.
+/// Maximum number of objects in a webhook call. Webhooks take a few milliseconds per object.
 const MAX_OBJECTS: usize = 500;
 /// Maximum total size of the objects in a call, in bytes. A larger object is sent in a call of its own. A response may
 /// be several times as large.
@@ -79,7 +79,7 @@ impl Converter {
         Ok(objects)
     }
 
-    /// Returns a stored object in the version of the resource.
+    /// Converts a stored object to the API version of `resource`.
     ///
     /// # Errors
     /// 500 if it cannot be converted.
@@ -91,8 +91,8 @@ impl Converter {
         converted.into_iter().next().ok_or_else(|| Status::internal("the conversion returned no object"))
     }
 
-    /// Returns stored objects in the version of the resource, in the same order. Concurrent requests share the
-    /// conversions, and later ones use the cache.
+    /// Converts stored objects to the API version of `resource`, and returns them in the same order. Concurrent
+    /// requests share the conversions, and later ones use the cache.
     ///
     /// # Errors
     /// 500 if one of them cannot be converted.

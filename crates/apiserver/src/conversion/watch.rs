@@ -29,7 +29,7 @@ impl ResourceWatcher {
         Self { watcher, conversion }
     }
 
-    /// Appends the next items to `out` and waits until there is at least one. Returns false when the watch has
+    /// Waits until there is at least one event, and appends the next events to `out`. Returns false when the watch has
     /// ended.
     ///
     /// # Errors
@@ -53,7 +53,7 @@ impl ResourceWatcher {
 pub(crate) struct WatchConversion {
     pub(crate) converter: Arc<Converter>,
     pub(crate) resource: Resource,
-    /// Selects the converted objects.
+    /// The watch's selector, which is applied after conversion.
     pub(crate) selector: Selector,
     /// Cancelled to end the watch.
     pub(crate) stop: CancellationToken,
@@ -119,7 +119,7 @@ impl WatchConversion {
     }
 }
 
-/// Returns the current and the previous object of a change, in that order.
+/// Returns the object's current and previous state, in that order.
 fn changed_objects(change: &Change) -> impl Iterator<Item = &Object> {
     change.current.iter().chain(&change.previous)
 }

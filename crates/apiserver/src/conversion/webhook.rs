@@ -45,7 +45,7 @@ impl Conversion {
         Ok(tree)
     }
 
-    /// Returns the tree of a stored object, including its version.
+    /// Decodes a stored object into a JSON tree whose `apiVersion` is the version that it was stored in.
     ///
     /// # Errors
     /// 500 if the stored bytes are not valid JSON.

@@ -24,7 +24,7 @@ pub(crate) fn is_mandatory(name: &str) -> bool {
     matches!(name, "exempt" | "catch-all")
 }
 
-/// Returns all default objects, to be created if they are missing.
+/// Returns all default priority levels and flow schemas. The server creates them if they are missing.
 pub fn objects() -> Vec<Value> {
     levels().into_iter().chain(schemas()).collect()
 }
@@ -82,7 +82,7 @@ fn resource_rule(verbs: &[&str], group: &str, resources: &[&str], namespaces: &[
     rule
 }
 
-/// Returns a rule for all requests of these subjects.
+/// Returns a rule that matches all requests from these subjects.
 fn match_all_rule(subjects: Value) -> Value {
     json!({
         "subjects": subjects,

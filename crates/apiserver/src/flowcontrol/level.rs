@@ -4,7 +4,7 @@
 use http::HeaderValue;
 use k8s_openapi::api::flowcontrol::v1::PriorityLevelConfiguration;
 
-/// A PriorityLevelConfiguration whose shares have been converted to seats on this server.
+/// A PriorityLevelConfiguration whose shares have been converted to seats (concurrency slots) on this server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct PriorityLevel {
     pub(super) name: String,
@@ -37,7 +37,7 @@ pub(super) fn uid_header(uid: Option<&str>) -> Option<HeaderValue> {
     HeaderValue::from_str(uid?).ok().filter(|value| !value.is_empty())
 }
 
-/// The shares of a priority level, before their conversion to seats.
+/// A priority level and its concurrency shares, before they are converted to seats.
 struct LevelShares {
     level: PriorityLevel,
     shares: usize,

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const SCHEMAS: &str = "flowschemas";
 const LEVELS: &str = "prioritylevelconfigurations";
-/// Maximum time that a request waits for a seat. The request's own deadline may expire earlier.
+/// Maximum time that a request waits for a seat (a concurrency slot). The request's own deadline may expire earlier.
 const REQUEST_WAIT_LIMIT: Duration = Duration::from_secs(15);
 static SCHEMA_UID_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 static LEVEL_UID_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
@@ -65,7 +65,7 @@ impl Rules {
         }
         let levels = level::allocate_seats(configurations, capacity);
         let mut schemas: Vec<Schema> = schemas.into_iter().filter_map(Schema::from_api).collect();
-        // Schemas without an existing priority level are ignored.
+        // Schemas whose priority level does not exist are ignored.
         schemas.retain(|s| levels.iter().any(|l| l.name == s.level));
         schemas.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
         Self { revisions, schemas, levels }
@@ -140,8 +140,8 @@ impl FlowController {
         rules.clone()
     }
 
-    /// Waits for a seat for a request, or returns `None` if it needs none. Fills in `classification` even if the
-    /// request is rejected.
+    /// Waits until a seat is available for the request. Returns `None` if the request needs no seat. Fills in
+    /// `classification` even if the request is rejected.
     ///
     /// # Errors
     /// If the request would have to wait too long.

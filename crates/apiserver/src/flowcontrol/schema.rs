@@ -10,7 +10,7 @@ use kybern_api::attributes::{Attributes, UserInfo};
 const WILDCARD: &str = "*";
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
-/// The sort key for the order of precedence.
+/// Sorts flow schemas in the order in which they are matched against requests.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SortKey {
     precedence: i32,
@@ -58,7 +58,8 @@ impl Schema {
         })
     }
 
-    /// Returns the value that distinguishes the flows of a schema.
+    /// Returns the user name or namespace that determines which of this schema's flows the request belongs to. It is
+    /// empty if the schema has only one flow.
     pub(super) fn flow_distinguisher<'r>(&self, user: &'r UserInfo, request: &'r Attributes) -> &'r str {
         match self.distinguisher.as_deref() {
             Some("ByUser") => &user.name,

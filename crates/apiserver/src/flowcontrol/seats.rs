@@ -53,7 +53,7 @@ struct State {
 #[derive(Debug, Default)]
 struct QueueSet {
     level: PriorityLevel,
-    /// True if the level no longer exists. It is dropped after its last request.
+    /// True if the level no longer exists. The queue set is dropped when its last request has finished.
     is_removed: bool,
     seats_in_use: usize,
     waiting: usize,
@@ -65,7 +65,8 @@ struct QueueSet {
 #[derive(Debug, Default)]
 struct Queue {
     requests: VecDeque<oneshot::Sender<Seat>>,
-    /// The virtual time of the next dispatch, which grows with each served request. The lowest value is served next.
+    /// The virtual time of the next dispatch, which grows with each served request. The queue with the lowest value is
+    /// served next.
     next_dispatch: u64,
 }
 
@@ -162,7 +163,8 @@ impl Seats {
         Arc::new(Self { capacity, state: Mutex::default() })
     }
 
-    /// Updates the priority levels. Requests of removed levels continue to run and wait.
+    /// Updates the priority levels. If a level is removed, its running requests keep running and its queued requests
+    /// stay queued.
     pub(super) fn configure_levels(&self, levels: &[PriorityLevel]) {
         let mut state = self.state.lock();
         for queue_set in state.levels.values_mut() {
@@ -217,7 +219,7 @@ impl Seats {
             let Some((level, request)) = self.state.lock().next_request(self.capacity) else { return };
             let seat = Seat { seats: self.clone(), level: level.into() };
             if request.send(seat).is_err() {
-                // Dropping the seat has already called this function.
+                // The request was cancelled. Dropping its seat has already called `dispatch` again.
                 return;
             }
         }

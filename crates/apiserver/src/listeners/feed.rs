@@ -1,4 +1,4 @@
-//! Multiplexes the watches of one node over one stream.
+//! Multiplexes all of a node's watches over one gRPC stream, the feed.
 
 use crate::listeners::local::LocalTransport;
 use bytes::Bytes;
@@ -15,8 +15,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 
-/// Maximum number of queued events across all subscriptions. A node that reads slowly delays its watches, which then
-/// fall out of the event window and restart with a list.
+/// Maximum number of queued events across all subscriptions. If a node reads slowly, its watches fall behind the
+/// cache's window of recent changes and restart with a list.
 const QUEUE_LENGTH: usize = 256;
 /// Maximum number of subscriptions per node. A node needs one for each ConfigMap and Secret that its pods use.
 const MAX_SUBSCRIPTIONS: usize = 4096;
@@ -24,8 +24,8 @@ const MAX_SUBSCRIPTIONS: usize = 4096;
 /// node time to notice and connect to another server.
 const REWATCH_DELAY: Duration = Duration::from_millis(200);
 
-/// Returns the event stream for a node's subscription requests, and the task that feeds it until the node ends the
-/// stream.
+/// Returns the stream of events for a node's subscription requests, and the task that produces these events until the
+/// node ends the stream.
 pub(super) fn run(
     transport: LocalTransport,
     mut requests: Streaming<FeedRequest>,

@@ -1,5 +1,5 @@
-//! The listener for agents: serves the node protocol and passes each call through the request pipeline with the
-//! caller's identity.
+//! The listener for node agents: serves the gRPC node protocol and passes each call through the request pipeline with
+//! the caller's identity.
 
 use crate::listeners::feed;
 use crate::listeners::http::handle;
@@ -29,21 +29,22 @@ use tonic::server::NamedService;
 use tonic::{Request, Response, Streaming};
 use tower_service::Service;
 
-/// Maximum size of an agent's message: a status update carries a whole object.
+/// Maximum size of a message from an agent. It must fit a status update, which carries a whole object.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
-/// Maximum size of a response to an agent: a page of objects.
+/// Maximum size of a response to an agent. It must fit a page of objects.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
-/// The user agent of the agents' requests, and the field manager of their writes.
+/// The User-Agent for requests from node agents, which is also the field manager for their writes.
 const NODE_USER_AGENT: &str = "kybern-agent";
-/// Time within which an agent must identify itself on a reverse stream.
+/// Time within which an agent must identify itself on a reverse stream (the stream over which the server sends requests
+/// to the node).
 const HELLO_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The node service.
+/// The gRPC service that node agents call.
 #[derive(Debug, Clone)]
 pub struct NodeService(pub(super) Arc<ServerState>);
 
 impl NodeService {
-    /// Spawns the task that serves a stream. It runs until it ends or the server drains.
+    /// Spawns the task that serves a stream. The task is stopped when the server begins to shut down (drains).
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.0.tasks.spawn_until_drain(task);
     }
@@ -58,7 +59,7 @@ impl NodeService {
     }
 }
 
-/// Serves a gRPC call of the node protocol. For any other path, hands the request back as the error.
+/// Serves a gRPC call in the node protocol. For any other path, hands the request back as the error.
 pub(crate) async fn serve<B>(
     server: &Arc<ServerState>,
     request: http::Request<B>,
@@ -177,7 +178,7 @@ impl Node for NodeService {
             Some(from_node::Frame::Hello(hello)) if hello.node == node => {}
             _ => {
                 return Err(tonic::Status::permission_denied(
-                    "the first frame must be a Hello with the node name of the certificate",
+                    "the first frame must be a Hello with the node name from the certificate",
                 ));
             }
         }
@@ -198,8 +199,8 @@ impl Node for NodeService {
         Ok(Response::new(lists.take_until(self.0.tasks.drain.clone().cancelled_owned()).boxed()))
     }
 
-    /// Streams an image blob from the node that has it to any other node. No further authorization is needed: the
-    /// caller can only know the digest from a registry that granted it access.
+    /// Streams an image blob from the node that has it to any other node. Any node may ask, because a node can only
+    /// have learned the digest from a registry that granted it access.
     async fn blob(&self, request: Request<BlobRequest>) -> Result<Response<Self::BlobStream>, tonic::Status> {
         let user = self.authenticate(&request, "/kybern.node.v1.Node/Blob").await?;
         user.node_name().ok_or_else(|| tonic::Status::permission_denied("not a node"))?;

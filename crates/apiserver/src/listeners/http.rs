@@ -27,7 +27,7 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resp
     let in_flight = server.metrics.start_request();
     let (method, head_only) = (request.method().clone(), request.method() == Method::HEAD);
     let id = request_id(server, request.headers());
-    // Wrapping a future moves it. This one is large, so pin it first and wrap only the pointer.
+    // Wrapping a future moves it in memory. This future is large, so pin it first and wrap only the pointer.
     let pipeline = pin!(build_response(server, request, id.clone()));
     let result = AssertUnwindSafe(pipeline).catch_unwind().await;
     let (mut response, observation) = result.unwrap_or_else(|panic| {

@@ -1,5 +1,5 @@
-//! Serves the requests of components in this process. They go through the same pipeline as all other requests, and each
-//! component has its own identity, but objects are shared instead of being serialised.
+//! Serves requests from components in this process. They go through the same pipeline as all other requests, and each
+//! component has its own identity, but objects are shared instead of being serialized.
 
 use crate::audit::{AuditDetails, AuditRecord, RequestMetadata};
 use crate::cache::WatcherEvent;
@@ -34,7 +34,7 @@ pub struct LocalTransport {
     user_agent: String,
 }
 
-/// The user agent of the server's own requests.
+/// The user agent for the server's own requests.
 const SERVER_USER_AGENT: &str = "kybern-apiserver";
 
 /// The response to a request.
@@ -47,7 +47,7 @@ struct Response {
 }
 
 impl LocalTransport {
-    /// Creates the transport of a component. `user_agent` is its user agent and the field manager of its writes.
+    /// Creates the transport for a component. `user_agent` is also the field manager for its writes.
     pub(crate) fn new(server: Arc<ServerState>, user: UserInfo, user_agent: &str) -> Self {
         Self { server, user, user_agent: user_agent.to_owned() }
     }
@@ -62,7 +62,8 @@ impl LocalTransport {
         )
     }
 
-    /// Sends a request and records its result for the audit log. `term` is the writer's leader term, or 0.
+    /// Sends a request and records its result for the audit log. `term` is the Raft term in which the writer is the
+    /// leader, or 0 if the request does not require leadership.
     async fn send(&self, info: RequestInfo, term: u64, payload: RequestBody) -> Result<Response, Status> {
         let (user_agent, details) = (self.user_agent.clone(), AuditDetails::default());
         let metadata =
@@ -92,7 +93,7 @@ impl LocalTransport {
     }
 }
 
-/// Returns the request info of a list or watch. `extra_query` holds additional query parameters.
+/// Returns the request info for a list or watch. `extra_query` holds additional query parameters.
 fn collection_info(
     verb: Verb,
     resource: &Resource,
@@ -143,8 +144,8 @@ impl Transport for LocalTransport {
         if let Some(record) = &mut record {
             record.start_response(200);
         }
-        // Only events that must be converted need the resource. Otherwise, the watch would keep the schema of a custom
-        // resource in memory after it was replaced.
+        // Keep the resource only if the events must be converted. Holding on to it keeps a custom resource's schema in
+        // memory even after the CRD has been updated.
         let resource = resource.filter(|resource| !resource.is_stored_form());
         Ok(event_stream(*watcher, resource, record))
     }
@@ -187,7 +188,7 @@ fn convert(resource: Option<&ServedResource>, object: Object) -> Result<Object, 
 
 struct EventStreamState {
     watcher: ResourceWatcher,
-    /// The resource, if its objects are not served as they are stored.
+    /// The resource, if its objects must be converted from their stored form.
     resource: Option<ServedResource>,
     /// Events that have been received, but not returned yet.
     ready: VecDeque<WatcherEvent>,

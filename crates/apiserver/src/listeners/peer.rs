@@ -1,4 +1,4 @@
-//! The address and the certificates of a connection's client.
+//! The address and certificates of the client (the peer) on a connection.
 
 use jiff::Timestamp;
 use std::net::IpAddr;

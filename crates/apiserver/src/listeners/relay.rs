@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Streaming};
 
-/// The relay service: gives other servers access to this server's nodes.
+/// The relay service, which gives other servers access to the nodes that are connected to this server.
 #[derive(Debug, Clone)]
 pub struct RelayService(pub(super) NodeService);
 
@@ -21,7 +21,8 @@ impl Relay for RelayService {
     type OpenStream = BoxStream<'static, Result<FromNode, tonic::Status>>;
 
     async fn open(&self, request: Request<Streaming<RelayFrame>>) -> Result<Response<Self::OpenStream>, tonic::Status> {
-        // A token issuer can claim any group, so only a client certificate is accepted here.
+        // A token issuer could put a user in any group, including the servers' group, so only a client certificate is
+        // accepted here.
         let has_token = request.metadata().contains_key("authorization");
         let user = self.0.authenticate(&request, "/kybern.node.v1.Relay/Open").await?;
         if has_token || !user.is_in(SERVERS) {
@@ -69,7 +70,8 @@ impl Relay for RelayService {
     }
 }
 
-/// Converts a server's frame for the open channel.
+/// Converts a frame from the other server into a frame for the multiplexed channel. Returns `None` for `Open`, because
+/// the channel is already open.
 fn to_mux_body(frame: to_node::Frame) -> Option<FrameBody> {
     Some(match frame {
         to_node::Frame::Data(d) => FrameBody::Data(Data { stream: d.stream, bytes: d.bytes, end: d.end }),

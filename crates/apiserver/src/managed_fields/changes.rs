@@ -1,4 +1,4 @@
-//! Computes the difference of two trees as field sets, using the schema.
+//! Computes the difference between two JSON trees as field sets, using the schema.
 
 use super::set::{Element, FieldSetBuilder, push_string};
 use super::{FieldSet, OwnershipScope};
@@ -22,7 +22,7 @@ const UNTRACKED_METADATA: &[&str] = &[
     "managedFields",
 ];
 
-/// Initial capacity in bytes, which is enough for most keys of list items.
+/// Initial capacity in bytes, which is enough for most list item keys.
 const KEY_CAPACITY: usize = 48;
 
 /// The difference between two trees.
@@ -160,7 +160,7 @@ impl Walk {
         }
     }
 
-    /// Compares the members; returns false for atomic values.
+    /// Compares the fields or items of two values. Returns false, without comparing them, if the value is atomic.
     fn descend(&mut self, node: &SchemaNode, old: &Value, new: &Value) -> bool {
         if node.is_atomic_at(new) {
             return false;
@@ -209,7 +209,7 @@ fn items_by_key<'a>(node: &SchemaNode, items: &'a [Value]) -> Vec<(String, &'a V
     keyed
 }
 
-/// Returns the path element of an item of a set or keyed list.
+/// Returns the path element (`k:{..}` or `v:VALUE`) that identifies an item in a keyed list or a set.
 pub fn item_key(list: &SchemaNode, item: &Value) -> String {
     match &list.rules().list_type {
         ListType::Map(keys) => {
@@ -289,8 +289,9 @@ fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) 
     }
 }
 
-/// Returns the paths below an applied value that its manager owns: list items and map entries themselves, and the
-/// members of named fields. Returns None if nothing is owned, as for an empty list whose items are owned individually.
+/// Returns the paths below an applied value that its manager owns. The manager owns list items and map entries
+/// themselves, but for a struct field, only what it contains. Returns None if nothing is owned, as for an empty list
+/// whose items are owned individually.
 fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map<String, Value>> {
     if node.is_atomic_at(value) {
         return Some(Map::new());

@@ -4,8 +4,8 @@
 //! set item. An element without children is a member of the set. An element with children is a member only if it has
 //! the child `.`.
 //!
-//! Elements are sorted by name, so an operation on two sets is a merge walk. A subtree that only one set has is copied
-//! without being parsed.
+//! Elements are sorted by name, so an operation on two sets walks both in step. A subtree that only one set has is
+//! copied without being parsed.
 
 use kybern_api::codec::{Member, members};
 use serde_json::{Map, Value};
@@ -17,7 +17,7 @@ const SELF_ELEMENT: &str = r#"".":{}"#;
 /// An element whose only child is `.`.
 const ONLY_SELF: &str = r#"{".":{}}"#;
 const EMPTY: &str = "{}";
-/// Initial capacity in bytes, which is enough for most updates.
+/// Initial capacity of a set in bytes, which is enough for the changes in most updates.
 const SET_CAPACITY: usize = 256;
 
 /// A set of field paths.
@@ -35,11 +35,11 @@ impl FieldSet {
     pub fn read(value: &Value) -> Option<Self> {
         value.as_object().filter(|map| is_well_formed(map)).map(Self::from_map)
     }
-    /// Reads the FieldsV1 of a stored object, which was validated before it was stored.
+    /// Reads FieldsV1 from a stored object. It was validated before it was stored.
     pub(super) fn read_stored(json: &str) -> Option<Self> {
         json.starts_with('{').then(|| Self(json.to_owned()))
     }
-    /// Creates a set from the elements of one level; an element with empty children is a member.
+    /// Creates a set from a map in FieldsV1 format, without validating it.
     pub(super) fn from_map(map: &Map<String, Value>) -> Self {
         serde_json::to_string(map).map(Self).unwrap_or_default()
     }
@@ -80,7 +80,7 @@ impl FieldSet {
         collect_common_paths(&self.0, &other.0, "", &mut found);
         found
     }
-    /// True when the element that this subtree belongs to is itself a member.
+    /// True when the element whose children are `subtree` is itself a member of the set.
     pub fn is_member(subtree: &Value) -> bool {
         subtree.as_object().is_some_and(|children| children.is_empty() || children.contains_key(SELF))
     }
@@ -242,7 +242,7 @@ pub(super) enum Element<'a> {
     Item(&'a str),
 }
 
-/// Builds a set from elements, which must be added in the order of their names.
+/// Builds a set from elements, which must be added in sorted order by name.
 #[derive(Debug)]
 pub(super) struct FieldSetBuilder(String);
 
@@ -255,7 +255,7 @@ impl Default for FieldSetBuilder {
 }
 
 impl FieldSetBuilder {
-    /// Begins an element, whose children follow. Returns its position, for [`Self::end_nested`].
+    /// Begins an element, whose children follow. Returns its position, for [`Self::end_non_member`].
     pub(super) fn begin(&mut self, element: Element<'_>) -> usize {
         let start = self.0.len();
         push_comma(&mut self.0);

@@ -1,4 +1,4 @@
-//! Test cases: `cases/managed.yaml`.
+//! Tests for managed fields. The table-driven cases are in `cases/managed.yaml`.
 
 use super::*;
 use kybern_api::schema;
@@ -23,7 +23,7 @@ pub(crate) fn deployment() -> (&'static KindDef, SchemaNode) {
     (def, schema::node("io.k8s.api.apps.v1.Deployment").unwrap())
 }
 
-/// Maps `manager operation subresource` to FieldsV1 JSON.
+/// Returns a tree's managed fields as a map from `manager operation subresource` to FieldsV1 JSON.
 pub(crate) fn summary(tree: &Value) -> BTreeMap<String, String> {
     read_entries(tree)
         .into_iter()

@@ -18,11 +18,12 @@ struct FailureLabels {
     reason: &'static str,
 }
 
-/// Metrics of the existing APIServices. The series of a deleted APIService are removed at the next scrape.
+/// Metrics for the APIServices that currently exist. A deleted APIService's time series are removed at the next scrape.
 #[derive(Debug, Default)]
 pub(super) struct ApiServiceMetrics {
     unavailable: Family<NameLabel, Gauge>,
-    /// A gauge, because in the text format a counter named `X_total` would clash with the gauge `X` above.
+    /// Counts failures, but is a gauge: in the text format, a counter named `X_total` would clash with the
+    /// `unavailable` gauge, which is named `X`.
     failures: Family<FailureLabels, Gauge>,
     /// The names of the APIServices that the last scrape reported.
     last_names: Mutex<HashSet<String>>,

@@ -6,7 +6,7 @@ use kybern_wire::node as pb;
 use kybern_wire::node::{FromNode, ToNode, from_node, to_node};
 use tokio::sync::mpsc;
 
-/// A queue of messages to a node, used as the output of a link.
+/// A queue of messages to a node, into which a `Link` writes the frames for all of its channels.
 pub(crate) trait ToNodeQueue {
     /// Returns a sink that converts channel frames to messages.
     fn into_frame_sink(self) -> FrameSink;
@@ -25,7 +25,7 @@ impl ToNodeQueue for mpsc::UnboundedSender<ToNode> {
     }
 }
 
-/// Converts a node's frame for an open channel. Returns `None` for other frames.
+/// Converts a node's message on an open channel into a channel frame. Returns `None` for `Hello` and `Opened`.
 pub(crate) fn to_body(frame: from_node::Frame) -> Option<FrameBody> {
     Some(match frame {
         from_node::Frame::Data(d) => FrameBody::Data(Data { stream: d.stream, bytes: d.bytes, end: d.end }),

@@ -1,4 +1,5 @@
-//! Tracks the reverse streams that nodes open to this server, and opens channels to the nodes over them.
+//! Tracks the reverse streams: gRPC streams that nodes open to this server so that it can send requests to them. Each
+//! request, such as an exec or a log read, gets its own channel within the stream.
 //!
 //! A node keeps a stream to every server. If this server has no stream to a node (yet), it opens the channel
 //! through another server ([`Peers`]).
@@ -32,12 +33,13 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct NodeChannel {
     /// The node's response.
     pub opened: Opened,
-    /// The streams.
+    /// The channel's data streams.
     pub channel: Channel,
 }
 
 impl NodeChannel {
-    /// Returns the data of the channel's only stream. The stream ends after the first error.
+    /// Returns the bytes that arrive on a channel with a single data stream. The returned stream ends after the first
+    /// error.
     pub(crate) fn bytes(self) -> impl Stream<Item = Result<Bytes, ChannelError>> + Send + 'static {
         // The state holds the whole channel, because dropping its sender would close it.
         futures::stream::unfold(Some(self.channel), |channel| async move {
@@ -67,13 +69,13 @@ impl std::fmt::Debug for Nodes {
     }
 }
 
-/// The reverse stream of one node.
+/// One node's reverse stream.
 #[derive(Debug)]
 pub struct NodeLink {
     link: Arc<Link>,
     out: mpsc::UnboundedSender<ToNode>,
     next_channel_id: AtomicU64,
-    /// Channels for which the node has not responded yet.
+    /// Channels that the node has not accepted or rejected yet.
     pending: Mutex<HashMap<u64, oneshot::Sender<Result<Opened, ChannelError>>>>,
 }
 

@@ -23,10 +23,11 @@ pub trait Peers: Send + Sync {
     async fn open(&self, node: &str, request: open::StreamTarget) -> Result<Option<NodeChannel>, Status>;
 }
 
-/// A function that returns a lazily opened connection to a server's API address, using this server's certificate.
+/// A function that returns a lazily opened gRPC connection to another server's API address. The connection
+/// authenticates with this server's certificate.
 pub type Connect = Arc<dyn Fn(&str) -> Channel + Send + Sync>;
 
-/// Uses the `Relay` service of other servers.
+/// Reaches nodes through the gRPC `Relay` service on other servers.
 pub struct GrpcPeers {
     own_id: u64,
     servers: watch::Receiver<Vec<Server>>,
@@ -40,7 +41,7 @@ impl GrpcPeers {
         Self { own_id, servers, connect, connections: Mutex::new(HashMap::new()) }
     }
 
-    /// Makes future channels use new connections. Open channels are not affected.
+    /// Makes future channels to nodes use new connections to the other servers. Open channels are not affected.
     pub fn reconnect(&self) {
         self.connections.lock().clear();
     }
@@ -73,7 +74,7 @@ impl Peers for GrpcPeers {
     }
 }
 
-/// Opens a channel through another server, on a dedicated link.
+/// Opens a channel to a node through another server. Each relayed channel has its own gRPC call and `NodeLink`.
 async fn relay(channel: Channel, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
     let (out, queue) = mpsc::unbounded_channel();
     let link = NodeLink::new(out);

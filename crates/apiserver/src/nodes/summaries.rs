@@ -15,7 +15,7 @@ use tokio::time::Instant;
 const CACHE_TTL: Duration = Duration::from_secs(5);
 /// Timeout for a node's response.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum size of a summary in bytes. A node with several hundred pods uses a tenth of it.
+/// Maximum size of a node's `/stats/summary` response in bytes. A node with several hundred pods needs a tenth of this.
 const MAX_SUMMARY_BYTES: usize = 8 << 20;
 
 /// The part of a node's summary that the metrics API returns.
@@ -59,7 +59,7 @@ pub(crate) struct PodRef {
     pub(crate) uid: String,
 }
 
-/// Caches the latest summaries.
+/// Caches each node's latest summary.
 #[derive(Debug, Default)]
 pub(crate) struct SummaryCache(Mutex<HashMap<String, (Instant, Arc<Summary>)>>);
 

@@ -7,7 +7,7 @@ fn dial() -> open::StreamTarget {
     open::StreamTarget::Dial(pb::Dial { ip: "10.42.0.7".into(), port: 80 })
 }
 
-/// A node that accepts every channel, echoes the data of stream 0, and closes the channel at its end.
+/// A fake node that accepts every channel, echoes the data on stream 0, and closes the channel when that stream ends.
 async fn echo_node(link: Arc<NodeLink>, mut queue: mpsc::UnboundedReceiver<ToNode>) {
     while let Some(ToNode { channel, frame }) = queue.recv().await {
         let reply = |frame| link.deliver(FromNode { channel, frame: Some(frame) });

@@ -4,7 +4,7 @@ use crate::discovery::{group_version, group_versions};
 use kybern_api::kind::KindDef;
 use serde_json::{Value, json};
 
-/// The definition of the objects' metadata.
+/// The name of the ObjectMeta definition.
 pub(super) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// The OpenAPI version of a document.

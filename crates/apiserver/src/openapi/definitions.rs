@@ -18,13 +18,13 @@ const INT_OR_STRING: &str = "io.k8s.apimachinery.pkg.util.intstr.IntOrString";
 const SHARED_KINDS: [&str; 2] =
     ["io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent"];
 
-/// The definition from which all kinds take the descriptions of `apiVersion` and `kind`.
+/// The definition whose descriptions of `apiVersion` and `kind` are reused for all kinds.
 const TYPE_META: (&str, [&str; 2]) = ("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions", ["apiVersion", "kind"]);
-/// The definition from which all lists take the descriptions of `items` and `metadata`.
+/// The definition whose descriptions of `items` and `metadata` are reused for all list kinds.
 const LIST: &str = "io.k8s.List";
 
-/// Returns `custom` plus the definitions of `roots` and of everything they refer to. `versions` are the group versions
-/// under which the `SHARED_KINDS` kinds are listed.
+/// Returns the custom resource definitions in `custom`, plus the definitions named in `roots` and everything they refer
+/// to. `versions` are the group versions under which the `SHARED_KINDS` are listed.
 pub(super) fn with_references(
     roots: Vec<String>,
     spec_version: SpecVersion,
@@ -58,7 +58,7 @@ pub(super) fn with_references(
     out
 }
 
-/// Returns the definitions of a custom resource: the resource and its list.
+/// Returns the two OpenAPI definitions for a custom resource: one for its kind and one for its list kind.
 pub(super) fn custom_resource(def: &KindDef, spec_version: SpecVersion) -> Map<String, Value> {
     let served = &def.served[0];
     let schema = served.custom.as_ref().map(|custom| custom.openapi(spec_version == SpecVersion::V3));
@@ -87,7 +87,7 @@ pub(super) fn custom_resource(def: &KindDef, spec_version: SpecVersion) -> Map<S
     ])
 }
 
-/// Returns the name of the definition of a kind's list.
+/// Returns the definition name for a kind's list type.
 pub(super) fn list_definition_name(def: &KindDef, served: &ServedVersion) -> String {
     match served.schema.strip_suffix(def.kind.as_str()) {
         Some(package) => format!("{package}{}", def.list_kind),
@@ -178,7 +178,7 @@ fn object_schema(
     body
 }
 
-/// Wraps a `$ref`, since v3 allows no other key next to it.
+/// Moves a `$ref` into an `allOf` if the property has other keys, because v3 allows no other key next to `$ref`.
 fn wrap_reference(mut property: Value) -> Value {
     let Some(map) = property.as_object_mut().filter(|map| map.len() > 1) else { return property };
     if let Some(target) = map.remove("$ref") {
@@ -187,7 +187,7 @@ fn wrap_reference(mut property: Value) -> Value {
     property
 }
 
-/// Returns a field's schema: its type, then the extensions for apply and patches.
+/// Returns a field's schema: its type, plus the `x-kubernetes-*` extensions for server-side apply and patches.
 fn property(field: &Field, values: FieldValues, spec_version: SpecVersion, pending: &mut Vec<String>) -> Value {
     let mut body = type_schema(&field.node, spec_version, pending);
     if let Some(allowed) = values.enum_values(&field.name) {

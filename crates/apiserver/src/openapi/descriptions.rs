@@ -1,4 +1,4 @@
-//! The descriptions of the Kubernetes API, which were collected at build time.
+//! The descriptions of Kubernetes API types and their fields, which are collected at build time.
 
 use super::common::OBJECT_META;
 use flate2::read::GzDecoder;
@@ -46,11 +46,11 @@ impl Descriptions {
 /// A definition and one of its fields.
 type FieldId = (SmolStr, SmolStr);
 
-/// The fields of a Scale, which has columns but no kind definition.
+/// The fields that a Scale's table columns show. They are listed here because Scale has no `KindDef`.
 const SCALE_FIELDS: [(&str, &str); 2] =
     [("io.k8s.api.autoscaling.v1.ScaleSpec", "replicas"), ("io.k8s.api.autoscaling.v1.ScaleStatus", "replicas")];
 
-/// Returns the description of a kind's column.
+/// Returns the description of one of a kind's table columns.
 pub fn of_column<'a>(def: &KindDef, help: &'a ColumnHelp) -> &'a str {
     match help {
         ColumnHelp::Text(text) => text,
@@ -68,7 +68,7 @@ pub fn of_scale() -> [&'static str; 2] {
     SCALE_FIELDS.map(|(definition, field)| cached_description(&(definition.into(), field.into())))
 }
 
-/// Finds the field at a dotted path of a kind's stored objects.
+/// Finds the field at a dotted path in a kind's stored objects.
 fn find_field(def: &KindDef, path: &str) -> Option<FieldId> {
     let (parents, field) = path.rsplit_once('.').unwrap_or(("", path));
     if parents == "metadata" {
@@ -84,7 +84,7 @@ fn find_field(def: &KindDef, path: &str) -> Option<FieldId> {
     definition.field(field).map(|field| (definition.name.clone(), field.name.clone()))
 }
 
-/// Returns the description of a field that a column shows. Only these descriptions stay in memory uncompressed.
+/// Returns the description of a field that a table column shows. Only these descriptions stay in memory uncompressed.
 fn cached_description(field: &FieldId) -> &'static str {
     static COLUMN_FIELDS: LazyLock<HashMap<FieldId, Box<str>>> = LazyLock::new(|| {
         let column_fields = |def: &'static KindDef| {

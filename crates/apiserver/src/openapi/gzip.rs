@@ -5,13 +5,14 @@ use flate2::{Compress, Compression, Crc, FlushCompress};
 
 /// A gzip header without a timestamp or a file name (RFC 1952).
 const HEADER: &[u8] = &[0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
-/// Minimum free space for the encoder, in bytes; with less it would repeat the end of a flush.
+/// Minimum free space in the output buffer, in bytes. With less, the encoder would write the marker that ends a flush
+/// more than once.
 const MIN_FREE_SPACE: usize = 1024;
-/// An empty final block.
+/// An empty deflate block that marks the end of the compressed data.
 const FINAL_BLOCK: [u8; 2] = [3, 0];
 
-/// A compressed text. It contains no back-references beyond its start and ends on a byte boundary, so it can be
-/// joined with others.
+/// A compressed piece of a document. It contains no back-references beyond its start and ends on a byte boundary, so it
+/// can be joined with other pieces.
 #[derive(Debug)]
 pub(super) struct Piece {
     deflated: Bytes,
@@ -60,7 +61,7 @@ impl Stream {
         self.checksum.combine(&piece.checksum);
     }
 
-    /// Compresses and adds a text that is used once.
+    /// Compresses and adds text that is not reused in other documents.
     pub(super) fn add(&mut self, text: &[u8]) {
         self.push(&Piece::new(text));
     }

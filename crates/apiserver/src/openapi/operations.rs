@@ -1,5 +1,5 @@
-//! Paths and operations of the served resources. The operation IDs match Kubernetes', because client generators derive
-//! function names from them.
+//! The OpenAPI paths and operations for the served resources. The operation IDs match those in Kubernetes, because
+//! client generators derive function names from them.
 
 use super::common::{SpecVersion, capitalize, group_version_path};
 use super::definitions::list_definition_name;
@@ -10,7 +10,7 @@ use kybern_api::kind::{KindDef, ServedVersion, Subresource};
 use kybern_api::schema;
 use serde_json::{Map, Value};
 
-/// An action on objects.
+/// Describes how an API verb, such as `list` or `create`, appears as an OpenAPI operation.
 struct Action {
     verb: &'static str,
     /// The HTTP method.
@@ -44,10 +44,10 @@ const fn action(words: [&'static str; 5], query: &'static [Parameter], codes: &'
     Action { verb, method, action, id_prefix, description_prefix, query, success_codes: codes }
 }
 
-/// The paths of a document.
+/// The paths in an OpenAPI document.
 pub(super) struct Paths {
     spec_version: SpecVersion,
-    /// The operations of each path.
+    /// The Path Item object for each path, which holds its operations.
     pub(super) items: Map<String, Value>,
     /// The definitions that the paths refer to.
     pub(super) roots: Vec<String>,
@@ -66,7 +66,7 @@ impl Paths {
         }
     }
 
-    /// Adds all paths of a group version.
+    /// Adds all paths in a group version.
     pub(super) fn add_version(&mut self, kinds: &[&KindDef], group: &str, version: &str) {
         let (path, operation) = discovery_of_version(group, version);
         self.add(path, &[operation]);
@@ -75,7 +75,7 @@ impl Paths {
         }
     }
 
-    /// Adds the paths of a kind in one version.
+    /// Adds the paths for a kind in one version.
     pub(super) fn add_kind(&mut self, def: &KindDef, served: &ServedVersion) {
         let base = format!("/{}", group_version_path(&def.group, &served.version));
         let (kind, plural) = (KindVersion { def, served }, &def.plural);
@@ -120,13 +120,13 @@ pub(super) fn discovery(groups: &[&str]) -> Vec<(String, Operation)> {
     fixed.into_iter().chain(groups).collect()
 }
 
-/// Returns the path that lists a group's versions.
+/// Returns the path that lists a group's versions, and its operation.
 pub(super) fn discovery_of_group(group: &str) -> (String, Operation) {
     let id = format!("get{}APIGroup", capitalize(&camel_case_group(group)));
     (format!("/apis/{group}/"), Operation::discovery(id, camel_case_group(group), Some("APIGroup")))
 }
 
-/// Returns the path that lists a group version's resources.
+/// Returns the path that lists a group version's resources, and its operation.
 pub(super) fn discovery_of_version(group: &str, version: &str) -> (String, Operation) {
     let id = format!("get{}{}APIResources", capitalize(&camel_case_group(group)), capitalize(version));
     let operation = Operation::discovery(id, tag(group, version), Some("APIResourceList"));
@@ -226,7 +226,8 @@ impl KindVersion<'_> {
         actions.filter(|action| sub.verbs.iter().any(|v| v == action.verb)).map(operation).collect()
     }
 
-    /// Returns the operations of a connect subresource, one for each HTTP method that its verbs map to.
+    /// Returns the operations for a connect subresource, such as `exec` or `proxy`: one for each HTTP method that its
+    /// verbs map to.
     fn connect_operations(&self, sub: &Subresource, suffix: &str) -> Vec<Operation> {
         let is_proxy = sub.kind.ends_with("ProxyOptions");
         let actions =
@@ -250,7 +251,7 @@ impl KindVersion<'_> {
     }
 }
 
-/// Returns the name of a definition that all groups share.
+/// Returns the full name of a `meta.v1` definition, which all groups share.
 fn meta_definition(name: &str) -> Option<String> {
     Some(format!("io.k8s.apimachinery.pkg.apis.meta.v1.{name}"))
 }

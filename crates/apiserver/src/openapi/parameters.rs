@@ -1,6 +1,6 @@
-//! Query parameters of each kind of operation.
+//! The query parameters that each type of operation accepts.
 
-/// Name, type and description.
+/// A query parameter's name, type and description.
 pub(super) type Parameter = (&'static str, &'static str, &'static str);
 
 pub(super) const PRETTY: Parameter = ("pretty", "string", "Indents the response.");
@@ -69,7 +69,7 @@ pub(super) const DELETE_COLLECTION: &[Parameter] = &[
     SEND_INITIAL_EVENTS,
 ];
 
-/// Returns the parameters of a connect subresource.
+/// Returns the query parameters for `log` or for a connect subresource, such as `exec`.
 pub(super) fn subresource_parameters(name: &str) -> &'static [Parameter] {
     match name {
         "exec" => &[COMMAND, CONTAINER, STDIN, STDOUT, STDERR, TTY],

@@ -1,4 +1,4 @@
-//! Builds one path of a document: its parameters and operations, for v2 or v3.
+//! Builds the entry for one path in an OpenAPI v2 or v3 document, with its parameters and operations.
 
 use super::common::SpecVersion;
 use super::parameters::{PRETTY, Parameter};
@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 const JSON: &str = "application/json";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-/// One operation.
+/// An OpenAPI operation: one HTTP method on one path.
 pub(super) struct Operation {
     /// The HTTP method in lower case.
     pub(super) method: &'static str,
@@ -22,9 +22,9 @@ pub(super) struct Operation {
     pub(super) query: &'static [Parameter],
     /// The HTTP status codes of successful responses.
     pub(super) success_codes: &'static [&'static str],
-    /// The definition of the request's body.
+    /// The name of the definition that describes the request's body.
     pub(super) body: Option<String>,
-    /// The definition of the response; None means text.
+    /// The name of the definition that describes the response. None means that the response is plain text.
     pub(super) response: Option<String>,
     /// Group, version and kind.
     pub(super) kind: [String; 3],
@@ -83,7 +83,7 @@ impl Operation {
     }
 }
 
-/// Builds the Path Item object of a path, and adds the definitions that it references to `roots`.
+/// Builds the Path Item object for a path, and adds the names of the definitions that it references to `roots`.
 pub(super) fn path_item(
     path: &str,
     operations: &[Operation],

@@ -1,5 +1,6 @@
 //! Indexes NetworkPolicies, the pods and namespaces that they select, and the address sets derived from them. Each
-//! change updates the affected sets and returns the nodes whose view may have changed.
+//! change updates the affected sets and returns the nodes whose view (the policies and sets that a node receives) may
+//! have changed.
 
 use super::spec::{NamespaceScope, Policy, SetDef};
 use super::view::{Members, NodePolicies};
@@ -11,7 +12,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 type Key = (SmolStr, SmolStr);
-/// The IDs of the sets that contain a pod, each with the pod's elements in that set.
+/// The IDs of the address sets that contain a pod, each with the addresses and ports that the pod contributes to that
+/// set.
 type Memberships = Vec<(String, Vec<(IpAddr, u16)>)>;
 /// Names of nodes.
 pub(super) type NodeNames = BTreeSet<SmolStr>;
@@ -20,7 +22,7 @@ pub(super) type NodeNames = BTreeSet<SmolStr>;
 struct Pod {
     metadata: Arc<ObjectMeta>,
     node: SmolStr,
-    /// One address of each family. Empty for pods that have terminated.
+    /// One address per IP family. Empty for pods that have terminated.
     addresses: Vec<IpAddr>,
     ports: Vec<Port>,
 }
@@ -100,7 +102,7 @@ struct AddressSet {
     referencing_policies: BTreeSet<Key>,
 }
 
-/// The state that policies depend on.
+/// The policies, and the pods, namespaces and address sets that they depend on.
 #[derive(Debug, Default)]
 pub(super) struct PolicyIndex {
     pods: BTreeMap<Key, Pod>,
@@ -244,7 +246,7 @@ impl PolicyIndex {
         }
     }
 
-    /// Returns the sets that contain a pod, each with the pod's elements in that set.
+    /// Returns the address sets that contain a pod, each with the addresses and ports that the pod contributes.
     fn memberships(&self, pod: &Pod) -> Memberships {
         let found = self.sets.iter().map(|(id, set)| (id.clone(), self.elements(&set.def, pod)));
         found.filter(|(_, elements)| !elements.is_empty()).collect()
@@ -261,7 +263,8 @@ impl PolicyIndex {
         self.replace_members(old_memberships, new_memberships)
     }
 
-    /// Replaces elements of sets, and returns the policies that use a changed set.
+    /// Removes the old memberships from the address sets and adds the new ones. Returns the policies that use a changed
+    /// set.
     fn replace_members(&mut self, old_memberships: Memberships, new_memberships: Memberships) -> BTreeSet<Key> {
         let mut affected_policies = BTreeSet::new();
         if old_memberships == new_memberships {

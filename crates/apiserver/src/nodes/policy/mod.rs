@@ -1,8 +1,8 @@
 //! Distributes network policies to the nodes. A node receives only the policies that select its own pods and the
 //! addresses that those policies refer to, and no other data about pods, namespaces or policies.
 //!
-//! Each server has one [`PolicyIndex`], which is fed by watches on those three kinds. When the view of a node may have
-//! changed, the node's stream is notified and sends the differences.
+//! Each server has one [`PolicyIndex`], which is fed by watches on those three kinds. When a node's view (the policies
+//! and addresses that it needs) may have changed, the node's stream is notified and sends the differences.
 
 mod index;
 mod spec;
@@ -117,7 +117,8 @@ impl PolicyDispatcher {
         self.notify_nodes(&nodes);
     }
 
-    /// Applies a pod change. For a new pod, first applies its namespace's stored policies, whose watch may lag behind.
+    /// Applies a change to a pod. For a new pod, first applies its namespace's policies from the watch cache, because
+    /// the policy informer may lag behind.
     fn handle_pod(&self, delta: &Delta, lister: &dyn Lister) {
         let Some(item) = delta.latest() else { return };
         if delta.old.is_none() && *self.ready.borrow() {
@@ -165,7 +166,7 @@ impl PolicyDispatcher {
     }
 }
 
-/// Removes a stream from the list when it ends.
+/// Unregisters a node's stream from the dispatcher when the stream ends.
 struct StreamGuard {
     dispatcher: Arc<PolicyDispatcher>,
     node: SmolStr,

@@ -26,7 +26,7 @@ pub(super) struct SetDef {
     pub(super) port: Option<NamedPort>,
 }
 
-/// A port with a name.
+/// A container port that a policy refers to by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NamedPort {
     pub(super) protocol: SmolStr,
@@ -84,7 +84,7 @@ impl Policy {
         Ok(Self { revision: object.revision, selector: parser.selector, rules: Arc::new(rules), sets: parser.sets })
     }
 
-    /// Returns a policy that denies all traffic in the namespace, for policies that cannot be decoded.
+    /// Returns a policy that denies all traffic in the namespace. It stands in for a policy that cannot be decoded.
     pub(super) fn deny_all(object: &Object) -> Self {
         let rules = PolicyRules { name: object.metadata.key(), ingress: true, egress: true, ..PolicyRules::default() };
         Self {
@@ -137,14 +137,14 @@ impl PolicyParser {
         for port in tree::list(rule, "ports") {
             match named_port(port) {
                 None => parsed.ports.push(port_range(port)),
-                // For ingress, the name refers to a port of the selected pods.
+                // For ingress, the name refers to a port on the pods that the policy selects.
                 Some(port) if peers_field == "from" => {
                     let scope = NamespaceScope::One(self.namespace.clone());
                     let target_pods = SetDef { scope, pods: self.selector.clone(), port: Some(port) };
                     parsed.ports.push(self.add_named_port(target_pods));
                 }
-                // For egress, the name refers to a port of each peer, so the set contains both the peers and
-                // their port numbers.
+                // For egress, the name refers to a port on each peer, so one address set holds both the peers'
+                // addresses and their port numbers.
                 Some(port) => out.extend(self.named_port_egress_rule(&parsed, &pod_peers, &port)),
             }
         }

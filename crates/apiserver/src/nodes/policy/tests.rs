@@ -1,5 +1,5 @@
-//! Runs `cases/network-policy.yaml`: initial objects with the expected view of the node `n1`, then changes with
-//! their effects. A client that applies the updates must end with the same view.
+//! Runs the cases in `cases/network-policy.yaml`. Each case has initial objects and the view that node `n1` should get,
+//! followed by changes and their expected effects. A node that applies the updates must end up with the same view.
 
 use super::index::PolicyIndex;
 use super::view::NodePolicies;
@@ -33,7 +33,7 @@ struct Step {
     set: Vec<Value>,
     #[serde(default)]
     delete: Vec<Value>,
-    /// The notified nodes.
+    /// The nodes that are expected to be notified.
     notified: Vec<String>,
     want: Value,
 }

@@ -1,4 +1,5 @@
-//! A node's view of the policies, and the differences between two views.
+//! A node's view of the NetworkPolicies (the policies and address sets that its pods need), and the differences between
+//! two views.
 
 use bytes::Bytes;
 use kybern_wire::node::{AddressSet, PolicyPod, PolicyRules, PolicyUpdate, SetMember};
@@ -6,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Addresses with ports (0 for all ports).
+/// The members of an address set: addresses with ports (0 for all ports).
 pub(super) type Members = BTreeSet<(IpAddr, u16)>;
 
 /// The policies for a node's pods.
@@ -15,7 +16,7 @@ pub struct NodePolicies {
     /// The names of the policies that select each pod.
     pub(super) pods: BTreeMap<String, Vec<String>>,
     pub(super) policies: BTreeMap<String, Arc<PolicyRules>>,
-    /// Sets by ID. The flag is true for sets with ports.
+    /// Address sets by ID. The flag is true if the set's members have ports.
     pub(super) sets: BTreeMap<String, (bool, Arc<Members>)>,
 }
 
