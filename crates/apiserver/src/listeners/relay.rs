@@ -31,7 +31,7 @@ impl Relay for RelayService {
         let mut frames = request.into_inner();
         let first = frames.message().await?.ok_or_else(|| tonic::Status::invalid_argument("no frame"))?;
         let (id, target) = match first.frame {
-            Some(ToNode { channel, frame: Some(to_node::Frame::Open(open)) }) => (channel, open.what),
+            Some(ToNode { channel, frame: Some(to_node::Frame::Open(open)) }) => (channel, open.stream_target),
             _ => return Err(tonic::Status::invalid_argument("the first frame must open a channel")),
         };
         let target = target.ok_or_else(|| tonic::Status::invalid_argument("nothing to open"))?;
