@@ -90,8 +90,9 @@ fn version(headers: &HeaderMap, query: &Query) -> Result<Response<Body>, Status>
     negotiate(headers, query, Offer::Json)?;
     let (major, minor, git_version) = VERSION;
     let body = json!({
-        "major": major, "minor": minor, "gitVersion": git_version, "gitCommit": "", "gitTreeState": "clean", "buildDate": "",
-        "goVersion": "", "compiler": "rustc", "platform": format!("{}/{}", std::env::consts::OS, arch()),
+        "major": major, "minor": minor, "gitVersion": git_version, "gitCommit": "", "gitTreeState": "clean",
+        "buildDate": "", "goVersion": "", "compiler": "rustc",
+        "platform": format!("{}/{}", std::env::consts::OS, arch()),
         "emulationMajor": major, "emulationMinor": minor, "minCompatibilityMajor": major, "minCompatibilityMinor": "35",
     });
     respond::document_response(

@@ -80,7 +80,7 @@ fn an_unchanged_object_keeps_its_managed_fields() {
     };
     let mut first = serde_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}});
     update_managers(def, &node, None, &mut first, &writer(1));
-    let mut unix_time = serde_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}});
-    update_managers(def, &node, Some(&first), &mut unix_time, &writer(2));
-    assert_eq!(first, unix_time);
+    let mut second = serde_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}});
+    update_managers(def, &node, Some(&first), &mut second, &writer(2));
+    assert_eq!(first, second);
 }

@@ -20,7 +20,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 #[async_trait::async_trait]
 pub trait Peers: Send + Sync {
     /// Opens a channel through a server that is connected to the node. Returns `None` if there is none.
-    async fn open(&self, node: &str, request: open::StreamTarget) -> Result<Option<NodeChannel>, Status>;
+    async fn open(&self, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status>;
 }
 
 /// A function that returns a lazily opened gRPC connection to another server's API address. The connection

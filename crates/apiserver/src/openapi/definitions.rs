@@ -23,7 +23,7 @@ const TYPE_META: (&str, [&str; 2]) = ("io.k8s.apimachinery.pkg.apis.meta.v1.Dele
 /// The definition whose descriptions of `items` and `metadata` are reused for all list kinds.
 const LIST: &str = "io.k8s.List";
 
-/// Returns the custom resource definitions in `custom`, plus the definitions named in `roots` and everything they refer
+/// Returns `custom` (the definitions for custom kinds), plus the definitions named in `roots` and everything they refer
 /// to. `versions` are the group versions under which the `SHARED_KINDS` are listed.
 pub(super) fn with_references(
     roots: Vec<String>,
