@@ -85,9 +85,9 @@ pub struct Patched {
 ///
 /// # Errors
 /// 400 for a malformed patch, 413 if it is too large, 422 if it does not fit the object.
-pub fn apply_patch(kind: PatchType, current: Value, patch: &[u8], node: &SchemaNode) -> Result<Patched, Status> {
+pub fn apply_patch(patch_type: PatchType, current: Value, patch: &[u8], node: &SchemaNode) -> Result<Patched, Status> {
     let parsed = || codec::parse(patch).map_err(|e| Status::bad_request(format!("error decoding patch: {e}")));
-    match kind {
+    match patch_type {
         PatchType::Json => json::patch(current, patch),
         PatchType::Merge => {
             let Parsed { value, duplicates } = parsed()?;

@@ -22,12 +22,12 @@ use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 
 /// The ID of the stream within a channel that carries the data, in both directions.
-const DATA: u32 = 0;
+const DATA_STREAM_ID: u32 = 0;
 /// Size of the buffer for each direction, in bytes.
-const BUFFER: usize = 64 << 10;
+const BUFFER_SIZE: usize = 64 << 10;
 
 /// The TLS settings for all connections. They accept any certificate, as in Kubernetes.
-static TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| insecure_tls_config(&[]));
+static TLS_CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| insecure_tls_config(&[]));
 
 /// A connection.
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -55,12 +55,12 @@ impl PodNetwork {
         let dial = pb::Dial { ip: address.ip.to_string(), port: address.port.into() };
         let opened = self.nodes.open(&address.node, StreamTarget::Dial(dial)).await;
         let channel = opened.map_err(|status| unreachable(status.message))?.channel;
-        let (client_end, relay_end) = tokio::io::duplex(BUFFER);
+        let (client_end, relay_end) = tokio::io::duplex(BUFFER_SIZE);
         self.tasks.spawn(relay(relay_end, channel));
         if !address.tls {
             return Ok(Box::new(client_end));
         }
-        let connector = tokio_rustls::TlsConnector::from(TLS.clone());
+        let connector = tokio_rustls::TlsConnector::from(TLS_CONFIG.clone());
         let stream =
             connector.connect(ServerName::IpAddress(address.ip.into()), client_end).await.map_err(unreachable)?;
         Ok(Box::new(stream))
@@ -103,17 +103,17 @@ async fn relay(io: DuplexStream, channel: Channel) {
     let outbound = async {
         let mut buffer = BytesMut::new();
         loop {
-            buffer.reserve(BUFFER / 2);
+            buffer.reserve(BUFFER_SIZE / 2);
             match read.read_buf(&mut buffer).await {
                 Ok(n) if n > 0 => {
-                    if sender.send(DATA, buffer.split().freeze()).await.is_err() {
+                    if sender.send(DATA_STREAM_ID, buffer.split().freeze()).await.is_err() {
                         return;
                     }
                 }
                 _ => break,
             }
         }
-        sender.end(DATA).ok();
+        sender.end(DATA_STREAM_ID).ok();
     };
     let inbound = async {
         while let Ok(Some(data)) = receiver.recv().await {

@@ -80,8 +80,8 @@ async fn collect_metrics(server: &ServerState, kind: &Kind, objects: Vec<Object>
         .map(|(node, o)| (o, node))
         .filter(|(_, node)| !node.is_empty())
         .collect();
-    let names: BTreeSet<String> = with_nodes.iter().map(|(_, node)| node.clone()).collect();
-    let summaries: HashMap<String, Arc<Summary>> = futures::stream::iter(names)
+    let node_names: BTreeSet<String> = with_nodes.iter().map(|(_, node)| node.clone()).collect();
+    let summaries: HashMap<String, Arc<Summary>> = futures::stream::iter(node_names)
         .map(|node| async move {
             server.connections.node_summaries.summary(&server.connections.nodes, &node).await.map(|s| (node, s))
         })

@@ -33,9 +33,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 /// Pause before the accept loop is restarted after a panic.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum size of a request's headers, in bytes.
-const MAX_HEADERS: u32 = 1 << 20;
+const MAX_HEADER_BYTES: u32 = 1 << 20;
 /// Size of the HTTP/2 flow-control windows, in bytes.
-const WINDOW: u32 = 1 << 20;
+const WINDOW_SIZE: u32 = 1 << 20;
 /// Idle time before a keepalive probe. Without probes, the connection of a client that has lost power or network would
 /// stay open forever.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -160,7 +160,7 @@ fn wrap_body(body: Incoming) -> Body {
 fn connection_builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // `pipeline_flush` stays off: with it, hyper buffers whole bodies, however slowly the client reads. The header
-    // timeout includes the idle time between requests. `ClientState::wait_for_last_request` limits the wait for the
+    // timeout includes the idle time between requests. `ClientState::wait_until_closing` limits the wait for the
     // first request.
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     builder
@@ -169,10 +169,10 @@ fn connection_builder() -> auto::Builder<TokioExecutor> {
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .max_concurrent_streams(MAX_STREAMS)
-        .max_header_list_size(MAX_HEADERS)
-        .initial_stream_window_size(WINDOW)
-        .initial_connection_window_size(WINDOW)
-        .max_send_buf_size(WINDOW as usize);
+        .max_header_list_size(MAX_HEADER_BYTES)
+        .initial_stream_window_size(WINDOW_SIZE)
+        .initial_connection_window_size(WINDOW_SIZE)
+        .max_send_buf_size(WINDOW_SIZE as usize);
     builder
 }
 
@@ -190,16 +190,16 @@ where
     let header_timeout = server.config.header_timeout;
     // `FuturesUnordered` polls a future only after it was woken. Otherwise, every read and write on the connection
     // would lock each of these cancellation tokens, including the drain token that all connections share.
-    let mut last_request = FuturesUnordered::new();
-    last_request.push(async move {
+    let mut closing = FuturesUnordered::new();
+    closing.push(async move {
         tokio::select! {
             () = server.tasks.drain.cancelled() => {}
-            () = client.wait_for_last_request(header_timeout) => {}
+            () = client.wait_until_closing(header_timeout) => {}
         }
     });
     let result = tokio::select! {
         result = connection.as_mut() => result,
-        _ = last_request.next() => {
+        _ = closing.next() => {
             connection.as_mut().graceful_shutdown();
             tokio::select! {
                 result = connection => result,
@@ -246,7 +246,7 @@ impl ClientState {
     }
 
     /// Waits until the connection should accept no further requests.
-    async fn wait_for_last_request(&self, header_timeout: Duration) {
+    async fn wait_until_closing(&self, header_timeout: Duration) {
         let silent = async {
             tokio::time::sleep(header_timeout).await;
             if self.has_requested.load(Ordering::Relaxed) {

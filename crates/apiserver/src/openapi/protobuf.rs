@@ -21,19 +21,19 @@ enum FieldType {
     /// A message of these fields.
     Message(&'static Message),
     /// A message per item of a list.
-    Messages(&'static Message),
+    MessageList(&'static Message),
     /// A map, as one `{name = 1, value = 2}` message per entry in field 1 of a wrapper.
     Entries(&'static Message),
     /// Like `Entries`, but in the given field of the wrapper.
     EntriesIn(u32, &'static Message),
     /// A type name or a list of them: `TypeItem`.
-    Types,
+    TypeItem,
     /// A schema in field 1 of a wrapper (items, responses, additional properties).
     Wrapped(&'static Message),
     /// The parameters of a path or operation.
     Parameters,
     /// One `{name = 1, value = 2}` message per entry, each a list of strings (security requirements).
-    Requirements,
+    SecurityRequirements,
 }
 
 struct Message {
@@ -48,7 +48,7 @@ static DOCUMENT: Message = Message {
         ("info", 2, FieldType::Message(&INFO)),
         ("paths", 8, FieldType::EntriesIn(2, &PATH)),
         ("definitions", 9, FieldType::Entries(&SCHEMA)),
-        ("security", 12, FieldType::Requirements),
+        ("security", 12, FieldType::SecurityRequirements),
         ("securityDefinitions", 13, FieldType::Entries(&SECURITY)),
     ],
     extensions: 16,
@@ -106,9 +106,9 @@ static SCHEMA: Message = Message {
         ("required", 19, FieldType::TextList),
         ("enum", 20, FieldType::AnyList),
         ("additionalProperties", 21, FieldType::Wrapped(&SCHEMA)),
-        ("type", 22, FieldType::Types),
+        ("type", 22, FieldType::TypeItem),
         ("items", 23, FieldType::Wrapped(&SCHEMA)),
-        ("allOf", 24, FieldType::Messages(&SCHEMA)),
+        ("allOf", 24, FieldType::MessageList(&SCHEMA)),
         ("properties", 25, FieldType::Entries(&SCHEMA)),
     ],
     extensions: 31,
@@ -207,12 +207,12 @@ fn write_field(out: &mut Vec<u8>, number: u32, field_type: FieldType, value: &Va
         }
         FieldType::AnyList => items().for_each(|item| write_bytes(out, number, &encode_any(item))),
         FieldType::Message(descriptor) => write_bytes(out, number, &encode_message(descriptor, value)),
-        FieldType::Messages(descriptor) => {
+        FieldType::MessageList(descriptor) => {
             items().for_each(|item| write_bytes(out, number, &encode_message(descriptor, item)))
         }
         FieldType::Entries(descriptor) => write_bytes(out, number, &encode_entries(1, descriptor, value)),
         FieldType::EntriesIn(inner, descriptor) => write_bytes(out, number, &encode_entries(inner, descriptor, value)),
-        FieldType::Types => {
+        FieldType::TypeItem => {
             let mut types = Vec::new();
             write_bytes(&mut types, 1, value.as_str().unwrap_or_default().as_bytes());
             write_bytes(out, number, &types);
@@ -223,7 +223,7 @@ fn write_field(out: &mut Vec<u8>, number: u32, field_type: FieldType, value: &Va
             write_bytes(out, number, &wrapper);
         }
         FieldType::Parameters => items().for_each(|item| write_bytes(out, number, &encode_parameter(item))),
-        FieldType::Requirements => items().for_each(|item| {
+        FieldType::SecurityRequirements => items().for_each(|item| {
             let mut requirement = Vec::new();
             for key in item.as_object().into_iter().flatten().map(|(key, _)| key) {
                 write_bytes(&mut requirement, 1, &encode_named(key, &[]));

@@ -4,16 +4,16 @@ fn served(def: KindDef) -> ServedKind {
     ServedKind { def: Arc::new(def), crd_identity: SmolStr::default() }
 }
 
-fn built_in() -> impl Iterator<Item = ServedKind> {
+fn built_in_kinds() -> impl Iterator<Item = ServedKind> {
     kybern_api::kinds::table().iter().cloned().map(served)
 }
 
 fn openapi() -> OpenApi {
-    OpenApi::new(built_in().collect(), Arc::default())
+    OpenApi::new(built_in_kinds().collect(), Arc::default())
 }
 
 /// Returns the kind that a CustomResourceDefinition declares.
-fn custom(plural: &str, crd_identity: &str) -> ServedKind {
+fn custom_served_kind(plural: &str, crd_identity: &str) -> ServedKind {
     let kind = plural.trim_end_matches('s');
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
         "size": {"type": "integer", "description": format!("The size of a {kind}.")}}}}});
@@ -111,7 +111,7 @@ fn fields_have_descriptions_defaults_and_enums() {
 
 /// Checks that every field that `values.txt` names exists.
 #[test]
-fn values_file_names_only_existing_fields() {
+fn values_file_lists_only_existing_fields() {
     let mut fields: Vec<String> = Vec::new();
     for line in include_str!("values.txt").lines().filter(|line| !line.starts_with('#')) {
         if let Some(name) = line.strip_prefix('=') {
@@ -139,7 +139,7 @@ fn metrics_kinds_have_definitions() {
 }
 
 #[test]
-fn v2_has_every_served_path_and_operation_once() {
+fn v2_has_valid_references_and_unique_operation_ids() {
     let document = json_of(&openapi().v2(false));
     check_references(&document, &document);
     let mut ids: Vec<&str> = Vec::new();
@@ -175,7 +175,7 @@ fn operation_ids_match_kubernetes() {
 }
 
 /// Decodes a message without its schema, into field numbers and payloads.
-fn fields(mut message: &[u8]) -> Vec<(u32, Vec<u8>)> {
+fn decode_fields(mut message: &[u8]) -> Vec<(u32, Vec<u8>)> {
     use prost::encoding::{WireType, decode_key, decode_varint};
     let mut found = Vec::new();
     while !message.is_empty() {
@@ -192,14 +192,14 @@ fn fields(mut message: &[u8]) -> Vec<(u32, Vec<u8>)> {
     found
 }
 
-fn child(message: &[u8], number: u32) -> Vec<u8> {
-    fields(message).into_iter().find(|(n, _)| *n == number).unwrap().1
+fn field_payload(message: &[u8], number: u32) -> Vec<u8> {
+    decode_fields(message).into_iter().find(|(n, _)| *n == number).unwrap().1
 }
 
 /// Returns the value of an entry of a list of `{name, value}` messages.
 fn entry(message: &[u8], number: u32, name: &str) -> Vec<u8> {
-    let has_name = |m: &&(u32, Vec<u8>)| m.0 == number && child(&m.1, 1) == name.as_bytes();
-    child(&fields(message).iter().find(has_name).unwrap().1, 2)
+    let has_name = |m: &&(u32, Vec<u8>)| m.0 == number && field_payload(&m.1, 1) == name.as_bytes();
+    field_payload(&decode_fields(message).iter().find(has_name).unwrap().1, 2)
 }
 
 #[test]
@@ -209,25 +209,25 @@ fn the_protobuf_document_has_the_patch_parameters_and_merge_keys() {
     assert!(wants_protobuf("application/com.github.proto-openapi.spec.v2@v1.0+protobuf"));
     assert!(!wants_protobuf("application/json"));
     let document = document.plain();
-    assert_eq!(child(&document, 1), b"2.0");
-    let item = entry(&child(&document, 8), 2, "/api/v1/namespaces/{namespace}/pods/{name}");
-    let patch = child(&item, 8);
+    assert_eq!(field_payload(&document, 1), b"2.0");
+    let item = entry(&field_payload(&document, 8), 2, "/api/v1/namespaces/{namespace}/pods/{name}");
+    let patch = field_payload(&item, 8);
     let gvk = entry(&patch, 13, "x-kubernetes-group-version-kind");
-    assert_eq!(child(&gvk, 2), br#"{"group":"","kind":"Pod","version":"v1"}"#);
+    assert_eq!(field_payload(&gvk, 2), br#"{"group":"","kind":"Pod","version":"v1"}"#);
     // ParametersItem.parameter.non_body_parameter.query_parameter_sub_schema.name
-    let first = child(&child(&child(&child(&child(&patch, 8), 1), 2), 3), 4);
+    let first = field_payload(&field_payload(&field_payload(&field_payload(&field_payload(&patch, 8), 1), 2), 3), 4);
     assert_eq!(first, b"dryRun");
-    let spec = entry(&child(&document, 9), 1, "io.k8s.api.core.v1.PodSpec");
-    let containers = entry(&child(&spec, 25), 1, "containers");
-    assert_eq!(child(&entry(&containers, 31, "x-kubernetes-patch-merge-key"), 2), br#""name""#);
-    assert_eq!(child(&child(&containers, 22), 1), b"array");
-    let policy = entry(&child(&spec, 25), 1, "restartPolicy");
-    assert_eq!(child(&child(&policy, 20), 2), br#""Always""#);
+    let spec = entry(&field_payload(&document, 9), 1, "io.k8s.api.core.v1.PodSpec");
+    let containers = entry(&field_payload(&spec, 25), 1, "containers");
+    assert_eq!(field_payload(&entry(&containers, 31, "x-kubernetes-patch-merge-key"), 2), br#""name""#);
+    assert_eq!(field_payload(&field_payload(&containers, 22), 1), b"array");
+    let policy = entry(&field_payload(&spec, 25), 1, "restartPolicy");
+    assert_eq!(field_payload(&field_payload(&policy, 20), 2), br#""Always""#);
 }
 
 #[test]
 fn a_custom_resource_is_in_all_documents() {
-    let kinds = built_in().chain([custom("foos", "1"), custom("bars", "1")]).collect();
+    let kinds = built_in_kinds().chain([custom_served_kind("foos", "1"), custom_served_kind("bars", "1")]).collect();
     let openapi = OpenApi::new(kinds, Arc::default());
     let (v2, v3) = (json_of(&openapi.v2(false)), json_of(&openapi.v3("apis/example.com/v1").unwrap()));
     for (document, definitions) in [(&v2, &v2["definitions"]), (&v3, &v3["components"]["schemas"])] {
@@ -239,22 +239,22 @@ fn a_custom_resource_is_in_all_documents() {
     }
     assert!(v2["paths"]["/apis/example.com/"]["get"].is_object());
     let protobuf = openapi.v2(true).plain();
-    let numbers: Vec<u32> = fields(&protobuf).into_iter().map(|(number, _)| number).collect();
+    let numbers: Vec<u32> = decode_fields(&protobuf).into_iter().map(|(number, _)| number).collect();
     assert_eq!(numbers.iter().filter(|number| [8, 9].contains(number)).count(), 2, "{numbers:?}");
-    entry(&child(&protobuf, 8), 2, "/apis/example.com/v1/foos/{name}");
-    let spec = entry(&child(&entry(&child(&protobuf, 9), 1, "com.example.v1.bar"), 25), 1, "spec");
-    assert_eq!(child(&child(&spec, 22), 1), b"object");
+    entry(&field_payload(&protobuf, 8), 2, "/apis/example.com/v1/foos/{name}");
+    let spec = entry(&field_payload(&entry(&field_payload(&protobuf, 9), 1, "com.example.v1.bar"), 25), 1, "spec");
+    assert_eq!(field_payload(&field_payload(&spec, 22), 1), b"object");
 }
 
 #[test]
-fn only_documents_of_changed_kinds_are_built_again() {
+fn only_documents_of_changed_kinds_are_rebuilt() {
     let cache = Arc::<DocumentCache>::default();
-    let openapi_with = |custom: Vec<ServedKind>| OpenApi::new(built_in().chain(custom).collect(), cache.clone());
+    let openapi_with = |custom: Vec<ServedKind>| OpenApi::new(built_in_kinds().chain(custom).collect(), cache.clone());
     let paths = ["api", "apis", "apis/example.com", "apis/example.com/v1", "apis/apps/v1", "version"];
     let documents = |openapi: &OpenApi| paths.map(|path| openapi.v3(path).unwrap());
-    let before = openapi_with(vec![custom("foos", "1")]);
+    let before = openapi_with(vec![custom_served_kind("foos", "1")]);
     let (old, v2) = (documents(&before), before.v2(false));
-    let after = openapi_with(vec![custom("foos", "2")]);
+    let after = openapi_with(vec![custom_served_kind("foos", "2")]);
     after.drop_outdated();
     let new = documents(&after);
     let same: Vec<&str> = (0..paths.len()).filter(|i| Arc::ptr_eq(&old[*i], &new[*i])).map(|i| paths[i]).collect();
@@ -268,7 +268,7 @@ fn only_documents_of_changed_kinds_are_built_again() {
 #[test]
 fn hash_changes_with_the_content_of_the_document() {
     let hash = |change: fn(&mut KindDef)| {
-        let mut kind = custom("foos", "1");
+        let mut kind = custom_served_kind("foos", "1");
         change(Arc::get_mut(&mut kind.def).unwrap());
         OpenApi::new(vec![kind], Arc::default()).hash("apis/example.com/v1")
     };

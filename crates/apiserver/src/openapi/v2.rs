@@ -30,7 +30,9 @@ impl Part {
     fn new(paths: Map<String, Value>, definitions: Map<String, Value>, format: Format) -> Self {
         let (paths, definitions) = (Value::from(paths), Value::from(definitions));
         let [paths, definitions] = match format {
-            Format::Json => [paths, definitions].map(|entries| Piece::new(members(&entries.to_string()).as_bytes())),
+            Format::Json => {
+                [paths, definitions].map(|entries| Piece::new(strip_braces(&entries.to_string()).as_bytes()))
+            }
             Format::Protobuf => [("paths", paths), ("definitions", definitions)]
                 .map(|(field, entries)| Piece::new(&protobuf::entries_of(field, &entries))),
         };
@@ -107,7 +109,7 @@ pub(super) fn document(parts: &[Arc<Part>], format: Format) -> Vec<Bytes> {
     match format {
         Format::Json => {
             let comma = Piece::new(b",");
-            stream.add(format!("{{{},\"paths\":{{", members(&head.to_string())).as_bytes());
+            stream.add(format!("{{{},\"paths\":{{", strip_braces(&head.to_string())).as_bytes());
             stream.join(&paths, Some(&comma));
             stream.add(b"},\"definitions\":{");
             stream.join(&definitions, Some(&comma));
@@ -125,6 +127,6 @@ pub(super) fn document(parts: &[Arc<Part>], format: Format) -> Vec<Bytes> {
 }
 
 /// Returns the text between the braces of an object.
-fn members(object: &str) -> &str {
+fn strip_braces(object: &str) -> &str {
     object.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or_default()
 }

@@ -10,7 +10,7 @@ use super::common::capitalize;
 use kybern_api::schema::{Field, Type};
 use serde_json::{Value, json};
 
-static TEXT: &str = include_str!("values.txt");
+static VALUES_FILE: &str = include_str!("values.txt");
 
 /// The lines of `values.txt` that belong to one definition.
 #[derive(Clone, Copy)]
@@ -19,7 +19,7 @@ pub(super) struct FieldValues(&'static str);
 impl FieldValues {
     pub(super) fn for_definition(definition: &str) -> Self {
         let heading = format!("\n={definition}\n");
-        let lines = TEXT.find(&heading).map_or("", |start| &TEXT[start + heading.len()..]);
+        let lines = VALUES_FILE.find(&heading).map_or("", |start| &VALUES_FILE[start + heading.len()..]);
         Self(lines.split("\n=").next().unwrap_or_default())
     }
 
@@ -35,7 +35,7 @@ impl FieldValues {
             Some("-") => None,
             Some(text) => serde_json::from_str(text).ok(),
             None if field.name == "metadata" => matches!(field.node.ty, Type::Object(_)).then(|| json!({})),
-            None if field.required => zero(&field.node.ty),
+            None if field.required => zero_value(&field.node.ty),
             None => None,
         }
     }
@@ -67,7 +67,7 @@ fn list(values: &str) -> Value {
     values.split(',').collect()
 }
 
-fn zero(ty: &Type) -> Option<Value> {
+fn zero_value(ty: &Type) -> Option<Value> {
     match ty {
         Type::String => Some("".into()),
         Type::Int32 | Type::Int64 | Type::Number => Some(0.into()),

@@ -170,8 +170,8 @@ fn merge_root(node: &SchemaNode, live: Option<&Value>, config: Value, scope: Own
     let mut merged = live.and_then(Value::as_object).cloned().unwrap_or_default();
     let Value::Object(config) = config else { return Value::Object(merged) };
     for (key, value) in config.into_iter().filter(|(key, _)| scope.covers(key)) {
-        let inner = node.member(&key).unwrap_or(&ANY);
-        let value = merge(inner, merged.remove(&key), value);
+        let member_node = node.member(&key).unwrap_or(&ANY);
+        let value = merge(member_node, merged.remove(&key), value);
         merged.insert(key, value);
     }
     Value::Object(merged)
@@ -198,7 +198,7 @@ pub(super) fn merge(node: &SchemaNode, live: Option<Value>, config: Value) -> Va
 /// Merges two lists: sets become their union, and items of keyed lists are merged with the live items that have the
 /// same keys.
 fn merge_list(node: &SchemaNode, live: Vec<Value>, config: Vec<Value>) -> Vec<Value> {
-    let item = node.element().unwrap_or(&ANY);
+    let item_node = node.element().unwrap_or(&ANY);
     let stored_len = live.len();
     let mut items: Vec<(String, Value)> = live.into_iter().map(|v| (item_key(node, &v), v)).collect();
     let mut index_by_key: HashMap<String, usize> = HashMap::new();
@@ -211,7 +211,7 @@ fn merge_list(node: &SchemaNode, live: Vec<Value>, config: Vec<Value>) -> Vec<Va
         match index_by_key.get(&key).copied() {
             Some(index) => {
                 let old = &mut items[index].1;
-                *old = merge(item, Some(old.take()), value);
+                *old = merge(item_node, Some(old.take()), value);
             }
             None => {
                 index_by_key.insert(key.clone(), items.len());

@@ -14,10 +14,10 @@ const MAX_OPERATIONS: usize = 10_000;
 /// Maximum number of bytes that all copy operations of a patch may add: the size of the largest body.
 const MAX_COPIED_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum depth of a tree during a patch. It is low enough that recursive functions cannot overflow the stack.
-const MAX_LEVELS: usize = 4 * MAX_DEPTH;
+const MAX_PATCHED_DEPTH: usize = 4 * MAX_DEPTH;
 
 /// The members of an operation.
-const MEMBERS: [&str; 4] = ["op", "path", "from", "value"];
+const OPERATION_KEYS: [&str; 4] = ["op", "path", "from", "value"];
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -41,13 +41,13 @@ impl DepthEstimate {
 
     /// Returns true if the depth of the tree is within the limit.
     fn is_within_limit(&mut self, tree: &Value) -> bool {
-        if self.0 <= MAX_LEVELS {
+        if self.0 <= MAX_PATCHED_DEPTH {
             return true;
         }
         self.0 = depth(tree);
         // Require half of the limit; otherwise a tree just below the limit would be measured again after every
         // operation.
-        self.0 <= MAX_LEVELS / 2
+        self.0 <= MAX_PATCHED_DEPTH / 2
     }
 }
 
@@ -121,7 +121,7 @@ fn parse_operations(patch: &[u8]) -> Result<(Vec<Operation>, Vec<String>), Statu
         let keys = item.as_object().into_iter().flat_map(|item| item.keys());
         keys.map(move |key| (index, key))
     });
-    let unknown = members.filter(|(_, key)| !MEMBERS.contains(&key.as_str()));
+    let unknown = members.filter(|(_, key)| !OPERATION_KEYS.contains(&key.as_str()));
     let unknown = unknown.map(|(index, key)| format!("json patch unknown field \"[{index}].{key}\""));
     let strict_errors = duplicates.chain(unknown).take(MAX_PROBLEMS).collect();
     let operations = items.into_iter().map(serde_json::from_value).collect::<Result<_, _>>();

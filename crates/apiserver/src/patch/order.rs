@@ -72,7 +72,7 @@ mod tests {
     use super::{arrange, interleave};
 
     #[test]
-    fn interleave_puts_new_items_first_and_keeps_the_stored_order() {
+    fn strategic_merge_puts_new_items_first_and_keeps_the_stored_order() {
         let cases = [
             // Columns: stored, merged, desired order, result.
             ("a", "ab", "b", "ba"),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn arrange_reorders_listed_items_around_unlisted_ones() {
+    fn apply_reorders_listed_items_around_unlisted_ones() {
         let cases = [
             // Columns: stored, new, desired order, result.
             ("abc", "", "cba", "cba"),

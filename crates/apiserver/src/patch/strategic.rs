@@ -7,10 +7,10 @@ use kybern_api::schema::{ANY, SchemaNode};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-const PATCH: &str = "$patch";
+const PATCH_DIRECTIVE: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
-const ORDER: &str = "$setElementOrder/";
-const DELETE_FROM: &str = "$deleteFromPrimitiveList/";
+const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
+const DELETE_FROM_PRIMITIVE_LIST: &str = "$deleteFromPrimitiveList/";
 
 /// Applies the patch.
 pub(super) fn patch(current: Value, patch: Map<String, Value>, node: &SchemaNode) -> Result<Value, Status> {
@@ -32,7 +32,11 @@ fn unmergeable(message: String) -> Status {
 }
 
 fn unknown_directive(directive: &Value, patch: Map<String, Value>) -> Status {
-    unmergeable(format!("unknown patch type: {} in map: {}", go_text(directive), go_text(&Value::Object(patch))))
+    unmergeable(format!(
+        "unknown patch type: {} in map: {}",
+        format_like_go(directive),
+        format_like_go(&Value::Object(patch))
+    ))
 }
 
 fn merge_object(
@@ -40,7 +44,7 @@ fn merge_object(
     mut patch: Map<String, Value>,
     node: &SchemaNode,
 ) -> Result<Map<String, Value>, Status> {
-    if let Some(directive) = patch.remove(PATCH) {
+    if let Some(directive) = patch.remove(PATCH_DIRECTIVE) {
         return match directive.as_str() {
             Some("replace") => Ok(without_directives(patch)),
             Some("delete") => Ok(Map::new()),
@@ -48,8 +52,8 @@ fn merge_object(
         };
     }
     retain_keys(&mut current, &mut patch)?;
-    let mut orders = take_lists(&mut patch, ORDER, "setElementOrder list")?;
-    for (field, deleted) in take_lists(&mut patch, DELETE_FROM, "primitive list")? {
+    let mut orders = take_list_directives(&mut patch, SET_ELEMENT_ORDER, "setElementOrder list")?;
+    for (field, deleted) in take_list_directives(&mut patch, DELETE_FROM_PRIMITIVE_LIST, "primitive list")? {
         if let Some(Value::Array(items)) = current.get_mut(&field) {
             let deleted: HashSet<Value> = deleted.into_iter().collect();
             items.retain(|item| !deleted.contains(item));
@@ -78,7 +82,8 @@ fn retain_keys(current: &mut Map<String, Value>, patch: &mut Map<String, Value>)
     let Some(retained_keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
     let retained_keys = retained_keys.as_array().ok_or_else(|| malformed("retainKeys"))?;
     let retained_keys: HashSet<&str> = retained_keys.iter().filter_map(Value::as_str).collect();
-    let is_list_directive = |key: &str| key.starts_with(ORDER) || key.starts_with(DELETE_FROM);
+    let is_list_directive =
+        |key: &str| key.starts_with(SET_ELEMENT_ORDER) || key.starts_with(DELETE_FROM_PRIMITIVE_LIST);
     if patch
         .iter()
         .any(|(key, value)| !value.is_null() && !is_list_directive(key) && !retained_keys.contains(key.as_str()))
@@ -128,7 +133,7 @@ fn merge_list(
         Some(key) => item.get(key).map(Value::to_string).unwrap_or_default(),
         None => item.to_string(),
     };
-    let patch_ids = patch.iter().filter(|item| item.get(PATCH).is_none());
+    let patch_ids = patch.iter().filter(|item| item.get(PATCH_DIRECTIVE).is_none());
     let (live, patch_ids): (Vec<String>, Vec<String>) = (old.iter().map(id).collect(), patch_ids.map(id).collect());
     let merged = match merge_key {
         Some(key) => merge_items(old, patch, key, node.element().unwrap_or(&ANY))?,
@@ -164,14 +169,15 @@ fn set_union(old: Vec<Value>, patch: Vec<Value>) -> Vec<Value> {
 
 /// Merges lists of objects that are identified by `key`; new ones come last.
 fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaNode) -> Result<Vec<Value>, Status> {
-    let (directives, changes): (Vec<Value>, Vec<Value>) = patch.into_iter().partition(|item| item.get(PATCH).is_some());
+    let (directives, changes): (Vec<Value>, Vec<Value>) =
+        patch.into_iter().partition(|item| item.get(PATCH_DIRECTIVE).is_some());
     let mut deleted = HashSet::new();
     for item in directives {
-        match item[PATCH].as_str() {
+        match item[PATCH_DIRECTIVE].as_str() {
             Some("replace") => old.clear(),
             Some("delete") => drop(deleted.insert(merge_key_of(&item, key)?)),
             Some("merge") => return Err(unmergeable("merging lists cannot yet be specified in the patch".into())),
-            _ => return Err(unmergeable(format!("unknown patch type: {}", go_text(&item[PATCH])))),
+            _ => return Err(unmergeable(format!("unknown patch type: {}", format_like_go(&item[PATCH_DIRECTIVE])))),
         }
     }
     let is_deleted = |item: &Value| item.get(key).is_some_and(|id| deleted.contains(id));
@@ -199,18 +205,18 @@ fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaN
 }
 
 fn merge_key_of(item: &Value, key: &str) -> Result<Value, Status> {
-    let missing = || unmergeable(format!("map: {} does not contain declared merge key: {key}", go_text(item)));
+    let missing = || unmergeable(format!("map: {} does not contain declared merge key: {key}", format_like_go(item)));
     item.get(key).cloned().ok_or_else(missing)
 }
 
 /// Formats a value as Go prints it, for error messages.
-fn go_text(value: &Value) -> String {
+fn format_like_go(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".into(),
         Value::String(text) => text.clone(),
-        Value::Array(items) => format!("[{}]", items.iter().map(go_text).collect::<Vec<_>>().join(" ")),
+        Value::Array(items) => format!("[{}]", items.iter().map(format_like_go).collect::<Vec<_>>().join(" ")),
         Value::Object(map) => {
-            let members = map.iter().map(|(key, value)| format!("{key}:{}", go_text(value)));
+            let members = map.iter().map(|(key, value)| format!("{key}:{}", format_like_go(value)));
             format!("map[{}]", members.collect::<Vec<_>>().join(" "))
         }
         other => other.to_string(),
@@ -218,7 +224,7 @@ fn go_text(value: &Value) -> String {
 }
 
 /// Removes the list-valued directives `PREFIX/FIELD` from a patch and returns them by field.
-fn take_lists(
+fn take_list_directives(
     patch: &mut Map<String, Value>,
     prefix: &str,
     directive_name: &str,
@@ -243,6 +249,11 @@ fn strip_directives(value: Value) -> Value {
 }
 
 fn without_directives(map: Map<String, Value>) -> Map<String, Value> {
-    let is_directive = |k: &str| k == PATCH || k == RETAIN_KEYS || k.starts_with(ORDER) || k.starts_with(DELETE_FROM);
+    let is_directive = |k: &str| {
+        k == PATCH_DIRECTIVE
+            || k == RETAIN_KEYS
+            || k.starts_with(SET_ELEMENT_ORDER)
+            || k.starts_with(DELETE_FROM_PRIMITIVE_LIST)
+    };
     map.into_iter().filter(|(k, v)| !v.is_null() && !is_directive(k)).map(|(k, v)| (k, strip_directives(v))).collect()
 }

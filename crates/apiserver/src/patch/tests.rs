@@ -156,15 +156,17 @@ fn patches_that_may_depend_on_managed_fields_are_recognised() {
         (PatchType::Json, r#"[{"op":"copy","from":"x/metadata","path":"/spec"}]"#, true),
         (PatchType::Json, r#"[{"op":"test","path":"","value":{}}]"#, true),
     ];
-    for (kind, patch, expected) in cases {
-        assert_eq!(kind.may_need_managed_fields(patch.as_bytes()), expected, "{patch}");
+    for (patch_type, patch, expected) in cases {
+        assert_eq!(patch_type.may_need_managed_fields(patch.as_bytes()), expected, "{patch}");
     }
     assert!(PatchType::Json.may_need_managed_fields(b"\xff"));
 }
 
 #[test]
 fn null_patch_is_empty_for_strategic_merge_and_invalid_for_merge() {
-    let run = |kind| apply_patch(kind, json!({"a": 1}), b"null", &schema::ANY).map(|p| p.tree).map_err(|s| s.code);
+    let run = |patch_type| {
+        apply_patch(patch_type, json!({"a": 1}), b"null", &schema::ANY).map(|p| p.tree).map_err(|s| s.code)
+    };
     assert_eq!(run(PatchType::Strategic), Ok(json!({"a": 1})));
     assert_eq!(run(PatchType::Merge), Err(400));
 }

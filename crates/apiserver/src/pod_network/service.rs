@@ -34,9 +34,9 @@ pub(super) fn find_endpoint(
     tls: bool,
 ) -> Result<Address, Status> {
     let name = &service.metadata.name;
-    let slices = slices(kinds, service)?;
+    let slices = endpoint_slices(kinds, service)?;
     let port = port_name(&deserialize_object::<Service>(service)?, name, port)?;
-    let mut found = endpoints(&slices, &port);
+    let mut found = ready_endpoints_for_port(&slices, &port);
     if found.is_empty() {
         return Err(unavailable(format!("no endpoints available for service \"{name}\"")));
     }
@@ -58,7 +58,7 @@ fn deserialize_object<T: DeserializeOwned>(object: &Object) -> Result<T, Status>
     object.deserialize().map_err(|e| Status::internal(e.to_string()))
 }
 
-fn slices(kinds: &Kinds, service: &Object) -> Result<Vec<EndpointSlice>, Status> {
+fn endpoint_slices(kinds: &Kinds, service: &Object) -> Result<Vec<EndpointSlice>, Status> {
     let kind = kinds.resource("discovery.k8s.io", "endpointslices").ok_or_else(no_such_path)?;
     let labels = format!("{SERVICE_NAME_LABEL}={}", service.metadata.name);
     let selector = Selector::parse(&kind.def, &labels, "")?;
@@ -68,14 +68,14 @@ fn slices(kinds: &Kinds, service: &Object) -> Result<Vec<EndpointSlice>, Status>
 }
 
 /// Returns the name of the requested port, because EndpointSlices identify ports by name.
-fn port_name(service: &Service, name: &str, port: &str) -> Result<String, Status> {
+fn port_name(service: &Service, service_name: &str, port: &str) -> Result<String, Status> {
     let Ok(number) = port.parse::<u16>() else { return Ok(port.to_owned()) };
     let port = service.spec.ports.iter().find(|p| p.port == number);
-    let missing = || unavailable(format!("no service port {number} found for service \"{name}\""));
+    let missing = || unavailable(format!("no service port {number} found for service \"{service_name}\""));
     Ok(port.ok_or_else(missing)?.name.clone())
 }
 
-fn endpoints<'a>(slices: &'a [EndpointSlice], port: &str) -> Vec<(&'a Endpoint, u16)> {
+fn ready_endpoints_for_port<'a>(slices: &'a [EndpointSlice], port: &str) -> Vec<(&'a Endpoint, u16)> {
     let ready = |e: &&Endpoint| e.is_ready() && !e.addresses.is_empty();
     let ready_endpoints =
         |s: &'a EndpointSlice| s.port(port, "TCP").map(|n| s.endpoints.iter().filter(ready).map(move |e| (e, n)));
@@ -99,8 +99,12 @@ mod tests {
             "endpoints": [{"addresses": ["10.42.0.7"]}, {"addresses": ["10.42.0.8"], "conditions": {"ready": false}}],
         }]))
         .expect("slices");
-        let found =
-            |port| endpoints(&slices, port).iter().map(|(e, p)| (e.addresses[0].clone(), *p)).collect::<Vec<_>>();
+        let found = |port| {
+            ready_endpoints_for_port(&slices, port)
+                .iter()
+                .map(|(e, p)| (e.addresses[0].clone(), *p))
+                .collect::<Vec<_>>()
+        };
         assert_eq!(found("http"), [("10.42.0.7".into(), 8080)]);
         assert_eq!(found(""), []);
     }

@@ -40,14 +40,14 @@ impl<'a> Owner<'a> {
         Self { def, namespace: text("namespace"), name: text("name") }
     }
 
-    fn port_owner(&self) -> String {
+    fn namespaced_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
 
     /// Returns true if the allocation that `entry` records belongs to this owner.
     pub(super) fn owns(&self, pool: Pool, entry: &KeyValue) -> bool {
         match pool {
-            Pool::NodePort => entry.value == self.port_owner(),
+            Pool::NodePort => entry.value == self.namespaced_name(),
             Pool::ServiceAddress => serde_json::from_slice::<Value>(&entry.value).is_ok_and(|address| {
                 let parent = |key: &str| tree::text(&address, &format!("spec.parentRef.{key}")).to_owned();
                 (parent("resource"), parent("namespace"), parent("name"))
@@ -65,7 +65,7 @@ impl<'a> Owner<'a> {
             Pool::NodePort => Ok(node_port_key(request, value)),
             Pool::ServiceAddress => {
                 let kind = storage.kinds.resource(GROUP, IP_ADDRESSES);
-                kind.map(|k| k.cache.keys().object("", value)).ok_or_else(not_served)
+                kind.map(|k| k.cache.keys().object("", value)).ok_or_else(ip_addresses_not_served)
             }
         }
     }
@@ -82,9 +82,15 @@ impl<'a> Owner<'a> {
     ) -> Result<Op, Status> {
         let key = self.key(&server.storage, request, value)?;
         if request.pool == Pool::NodePort {
-            return Ok(Op::Put { key, value: self.port_owner().into(), revision_offset: None, lease: 0, ttl: None });
+            return Ok(Op::Put {
+                key,
+                value: self.namespaced_name().into(),
+                revision_offset: None,
+                lease: 0,
+                ttl: None,
+            });
         }
-        let kind = server.storage.kinds.resource(GROUP, IP_ADDRESSES).ok_or_else(not_served)?;
+        let kind = server.storage.kinds.resource(GROUP, IP_ADDRESSES).ok_or_else(ip_addresses_not_served)?;
         let address = self.ip_address(request, value, server.ids.uid(), server.clock.now());
         let encoded = codec::encode(&kind.def, &address);
         Ok(Op::Put { key, value: encoded.bytes, revision_offset: Some(encoded.stamp), lease: 0, ttl: None })
@@ -120,7 +126,7 @@ pub fn imported_allocations(service: &Value, ids: &dyn IdGenerator, now: jiff::T
     let record = |request: AllocationRequest| {
         let value = request.value.as_deref()?;
         let (key, value, revision_offset) = match request.pool {
-            Pool::NodePort => (node_port_key(&request, value), owner.port_owner().into(), None),
+            Pool::NodePort => (node_port_key(&request, value), owner.namespaced_name().into(), None),
             Pool::ServiceAddress => {
                 let encoded = codec::encode(addresses, &owner.ip_address(&request, value, ids.uid(), now));
                 (Keys::new(GROUP, IP_ADDRESSES, false).object("", value), encoded.bytes, Some(encoded.stamp))
@@ -135,7 +141,7 @@ fn node_port_key(request: &AllocationRequest, port: &str) -> Bytes {
     Bytes::from(format!("{NODE_PORTS_PREFIX}{}/{port}", request.class))
 }
 
-fn not_served() -> Status {
+fn ip_addresses_not_served() -> Status {
     Status::internal("cannot allocate an address: the IPAddress resource is not served")
 }
 
@@ -199,16 +205,16 @@ impl<'a> Allocations<'a> {
     /// The errors of [`Self::assign_values`], and 422 if the object requests a value that is already allocated.
     pub async fn preview(&self, server: &ServerState, obj: &mut Value) -> Result<(), Status> {
         let (guards, _) = self.assign_values(server, obj).await?;
-        if self.check_conflicts(server, &guards, obj).is_err() {
+        if self.check_not_allocated(server, &guards, obj).is_err() {
             // Another server may just have released a value.
             server.storage.read_barrier().await?;
-            self.check_conflicts(server, &guards, obj)?;
+            self.check_not_allocated(server, &guards, obj)?;
         }
         Ok(())
     }
 
     /// Rejects requested values that are already allocated.
-    fn check_conflicts(&self, server: &ServerState, guards: &[Guard], obj: &Value) -> Result<(), Status> {
+    fn check_not_allocated(&self, server: &ServerState, guards: &[Guard], obj: &Value) -> Result<(), Status> {
         for (index, guard) in guards.iter().enumerate() {
             if let Guard::Absent(key) = guard
                 && server.storage.store.get(key).is_some()

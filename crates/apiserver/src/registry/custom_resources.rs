@@ -28,10 +28,10 @@ struct ServedDefinition {
     deleting: bool,
     /// One version of the kind, without its schema. Consumers that need no schema hold on to it until kinds are added
     /// or removed, and would otherwise keep an outdated schema in memory.
-    outline: Arc<KindDef>,
+    schemaless_def: Arc<KindDef>,
 }
 
-fn outline(def: &KindDef) -> KindDef {
+fn schemaless_def(def: &KindDef) -> KindDef {
     let served = def.served.iter().map(|served| ServedVersion { custom: None, ..served.clone() }).collect();
     KindDef { served, columns: Vec::new(), strategy: StrategyRef::Builtin(&DefaultStrategy), ..def.clone() }
 }
@@ -153,7 +153,7 @@ impl DefinitionWatcher {
             served.generation == metadata.generation
                 || (deleting && !served.deleting && served.generation + 1 == metadata.generation)
         });
-        let outline = Arc::new(outline(storage_def));
+        let schemaless_def = Arc::new(schemaless_def(storage_def));
         let crd_identity = format_smolstr!("{}/{}", metadata.uid, metadata.generation);
         self.kinds.replace(kind, &crd_identity, objects_unaffected, self.store.as_ref());
         let served = ServedDefinition {
@@ -161,19 +161,19 @@ impl DefinitionWatcher {
             uid: metadata.uid.clone(),
             generation: metadata.generation,
             deleting,
-            outline,
+            schemaless_def,
         };
         self.served.insert(metadata.name.clone(), served);
     }
 
     fn remove_definition(&mut self, name: &str) {
         if let Some(served) = self.served.remove(name) {
-            self.kinds.remove(&served.outline.group, &served.outline.plural);
+            self.kinds.remove(&served.schemaless_def.group, &served.schemaless_def.plural);
         }
     }
 
     fn publish(&self, server: &ServerState, revision: u64) {
-        let kinds: Arc<[Arc<KindDef>]> = self.served.values().map(|served| served.outline.clone()).collect();
+        let kinds: Arc<[Arc<KindDef>]> = self.served.values().map(|served| served.schemaless_def.clone()).collect();
         let changed = server.storage.custom_kinds.kinds.send_if_modified(|old| {
             let same = old.len() == kinds.len() && old.iter().zip(kinds.iter()).all(|(a, b)| Arc::ptr_eq(a, b));
             *old = kinds;

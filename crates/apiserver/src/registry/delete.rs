@@ -69,7 +69,7 @@ impl ObjectWriter<'_> {
             admission.validate(Operation::Delete, name, None, Some(&stored.tree)).await?;
         }
         self.resource.def().strategy.check_delete(&stored.tree)?;
-        match self.plan(&stored.tree, options)? {
+        match self.plan_deletion(&stored.tree, options)? {
             DeletionPlan::Unchanged => {
                 let unconverted = self.encode_unconverted(&stored.tree);
                 drop(stored.tree);
@@ -81,7 +81,7 @@ impl ObjectWriter<'_> {
         }
     }
 
-    fn plan(&self, stored: &Value, options: &DeleteOptions) -> Result<DeletionPlan, Status> {
+    fn plan_deletion(&self, stored: &Value, options: &DeleteOptions) -> Result<DeletionPlan, Status> {
         let strategy = &self.resource.def().strategy;
         let old_finalizers = metadata::finalizers(stored);
         let has_gc_finalizer = old_finalizers.iter().any(|f| *f == metadata::FOREGROUND || *f == metadata::ORPHAN);
@@ -99,8 +99,8 @@ impl ObjectWriter<'_> {
             return Ok(DeletionPlan::Remove);
         }
         let deleting = metadata::is_deleting(stored);
-        let remaining = metadata::number(stored, "deletionGracePeriodSeconds").unwrap_or(0);
-        let is_marked = deleting && grace >= remaining;
+        let current_grace = metadata::number(stored, "deletionGracePeriodSeconds").unwrap_or(0);
+        let is_marked = deleting && grace >= current_grace;
         if is_marked && finalizers.is_none() {
             return Ok(DeletionPlan::Unchanged);
         }

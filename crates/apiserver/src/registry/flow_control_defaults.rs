@@ -30,7 +30,7 @@ pub(super) async fn restore(kinds: &Kinds, client: &dyn Transport) -> Result<(),
     let defaults = default_objects();
     for plural in ["flowschemas", "prioritylevelconfigurations"] {
         let Some(kind) = kinds.resource(GROUP, plural) else { continue };
-        for (name, write) in changes(&kind, &defaults) {
+        for (name, write) in restoring_writes(&kind, &defaults) {
             let resource = Resource::new(GROUP, &kind.def.served[0].version, plural);
             let body = serde_json::json!({"metadata": {"name": name}});
             let target = Target {
@@ -53,7 +53,7 @@ pub(super) async fn restore(kinds: &Kinds, client: &dyn Transport) -> Result<(),
 }
 
 /// Returns the writes that restore the defaults of a kind, each with its object's name.
-fn changes(kind: &Kind, defaults: &[Value]) -> Vec<(String, Write)> {
+fn restoring_writes(kind: &Kind, defaults: &[Value]) -> Vec<(String, Write)> {
     let snapshot = kind.cache.snapshot(0);
     let pending_write = |object: &kybern_api::object::Object| {
         let stored = codec::decode_stored(&object.bytes, &kind.def).ok()?;
@@ -121,13 +121,13 @@ mod tests {
 
     #[test]
     fn priority_levels_are_restored_according_to_their_annotation() {
-        let shares = |obj: &mut Value| obj["spec"]["limited"]["nominalConcurrencyShares"] = 7.into();
+        let change_shares = |obj: &mut Value| obj["spec"]["limited"]["nominalConcurrencyShares"] = 7.into();
         let annotate = |obj: &mut Value, value: Value| obj["metadata"]["annotations"] = json!({AUTO_UPDATE: value});
         assert_eq!(restored("workload-low", |_| {}), None, "an unmodified object is not written");
-        let level = restored("workload-low", shares).expect("changed");
+        let level = restored("workload-low", change_shares).expect("changed");
         assert_eq!(level["spec"]["limited"]["nominalConcurrencyShares"], 100);
         let opt_out = |obj: &mut Value| {
-            shares(obj);
+            change_shares(obj);
             annotate(obj, "false".into());
         };
         assert_eq!(restored("workload-low", opt_out), None);
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(level["metadata"]["annotations"][AUTO_UPDATE], "true");
         for (generation, expected) in [(1, "true"), (2, "false")] {
             let level = restored("workload-low", |obj| {
-                shares(obj);
+                change_shares(obj);
                 annotate(obj, Value::Null);
                 obj["metadata"]["generation"] = generation.into();
             });

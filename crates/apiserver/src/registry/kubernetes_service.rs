@@ -27,7 +27,7 @@ use tokio::time::Instant;
 const NAME: &str = "kubernetes";
 const NAMESPACE: &str = "default";
 const GROUP: &str = "discovery.k8s.io";
-const SLICES: &str = "endpointslices";
+const ENDPOINT_SLICES: &str = "endpointslices";
 /// The Service's port.
 const PORT: u16 = 443;
 /// Seconds after which the lease of a dead server expires.
@@ -80,8 +80,10 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
     let store = &server.storage.store;
     let mut objects = SystemObjects::watch(&server.storage, system_objects(server))?;
     let mut lease_watches = [store.watch(bytes::Bytes::from_static(SERVER_LEASES), 0)?];
-    let mut endpoint_watches =
-        [store.watch(object_key(server, "", "endpoints"), 0)?, store.watch(object_key(server, GROUP, SLICES), 0)?];
+    let mut endpoint_watches = [
+        store.watch(object_key(server, "", "endpoints"), 0)?,
+        store.watch(object_key(server, GROUP, ENDPOINT_SLICES), 0)?,
+    ];
     objects.create_missing(store.as_ref(), client).await?;
     update_service_cidr(server, client).await?;
     let mut last_live = BTreeMap::new();
@@ -147,7 +149,7 @@ async fn write_endpoints(client: &dyn Transport, live: &BTreeMap<SocketAddr, u64
     // Pods cannot reach this server at addresses that are local to a machine, such as loopback.
     let addresses: Vec<SocketAddr> = live.keys().filter(|a| endpoint_ip_error(a.ip()).is_none()).copied().collect();
     write(client, &Resource::new("", "v1", "endpoints"), endpoints(&addresses)).await?;
-    write(client, &Resource::new(GROUP, "v1", SLICES), endpoint_slice(&addresses)).await
+    write(client, &Resource::new(GROUP, "v1", ENDPOINT_SLICES), endpoint_slice(&addresses)).await
 }
 
 /// Returns the addresses and member IDs of the live servers.

@@ -12,11 +12,11 @@ pub const ORPHAN: &str = "orphan";
 
 /// Returns a tree's metadata. Absent or malformed metadata is replaced with an empty object.
 pub fn fields_mut(tree: &mut Value) -> &mut Map<String, Value> {
-    object(object(tree).entry("metadata").or_insert(Value::Null))
+    coerce_to_object(coerce_to_object(tree).entry("metadata").or_insert(Value::Null))
 }
 
 /// Returns the value as an object. Any other value is first replaced with an empty object.
-fn object(value: &mut Value) -> &mut Map<String, Value> {
+fn coerce_to_object(value: &mut Value) -> &mut Map<String, Value> {
     if !value.is_object() {
         *value = json!({});
     }
@@ -119,7 +119,7 @@ pub fn match_object(tree: &mut Value, namespace: &str, name: &str) -> Result<(),
         format!("the name of the object ({name} based on URL) was undeterminable: name must be provided")
     } else if in_body != name {
         format!("the name of the object ({in_body}) does not match the name on the URL ({name})")
-    } else if let Some(in_body) = other_namespace(tree, namespace) {
+    } else if let Some(in_body) = mismatched_namespace(tree, namespace) {
         format!("the namespace of the object ({in_body}) does not match the namespace on the request ({namespace})")
     } else {
         set_namespace(tree, namespace);
@@ -133,7 +133,7 @@ pub fn match_object(tree: &mut Value, namespace: &str, name: &str) -> Result<(),
 /// # Errors
 /// 400 when the body names another namespace.
 pub fn match_namespace(tree: &mut Value, namespace: &str) -> Result<(), Status> {
-    if other_namespace(tree, namespace).is_some() {
+    if mismatched_namespace(tree, namespace).is_some() {
         let message = "the namespace of the provided object does not match the namespace sent on the request";
         return Err(Status::bad_request(message));
     }
@@ -142,7 +142,7 @@ pub fn match_namespace(tree: &mut Value, namespace: &str) -> Result<(), Status> 
 }
 
 /// Returns the namespace in a body if it differs from the request's namespace.
-fn other_namespace<'a>(tree: &'a Value, namespace: &str) -> Option<&'a str> {
+fn mismatched_namespace<'a>(tree: &'a Value, namespace: &str) -> Option<&'a str> {
     Some(text(tree, "namespace"))
         .filter(|body_namespace| !body_namespace.is_empty() && !namespace.is_empty() && *body_namespace != namespace)
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 /// Maximum number of attempts to generate a unique name.
 pub const MAX_ATTEMPTS: usize = 8;
 /// Maximum length of a prefix in bytes, so that prefix and suffix fit into a label.
-const PREFIX_MAX: usize = 58;
+const MAX_PREFIX_LENGTH: usize = 58;
 
 /// The origin of a new object's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub fn generate(tree: &mut Value, ids: &dyn IdGenerator) {
 
 /// Returns the part of a prefix that generated names contain.
 fn truncate(prefix: &str) -> &str {
-    &prefix[..prefix.floor_char_boundary(PREFIX_MAX)]
+    &prefix[..prefix.floor_char_boundary(MAX_PREFIX_LENGTH)]
 }
 
 /// Replaces the generated name in a Forbidden error with its prefix, as Kubernetes does. Repeated attempts then produce

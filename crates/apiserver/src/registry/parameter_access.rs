@@ -64,7 +64,8 @@ fn required_for_policy(kinds: &Kinds, user: &UserInfo, obj: &Value, old: Option<
     if old.is_some_and(|old| tree::at(old, "spec.paramKind") == Some(kind)) {
         return None;
     }
-    let access = Attributes { name: "*".into(), namespace: "*".into(), ..access(kinds, user, "get", Some(kind)) };
+    let access =
+        Attributes { name: "*".into(), namespace: "*".into(), ..access_attributes(kinds, user, "get", Some(kind)) };
     let message = format!(
         "user {:?} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
         user.name,
@@ -76,7 +77,7 @@ fn required_for_policy(kinds: &Kinds, user: &UserInfo, obj: &Value, old: Option<
 
 fn required_for_binding(
     kinds: &Kinds,
-    policies: &str,
+    policy_plural: &str,
     user: &UserInfo,
     obj: &Value,
     old: Option<&Value>,
@@ -88,14 +89,14 @@ fn required_for_binding(
     if old.is_some_and(is_same) {
         return None;
     }
-    let policy = kinds.get(GROUP, policies, "", policy_name).and_then(|policy| policy.tree().ok());
+    let policy = kinds.get(GROUP, policy_plural, "", policy_name).and_then(|policy| policy.tree().ok());
     let kind = policy.as_ref().and_then(|policy| tree::at(policy, "spec.paramKind"));
     let name = text(reference, "name");
     let verb = if name.is_empty() { "list" } else { "get" };
     let access = Attributes {
         name: name.to_owned(),
         namespace: text(reference, "namespace").to_owned(),
-        ..access(kinds, user, verb, kind)
+        ..access_attributes(kinds, user, verb, kind)
     };
     let message =
         format!("user {:?} does not have {verb:?} permission on the object referenced by paramRef", user.name);
@@ -103,7 +104,7 @@ fn required_for_binding(
 }
 
 /// Returns the attributes for access to the objects of a kind. An unknown group, version or resource becomes `*`.
-fn access(kinds: &Kinds, user: &UserInfo, verb: &str, kind: Option<&Value>) -> Attributes {
+fn access_attributes(kinds: &Kinds, user: &UserInfo, verb: &str, kind: Option<&Value>) -> Attributes {
     let all = || "*".to_owned();
     let (group, version, resource) = match kind.map(|kind| (text(kind, "apiVersion"), text(kind, "kind"))) {
         None => (all(), all(), all()),

@@ -23,13 +23,13 @@ impl QuotaCache {
     ///
     /// # Errors
     /// 500 if it cannot be decoded.
-    pub(super) fn read(&self, quotas: &Kind, entry: &KeyValue) -> Result<Arc<Quota>, Status> {
+    pub(super) fn read(&self, quota_kind: &Kind, entry: &KeyValue) -> Result<Arc<Quota>, Status> {
         if let Some((revision, quota)) = self.0.lock().get(&entry.key)
             && *revision == entry.mod_revision
         {
             return Ok(quota.clone());
         }
-        let quota = Arc::new(Quota::from_object(&decode_tree(quotas, entry)?));
+        let quota = Arc::new(Quota::from_object(&decode_tree(quota_kind, entry)?));
         let mut cache = self.0.lock();
         if cache.len() >= Self::MAX_ENTRIES {
             cache.clear();

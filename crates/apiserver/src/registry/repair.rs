@@ -120,7 +120,7 @@ impl Repair<'_> {
             })
         };
         let kind = self.kind("", "services")?;
-        if service.as_ref().and_then(|s| allocations(&kind, s)).as_ref().is_some_and(uses_entry) {
+        if service.as_ref().and_then(|s| owner_and_requests(&kind, s)).as_ref().is_some_and(uses_entry) {
             return Ok(());
         }
         let service_guard = service.map_or(Guard::Absent(key.clone()), |s| Guard::Revision(key, s.mod_revision));
@@ -135,7 +135,7 @@ impl Repair<'_> {
     /// Allocates the missing addresses and ports of a Service, and reports any that belong to another Service.
     async fn allocate_missing(&self, service: &KeyValue) -> Result<(), Status> {
         let (storage, kind, view) = (self.storage(), self.kind("", "services")?, self.storage().store.view());
-        let Some((owner, requests)) = allocations(&kind, service) else { return Ok(()) };
+        let Some((owner, requests)) = owner_and_requests(&kind, service) else { return Ok(()) };
         let is_open = |request: &AllocationRequest, value: &str| {
             let open = ranges::open_ranges(&storage.ranges, &storage.kinds, view.as_ref(), request);
             open.iter().any(|(range, _)| range.contains(value))
@@ -245,7 +245,7 @@ impl AllocationError {
 }
 
 /// Decodes a stored Service, and returns it as an `Owner` together with the values it requests.
-fn allocations<'a>(kind: &'a Kind, entry: &KeyValue) -> Option<(Owner<'a>, Vec<AllocationRequest>)> {
+fn owner_and_requests<'a>(kind: &'a Kind, entry: &KeyValue) -> Option<(Owner<'a>, Vec<AllocationRequest>)> {
     let tree: Value = serde_json::from_slice(&entry.value).ok()?;
     Some((Owner::of(&kind.def, &tree), kind.def.strategy.allocation_requests(&tree)))
 }

@@ -65,7 +65,7 @@ pub type UpdateFn<'a> = dyn FnMut(Option<&StoredObject>) -> Result<Value, Status
 const MAX_UPDATE_ATTEMPTS: usize = 20;
 /// Maximum size of an object including its managed fields, in bytes. The rest of the transaction limit is left for
 /// keys.
-const MAX_TRACKED_BYTES: usize = MAX_TXN_BYTES - (16 << 10);
+const MAX_BYTES_WITH_MANAGED_FIELDS: usize = MAX_TXN_BYTES - (16 << 10);
 
 /// One write in progress.
 pub struct ObjectWriter<'a> {
@@ -189,7 +189,8 @@ impl ObjectWriter<'_> {
             }
             match outcome? {
                 CommitOutcome::Applied { entry: Some(entry), .. } => {
-                    let object = self.written_object(self.object_of(&entry, Arc::new(meta))?, unconverted).await;
+                    let object =
+                        self.written_object(self.object_from_entry(&entry, Arc::new(meta))?, unconverted).await;
                     return Ok(Some(WrittenObject { object, outcome: WriteOutcome::Created }));
                 }
                 CommitOutcome::Applied { entry: None, .. } => {
@@ -338,7 +339,7 @@ impl ObjectWriter<'_> {
             let meta = Arc::new(std::mem::take(&mut encoded.head));
             match self.propose(&old, Mutation::Put(Box::new(encoded)), guards, ops).await? {
                 CommitOutcome::Applied { entry: Some(entry), .. } => {
-                    let object = self.written_object(self.object_of(&entry, meta)?, unconverted).await;
+                    let object = self.written_object(self.object_from_entry(&entry, meta)?, unconverted).await;
                     return Ok(WriteAttempt::done(object, WriteOutcome::Updated));
                 }
                 CommitOutcome::Applied { entry: None, .. } => {
@@ -372,7 +373,7 @@ impl ObjectWriter<'_> {
             return Ok(WriteAttempt::done(self.dry_run_object(obj, Some(&old.object)), WriteOutcome::Deleted));
         }
         let mut ops = allocator::Allocations::release(&self.server.storage, self.resource.def(), &old.tree);
-        ops.extend(quota::QuotaDelta::of(self.server, self.quota_scope(), None, Some(&old.tree))?.ops());
+        ops.extend(quota::QuotaDelta::of(self.server, self.kind_and_namespace(), None, Some(&old.tree))?.ops());
         let encoded = codec::encode(self.resource.def(), obj);
         drop((final_state, old.tree));
         match self.propose(&old.object, Mutation::Delete, Vec::new(), ops).await? {
@@ -386,7 +387,7 @@ impl ObjectWriter<'_> {
         }
     }
 
-    fn quota_scope(&self) -> (&kybern_api::kind::KindDef, &str) {
+    fn kind_and_namespace(&self) -> (&kybern_api::kind::KindDef, &str) {
         (self.resource.def(), self.namespace)
     }
 
@@ -398,7 +399,7 @@ impl ObjectWriter<'_> {
         new: Option<&Value>,
         old: Option<&Value>,
     ) -> Result<quota::QuotaDelta, Status> {
-        let compute = || quota::QuotaDelta::of(self.server, self.quota_scope(), new, old);
+        let compute = || quota::QuotaDelta::of(self.server, self.kind_and_namespace(), new, old);
         let charges = compute()?;
         if charges.check(&self.server.storage, self.resource.def(), name).is_ok() {
             return Ok(charges);
@@ -542,7 +543,7 @@ impl ObjectWriter<'_> {
     /// as large as the rest. An apply needs them, so it fails instead, as in Kubernetes.
     async fn encode_within_limit(&self, obj: &mut Value) -> Result<Encoded, Status> {
         let encoded = self.encode(obj).await?;
-        let is_too_large = encoded.bytes.len() > MAX_TRACKED_BYTES && !self.options.applied;
+        let is_too_large = encoded.bytes.len() > MAX_BYTES_WITH_MANAGED_FIELDS && !self.options.applied;
         if is_too_large && metadata::fields_mut(obj).remove("managedFields").is_some() {
             return self.encode(obj).await;
         }
@@ -559,7 +560,7 @@ impl ObjectWriter<'_> {
         Ok(StoredObject { object, tree })
     }
 
-    fn object_of(&self, entry: &KeyValue, meta: Arc<kybern_api::object::ObjectMeta>) -> Result<Object, Status> {
+    fn object_from_entry(&self, entry: &KeyValue, meta: Arc<kybern_api::object::ObjectMeta>) -> Result<Object, Status> {
         let bytes = self.resource.kind.decoder.bytes(entry).map_err(Status::internal)?;
         Ok(Object { metadata: meta, revision: entry.mod_revision, bytes })
     }

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderValue};
 use kybern_stream::negotiate::is_websocket;
 
 /// The prefix of a subprotocol that carries a token in URL-safe base64.
-const SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+const TOKEN_SUBPROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Returns the token of the `Authorization` header.
 pub(crate) fn from_header(headers: &HeaderMap) -> Option<&str> {
@@ -19,7 +19,7 @@ pub(crate) fn from_header(headers: &HeaderMap) -> Option<&str> {
 
 /// True when a request has credentials in its headers, valid or not.
 pub(crate) fn has_credentials(headers: &HeaderMap) -> bool {
-    headers.contains_key(AUTHORIZATION) || subprotocols(headers).any(|name| name.starts_with(SUBPROTOCOL))
+    headers.contains_key(AUTHORIZATION) || subprotocols(headers).any(|name| name.starts_with(TOKEN_SUBPROTOCOL_PREFIX))
 }
 
 fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
@@ -34,7 +34,7 @@ fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 /// The reason for a 401.
 pub(crate) fn take_subprotocol(headers: &mut HeaderMap) -> Result<Option<String>, &'static str> {
     let (tokens, others): (Vec<&str>, Vec<&str>) =
-        subprotocols(headers).partition(|name| name.starts_with(SUBPROTOCOL));
+        subprotocols(headers).partition(|name| name.starts_with(TOKEN_SUBPROTOCOL_PREFIX));
     if tokens.is_empty() {
         return Ok(None);
     }
@@ -54,7 +54,7 @@ pub(crate) fn take_subprotocol(headers: &mut HeaderMap) -> Result<Option<String>
 }
 
 fn decode(subprotocol: &str) -> Result<Option<String>, &'static str> {
-    let encoded = subprotocol.strip_prefix(SUBPROTOCOL).unwrap_or_default();
+    let encoded = subprotocol.strip_prefix(TOKEN_SUBPROTOCOL_PREFIX).unwrap_or_default();
     let token = URL_SAFE_NO_PAD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     token.map(|token| Some(token).filter(|t| !t.is_empty())).ok_or("the token in the subprotocols is not valid base64")
 }
@@ -65,16 +65,16 @@ mod tests {
 
     #[test]
     fn token_is_removed_from_the_subprotocols() {
-        let token = |text: &str| format!("{SUBPROTOCOL}{}", URL_SAFE_NO_PAD.encode(text));
+        let token = |text: &str| format!("{TOKEN_SUBPROTOCOL_PREFIX}{}", URL_SAFE_NO_PAD.encode(text));
         let cases = [
             ("binary.k8s.io".to_owned(), Ok(None), "binary.k8s.io"),
             (format!("binary.k8s.io, {}", token("a~b")), Ok(Some("a~b")), "binary.k8s.io"),
             (format!("{},a, b", token("x")), Ok(Some("x")), "a, b"),
-            (format!("{SUBPROTOCOL}, a"), Ok(None), "a"),
+            (format!("{TOKEN_SUBPROTOCOL_PREFIX}, a"), Ok(None), "a"),
             (token("x"), Err(()), ""),
             (format!("{}, {}, a", token("x"), token("y")), Err(()), "a"),
-            (format!("{SUBPROTOCOL}%, a"), Err(()), "a"),
-            (format!("{SUBPROTOCOL}_w, a"), Err(()), "a"),
+            (format!("{TOKEN_SUBPROTOCOL_PREFIX}%, a"), Err(()), "a"),
+            (format!("{TOKEN_SUBPROTOCOL_PREFIX}_w, a"), Err(()), "a"),
         ];
         for (header, expected, expected_remaining) in cases {
             let mut headers = HeaderMap::new();
@@ -83,7 +83,7 @@ mod tests {
             {
                 headers.insert(name, value.parse().expect("a value"));
             }
-            assert_eq!(has_credentials(&headers), header.contains(SUBPROTOCOL), "{header}");
+            assert_eq!(has_credentials(&headers), header.contains(TOKEN_SUBPROTOCOL_PREFIX), "{header}");
             let result = take_subprotocol(&mut headers);
             assert_eq!(result.as_ref().map(|t| t.as_deref()).map_err(|_| ()), expected, "{header}");
             let remaining = headers.get("sec-websocket-protocol").map_or("", |v| v.to_str().expect("text"));

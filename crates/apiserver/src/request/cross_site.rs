@@ -9,7 +9,7 @@ use http::request::Parts;
 use http::{Method, Version, header};
 
 /// The prefix of every browser's user agent.
-const BROWSER: &str = "Mozilla/";
+const BROWSER_AGENT_PREFIX: &str = "Mozilla/";
 /// Headers that proxies add. Pages cannot set them.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
@@ -43,7 +43,7 @@ fn is_cross_site(request: &Parts) -> bool {
     }
     // Old browsers send no `Sec-Fetch-Site`, and some newer ones omit it for WebSockets. Clients other than browsers
     // may send any `Origin`.
-    let is_browser = header("user-agent").is_some_and(|agent| agent.starts_with(BROWSER));
+    let is_browser = header("user-agent").is_some_and(|agent| agent.starts_with(BROWSER_AGENT_PREFIX));
     let host = header("host").or_else(|| request.uri.authority().map(|authority| authority.as_str()));
     is_browser && header("origin").is_some_and(|origin| !has_host(origin, host))
 }

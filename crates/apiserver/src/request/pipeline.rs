@@ -180,7 +180,7 @@ async fn run_verb(
         record_request(record, resource, &payload);
     }
     let is_creation = auth.verb == Verb::Create;
-    let output = execute(server, resource, auth, payload).await?;
+    let output = dispatch_and_await_api_change(server, resource, auth, payload).await?;
     if is_creation
         && let VerbOutput::Object(object, _) = &output
         && let Some(record) = record.as_deref()
@@ -197,7 +197,7 @@ async fn run_verb(
 
 /// Runs the verb. After a write to an object that extends the API (such as a CustomResourceDefinition, webhook
 /// configuration or APIService), waits until the change has taken effect.
-async fn execute(
+async fn dispatch_and_await_api_change(
     server: &ServerState,
     resource: &Resource,
     auth: AuthorizedRequest,

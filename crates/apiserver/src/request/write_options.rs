@@ -22,7 +22,7 @@ pub struct WriteOptions {
     pub applied: bool,
 }
 
-const MANAGER_MAX: usize = 128;
+const MAX_MANAGER_LENGTH: usize = 128;
 
 impl WriteOptions {
     /// Parses and validates the parameters. `kind` is the kind of the options, such as `CreateOptions`, for error
@@ -30,7 +30,7 @@ impl WriteOptions {
     ///
     /// # Errors
     /// 422 for an unsupported value.
-    pub fn parse(query: &Query, agent: &str, kind: &str) -> Result<Self, Status> {
+    pub fn parse(query: &Query, user_agent: &str, kind: &str) -> Result<Self, Status> {
         let validation = match query.get("fieldValidation") {
             None | Some("Warn") => FieldValidation::Warn,
             Some("Ignore") => FieldValidation::Ignore,
@@ -41,9 +41,9 @@ impl WriteOptions {
         if let Some(m) = requested_manager {
             check_manager(m, kind)?;
         }
-        let manager = requested_manager.map_or_else(|| manager_of(agent), str::to_owned);
+        let manager = requested_manager.map_or_else(|| default_manager(user_agent), str::to_owned);
         Ok(Self {
-            dry_run: dry_run(query.values("dryRun"), kind)?,
+            dry_run: parse_dry_run(query.values("dryRun"), kind)?,
             field_validation: validation,
             field_manager: manager,
             has_explicit_manager: requested_manager.is_some(),
@@ -54,8 +54,8 @@ impl WriteOptions {
 }
 
 fn check_manager(manager: &str, kind: &str) -> Result<(), Status> {
-    if manager.len() > MANAGER_MAX {
-        let message = format!("Too long: may not be more than {MANAGER_MAX} bytes");
+    if manager.len() > MAX_MANAGER_LENGTH {
+        let message = format!("Too long: may not be more than {MAX_MANAGER_LENGTH} bytes");
         return Err(invalid_option(kind, "fieldManager", "FieldValueTooLong", message));
     }
     let is_printable = |c: char| c == ' ' || !(c.is_control() || c.is_whitespace());
@@ -72,13 +72,13 @@ fn check_manager(manager: &str, kind: &str) -> Result<(), Status> {
 }
 
 /// Returns the part of a User-Agent before the first slash.
-fn manager_of(agent: &str) -> String {
-    let name = agent.split('/').next().unwrap_or_default();
-    let name: String = name.chars().filter(|c| !c.is_control()).take(MANAGER_MAX).collect();
+fn default_manager(user_agent: &str) -> String {
+    let name = user_agent.split('/').next().unwrap_or_default();
+    let name: String = name.chars().filter(|c| !c.is_control()).take(MAX_MANAGER_LENGTH).collect();
     if name.is_empty() { "unknown".to_owned() } else { name }
 }
 
-fn dry_run<'a>(values: impl Iterator<Item = &'a str>, kind: &str) -> Result<bool, Status> {
+fn parse_dry_run<'a>(values: impl Iterator<Item = &'a str>, kind: &str) -> Result<bool, Status> {
     let values: Vec<&str> = values.filter(|v| !v.is_empty()).collect();
     if values.iter().any(|value| *value != "All") {
         return Err(unsupported_option(kind, "dryRun", values, &["All"]));
@@ -118,7 +118,7 @@ impl DeleteOptions {
             Some(v) if !v.is_null() => Self::from_body(v)?,
             _ => Self::from_query(query)?,
         };
-        options.dry_run |= dry_run(query.values("dryRun"), DELETE_OPTIONS)?;
+        options.dry_run |= parse_dry_run(query.values("dryRun"), DELETE_OPTIONS)?;
         Ok(options)
     }
 
@@ -132,11 +132,11 @@ impl DeleteOptions {
         let orphan = body["orphanDependents"].as_bool();
         Ok(Self {
             grace_period_seconds: body["gracePeriodSeconds"].as_i64(),
-            propagation_policy: policy(text(&body["propagationPolicy"]), orphan)?,
+            propagation_policy: resolve_propagation_policy(text(&body["propagationPolicy"]), orphan)?,
             returns_202_if_pending: orphan == Some(false),
             uid: text(&body["preconditions"]["uid"]),
             revision: text(&body["preconditions"]["resourceVersion"]),
-            dry_run: dry_run(dry_run_values, DELETE_OPTIONS)?,
+            dry_run: parse_dry_run(dry_run_values, DELETE_OPTIONS)?,
             raw: body,
         })
     }
@@ -146,7 +146,7 @@ impl DeleteOptions {
         let orphan = query.optional_flag("orphanDependents");
         Ok(Self {
             grace_period_seconds: query.integer("gracePeriodSeconds")?,
-            propagation_policy: policy(text("propagationPolicy"), orphan)?,
+            propagation_policy: resolve_propagation_policy(text("propagationPolicy"), orphan)?,
             returns_202_if_pending: orphan == Some(false),
             uid: text("uid"),
             revision: text("resourceVersion"),
@@ -157,7 +157,7 @@ impl DeleteOptions {
 
 const POLICIES: [&str; 3] = ["Foreground", "Background", "Orphan"];
 
-fn policy(policy: Option<String>, orphan: Option<bool>) -> Result<Option<String>, Status> {
+fn resolve_propagation_policy(policy: Option<String>, orphan: Option<bool>) -> Result<Option<String>, Status> {
     match (policy, orphan) {
         (Some(policy), None) if !POLICIES.contains(&policy.as_str()) => {
             let supported = [&POLICIES[..], &["nil"]].concat();

@@ -29,7 +29,7 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A response body.
 pub struct Body {
-    kind: Kind,
+    kind: BodyKind,
     /// True after a chunk was produced: the stream yields before the next one.
     must_yield: bool,
     /// When dropped, reports the response as complete to the audit log.
@@ -38,7 +38,7 @@ pub struct Body {
     _seat: Option<oneshot::Sender<()>>,
 }
 
-enum Kind {
+enum BodyKind {
     Full(Option<Bytes>),
     Items(Box<ListBody>),
     Gzip(Box<GzipStream>),
@@ -49,35 +49,35 @@ enum Kind {
 impl std::fmt::Debug for Body {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match &self.kind {
-            Kind::Full(_) => "Body::Full",
-            Kind::Items(_) => "Body::Items",
-            Kind::Gzip(_) => "Body::Gzip",
-            Kind::Frames(_) => "Body::Frames",
-            Kind::Other(_) => "Body::Other",
+            BodyKind::Full(_) => "Body::Full",
+            BodyKind::Items(_) => "Body::Items",
+            BodyKind::Gzip(_) => "Body::Gzip",
+            BodyKind::Frames(_) => "Body::Frames",
+            BodyKind::Other(_) => "Body::Other",
         })
     }
 }
 
 impl Body {
-    fn from_kind(kind: Kind) -> Self {
+    fn from_kind(kind: BodyKind) -> Self {
         Self { kind, must_yield: false, _record: None, _seat: None }
     }
     /// Creates an empty body.
     pub fn empty() -> Self {
-        Self::from_kind(Kind::Full(None))
+        Self::from_kind(BodyKind::Full(None))
     }
     /// Creates a body of one chunk.
     pub fn full(bytes: impl Into<Bytes>) -> Self {
-        Self::from_kind(Kind::Full(Some(bytes.into())))
+        Self::from_kind(BodyKind::Full(Some(bytes.into())))
     }
     /// Creates a body from a list, encoded as it is read.
     pub fn items(items: ListBody) -> Self {
-        Self::from_kind(Kind::Items(Box::new(items)))
+        Self::from_kind(BodyKind::Items(Box::new(items)))
     }
     /// Creates a gzip body that compresses its chunks as they are read.
     pub fn gzip(pieces: impl Iterator<Item = Result<Bytes, Status>> + Send + 'static) -> Self {
         let encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        Self::from_kind(Kind::Gzip(Box::new(GzipStream {
+        Self::from_kind(BodyKind::Gzip(Box::new(GzipStream {
             pieces: Box::new(pieces),
             rest: Bytes::new(),
             encoder: Some(encoder),
@@ -85,7 +85,7 @@ impl Body {
     }
     /// Creates a body from a stream of chunks.
     pub fn frames(stream: BoxStream<'static, Bytes>) -> Self {
-        Self::from_kind(Kind::Frames(stream))
+        Self::from_kind(BodyKind::Frames(stream))
     }
     /// Wraps another body.
     pub fn from_body<B>(body: B) -> Self
@@ -94,7 +94,7 @@ impl Body {
         B::Error: Into<BoxError>,
     {
         use http_body_util::BodyExt;
-        Self::from_kind(Kind::Other(Box::pin(body.map_err(Into::into))))
+        Self::from_kind(BodyKind::Other(Box::pin(body.map_err(Into::into))))
     }
     /// Attaches `record`, which reports the response as complete once it has been sent or aborted.
     pub(crate) fn with_audit_record(self, record: AuditRecord) -> Self {
@@ -104,8 +104,8 @@ impl Body {
     /// seat until the body has been sent, but no longer than `timeout`, since a client may stop reading.
     pub(crate) fn with_seat(self, seat: Option<Seat>, timeout: Duration) -> Self {
         let is_long = match &self.kind {
-            Kind::Items(items) => items.is_long(),
-            kind => matches!(kind, Kind::Gzip(_)),
+            BodyKind::Items(items) => items.is_long(),
+            kind => matches!(kind, BodyKind::Gzip(_)),
         };
         let Some(seat) = seat.filter(|_| is_long) else { return self };
         let (sender, body_dropped) = oneshot::channel();
@@ -260,34 +260,34 @@ impl http_body::Body for Body {
         };
         self.must_yield = match &self.kind {
             // Yield after chunks that are expensive to produce. Stored bytes are only copied, which is cheap.
-            Kind::Items(items) => items.remaining_bytes.is_none(),
-            kind => matches!(kind, Kind::Gzip(_)),
+            BodyKind::Items(items) => items.remaining_bytes.is_none(),
+            kind => matches!(kind, BodyKind::Gzip(_)),
         };
         match &mut self.kind {
-            Kind::Full(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
-            Kind::Items(items) => to_frame(items.produce_chunk()),
-            Kind::Gzip(gzip) => to_frame(gzip.produce_chunk()),
-            Kind::Frames(stream) => stream.as_mut().poll_next(cx).map(|b| b.map(|b| Ok(Frame::data(b)))),
-            Kind::Other(body) => body.as_mut().poll_frame(cx),
+            BodyKind::Full(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
+            BodyKind::Items(items) => to_frame(items.produce_chunk()),
+            BodyKind::Gzip(gzip) => to_frame(gzip.produce_chunk()),
+            BodyKind::Frames(stream) => stream.as_mut().poll_next(cx).map(|b| b.map(|b| Ok(Frame::data(b)))),
+            BodyKind::Other(body) => body.as_mut().poll_frame(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match &self.kind {
-            Kind::Full(bytes) => bytes.is_none(),
-            Kind::Items(items) => items.ended,
-            Kind::Gzip(gzip) => gzip.encoder.is_none(),
-            Kind::Frames(_) => false,
-            Kind::Other(body) => body.is_end_stream(),
+            BodyKind::Full(bytes) => bytes.is_none(),
+            BodyKind::Items(items) => items.ended,
+            BodyKind::Gzip(gzip) => gzip.encoder.is_none(),
+            BodyKind::Frames(_) => false,
+            BodyKind::Other(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.kind {
-            Kind::Full(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64),
-            Kind::Items(items) => items.remaining_bytes.map_or_else(SizeHint::default, SizeHint::with_exact),
-            Kind::Frames(_) | Kind::Gzip(_) => SizeHint::default(),
-            Kind::Other(body) => body.size_hint(),
+            BodyKind::Full(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64),
+            BodyKind::Items(items) => items.remaining_bytes.map_or_else(SizeHint::default, SizeHint::with_exact),
+            BodyKind::Frames(_) | BodyKind::Gzip(_) => SizeHint::default(),
+            BodyKind::Other(body) => body.size_hint(),
         }
     }
 }

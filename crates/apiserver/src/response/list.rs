@@ -31,12 +31,12 @@ pub fn render_json(resource: &Resource, page: ListPage, negotiated: &Negotiated,
             let write = move |o: &Object, out: &mut Vec<u8>| partial::write(o, version, out);
             ListBody::encoded(partial_header(&page, version), page.items, Box::new(write))
         }
-        Representation::Object => objects(resource, header(), page.items),
+        Representation::Object => object_list_body(resource, header(), page.items),
     }
 }
 
 /// Returns a list body with `header` and the objects, which omit `kind` and `apiVersion`.
-fn objects(resource: &Resource, header: String, items: Vec<Object>) -> ListBody {
+fn object_list_body(resource: &Resource, header: String, items: Vec<Object>) -> ListBody {
     if resource.is_stored_form() {
         return ListBody::stored(header, items);
     }

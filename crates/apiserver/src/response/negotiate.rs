@@ -119,10 +119,10 @@ impl Default for Negotiated {
     }
 }
 
-const ACCEPTED: &str = "only the following media types are accepted: application/json, application/yaml, application/vnd.kubernetes.protobuf";
+const NOT_ACCEPTABLE_MESSAGE: &str = "only the following media types are accepted: application/json, application/yaml, application/vnd.kubernetes.protobuf";
 /// The message for kinds without protobuf messages.
 pub(super) const NO_PROTOBUF: &str = "only the following media types are accepted: application/json, application/yaml";
-const META: &str = "meta.k8s.io";
+const META_GROUP: &str = "meta.k8s.io";
 
 /// The formats that an endpoint offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -147,7 +147,7 @@ pub fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Neg
     let chosen = if accept.is_empty() { Some(Negotiated::default()) } else { select_clause(accept, offer) };
     let not_acceptable_message = match offer {
         Offer::Objects { protobuf: false } => NO_PROTOBUF,
-        Offer::Objects { protobuf: true } | Offer::Document => ACCEPTED,
+        Offer::Objects { protobuf: true } | Offer::Document => NOT_ACCEPTABLE_MESSAGE,
         Offer::Json => "only the following media types are accepted: application/json",
     };
     let mut chosen = chosen.ok_or_else(|| Status::new(Reason::NotAcceptable, not_acceptable_message))?;
@@ -161,7 +161,7 @@ pub fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Neg
 }
 
 /// The media types of responses, in the order in which wildcards select them.
-const MEDIA: [MediaType; 3] = [MediaType::Json, MediaType::Yaml, MediaType::Protobuf];
+const MEDIA_TYPES: [MediaType; 3] = [MediaType::Json, MediaType::Yaml, MediaType::Protobuf];
 
 fn select_clause(accept: &str, offer: Offer) -> Option<Negotiated> {
     let mut clauses: Vec<Clause<'_>> = accept.split(',').map(Clause::new).collect();
@@ -171,7 +171,7 @@ fn select_clause(accept: &str, offer: Offer) -> Option<Negotiated> {
     }
     // The sort is stable: the first of several equal clauses wins.
     clauses.sort_by_key(|clause| (std::cmp::Reverse(clause.quality), clause.media.contains('*')));
-    clauses.iter().find_map(|clause| MEDIA.into_iter().find_map(|media| clause.negotiate(media, offer)))
+    clauses.iter().find_map(|clause| MEDIA_TYPES.into_iter().find_map(|media| clause.negotiate(media, offer)))
 }
 
 /// One clause of an Accept header.
@@ -192,7 +192,7 @@ impl<'a> Clause<'a> {
     }
 
     fn is_supported_type(&self) -> bool {
-        MEDIA.into_iter().any(|media| self.is_exactly(media))
+        MEDIA_TYPES.into_iter().any(|media| self.is_exactly(media))
     }
 
     fn is_exactly(&self, media: MediaType) -> bool {
@@ -212,7 +212,7 @@ impl<'a> Clause<'a> {
         }
         let (representation, meta) = match (parameter("as"), parameter("g"), parameter("v")) {
             (None, None, None) => (Representation::Object, MetaVersion::V1),
-            (Some(kind), Some(META), Some(version)) if matches!(offer, Offer::Objects { .. }) => {
+            (Some(kind), Some(META_GROUP), Some(version)) if matches!(offer, Offer::Objects { .. }) => {
                 let representation = match kind {
                     "Table" if media != MediaType::Protobuf => Representation::Table(IncludeObjectPolicy::Metadata),
                     "PartialObjectMetadata" | "PartialObjectMetadataList" => Representation::PartialObjectMetadata,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 const MIN_GZIP_SIZE: usize = 128 << 10;
 
 const WATCH_PROTOBUF: &str = "application/vnd.kubernetes.protobuf;stream=watch";
-const WATCH_ACCEPTED: &str = "only the following media types are accepted: application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
+const WATCH_NOT_ACCEPTABLE_MESSAGE: &str = "only the following media types are accepted: application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
 /// Renders a verb's output for `resource` in the negotiated format.
 ///
@@ -47,7 +47,7 @@ pub async fn respond(
                 _ => tree,
             };
             match status_text(&tree) {
-                Some(text) => status_document(code, text, negotiated),
+                Some(text) => status_response(code, text, negotiated),
                 None => document_response(code, tree.to_string().into(), negotiated),
             }
         }
@@ -56,7 +56,7 @@ pub async fn respond(
         }
         VerbOutput::List(page) => list_response(list::render_json(resource, page, negotiated, clock.now()), negotiated),
         VerbOutput::Watch(_) if negotiated.media == MediaType::Yaml => {
-            Err(Status::new(Reason::NotAcceptable, WATCH_ACCEPTED))
+            Err(Status::new(Reason::NotAcceptable, WATCH_NOT_ACCEPTABLE_MESSAGE))
         }
         VerbOutput::Watch(watcher) => {
             let media = if negotiated.media == MediaType::Protobuf { WATCH_PROTOBUF } else { MediaType::Json.as_str() };
@@ -147,7 +147,7 @@ pub fn document_response(code: StatusCode, json: Bytes, negotiated: &Negotiated)
 }
 
 /// Returns a Status. Kubernetes ends its JSON with a line feed, and some clients compare the body of a Status exactly.
-fn status_document(code: StatusCode, mut json: Vec<u8>, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
+fn status_response(code: StatusCode, mut json: Vec<u8>, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
     if negotiated.media == MediaType::Json && !negotiated.pretty {
         json.push(b'\n');
     }
@@ -261,7 +261,7 @@ pub(crate) fn page_not_found() -> Response<Body> {
 pub fn error_response(status: &Status, negotiated: &Negotiated) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let json = status.to_json();
-    let mut r = status_document(code, json.clone(), negotiated)
+    let mut r = status_response(code, json.clone(), negotiated)
         .unwrap_or_else(|_| response(code, MediaType::Json.as_str(), Body::full(json)));
     if let Some(seconds) = status.details.as_ref().and_then(|d| d.retry_after_seconds) {
         r.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));

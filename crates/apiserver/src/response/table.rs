@@ -113,8 +113,8 @@ fn empty_table(metadata: &Value, definitions: &Value, version: MetaVersion) -> V
     })
 }
 
-fn column(name: &str, kind: &str, format: &str, description: &str, priority: i32) -> Value {
-    json!({"name": name, "type": kind, "format": format, "description": description, "priority": priority})
+fn column(name: &str, column_type: &str, format: &str, description: &str, priority: i32) -> Value {
+    json!({"name": name, "type": column_type, "format": format, "description": description, "priority": priority})
 }
 
 fn column_definitions(def: &KindDef) -> Value {

@@ -18,8 +18,8 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// Flags of [`FrameKey::representation`], combined with [`Representation::code`].
-const PROTOBUF_CODE: u8 = 1 << 6;
-const V1BETA1_CODE: u8 = 1 << 7;
+const PROTOBUF_FLAG: u8 = 1 << 6;
+const V1BETA1_FLAG: u8 = 1 << 7;
 
 /// Length of the size prefix of a protobuf frame, in bytes.
 const LENGTH_PREFIX_BYTES: usize = 4;
@@ -42,8 +42,8 @@ impl std::fmt::Debug for WatchEncoder {
 
 /// Returns the object of a change as a watch reports it. For an object that was deleted or stopped matching,
 /// this is the previous state with the revision of the change.
-pub fn event_object(kind: EventType, change: &Change) -> Option<Object> {
-    match (kind, &change.current, &change.previous) {
+pub fn event_object(event_type: EventType, change: &Change) -> Option<Object> {
+    match (event_type, &change.current, &change.previous) {
         (EventType::Deleted, _, Some(previous)) => Some(restamp(previous, change.revision)),
         (_, Some(current), _) => Some(current.clone()),
         _ => None,
@@ -61,9 +61,9 @@ impl WatchEncoder {
     fn encode_event(&mut self, item: &WatcherEvent) -> Bytes {
         let frame = match item {
             WatcherEvent::Initial(object) => self.encode_object(EventType::Added, object),
-            WatcherEvent::Change(kind, change) if self.send_columns => self.encode_change(*kind, change),
-            WatcherEvent::Change(kind, change) => Ok(change.frame(self.key(*kind), || {
-                self.encode_change(*kind, change).unwrap_or_else(|status| self.encode_error(&status))
+            WatcherEvent::Change(event_type, change) if self.send_columns => self.encode_change(*event_type, change),
+            WatcherEvent::Change(event_type, change) => Ok(change.frame(self.frame_key(*event_type), || {
+                self.encode_change(*event_type, change).unwrap_or_else(|status| self.encode_error(&status))
             })),
             WatcherEvent::Bookmark(revision, ends_initial_events) => {
                 self.encode_bookmark(*revision, *ends_initial_events)
@@ -74,28 +74,28 @@ impl WatchEncoder {
         frame.unwrap_or_else(|status| self.encode_error(&status))
     }
 
-    fn key(&self, kind: EventType) -> FrameKey {
+    fn frame_key(&self, event_type: EventType) -> FrameKey {
         let version = u8::try_from(self.resource.version).unwrap_or(u8::MAX);
-        let protobuf = if self.media == MediaType::Protobuf { PROTOBUF_CODE } else { 0 };
-        let v1beta1 = if self.meta == MetaVersion::V1beta1 { V1BETA1_CODE } else { 0 };
+        let protobuf = if self.media == MediaType::Protobuf { PROTOBUF_FLAG } else { 0 };
+        let v1beta1 = if self.meta == MetaVersion::V1beta1 { V1BETA1_FLAG } else { 0 };
         let representation = self.representation.code() | protobuf | v1beta1;
-        FrameKey { kind, resource: self.resource.kind.number, version, representation }
+        FrameKey { kind: event_type, resource: self.resource.kind.number, version, representation }
     }
 
-    fn encode_change(&self, kind: EventType, change: &Change) -> Result<Bytes, Status> {
-        match event_object(kind, change) {
-            Some(object) => self.encode_object(kind, &object),
+    fn encode_change(&self, event_type: EventType, change: &Change) -> Result<Bytes, Status> {
+        match event_object(event_type, change) {
+            Some(object) => self.encode_object(event_type, &object),
             None => Err(Status::internal("cannot encode a watch event: the change has no object")),
         }
     }
 
-    fn encode_object(&self, kind: EventType, object: &Object) -> Result<Bytes, Status> {
+    fn encode_object(&self, event_type: EventType, object: &Object) -> Result<Bytes, Status> {
         let body = match self.representation {
             Representation::Object if self.resource.is_stored_form() => {
                 // Fast path: copy the prefix and the stored bytes into the frame without re-encoding.
                 let prefix = self.resource.served().prefix.as_bytes();
                 let rest = object.bytes.get(1..).unwrap_or_default();
-                return self.encode_frame(kind.as_str(), &[prefix, rest]);
+                return self.encode_frame(event_type.as_str(), &[prefix, rest]);
             }
             Representation::Object => codec::render(self.resource.def(), self.resource.served(), object)?,
             Representation::PartialObjectMetadata => partial::render(object, self.meta)?,
@@ -105,7 +105,7 @@ impl WatchEncoder {
                 table_writer.table(object, self.send_columns)?.into()
             }
         };
-        self.encode_frame(kind.as_str(), &[&body])
+        self.encode_frame(event_type.as_str(), &[&body])
     }
 
     fn encode_bookmark(&self, revision: u64, ends_initial_events: bool) -> Result<Bytes, Status> {
@@ -131,32 +131,32 @@ impl WatchEncoder {
     }
 
     /// Encodes an event whose object consists of pieces of JSON.
-    fn encode_frame(&self, kind: &str, object: &[&[u8]]) -> Result<Bytes, Status> {
+    fn encode_frame(&self, event_type: &str, object: &[&[u8]]) -> Result<Bytes, Status> {
         match self.media {
-            MediaType::Protobuf => protobuf_frame(kind, &object.concat()),
-            MediaType::Json | MediaType::Yaml => Ok(json_line(kind, object)),
+            MediaType::Protobuf => protobuf_frame(event_type, &object.concat()),
+            MediaType::Json | MediaType::Yaml => Ok(json_line(event_type, object)),
         }
     }
 }
 
-fn json_line(kind: &str, object: &[&[u8]]) -> Bytes {
-    let len = object.iter().map(|p| p.len()).sum::<usize>() + kind.len() + 24;
+fn json_line(event_type: &str, object: &[&[u8]]) -> Bytes {
+    let len = object.iter().map(|p| p.len()).sum::<usize>() + event_type.len() + 24;
     let mut out = Vec::with_capacity(len);
     out.extend_from_slice(b"{\"type\":\"");
-    out.extend_from_slice(kind.as_bytes());
+    out.extend_from_slice(event_type.as_bytes());
     out.extend_from_slice(b"\",\"object\":");
     object.iter().for_each(|p| out.extend_from_slice(p));
     out.extend_from_slice(b"}\n");
     out.into()
 }
 
-fn protobuf_frame(kind: &str, object: &[u8]) -> Result<Bytes, Status> {
+fn protobuf_frame(event_type: &str, object: &[u8]) -> Result<Bytes, Status> {
     let body = codec::to_protobuf(object)?
         .ok_or_else(|| Status::internal("cannot encode a watch event: the object has no protobuf message"))?;
-    Ok(codec::watch_frame(kind, &body).into())
+    Ok(codec::watch_frame(event_type, &body).into())
 }
 
-struct State {
+struct StreamState {
     watcher: ResourceWatcher,
     encoder: WatchEncoder,
     items: Vec<WatcherEvent>,
@@ -165,7 +165,7 @@ struct State {
 
 /// Returns the stream of a watch. All frames that are ready are sent as one chunk.
 pub fn stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'static, Bytes> {
-    futures::stream::unfold(State::new(watcher, encoder), |mut state| async move {
+    futures::stream::unfold(StreamState::new(watcher, encoder), |mut state| async move {
         let bytes = match state.next_items().await? {
             Ok(()) => state.frames(),
             Err(error_frame) => error_frame,
@@ -178,7 +178,7 @@ pub fn stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'sta
 /// Returns the events of a watch one by one, for WebSocket, where each event is a message.
 pub fn message_stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'static, Bytes> {
     let skip = if encoder.media == MediaType::Protobuf { LENGTH_PREFIX_BYTES } else { 0 };
-    futures::stream::unfold(State::new(watcher, encoder), |mut state| async move {
+    futures::stream::unfold(StreamState::new(watcher, encoder), |mut state| async move {
         let frames = match state.next_items().await? {
             Ok(()) => std::mem::take(&mut state.items).iter().map(|item| state.encoder.encode_event(item)).collect(),
             Err(error_frame) => vec![error_frame],
@@ -190,7 +190,7 @@ pub fn message_stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStr
     .boxed()
 }
 
-impl State {
+impl StreamState {
     fn new(watcher: ResourceWatcher, encoder: WatchEncoder) -> Self {
         Self { watcher, encoder, items: Vec::new(), ended: false }
     }

@@ -125,7 +125,7 @@ fn apply_binding(stored: &StoredObject, binding: &Value, node: &str, now: jiff::
 /// changes only when the condition's status changes.
 pub(crate) fn set_condition(
     obj: &mut Value,
-    kind: &str,
+    condition_type: &str,
     status: &str,
     extra_fields: &[(&str, &str)],
     now: jiff::Timestamp,
@@ -134,12 +134,12 @@ pub(crate) fn set_condition(
     let Some(parent) = tree::object_or_insert(obj, "status") else { return };
     tree::set_if_absent(parent, "conditions", Vec::<Value>::new());
     let Some(list) = parent["conditions"].as_array_mut() else { return };
-    let mut condition = json!({"type": kind, "status": status, "lastTransitionTime": metadata::time(now)});
+    let mut condition = json!({"type": condition_type, "status": status, "lastTransitionTime": metadata::time(now)});
     if let Some(generation) = generation {
         condition["observedGeneration"] = generation.into();
     }
     extra_fields.iter().for_each(|(k, v)| condition[*k] = (*v).into());
-    match list.iter_mut().find(|c| c["type"] == kind) {
+    match list.iter_mut().find(|c| c["type"] == condition_type) {
         Some(old) if old["status"] == status => {
             condition["lastTransitionTime"] = old["lastTransitionTime"].clone();
             *old = condition;

@@ -7,7 +7,7 @@ use kybern_api::error::Status;
 use kybern_api::tree;
 use serde_json::{Map, Value};
 
-const STREAMS: [&str; 4] = ["stdin", "stdout", "stderr", "tty"];
+const STREAM_FLAGS: [&str; 4] = ["stdin", "stdout", "stderr", "tty"];
 
 /// Builds the options from the query parameters. As in Kubernetes' Go types, false and empty values are omitted.
 ///
@@ -17,7 +17,7 @@ pub(super) fn read(auth: &AuthorizedRequest) -> Result<Value, Status> {
     let (query, mut options) = (&auth.query, Map::new());
     match auth.attributes.subresource.as_str() {
         subresource @ ("exec" | "attach") => {
-            let streams = STREAMS.into_iter().filter(|stream| query.flag(stream));
+            let streams = STREAM_FLAGS.into_iter().filter(|stream| query.flag(stream));
             options.extend(streams.map(|stream| (stream.to_owned(), true.into())));
             options.extend(query.get("container").map(|name| ("container".to_owned(), name.into())));
             if subresource == "exec" {

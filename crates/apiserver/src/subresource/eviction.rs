@@ -232,7 +232,7 @@ fn matching_budgets(storage: &Storage, pod: &Object) -> Result<Vec<Object>, Stat
     Ok(out)
 }
 
-const VIOLATED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
+const BUDGET_VIOLATED_MESSAGE: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
 /// Charges one disruption to the budget, if one is left.
 fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result<Value, Status> {
@@ -254,7 +254,7 @@ fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Resul
         let message = format!(
             "The disruption budget {name} needs {desired_healthy} healthy pods and has {current_healthy} currently"
         );
-        return Err(with_cause(Status::new(Reason::TooManyRequests, VIOLATED), message));
+        return Err(with_cause(Status::new(Reason::TooManyRequests, BUDGET_VIOLATED_MESSAGE), message));
     }
     let mut updated = budget.clone();
     // No precondition: on a conflict, the writer reads the budget again and retries.
@@ -276,7 +276,7 @@ fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Resul
 /// Returns the error for a budget whose latest generation its controller has not processed yet.
 fn budget_pending(budget: &str) -> Status {
     let message = format!("The disruption budget {budget} is still being processed by the server.");
-    with_cause(Status::too_many_requests(VIOLATED, 10), message)
+    with_cause(Status::too_many_requests(BUDGET_VIOLATED_MESSAGE, 10), message)
 }
 
 fn with_cause(mut status: Status, message: String) -> Status {

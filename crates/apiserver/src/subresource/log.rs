@@ -43,7 +43,7 @@ async fn open_log(
     auth: &AuthorizedRequest,
 ) -> Result<Option<BoxStream<'static, Bytes>>, Status> {
     let pod = TargetPod::find(server, resource, auth).await?;
-    let logs = options(&auth.query, &pod)?;
+    let logs = parse_options(&auth.query, &pod)?;
     if pod.node.is_empty() {
         return Ok(None);
     }
@@ -65,7 +65,7 @@ fn text_response(body: Body) -> Response<Body> {
 }
 
 /// Parses and validates the parameters.
-fn options(query: &Query, pod: &TargetPod) -> Result<pb::Logs, Status> {
+fn parse_options(query: &Query, pod: &TargetPod) -> Result<pb::Logs, Status> {
     let mut causes = Vec::new();
     let mut at_least = |field: &str, min: i64| -> Result<Option<i64>, Status> {
         let value = query.integer(field)?;
@@ -119,14 +119,14 @@ fn cause(reason: &str, field: &str, message: String) -> Cause {
 mod tests {
     use super::*;
 
-    fn check(query: &str) -> Result<pb::Logs, String> {
-        options(&Query::parse(Some(query)), &TargetPod::with_containers("web", &["c"])).map_err(|s| s.message)
+    fn parse_query(query: &str) -> Result<pb::Logs, String> {
+        parse_options(&Query::parse(Some(query)), &TargetPod::with_containers("web", &["c"])).map_err(|s| s.message)
     }
 
     #[test]
-    fn parameters_are_read() {
-        let logs =
-            check("follow=true&previous=0&timestamps=true&tailLines=0&sinceSeconds=5&limitBytes=9").expect("valid");
+    fn query_parameters_are_parsed_into_log_options() {
+        let logs = parse_query("follow=true&previous=0&timestamps=true&tailLines=0&sinceSeconds=5&limitBytes=9")
+            .expect("valid");
         assert_eq!((logs.follow, logs.previous, logs.timestamps), (true, false, true));
         assert_eq!((logs.tail_lines, logs.since_seconds, logs.limit_bytes), (Some(0), Some(5), Some(9)));
         assert_eq!((logs.container.as_str(), logs.stream.as_str()), ("c", "All"));
@@ -145,7 +145,7 @@ mod tests {
             ("container=x", "container x is not valid for pod web"),
         ];
         for (query, part) in cases {
-            let message = check(query).expect_err(query);
+            let message = parse_query(query).expect_err(query);
             assert!(message.contains(part), "{query}: {message}");
         }
     }

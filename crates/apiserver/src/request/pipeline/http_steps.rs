@@ -185,9 +185,9 @@ fn source_ips(parts: &Parts) -> Vec<IpAddr> {
 }
 
 /// Maximum length of all warnings together, in bytes. If they are longer, each is truncated.
-const WARNINGS_MAX: usize = 4096;
+const MAX_TOTAL_WARNING_BYTES: usize = 4096;
 /// Maximum length of a truncated warning, in characters.
-const TRUNCATED_WARNING_MAX: usize = 256;
+const MAX_TRUNCATED_WARNING_CHARS: usize = 256;
 
 /// Adds a `Warning` header for each warning.
 pub(crate) fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
@@ -196,7 +196,7 @@ pub(crate) fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
         let text: String = warning
             .chars()
             .filter(|c| !c.is_control())
-            .take(if total > WARNINGS_MAX { TRUNCATED_WARNING_MAX } else { usize::MAX })
+            .take(if total > MAX_TOTAL_WARNING_BYTES { MAX_TRUNCATED_WARNING_CHARS } else { usize::MAX })
             .flat_map(|c| if matches!(c, '"' | '\\') { vec!['\\', c] } else { vec![c] })
             .collect();
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{text}\"").as_bytes()) {
@@ -216,6 +216,6 @@ mod tests {
         assert_eq!(headers[header::WARNING], "299 - \"a \\\"b\\\"\"");
         let mut headers = HeaderMap::new();
         add_warnings(&mut headers, &["x".repeat(5000)]);
-        assert_eq!(headers[header::WARNING].len(), TRUNCATED_WARNING_MAX + 8);
+        assert_eq!(headers[header::WARNING].len(), MAX_TRUNCATED_WARNING_CHARS + 8);
     }
 }
