@@ -18,9 +18,9 @@ use serde_json::{Map, Value};
 /// The format of a patch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PatchType {
-    /// RFC 6902, as lenient as Kubernetes is.
+    /// JSON patch (RFC 6902), applied as leniently as in Kubernetes.
     Json,
-    /// RFC 7386.
+    /// JSON merge patch (RFC 7386).
     Merge,
     /// Strategic merge patch, which uses the schema's merge keys.
     Strategic,
@@ -28,7 +28,7 @@ pub enum PatchType {
     Apply,
 }
 
-/// Content types of patches, in the order error texts list them.
+/// The content types for patches, in the order in which error messages list them.
 pub const CONTENT_TYPES: &[(&str, PatchType)] = &[
     ("application/json-patch+json", PatchType::Json),
     ("application/merge-patch+json", PatchType::Merge),
@@ -109,7 +109,7 @@ pub fn apply_patch(patch_type: PatchType, current: Value, patch: &[u8], node: &S
     }
 }
 
-/// Returns the members of a patch; null is an empty patch.
+/// Converts a patch to a JSON object; null counts as an empty patch.
 fn into_object(patch: Value) -> Result<Map<String, Value>, String> {
     match patch {
         Value::Object(map) => Ok(map),
@@ -121,7 +121,7 @@ fn into_object(patch: Value) -> Result<Map<String, Value>, String> {
     }
 }
 
-/// Returns the type of a JSON value as Kubernetes' error texts name it.
+/// Returns the name that Kubernetes' error messages use for the type of a JSON value.
 fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",

@@ -1,4 +1,4 @@
-//! Handlers for additional paths that the binary registers with the server.
+//! Handlers for additional URL paths that the `kybern` binary registers with the API server.
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -11,7 +11,7 @@ pub trait PathHandler: Send + Sync + 'static {
     /// Handles a request.
     ///
     /// # Errors
-    /// The Status for the client.
+    /// The Status to return to the client.
     async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status>;
 }
 
@@ -19,7 +19,7 @@ pub trait PathHandler: Send + Sync + 'static {
 pub enum PathResponse {
     /// A JSON document.
     Json(Bytes),
-    /// Bytes that are produced while the client reads them.
+    /// A byte stream that is produced as the client reads it.
     Stream(BoxStream<'static, Bytes>),
 }
 

@@ -1,4 +1,4 @@
-//! Connections into the pod network. Servers have no route into it, so they connect through the nodes.
+//! Connections into the pod network. API servers have no route into it, so they connect through the nodes.
 
 pub(crate) mod address;
 mod service;
@@ -21,7 +21,7 @@ use service::{find_endpoint, unavailable};
 use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 
-/// The ID of the stream within a channel that carries the data, in both directions.
+/// The ID of the stream that carries the data in both directions. A channel to a node can hold several streams.
 const DATA_STREAM_ID: u32 = 0;
 /// Size of the buffer for each direction, in bytes.
 const BUFFER_SIZE: usize = 64 << 10;
@@ -29,7 +29,7 @@ const BUFFER_SIZE: usize = 64 << 10;
 /// The TLS settings for all connections. They accept any certificate, as in Kubernetes.
 static TLS_CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| insecure_tls_config(&[]));
 
-/// A connection.
+/// A plain or TLS connection to an address in the pod network.
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
@@ -91,12 +91,12 @@ impl PodNetwork {
     }
 }
 
-/// Returns 503 with Kubernetes' message.
+/// Returns the 503 error for a target that cannot be reached, with Kubernetes' message.
 pub(crate) fn unreachable(cause: impl std::fmt::Display) -> Status {
     Status::new(Reason::ServiceUnavailable, format!("error trying to reach service: {cause}"))
 }
 
-/// Relays bytes in both directions until the remote side has ended.
+/// Relays bytes in both directions until the remote side has stopped sending.
 async fn relay(io: DuplexStream, channel: Channel) {
     let (mut read, mut write) = tokio::io::split(io);
     let Channel { sender, mut receiver } = channel;

@@ -1,4 +1,5 @@
-//! The metrics API: the current usage of nodes and pods, requested from the nodes over their reverse streams.
+//! The metrics API: the current resource usage of nodes and pods. It is requested over the streams that the nodes keep
+//! open to the servers.
 //!
 //! Nothing is collected in advance: a request queries the nodes, and their responses are cached for a few seconds.
 //! Nodes that do not respond are left out, as in metrics-server.
@@ -44,7 +45,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Returns the kind whose objects are measured.
+/// Returns the kind whose objects are measured: Node or Pod.
 fn measured_kind(storage: &Storage, resource: &Resource) -> Result<Arc<Kind>, Status> {
     storage.kinds.resource("", &resource.def().plural).ok_or_else(no_such_path)
 }
@@ -71,7 +72,7 @@ async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedReques
     Ok(ListPage { revision: snapshot.revision, items, continue_token: None, remaining_item_count: None })
 }
 
-/// Returns the usage of these nodes or pods; those without a summary are left out.
+/// Returns the usage of these nodes or pods. Those for which no node has reported a stats summary are left out.
 async fn collect_metrics(server: &ServerState, kind: &Kind, objects: Vec<Object>) -> Vec<Object> {
     let is_pods = kind.def.plural == "pods";
     let with_nodes: Vec<(Object, String)> = objects

@@ -1,4 +1,5 @@
-//! Accepts connections, and serves TLS, HTTP/1.1 and HTTP/2 on one port. Limits their resources and idle time.
+//! Accepts connections, and serves TLS, HTTP/1.1 and HTTP/2 on one port. Limits each connection's resources and idle
+//! time.
 
 use crate::console::ConsoleResponse;
 use crate::handshakes::HandshakeLimiter;
@@ -159,8 +160,8 @@ fn wrap_body(body: Incoming) -> Body {
 /// Returns the settings for HTTP/1.1 and HTTP/2 connections.
 fn connection_builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    // `pipeline_flush` stays off: with it, hyper buffers whole bodies, however slowly the client reads. The header
-    // timeout includes the idle time between requests. `ClientState::wait_until_closing` limits the wait for the
+    // `pipeline_flush` stays off: with it, hyper buffers whole bodies, no matter how slowly the client reads. hyper's
+    // header timeout includes the idle time between requests. `ClientState::wait_until_closing` limits the wait for the
     // first request.
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     builder
@@ -212,8 +213,8 @@ where
     }
 }
 
-/// The events on a connection that determine how long it stays open. Each token is cancelled when its event happens. An
-/// unauthenticated client cannot hold a connection open by staying silent or by never closing its end.
+/// The events on a connection that determine how long it stays open. Each token is cancelled when its event happens.
+/// They keep an unauthenticated client from holding a connection open by staying silent or by never closing its end.
 #[derive(Default)]
 struct ClientState {
     /// The client has sent a request.
@@ -222,10 +223,10 @@ struct ClientState {
     authenticated: AtomicBool,
     /// The client is not authenticated, and has sent the only request that it is allowed.
     limit_reached: CancellationToken,
-    /// A call of the node protocol was rejected as unauthenticated. A joining node retries for a short time, because
-    /// the cluster may have just started.
+    /// A gRPC call from a node was rejected as unauthenticated. The connection stays open for a short time, because a
+    /// joining node retries in case the cluster has just started.
     grpc_rejected: CancellationToken,
-    /// The client has requested a console file, which a browser does several times before its user logs in.
+    /// The client has requested a file of the web console. A browser requests several of them before its user logs in.
     console_requested: CancellationToken,
 }
 
@@ -272,7 +273,7 @@ impl ClientState {
         }
     }
 
-    /// Waits until a client has had time to finish its request. Does not return if the client is authenticated by then.
+    /// Waits until a client has had time to finish its request. Never returns if the client is authenticated by then.
     async fn wait_for_grace_period(&self, header_timeout: Duration) {
         tokio::time::sleep(header_timeout).await;
         if self.authenticated.load(Ordering::Relaxed) {

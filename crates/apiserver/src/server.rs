@@ -46,7 +46,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Everything that is needed to create a server.
 pub struct Dependencies {
-    /// Limits and identities.
+    /// The server's configuration, such as its limits and its identity.
     pub config: Config,
     /// The replicated store.
     pub store: Arc<dyn Store>,
@@ -66,13 +66,13 @@ pub struct Dependencies {
     pub encryptor: Arc<dyn Encryptor>,
     /// The kinds to serve.
     pub kinds: Vec<Arc<KindDef>>,
-    /// Handlers for the paths that the binary adds, each with its full path.
+    /// Handlers for the additional URL paths that the `kybern` binary serves, each with its full path.
     pub path_handlers: Vec<(String, Arc<dyn PathHandler>)>,
     /// Audit logging, if it is enabled.
     pub audit: Option<Audit>,
     /// Additional checks for `/readyz` and `/healthz`, by name.
     pub health_checks: Vec<(&'static str, HealthStatus)>,
-    /// The metrics of lower layers, which `/metrics` shows with the server's own.
+    /// The metrics of lower layers, which `/metrics` shows along with the server's own.
     pub metrics: Registry,
 }
 
@@ -159,8 +159,8 @@ impl ApiServer {
         Box::pin(handle(&self.0, request))
     }
 
-    /// Serves until `shutdown`, then lets open requests end within the drain timeout. Without `tls` it serves plain
-    /// HTTP, for tests on loopback.
+    /// Serves until `shutdown`, then gives open requests up to the drain timeout to finish. Without `tls` it serves
+    /// plain HTTP, for tests on loopback.
     pub fn serve(
         &self,
         listener: TcpListener,
@@ -178,7 +178,7 @@ impl ApiServer {
         })
     }
 
-    /// Returns a transport for a component of this process. `agent` is its user agent and the field manager of its
+    /// Returns a transport for a component in this process. `agent` is its user agent and the field manager for its
     /// writes.
     pub fn transport(&self, user: UserInfo, agent: &str) -> LocalTransport {
         LocalTransport::new(self.0.clone(), user, agent)
@@ -197,8 +197,8 @@ impl ApiServer {
         Box::pin(async move { create_system_objects(&self.own_transport()).await })
     }
 
-    /// Returns a receiver for one version of each custom resource: the storage version if it is served, else the
-    /// preferred one.
+    /// Returns a receiver for the served custom resources. It lists one version of each: the storage version if it is
+    /// served, otherwise the preferred one.
     pub fn custom_kinds(&self) -> watch::Receiver<Arc<[Arc<KindDef>]>> {
         self.0.storage.custom_kinds.kinds.subscribe()
     }
@@ -208,7 +208,7 @@ impl ApiServer {
         self.0.connections.aggregator.resources()
     }
 
-    /// Returns a lister of the objects in this server's caches.
+    /// Returns a lister for the objects in this server's caches.
     pub fn lister(&self) -> Arc<dyn kybern_api::environment::Lister> {
         self.0.storage.kinds.clone()
     }
@@ -223,13 +223,13 @@ impl ApiServer {
         self.0.access.issuer.clone()
     }
 
-    /// Returns the nodes that are connected to this server. [`Nodes::set_peers`] makes the nodes of other servers
-    /// reachable too.
+    /// Returns the nodes that are connected to this server. [`Nodes::set_peers`] also makes the nodes that are
+    /// connected to other servers reachable.
     pub fn nodes(&self) -> &Arc<Nodes> {
         &self.0.connections.nodes
     }
 
-    /// Publishes the live servers to the node agents.
+    /// Publishes the list of live servers to the node agents.
     pub fn publish_servers(&self, servers: Vec<Server>) {
         self.0.connections.servers.send_replace(servers);
     }
@@ -239,7 +239,7 @@ impl ApiServer {
         self.0.connections.servers.subscribe()
     }
 
-    /// Ends open streams, and waits for the server's tasks up to the drain timeout.
+    /// Ends open streams, and waits up to the drain timeout for the server's tasks to finish.
     pub fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if !self.0.tasks.end(self.0.config.drain_timeout).await {

@@ -15,7 +15,7 @@ use kybern_api::environment::{Clock, IdGenerator};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The health of a dependency of the server; the error states the cause.
+/// The health of one of the server's dependencies. If it is unhealthy, the error states the cause.
 pub type HealthStatus = watch::Receiver<Result<(), String>>;
 
 /// The state that all handles to a server and all requests share.

@@ -26,9 +26,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout of a read barrier, and of the wait for the caches after it.
+/// Timeout for a read barrier, and separately for the caches to catch up afterwards.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum time that a request for an unknown kind waits for definitions that were just written.
+/// Maximum time that a request waits until newly written CustomResourceDefinitions are served.
 const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The replicated store, and everything that this server derives from its contents.

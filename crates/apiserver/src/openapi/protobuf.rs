@@ -1,8 +1,8 @@
-//! Encodes the v2 document as the message `openapi.v2.Document`, which older clients request.
+//! Encodes the OpenAPI v2 document as the protobuf message `openapi.v2.Document`, which older clients request.
 //!
-//! Each message is described by a table of JSON key, field number and encoding. Keys that are missing from the tables
-//! and begin with `x-` become vendor extensions, whose values are written as YAML (JSON is YAML). Fields that these
-//! documents never use are left out.
+//! Each message is described by a table that lists the JSON key, field number and encoding of its fields. JSON keys
+//! that begin with `x-` become vendor extensions, whose values are written as YAML (JSON is valid YAML). The tables
+//! omit the fields that this server's documents never use.
 
 use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::Value;
@@ -16,23 +16,23 @@ enum FieldType {
     Flag,
     /// A list of strings, as a repeated field.
     TextList,
-    /// One `Any` per item of a list, written as YAML.
+    /// One `Any` message per list item, which holds the item as YAML.
     AnyList,
-    /// A message of these fields.
+    /// A nested message with the given descriptor.
     Message(&'static Message),
-    /// A message per item of a list.
+    /// One nested message per list item.
     MessageList(&'static Message),
     /// A map, as one `{name = 1, value = 2}` message per entry in field 1 of a wrapper.
     Entries(&'static Message),
     /// Like `Entries`, but in the given field of the wrapper.
     EntriesIn(u32, &'static Message),
-    /// A type name or a list of them: `TypeItem`.
+    /// A type name, wrapped in a `TypeItem` message.
     TypeItem,
     /// A schema in field 1 of a wrapper (items, responses, additional properties).
     Wrapped(&'static Message),
     /// The parameters of a path or operation.
     Parameters,
-    /// One `{name = 1, value = 2}` message per entry, each a list of strings (security requirements).
+    /// One message per security requirement, with a `{name = 1, value = 2}` entry for each of its security schemes.
     SecurityRequirements,
 }
 
@@ -55,7 +55,7 @@ static DOCUMENT: Message = Message {
 };
 static INFO: Message =
     Message { fields: &[("title", 1, FieldType::Text), ("version", 2, FieldType::Text)], extensions: 7 };
-/// `SecurityDefinitionsItem`; an API key is variant 2.
+/// `SecurityDefinitionsItem`: a `oneof` in which field 2 holds an API key.
 static SECURITY: Message = Message { fields: &[("", 2, FieldType::Message(&API_KEY))], extensions: 0 };
 static API_KEY: Message = Message {
     fields: &[
@@ -92,7 +92,7 @@ static OPERATION: Message = Message {
     ],
     extensions: 13,
 };
-/// `ResponseValue`; a response is variant 1.
+/// `ResponseValue`: a `oneof` in which field 1 holds a response.
 static RESPONSE_VALUE: Message = Message { fields: &[("", 1, FieldType::Message(&RESPONSE))], extensions: 0 };
 static RESPONSE: Message = Message {
     fields: &[("description", 1, FieldType::Text), ("schema", 2, FieldType::Wrapped(&SCHEMA))],
@@ -151,7 +151,7 @@ pub(super) fn document(tree: &Value) -> Vec<u8> {
     encode_message(&DOCUMENT, tree)
 }
 
-/// Encodes some of the entries of the document's map `field`.
+/// Encodes the entries in `map`, which are some of the entries in the document's top-level map `field`.
 pub(super) fn entries_of(field: &str, map: &Value) -> Vec<u8> {
     match DOCUMENT.fields.iter().find(|(name, ..)| *name == field) {
         Some((_, _, FieldType::Entries(descriptor))) => encode_entries(1, descriptor, map),
@@ -160,7 +160,8 @@ pub(super) fn entries_of(field: &str, map: &Value) -> Vec<u8> {
     }
 }
 
-/// Encodes the header of the document's map `field`, whose entries have `length` bytes in total.
+/// Encodes the field number and length that precede the document's top-level map `field`. `length` is the total size of
+/// its entries, in bytes.
 pub(super) fn map_header(field: &str, length: usize) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some((_, number, _)) = DOCUMENT.fields.iter().find(|(name, ..)| *name == field) {
@@ -173,7 +174,7 @@ pub(super) fn map_header(field: &str, length: usize) -> Vec<u8> {
 fn encode_message(descriptor: &Message, value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     for (key, number, field_type) in descriptor.fields {
-        // A variant wrapper has no key of its own: it holds the value itself.
+        // An empty key marks a `oneof` wrapper, which holds the value itself instead of one of its members.
         let found = if key.is_empty() { Some(value) } else { value.get(key) };
         if let Some(found) = found {
             write_field(&mut out, *number, *field_type, found);
@@ -187,7 +188,7 @@ fn encode_message(descriptor: &Message, value: &Value) -> Vec<u8> {
     out
 }
 
-/// Encodes `Any`, whose second field is YAML.
+/// Encodes an `Any` message, whose field 2 holds the value as YAML.
 fn encode_any(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     write_bytes(&mut out, 2, value.to_string().as_bytes());
@@ -233,8 +234,8 @@ fn write_field(out: &mut Vec<u8>, number: u32, field_type: FieldType, value: &Va
     }
 }
 
-/// Encodes `ParametersItem{parameter = 1}` of `Parameter{body = 1, other = 2}`, with the variant for the
-/// parameter's location.
+/// Encodes a `Parameter{body = 1, other = 2}` inside a `ParametersItem{parameter = 1}`. The parameter's location (`in`)
+/// selects the variant.
 fn encode_parameter(value: &Value) -> Vec<u8> {
     let wrap = |number: u32, inner: Vec<u8>| {
         let mut out = Vec::new();

@@ -109,7 +109,7 @@ fn fields_have_descriptions_defaults_and_enums() {
     assert_eq!((&v2_protocol["enum"][1], v2_protocol.get("default")), (&json!("TCP"), None));
 }
 
-/// Checks that every field that `values.txt` names exists.
+/// Checks that the schemas have every field that is named in `values.txt`.
 #[test]
 fn values_file_lists_only_existing_fields() {
     let mut fields: Vec<String> = Vec::new();
@@ -196,7 +196,7 @@ fn field_payload(message: &[u8], number: u32) -> Vec<u8> {
     decode_fields(message).into_iter().find(|(n, _)| *n == number).unwrap().1
 }
 
-/// Returns the value of an entry of a list of `{name, value}` messages.
+/// Returns the value of the entry called `name` in the repeated field `number`, which holds `{name, value}` messages.
 fn entry(message: &[u8], number: u32, name: &str) -> Vec<u8> {
     let has_name = |m: &&(u32, Vec<u8>)| m.0 == number && field_payload(&m.1, 1) == name.as_bytes();
     field_payload(&decode_fields(message).iter().find(has_name).unwrap().1, 2)

@@ -1,4 +1,4 @@
-//! The v2 document, joined from parts: one for all built-in kinds, and one for each custom resource.
+//! The OpenAPI v2 document, assembled from parts: one for all built-in kinds, and one for each custom resource.
 
 use super::common::{SpecVersion, bearer_token, built_in_versions, groups, info};
 use super::gzip::{Piece, Stream};
@@ -39,7 +39,7 @@ impl Part {
         Self { paths, definitions }
     }
 
-    /// Builds the part of the built-in kinds, with all shared definitions.
+    /// Builds the part for the built-in kinds, which includes all shared definitions.
     pub(super) fn for_built_in(kinds: &[&KindDef], format: Format) -> Self {
         let mut paths = Paths::new(SpecVersion::V2);
         for (group, version) in group_versions(kinds) {
@@ -53,14 +53,15 @@ impl Part {
         Self::new(paths.items, definitions, format)
     }
 
-    /// Builds the part of a custom resource.
+    /// Builds the part for a custom resource.
     pub(super) fn for_custom(def: &KindDef, format: Format) -> Self {
         let mut paths = Paths::new(SpecVersion::V2);
         paths.add_kind(def, &def.served[0]);
         Self::new(paths.items, definitions::custom_resource(def, SpecVersion::V2), format)
     }
 
-    /// Builds the extension API servers' part. `local_json` is this server's own document in JSON.
+    /// Builds the part for the extension API servers. `local_json` is this server's own document in JSON; its paths and
+    /// definitions are left out of the part.
     pub(super) fn for_remote(local_json: &[u8], specs: &[Arc<RemoteSpec>], format: Format) -> Self {
         let mut document: Value = serde_json::from_slice(local_json).unwrap_or_default();
         let names = |document: &Value, field: &str| -> HashSet<String> {
@@ -77,7 +78,7 @@ impl Part {
         Self::new(paths, definitions, format)
     }
 
-    /// Builds the discovery paths of groups and versions that only custom resources have.
+    /// Builds the part with the discovery paths for the groups and versions that contain only custom resources.
     pub(super) fn for_custom_groups(built_in: &[&KindDef], custom: &[&KindDef], format: Format) -> Self {
         let (built_in_group_versions, built_in_groups) = (group_versions(built_in), groups(built_in));
         let mut paths = Paths::new(SpecVersion::V2);
@@ -126,7 +127,7 @@ pub(super) fn document(parts: &[Arc<Part>], format: Format) -> Vec<Bytes> {
     stream.finish()
 }
 
-/// Returns the text between the braces of an object.
+/// Returns the text between the braces of a JSON object.
 fn strip_braces(object: &str) -> &str {
     object.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or_default()
 }

@@ -1,10 +1,10 @@
-//! Defaults and allowed values of the fields of built-in definitions. They are only used in the OpenAPI documents.
+//! Defaults and allowed values for the fields in built-in definitions. They are only used in the OpenAPI documents.
 //!
 //! In `values.txt`, a line `=DEFINITION` is followed by one line per field: the field's name, then tab-separated parts.
 //! `d:` is the default in JSON, or `-` for none. `e:` lists the field's allowed values, and `i:` the allowed values of
-//! its items. The line without a name describes the definition itself: `u:` names a discriminator, which may be empty,
-//! and the fields that it selects. If there is no entry, a required scalar defaults to its zero value, and `metadata`
-//! defaults to `{}`.
+//! its items. A line without a field name describes the definition itself: `u:` declares a union, and lists its
+//! discriminator, which may be empty, followed by its fields. If a field has no `d:` part, a required scalar defaults
+//! to its zero value, and `metadata` defaults to `{}`.
 
 use super::common::capitalize;
 use kybern_api::schema::{Field, Type};
@@ -50,7 +50,7 @@ impl FieldValues {
         self.part(field, "i:").map(list)
     }
 
-    /// Returns the union that the definition describes: fields that exclude each other.
+    /// Returns the definition's union, which is a set of mutually exclusive fields.
     pub(super) fn union(self) -> Option<Value> {
         let (discriminator, fields) = self.part("", "u:")?.split_once(',')?;
         // The discriminator's value for a field is the field's name, capitalised.

@@ -10,7 +10,7 @@ use kybern_api::schema::{ANY, SchemaNode, Type};
 use serde_json::{Map, Value};
 use std::collections::HashMap;
 
-/// When an object without managed fields is first applied, this manager becomes the owner of all its existing fields.
+/// On the first apply to an object without managed fields, this manager becomes the owner of all its existing fields.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 /// Applies `config` to `live`, or creates the object if `live` is `None`. Both are in the version of the request,
@@ -57,7 +57,7 @@ pub fn apply(
     Ok(merged)
 }
 
-/// Returns the managed fields of the live object. If there are none, one manager owns everything.
+/// Returns the managed fields of the live object. If there are none, the manager `BEFORE_FIRST_APPLY` owns everything.
 fn live_entries(
     node: &SchemaNode,
     live: &Value,
@@ -91,8 +91,8 @@ fn applied_entry(
     entry
 }
 
-/// Takes ownership of the changed fields from the other managers. Without `force` this is a conflict, except for the
-/// fields that `exempt_fields` returns.
+/// Takes the changed fields away from the other managers. Without `force`, changing a field that another manager owns
+/// is a conflict, unless `exempt_fields` returns that field.
 fn resolve_conflicts(
     others: &mut [ManagedFieldsEntry],
     changes: &Changes,
@@ -153,7 +153,7 @@ fn conflict_status(conflicts: &[(&ManagedFieldsEntry, Vec<String>)]) -> Status {
     Status { details: Some(Box::new(details)), ..Status::new(Reason::Conflict, message) }
 }
 
-/// Returns a manager's description in messages, such as `"kubectl" with subresource "scale" using apps/v1`.
+/// Describes a manager for error messages, such as `"kubectl" with subresource "scale" using apps/v1`.
 fn describe_manager(entry: &ManagedFieldsEntry) -> String {
     let mut text = format!("{:?}", entry.manager);
     if !entry.subresource.is_empty() {
@@ -231,7 +231,7 @@ fn prune(
     claimed: &FieldSet,
     others: &[ManagedFieldsEntry],
 ) {
-    // Most managers apply the same fields again.
+    // Most managers apply the same fields every time.
     if previous.fields == *claimed {
         return;
     }
@@ -264,7 +264,7 @@ fn prune_object(node: &SchemaNode, object: &mut Subtree, previous: &Subtree, sti
 /// Prunes the contents of a value. Returns true if the value itself must be removed.
 fn prune_value(node: &SchemaNode, value: &mut Value, previously_owned: &Value, still_owned: Option<&Subtree>) -> bool {
     let Some(previous_children) = previously_owned.as_object() else { return false };
-    // The value itself is still owned, but none of its members are. Keep it intact only if it is atomic.
+    // An atomic value is owned as a whole, so it stays intact even though none of its members are listed as owned.
     if still_owned.is_some_and(Subtree::is_empty) && node.is_atomic() {
         return false;
     }

@@ -8,8 +8,8 @@ use serde_json::Value;
 /// Merges a configuration into an object. Both have the schema `node`.
 ///
 /// # Errors
-/// If the configuration contains an atomic list, map or struct, which would silently remove all other values in
-/// it.
+/// If the configuration contains an atomic list, map or struct. Merging it would replace the existing value and
+/// silently discard its other contents.
 pub fn merge_configuration(node: &SchemaNode, live: Value, config: Value) -> Result<Value, String> {
     let mut atomic = Vec::new();
     find_atomic(node, &config, "", &mut atomic);

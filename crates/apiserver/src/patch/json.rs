@@ -1,5 +1,5 @@
-//! JSON patch with the semantics of the library that Kubernetes uses, which is more lenient than RFC 6902: a
-//! missing member reads as null, `replace` adds it, and a negative index counts from the end of the list.
+//! JSON patch with the semantics of the library that Kubernetes uses, which is more lenient than RFC 6902: a missing
+//! member reads as null, `replace` adds a missing member, and a negative index counts from the end of the list.
 //!
 //! Limits prevent a small patch from building a huge object.
 
@@ -11,12 +11,13 @@ use serde_json::Value;
 
 /// Maximum number of operations in a patch.
 const MAX_OPERATIONS: usize = 10_000;
-/// Maximum number of bytes that all copy operations of a patch may add: the size of the largest body.
+/// Maximum number of bytes that all copy operations in a patch may add together. It equals the maximum size of a
+/// request body.
 const MAX_COPIED_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum depth of a tree during a patch. It is low enough that recursive functions cannot overflow the stack.
 const MAX_PATCHED_DEPTH: usize = 4 * MAX_DEPTH;
 
-/// The members of an operation.
+/// The keys that an operation may have.
 const OPERATION_KEYS: [&str; 4] = ["op", "path", "from", "value"];
 
 #[derive(Debug, Default, Deserialize)]
@@ -25,7 +26,7 @@ struct Operation {
     op: Option<String>,
     path: Option<String>,
     from: Option<String>,
-    /// Null when it is missing.
+    /// Null if the operation has no `value`.
     value: Value,
 }
 
@@ -45,8 +46,8 @@ impl DepthEstimate {
             return true;
         }
         self.0 = depth(tree);
-        // Require half of the limit; otherwise a tree just below the limit would be measured again after every
-        // operation.
+        // The measured depth must be within half of the limit. Otherwise, a tree just below the limit would be measured
+        // again after every operation.
         self.0 <= MAX_PATCHED_DEPTH / 2
     }
 }
@@ -66,7 +67,8 @@ pub(super) fn patch(mut tree: Value, patch: &[u8]) -> Result<Patched, Status> {
     Ok(Patched { tree, strict_errors })
 }
 
-/// Applies the patch of an admission policy. Returns `None` if a `test` fails, so that nothing changes.
+/// Applies a patch from an admission policy. Returns `None` if a `test` operation fails, in which case the object is to
+/// stay unchanged.
 ///
 /// # Errors
 /// A message that names the operation that cannot be applied.
@@ -193,7 +195,8 @@ fn list_index(key: &str, len: usize) -> Option<usize> {
     usize::try_from(index).ok().filter(|index| *index < len)
 }
 
-/// Returns the value at a path: `None` if the path does not exist, `Some(None)` for a missing member.
+/// Returns the value at a path. Returns `Some(None)` if only the last key is missing from its object, and `None` if the
+/// path does not exist for any other reason.
 fn read<'t>(tree: &'t mut Value, path: &str) -> Option<Option<&'t Value>> {
     match find_parent(tree, path)? {
         (Value::Object(map), key) => Some(map.get(&key)),

@@ -1,5 +1,5 @@
-//! The annotation in which kubectl stores its client-side applied configuration, used to migrate to server-side
-//! apply.
+//! The annotation in which `kubectl apply` stores the configuration that it last applied client-side. The server uses
+//! it to migrate objects to server-side apply.
 //!
 //! kubectl merges its client-side and server-side field managers only after its first server-side apply. Until then it
 //! would conflict with itself, so that first apply may take over the fields that kubectl applied client-side, unless
@@ -39,8 +39,8 @@ pub(super) fn unchanged_fields(
     Some(fields)
 }
 
-/// Updates the annotation if it exists, so that the next client-side apply removes the right fields. Removes it if it
-/// would exceed the size limit for annotations.
+/// Updates the annotation if it exists, so that the next client-side apply removes the right fields. Removes the
+/// annotation if the update would exceed the size limit for annotations.
 pub(super) fn update_annotation(def: &KindDef, writer: &Writer<'_>, mut config: Value, merged: &mut Value) {
     let annotations = merged.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let Some(annotations) = annotations.filter(|a| a.get(ANNOTATION).is_some_and(|text| text != "")) else { return };

@@ -43,7 +43,7 @@ pub(super) fn arrange<T>(items: Vec<(String, T)>, stored_len: usize, desired_ord
 
 /// Orders `items` (key and value) as strategic merge does: the items that `desired_order` lists follow that order, and
 /// the others keep their relative order. An unlisted item precedes a listed one only if it did so in the stored list,
-/// whose keys are `live`. New items therefore come first.
+/// so new items come before unlisted ones. `live` holds the keys of the stored list.
 pub(super) fn interleave<T>(items: Vec<(String, T)>, live: &[String], desired_order: &[String]) -> Vec<T> {
     let (live, desired_order) = (positions(live), positions(desired_order));
     let precedes = |a: &str, b: &str| live.get(a).zip(live.get(b)).is_some_and(|(a, b)| a < b);

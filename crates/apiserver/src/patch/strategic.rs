@@ -67,7 +67,7 @@ fn merge_object(
             current.insert(key, merged);
         }
     }
-    // Lists that the patch orders but does not change.
+    // Reorder the lists for which the patch has only a `$setElementOrder` directive.
     for (field, order) in orders {
         if let Some(Value::Array(items)) = current.get_mut(&field) {
             let inner = node.member(&field).unwrap_or(&ANY);
@@ -94,7 +94,7 @@ fn retain_keys(current: &mut Map<String, Value>, patch: &mut Map<String, Value>)
     Ok(())
 }
 
-/// Merges a value; None removes the field.
+/// Merges a patch into a field's value. Returns `None` if the field must be removed.
 fn merge_value(
     old: Option<Value>,
     patch: Value,
@@ -121,7 +121,7 @@ fn merge_value(
     })
 }
 
-/// Merges a list and orders it by `$setElementOrder`, or by the patch when that is missing.
+/// Merges a list and orders it by `$setElementOrder`, or like the patch if there is no such directive.
 fn merge_list(
     old: Vec<Value>,
     patch: Vec<Value>,
@@ -161,13 +161,13 @@ fn check_order(patch_ids: &[String], order: &[String]) -> Result<(), Status> {
     Err(unmergeable(text))
 }
 
-/// Returns the items of both lists, each once.
+/// Returns the items of both lists, without duplicates.
 fn set_union(old: Vec<Value>, patch: Vec<Value>) -> Vec<Value> {
     let mut seen = HashSet::new();
     old.into_iter().chain(patch).filter(|item| seen.insert(item.clone())).collect()
 }
 
-/// Merges lists of objects that are identified by `key`; new ones come last.
+/// Merges two lists whose items are objects identified by `key`. New items come last.
 fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaNode) -> Result<Vec<Value>, Status> {
     let (directives, changes): (Vec<Value>, Vec<Value>) =
         patch.into_iter().partition(|item| item.get(PATCH_DIRECTIVE).is_some());
@@ -182,7 +182,7 @@ fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaN
     }
     let is_deleted = |item: &Value| item.get(key).is_some_and(|id| deleted.contains(id));
     let mut items: Vec<Value> = old.into_iter().filter(|item| !is_deleted(item)).collect();
-    // The index of the first item with each key. It keeps the merge linear, however many items the patch contains.
+    // The index of the first item with each key, so that the merge takes linear time even for a large patch.
     let mut index_by_key: HashMap<Value, usize> = HashMap::new();
     for (index, item) in items.iter().enumerate() {
         if let Some(id) = item.get(key) {

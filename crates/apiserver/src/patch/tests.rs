@@ -1,4 +1,4 @@
-//! Test cases: `cases/strategic.yaml` and `cases/apply.yaml`.
+//! Tests the patch formats. Most of the cases are in `cases/strategic.yaml` and `cases/apply.yaml`.
 
 use super::*;
 use crate::managed_fields::tests::{NOW, deployment, summary};

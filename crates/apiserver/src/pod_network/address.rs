@@ -22,7 +22,7 @@ impl Address {
     }
 }
 
-/// Parses an address, and rejects addresses that must not be proxied to, such as loopback.
+/// Parses an IP address, and rejects those that a proxy must not connect to, such as loopback.
 pub(crate) fn proxyable_address(ip: &str) -> Result<IpAddr, Status> {
     // An IPv4 address may be written as an IPv6 address to bypass the check (CVE-2020-8562 and similar).
     let ip = ip.parse::<IpAddr>().ok().filter(is_valid_endpoint_ip).map(|ip| ip.to_canonical());

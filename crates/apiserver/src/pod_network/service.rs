@@ -41,7 +41,7 @@ pub(super) fn find_endpoint(
         return Err(unavailable(format!("no endpoints available for service \"{name}\"")));
     }
     let (endpoint, port) = found.swap_remove(rand::random_range(0..found.len()));
-    // An endpoint that names no node is reachable from any node.
+    // An endpoint without a node name can be reached through any node.
     let any_node = || nodes.connected().into_iter().next();
     let node = Some(endpoint.node_name.clone()).filter(|n| !n.is_empty()).or_else(any_node);
     let node = node.ok_or_else(|| unavailable("no node is connected to this server".into()))?;

@@ -1,8 +1,8 @@
 //! Allocates values from shared ranges (service addresses, node ports) in the object's own transaction.
 //!
-//! Each allocated value is a key in the store. The transaction requires that key to be absent, which prevents double
-//! allocation across any number of servers. Values are chosen from this server's view of the store, so if that guard
-//! fails, another value is chosen. For an address, the key is the key of its IPAddress object.
+//! Each allocated value is a key in the store. A guard in the transaction requires that key to be absent, which
+//! prevents double allocation across any number of servers. Values are chosen from this server's view of the store,
+//! which may be outdated; if the guard fails, another value is chosen. An address uses the key of its IPAddress object.
 
 use crate::registry::keys::Keys;
 use crate::registry::metadata;
@@ -22,8 +22,8 @@ use kybern_raftstore::store::View;
 use serde_json::{Value, json};
 use smol_str::SmolStr;
 
-/// The key prefix of allocated node ports. Keys end in the protocol and port number, and values name the owner. The
-/// prefix is outside `/registry/` because these entries are not objects.
+/// The key prefix for allocated node ports. Each key ends in the protocol and port number, and its entry holds the
+/// owner's namespace and name. The prefix is outside `/registry/` because these entries are not objects.
 pub(super) const NODE_PORTS_PREFIX: &str = "/allocations/node-ports/";
 
 /// The object that owns allocated values.
@@ -96,7 +96,7 @@ impl<'a> Owner<'a> {
         Ok(Op::Put { key, value: encoded.bytes, revision_offset: Some(encoded.stamp), lease: 0, ttl: None })
     }
 
-    /// Returns the IPAddress object that records an address of the owner.
+    /// Returns the IPAddress object that records the allocation of the address `value` to the owner.
     fn ip_address(&self, request: &AllocationRequest, value: &str, uid: String, now: jiff::Timestamp) -> Value {
         let mut address = json!({
             "metadata": {"name": value, "labels": {IP_FAMILY_LABEL: request.class, MANAGED_BY_LABEL: IP_ALLOCATOR}},
@@ -154,12 +154,12 @@ pub struct Allocations<'a> {
 }
 
 impl<'a> Allocations<'a> {
-    /// Returns the allocations of a new object.
+    /// Returns the allocations for a new object.
     pub fn for_create(storage: &Storage, def: &'a KindDef, obj: &Value) -> Self {
         Self::for_update(storage, def, obj, &Value::Null)
     }
 
-    /// Returns the allocations and releases of a changed object.
+    /// Returns the allocations and releases for an update from `old` to `obj`.
     pub fn for_update(storage: &Storage, def: &'a KindDef, obj: &Value, old: &Value) -> Self {
         let owner = Owner::of(def, obj);
         let (mut old_requests, mut allocate) =
@@ -199,7 +199,7 @@ impl<'a> Allocations<'a> {
         self.choose_values(server, obj)
     }
 
-    /// Writes the values that a write would allocate into the object, for a dry run: nothing is allocated.
+    /// For a dry run: fills in the object with the values that a real write would allocate, but allocates nothing.
     ///
     /// # Errors
     /// The errors of [`Self::assign_values`], and 422 if the object requests a value that is already allocated.
@@ -241,7 +241,7 @@ impl<'a> Allocations<'a> {
             set_value(obj, request, &value);
             ops.push(self.owner.allocate(server, request, &value)?);
         }
-        // The range guards come last, so that the index of each other guard equals the index of its request.
+        // The guards on the ranges come last, so that every other guard has the same index as its request.
         guards.append(&mut range_guards);
         Ok((guards, ops))
     }
@@ -283,8 +283,8 @@ impl<'a> Allocations<'a> {
         Err(self.invalid(request, value, obj, &reason))
     }
 
-    /// Returns a free value: searches the dynamic part of each range from a random position, then its reserved
-    /// part.
+    /// Returns a free value. Each range is searched from a random position in its dynamic part, and then in the part
+    /// that is reserved for explicitly requested values.
     fn find_free(
         &self,
         server: &ServerState,
@@ -313,8 +313,8 @@ impl<'a> Allocations<'a> {
         Err(Status::internal(format!("failed to allocate a {value_kind}: range is full")))
     }
 
-    /// Returns the error for a value that `obj` requests. For addresses it shows the whole list, as Kubernetes
-    /// does.
+    /// Returns the 422 error for a requested value that cannot be allocated. For an address, the error shows the whole
+    /// list of addresses in `obj`, as Kubernetes does.
     fn invalid(&self, request: &AllocationRequest, value: &str, obj: &Value, reason: &str) -> Status {
         let pointer = request.pointers.last().map(String::as_str).unwrap_or_default();
         let (pointer, reason) = match request.pool {
@@ -340,7 +340,8 @@ fn field_path(pointer: &str) -> String {
     })
 }
 
-/// Writes a value: ports are JSON numbers, addresses strings. A pointer may name the next element of a list.
+/// Writes a value at each of the request's JSON pointers: a port as a number, an address as a string. A pointer just
+/// past the end of a list appends the value.
 fn set_value(obj: &mut Value, request: &AllocationRequest, value: &str) {
     for pointer in &request.pointers {
         let json = match request.pool {

@@ -1,4 +1,5 @@
-//! The only caller of `Store::txn`: proposes one object's new state, guarded by the revision that was read.
+//! Commits writes, and is the only module that calls `Store::txn`. An object's new state is guarded by the revision
+//! that was read.
 
 use crate::error::from_store_error;
 use crate::registry::kinds::Resource;
@@ -28,7 +29,7 @@ pub enum Mutation {
     Delete,
 }
 
-/// One object's change, with the guards and operations of the same transaction.
+/// A change to one object, with any other guards and operations that belong in the same transaction.
 #[derive(Debug)]
 pub struct Proposal {
     /// The object's key.
@@ -39,9 +40,9 @@ pub struct Proposal {
     pub change: Mutation,
     /// Additional guards.
     pub guards: Vec<Guard>,
-    /// Additional operations: addresses and ports that are allocated or released.
+    /// Additional operations, which allocate or release addresses and ports, and update quota counters.
     pub ops: Vec<Op>,
-    /// The writer's leader term, or 0.
+    /// The leader term in which the write must commit, or 0 for any term.
     pub term: u64,
 }
 
@@ -94,8 +95,8 @@ pub async fn commit(storage: &Storage, resource: &Resource, proposal: Proposal) 
     }
 }
 
-/// The key prefix of the live servers' leases. Each key ends in a server's advertised address, and its value is the
-/// server's member ID.
+/// The key prefix for the leases of the live servers. Each key ends in a server's advertised address, and its value is
+/// the server's member ID.
 pub const SERVER_LEASES: &[u8] = b"/servers/";
 
 /// Renews this server's lease, which expires after `ttl` seconds.
@@ -122,7 +123,7 @@ fn lease_key(server: &ServerState) -> Bytes {
     Bytes::from([SERVER_LEASES, server.config.advertise_address.to_string().as_bytes()].concat())
 }
 
-/// Commits a repair; returns false when one of its guards failed.
+/// Commits a transaction that repairs an address or port allocation. Returns false if one of its guards failed.
 ///
 /// # Errors
 /// If the store does not respond.

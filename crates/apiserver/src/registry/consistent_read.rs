@@ -4,7 +4,7 @@ use crate::registry::writer::{ObjectWriter, StoredObject, WriteAttempt, WriteOut
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
 
-/// Returns true if a request may have been rejected only because this server lags behind and checked an older state of
+/// Returns true if the error may have occurred only because this server lags behind and checked an outdated state of
 /// the object.
 pub(super) fn may_be_outdated(error: &Status) -> bool {
     matches!(error.reason, Reason::Conflict | Reason::Forbidden | Reason::Invalid)
@@ -29,7 +29,7 @@ impl ObjectWriter<'_> {
         self.read(name).await?.ok_or_else(|| Status::not_found(&def.group, &def.plural, name))
     }
 
-    /// Re-reads the object after an error for which [`may_be_outdated`] is true. Returns the newest object if it
+    /// Re-reads the object after an error for which [`may_be_caused_by_lag`] is true. Returns the newest object if it
     /// differs from `checked_object`; otherwise returns the error.
     pub(super) async fn read_if_changed(
         &self,

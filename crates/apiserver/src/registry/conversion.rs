@@ -1,8 +1,8 @@
 //! Writes custom resources that only a webhook can convert.
 //!
-//! A write is processed in the version of its request, and the object is stored in the storage version. A tree that has
-//! an `apiVersion` has not been converted and is still in that version. Deletions use such trees: they only change
-//! metadata, so they work even while the webhook is unavailable.
+//! A write is processed in the version of its request, and the object is stored in the storage version. An object's
+//! JSON tree normally has no `apiVersion`. If it has one, it has not been converted and is still in that version.
+//! Deletions use such unconverted trees: they only change metadata, so they work even while the webhook is unavailable.
 
 use crate::conversion::conversion_error;
 use crate::conversion::webhook::Conversion;
@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 impl ObjectWriter<'_> {
-    /// Returns the tree of a stored object for a write. It contains the `apiVersion` if only a webhook can convert the
-    /// object.
+    /// Decodes a stored object into the JSON tree that a write starts from. The tree contains the `apiVersion` if only
+    /// a webhook can convert the object.
     pub(super) fn stored_tree(&self, object: &Object) -> Result<Value, Status> {
         let kind = &self.resource.kind;
         match (&kind.conversion, kind.decoder.custom()) {
@@ -66,7 +66,7 @@ impl ObjectWriter<'_> {
     /// `None` for kinds without a conversion webhook.
     pub(super) fn encode_unconverted(&self, obj: &Value) -> Option<Encoded> {
         self.resource.kind.conversion.as_ref()?;
-        // If the object has another version, only its metadata is valid in the version of the request.
+        // If the object is still in another version, only its metadata is also valid in the version of the request.
         let metadata = obj.get("apiVersion").map(|_| json!({"metadata": obj["metadata"]}));
         Some(codec::encode(self.resource.def(), metadata.as_ref().unwrap_or(obj)))
     }
@@ -85,8 +85,8 @@ impl ObjectWriter<'_> {
         }
     }
 
-    /// Removes changed fields from the entries of managers that wrote them in other versions, in which the fields
-    /// may have other names.
+    /// Takes the changed fields away from managers that wrote them in other API versions, where the fields may have
+    /// other names.
     pub(super) async fn update_managers_of_other_versions(&self, obj: &mut Value, old: &Value) -> Result<(), Status> {
         let Some(conversion) = &self.resource.kind.conversion else { return Ok(()) };
         let request_version = self.resource.api_version();
@@ -119,7 +119,7 @@ impl ObjectWriter<'_> {
         Ok(())
     }
 
-    /// Removes the fields that differ between two states from the entries of managers that use this version.
+    /// Removes the fields that differ between `before` and `after` from the entries of the managers that use `version`.
     fn remove_changed_fields(
         &self,
         custom_version: &dyn CustomVersion,

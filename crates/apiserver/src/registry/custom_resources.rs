@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a watch of the definitions lasts before it is reopened.
+/// How long a watch on CustomResourceDefinitions lasts before it is reopened.
 const WATCH_DURATION: Duration = Duration::from_secs(3600);
 
 /// A CustomResourceDefinition whose kinds are served.
@@ -26,8 +26,8 @@ struct ServedDefinition {
     uid: SmolStr,
     generation: i64,
     deleting: bool,
-    /// One version of the kind, without its schema. Consumers that need no schema hold on to it until kinds are added
-    /// or removed, and would otherwise keep an outdated schema in memory.
+    /// One version of the kind, without its schema. The components that receive it keep it until kinds are added or
+    /// removed. They need no schema, and would otherwise keep an outdated one in memory.
     schemaless_def: Arc<KindDef>,
 }
 
@@ -36,17 +36,18 @@ fn schemaless_def(def: &KindDef) -> KindDef {
     KindDef { served, columns: Vec::new(), strategy: StrategyRef::Builtin(&DefaultStrategy), ..def.clone() }
 }
 
-/// Watches the definitions.
+/// Watches CustomResourceDefinitions and keeps the served kinds up to date.
 pub(crate) struct DefinitionWatcher {
     kinds: Arc<Kinds>,
     store: Arc<dyn Store>,
     definitions: Arc<Kind>,
-    /// Sorted by name, so that a change does not affect the order of the others.
+    /// Sorted by name, so that changing one definition does not reorder the others.
     served: BTreeMap<SmolStr, ServedDefinition>,
 }
 
 impl DefinitionWatcher {
-    /// Serves the current definitions. Returns `None` if CustomResourceDefinitions are not served.
+    /// Creates the watcher and starts serving the kinds of all existing definitions. Returns `None` if the
+    /// CustomResourceDefinition resource itself is not served.
     pub(crate) fn start(server: &ServerState) -> Option<Self> {
         let definitions = server.storage.kinds.resource(GROUP, PLURAL)?;
         let (kinds, store) = (server.storage.kinds.clone(), server.storage.store.clone());
@@ -147,8 +148,8 @@ impl DefinitionWatcher {
             return;
         }
         let deleting = metadata.deletion_timestamp.is_some();
-        // The start of a deletion increases the generation, but does not affect the objects. A different UID means that
-        // the definition was deleted and recreated with the same name.
+        // Marking a definition for deletion increments its generation, but does not affect its custom objects. A
+        // different UID means that the definition was deleted and recreated with the same name.
         let objects_unaffected = previous.filter(|served| served.uid == metadata.uid).is_some_and(|served| {
             served.generation == metadata.generation
                 || (deleting && !served.deleting && served.generation + 1 == metadata.generation)

@@ -7,10 +7,10 @@ use kybern_extensions::stored_version::{api_version, with_api_version, without_a
 use kybern_raftstore::model::KeyValue;
 use serde_json::Value;
 
-/// The stored form of one custom resource.
+/// Reads and writes the stored objects of one custom resource.
 ///
-/// Objects are read in the storage version, except that objects that only a webhook can convert keep the version in
-/// which they were stored.
+/// Objects are returned in the storage version. The exception is objects that only a webhook can convert, which keep
+/// the version in which they were stored.
 pub(crate) struct CustomStorage {
     format: StorageFormat,
     /// Objects that were written up to this revision may follow an older schema.
@@ -33,7 +33,8 @@ impl CustomStorage {
         api_version(stored).unwrap_or(&self.format.first_api_version)
     }
 
-    /// Returns true if a stored object needs no change to be returned in the storage version.
+    /// Returns true if a stored object is in the storage version and does not record an `apiVersion`, so that it can be
+    /// returned unchanged.
     pub(crate) fn is_plain(&self, stored: &[u8]) -> bool {
         self.format.api_version == self.format.first_api_version && api_version(stored).is_none()
     }
@@ -52,7 +53,7 @@ impl CustomStorage {
         encoded
     }
 
-    /// Returns the JSON of an entry.
+    /// Returns the JSON of the object in a store entry.
     pub(super) fn read(&self, entry: &KeyValue) -> Result<Bytes, String> {
         let is_current = !self.is_stale(entry);
         if !is_current && self.format.has_webhook {

@@ -10,7 +10,7 @@ use kybern_api::error::Status;
 use kybern_api::object::Object;
 use serde_json::Value;
 
-/// Maximum number of attempts to delete an object. Each attempt uses its newest state.
+/// Maximum number of attempts to delete an object. Each attempt uses the object's newest state.
 const MAX_ATTEMPTS: usize = 20;
 
 /// The effect of a deletion on the current object.

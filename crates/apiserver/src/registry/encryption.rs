@@ -1,5 +1,5 @@
-//! Encrypts the values of kinds that are encrypted at rest before they are proposed, and decrypts them once per
-//! event.
+//! Encryption at rest. Objects of encrypted kinds are encrypted before they are sent to the store, and decrypted once
+//! for each change event.
 
 use crate::cache::reflector::Decoder;
 use crate::registry::custom_storage::CustomStorage;
@@ -11,8 +11,8 @@ use kybern_extensions::kind::StorageFormat;
 use kybern_raftstore::model::KeyValue;
 use std::sync::Arc;
 
-/// Encrypts stored values. A ciphertext is bound to the key of its entry, so that it cannot be moved to another
-/// object.
+/// Encrypts stored values. `key` is the storage key of the entry, not an encryption key. A ciphertext is bound to its
+/// storage key, so that it cannot be moved to another object.
 pub trait Encryptor: Send + Sync + 'static {
     /// Encrypts a value.
     ///
@@ -24,8 +24,8 @@ pub trait Encryptor: Send + Sync + 'static {
     /// # Errors
     /// A message for the log if the value is not authentic or its encryption key is unknown.
     fn decrypt(&self, key: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, String>;
-    /// Returns true if the value was not encrypted with the current key. In that case even a no-op write stores it
-    /// again.
+    /// Returns true if the value was not encrypted with the current encryption key. In that case even a no-op write
+    /// stores it again.
     fn is_stale(&self, _encrypted: &[u8]) -> bool {
         false
     }
@@ -64,30 +64,30 @@ pub struct ObjectDecoder {
 }
 
 impl ObjectDecoder {
-    /// Creates the decoder of a built-in kind.
+    /// Creates the decoder for a built-in kind.
     pub fn new(def: Arc<KindDef>, encryptor: Arc<dyn Encryptor>) -> Self {
         Self { metadata_reader: ObjectMetaReader::new(def), encryptor, custom: None }
     }
 
-    /// Creates the decoder of a custom resource whose schema changed at `revision`.
+    /// Creates the decoder for a custom resource whose schema changed at `revision`.
     pub(crate) fn for_custom(format: StorageFormat, encryptor: Arc<dyn Encryptor>, revision: u64) -> Self {
         let decoder = Self::new(format.def.clone(), encryptor);
         Self { custom: Some(CustomStorage::new(format, revision)), ..decoder }
     }
 
-    /// Returns the stored form of a custom resource, or `None` for a built-in kind.
+    /// Returns the custom resource's storage, or `None` for a built-in kind.
     pub(crate) fn custom(&self) -> Option<&CustomStorage> {
         self.custom.as_ref()
     }
 
-    /// Returns a decoder for the same custom resource after a change of its definition that does not affect stored
-    /// objects.
+    /// Returns a decoder for the same custom resource, after its definition has changed in a way that does not affect
+    /// stored objects.
     pub(crate) fn with_format(&self, format: StorageFormat) -> Self {
         let revision = self.custom.as_ref().map_or(0, |custom| custom.old_schema_until);
         Self::for_custom(format, self.encryptor.clone(), revision)
     }
 
-    /// Returns the JSON of an entry, with its revision.
+    /// Returns the JSON of the object in a store entry, with the revision as its `resourceVersion`.
     pub fn bytes(&self, entry: &KeyValue) -> Result<Bytes, String> {
         if let Some(custom) = &self.custom {
             return custom.read(entry);
@@ -141,7 +141,8 @@ pub fn stamp(plain: &[u8], revision: u64) -> Bytes {
     Bytes::from([&plain[..at], revision.to_string().as_bytes(), &plain[at..]].concat())
 }
 
-/// Returns the object with another revision. A deleted object has the revision of its deletion.
+/// Returns a copy of the object with another revision. For example, a deleted object is reported with the revision of
+/// its deletion.
 pub fn restamp(object: &Object, revision: u64) -> Object {
     let rest = object.bytes.get(REVISION_PREFIX.len()..).unwrap_or_default();
     let digits = rest.iter().take_while(|b| b.is_ascii_digit()).count();

@@ -27,8 +27,8 @@ pub fn update_managed_fields(
     Ok(())
 }
 
-/// Replaces an empty list of managed fields in a patched object with `[{}]`. Both stop tracking, but the codec would
-/// drop the empty list.
+/// Replaces an empty list of managed fields in a patched object with `[{}]`. Both values ask the server to stop
+/// tracking field ownership, but the codec would drop the empty list.
 pub fn preserve_managed_fields_reset(tree: &mut Value) {
     if let Some(Value::Array(entries)) = tree::at_mut(tree, MANAGED_FIELDS)
         && entries.is_empty()

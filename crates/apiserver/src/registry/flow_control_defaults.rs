@@ -13,13 +13,13 @@ use kybern_client::transport::{Resource, Target, Transport, Write};
 use serde_json::Value;
 use std::time::Duration;
 
-/// Interval of the checks, as in Kubernetes.
+/// Interval between checks, as in Kubernetes.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 /// If this annotation is true, the server keeps the object's spec equal to its default.
 const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
-/// Users may change the nominal concurrency and the lendable share of this level.
+/// The name of the exempt priority level. Users may change its nominal concurrency and its lendable share.
 const EXEMPT: &str = "exempt";
 
 /// Restores modified default objects, and deletes obsolete defaults that an earlier version of the server created.
@@ -70,7 +70,7 @@ fn restoring_writes(kind: &Kind, defaults: &[Value]) -> Vec<(String, Write)> {
     snapshot.range("", None).filter_map(|(_, object)| pending_write(object)).collect()
 }
 
-/// Returns the corrected object; None when the stored one needs no change.
+/// Returns `stored` with its spec and auto-update annotation corrected, or `None` if it needs no change.
 fn corrected(def: &KindDef, default: &Value, mut stored: Value) -> Result<Option<Value>, Status> {
     let mandatory = is_mandatory(default["metadata"]["name"].as_str().unwrap_or_default());
     // An object without the annotation is auto-updated only if nobody has ever changed it.
@@ -105,7 +105,8 @@ mod tests {
     use kybern_api::kinds;
     use serde_json::json;
 
-    /// Applies `change` to the default object `name`, and returns the correction that the server would write.
+    /// Applies `change` to the default priority level called `name`, and returns the correction that the server would
+    /// write.
     fn restored(name: &str, change: impl Fn(&mut Value)) -> Option<Value> {
         let def = kinds::find(GROUP, "prioritylevelconfigurations").expect("a kind");
         let default = default_objects();

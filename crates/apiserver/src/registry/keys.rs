@@ -1,8 +1,8 @@
 //! Storage keys: `/registry/<group or core>/<plural>/[<namespace>/]<name>`.
 //!
-//! Each part of a key is terminated by `/`, so that one resource or namespace is never mistaken for a prefix of another
-//! (`pods` and `pods2`, groups `a` and `a.b`). Parts never contain `/`: `request/info` validates path segments, and the
-//! name rules validate names.
+//! Each part before the name ends in `/`, so that the prefix of one resource or namespace never matches another (`pods`
+//! and `pods2`, groups `a` and `a.b`). Parts never contain `/`: `request/info` validates path segments, and the name
+//! rules validate names.
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Creates the keys of a resource; `group` is empty for core.
+    /// Creates the key builder for a resource; `group` is empty for the core group.
     pub fn new(group: &str, plural: &str, namespaced: bool) -> Self {
         let group = if group.is_empty() { "core" } else { group };
         Self { prefix: Bytes::from(format!("/registry/{group}/{plural}/")), namespaced }
@@ -34,7 +34,7 @@ impl Keys {
         Bytes::from([&self.prefix, namespace.as_bytes(), separator.as_bytes(), name.as_bytes()].concat())
     }
 
-    /// Returns the key without the resource's prefix: `namespace/name`, or `name` in cluster scope.
+    /// Returns the key without the resource's prefix: `namespace/name`, or `name` for a cluster-scoped resource.
     pub fn suffix(&self, namespace: &str, name: &str) -> String {
         if self.namespaced { [namespace, "/", name].concat() } else { name.to_owned() }
     }
@@ -44,7 +44,8 @@ impl Keys {
         key.slice(self.prefix.len().min(key.len())..)
     }
 
-    /// Returns the prefix that the key suffixes of one namespace start with. It is empty for all namespaces.
+    /// Returns `namespace/`, which starts the key suffix of every object in that namespace. The result is empty if no
+    /// namespace is given or the resource is cluster-scoped.
     pub fn namespace(&self, namespace: Option<&str>) -> String {
         match namespace {
             Some(ns) if self.namespaced && !ns.is_empty() => format!("{ns}/"),

@@ -62,11 +62,12 @@ impl Resource {
     pub fn api_version(&self) -> String {
         self.def().api_version(self.served())
     }
-    /// Returns true if this is the stored form, so that stored bytes can be sent unchanged.
+    /// Returns true if objects are served in this version exactly as they are stored, so that the stored bytes can be
+    /// sent unchanged.
     pub fn is_stored_form(&self) -> bool {
         self.served().is_stored_form()
     }
-    /// Returns the object of a stored entry. Uses the cached object if it has the same revision, since its metadata is
+    /// Returns the object in a store entry. Uses the cached object if it has the same revision, since its metadata is
     /// already parsed.
     ///
     /// # Errors
@@ -132,7 +133,7 @@ impl Kinds {
         kinds
     }
 
-    /// Adds a kind. Its cache is filled when the reflector starts.
+    /// Adds a kind. Its cache is filled when the caches start to follow the store.
     pub fn add(&self, def: Arc<KindDef>) {
         let (group, plural) = def.storage_resource.clone().unwrap_or_else(|| (def.group.clone(), def.plural.clone()));
         let keys = Keys::new(&group, &plural, def.namespaced());
@@ -215,7 +216,7 @@ impl Kinds {
         kind.cache.close();
     }
 
-    /// Returns the resource of a request's path.
+    /// Returns the resource that a request's path refers to.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<Resource> {
         let table = self.table.load();
         let versions = table.by_group.get(group)?.get(plural)?;
@@ -248,7 +249,7 @@ impl Kinds {
         kind.map_or(0, |kind| kind.cache.changed_at())
     }
 
-    /// Returns the other groups and versions in which the same objects are served.
+    /// Returns the resources in other groups and versions that serve the same objects.
     pub(crate) fn equivalents(&self, resource: &Resource) -> Vec<Resource> {
         let table = self.table.load();
         let same_storage = table.all.iter().filter(|kind| Arc::ptr_eq(&kind.cache, &resource.kind.cache));
@@ -259,7 +260,7 @@ impl Kinds {
         versions.filter(is_other).collect()
     }
 
-    /// Returns all served kinds, in the order of the table.
+    /// Returns all served kinds, in the order in which they were added.
     pub fn all(&self) -> Vec<Arc<Kind>> {
         self.table.load().all.clone()
     }

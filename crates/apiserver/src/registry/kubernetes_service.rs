@@ -32,15 +32,15 @@ const ENDPOINT_SLICES: &str = "endpointslices";
 const PORT: u16 = 443;
 /// Seconds after which the lease of a dead server expires.
 const LEASE_TTL: u64 = 15;
-/// Interval between lease renewals, as in Kubernetes. Each renewal is a synced write on every server.
+/// Interval between lease renewals, as in Kubernetes. Each renewal costs a synced disk write on every server.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// Delay before modified endpoints are restored, as in Kubernetes. It keeps two Kybern versions that disagree from
-/// overwriting each other continuously.
+/// Delay before modified endpoints are restored, as in Kubernetes. It keeps servers that run different Kybern versions
+/// from continuously overwriting each other's endpoints.
 const REPAIR_DELAY: Duration = Duration::from_secs(10);
 /// Delay before a retry after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Maintains the system's objects, the Service and this server's lease until the server drains.
+/// Maintains the system objects, the Service and this server's lease until the server starts to shut down.
 pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
     let drain = server.tasks.drain.clone();
     let renew_lease = async {
@@ -72,9 +72,9 @@ pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
     }
 }
 
-/// Maintains the system's objects, and writes the endpoints of the live servers, now and after each change.
+/// Maintains the system objects, and writes the endpoints of the live servers, now and after each change.
 async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), Error> {
-    // Until the server has recovered, every object seems to be missing.
+    // Until the server has caught up with the cluster after its start, every object seems to be missing.
     let recovered = server.storage.recovery.wait().await;
     recovered.map_err(|source| Error::Bootstrap { object_name: "the system's objects".to_owned(), source })?;
     let store = &server.storage.store;
@@ -98,7 +98,7 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
             last_live = live;
         }
         tokio::select! {
-            // Renewals are events too, but change nothing.
+            // Lease renewals also trigger this watch, but leave the set of live servers unchanged.
             changed = next_change(&mut lease_watches) => drop(changed?),
             deleted = objects.wait_for_deletion() => {
                 deleted?;
@@ -216,7 +216,7 @@ fn endpoints(addresses: &[SocketAddr]) -> Value {
         .into_iter()
         .map(|(port, ips)| json!({"addresses": ips, "ports": [{"name": "https", "port": port, "protocol": "TCP"}]}))
         .collect();
-    // Disables mirroring, since the slice is written here as well.
+    // Disable EndpointSlice mirroring, since this module writes the slice itself.
     let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
     json!({
         "apiVersion": "v1", "kind": "Endpoints",

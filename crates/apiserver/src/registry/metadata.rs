@@ -5,12 +5,12 @@ use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
 use serde_json::{Map, Value, json};
 
-/// Finalizer of a foreground deletion.
+/// The finalizer for foreground deletion.
 pub const FOREGROUND: &str = "foregroundDeletion";
-/// Finalizer of a deletion that orphans dependents.
+/// The finalizer for a deletion that orphans dependents.
 pub const ORPHAN: &str = "orphan";
 
-/// Returns a tree's metadata. Absent or malformed metadata is replaced with an empty object.
+/// Returns the metadata in an object's JSON tree. Absent or malformed metadata is replaced with an empty object.
 pub fn fields_mut(tree: &mut Value) -> &mut Map<String, Value> {
     coerce_to_object(coerce_to_object(tree).entry("metadata").or_insert(Value::Null))
 }
@@ -71,8 +71,8 @@ pub fn fill_system_fields(tree: &mut Value, uid: String, now: jiff::Timestamp, t
     }
 }
 
-/// Restores the fields that an update cannot change. [`match_object`] has already compared the names. A newly added
-/// deletion timestamp or a different grace period is left in place, so that validation rejects it.
+/// Restores the fields that an update cannot change. [`check_name_and_set_namespace`] has already checked the name. A
+/// newly added deletion timestamp or a different grace period is left in place, so that validation rejects it.
 pub fn keep_system_fields(tree: &mut Value, old: &Value) {
     let is_deleting = is_deleting(old);
     let (meta, old_meta) = (fields_mut(tree), &old["metadata"]);
@@ -109,7 +109,7 @@ pub fn time(at: jiff::Timestamp) -> String {
     kybern_api::meta::time::rfc3339(at)
 }
 
-/// Checks that the body names the object of the URL, and sets its namespace.
+/// Checks that the name and namespace in the body match the URL, and sets the body's namespace.
 ///
 /// # Errors
 /// 400 with Kubernetes' messages when the body names another object or has no name.
@@ -170,7 +170,7 @@ pub fn check_new_uid(def: &KindDef, body: &Value, name: &str) -> Result<(), Stat
     }
 }
 
-/// Returns the finalizers after a deletion with this policy; None without a policy.
+/// Returns the object's finalizers after a deletion with this propagation policy, or `None` if there is no policy.
 pub fn finalizers_for(policy: Option<&str>, tree: &Value) -> Option<Vec<String>> {
     let policy_finalizer = match policy? {
         "Foreground" => Some(FOREGROUND),

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// Maximum number of attempts to generate a unique name.
 pub const MAX_ATTEMPTS: usize = 8;
-/// Maximum length of a prefix in bytes, so that prefix and suffix fit into a label.
+/// Maximum length of the `generateName` prefix in bytes, so that the prefix and the random suffix fit into a DNS label.
 const MAX_PREFIX_LENGTH: usize = 58;
 
 /// The origin of a new object's name.
@@ -40,7 +40,7 @@ pub fn assign_name(def: &KindDef, tree: &mut Value, ids: &dyn IdGenerator) -> Re
     Ok(NameOrigin::Generated)
 }
 
-/// Generates another name from the prefix.
+/// Generates a new name from `metadata.generateName` and sets it on the object.
 pub fn generate(tree: &mut Value, ids: &dyn IdGenerator) {
     let name = format!("{}{}", truncate(metadata::text(tree, "generateName")), ids.name_suffix());
     metadata::fields_mut(tree).insert("name".into(), name.into());
@@ -51,9 +51,9 @@ fn truncate(prefix: &str) -> &str {
     &prefix[..prefix.floor_char_boundary(MAX_PREFIX_LENGTH)]
 }
 
-/// Replaces the generated name in a Forbidden error with its prefix, as Kubernetes does. Repeated attempts then produce
-/// the same message, and thus one Event with a count instead of many Events. Admission itself sees the full name, since
-/// a node's permissions depend on it.
+/// Replaces the generated name in a Forbidden error with its `generateName` prefix, as Kubernetes does. Repeated
+/// attempts then produce the same message, and thus one Event with a count instead of many Events. Admission itself
+/// sees the full name, since a node's permissions depend on it.
 pub fn without_suffix(mut status: Status, prefix: &str) -> Status {
     if status.reason == Reason::Forbidden
         && let Some(details) = status.details.as_mut().filter(|d| d.name.starts_with(truncate(prefix)))

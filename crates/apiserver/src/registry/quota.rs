@@ -1,12 +1,13 @@
 //! Quota usage, charged in the object's own transaction.
 //!
-//! Each limit of a quota has a counter key. A write adds the object's new usage to the counters and subtracts
-//! its former usage. The state machine checks the limit when it applies the transaction, so writers on any
-//! number of servers share the remaining quota exactly, without guard conflicts.
+//! Each limit in a quota has a counter in the store. A write adds the object's new usage to the counters and subtracts
+//! its former usage. The store's state machine checks the limit when it applies the transaction, so writers on any
+//! number of servers share the remaining quota exactly, and never have to retry because of each other.
 //!
-//! The counter of a new quota, or of a new limit, starts at zero. So every write of a quota corrects its counters: it
-//! adds the difference between the actual usage and the counters, both read from one snapshot. Concurrent charges
-//! change usage and counters alike, and the guard on the quota's revision prevents two simultaneous corrections.
+//! The counter for a new quota or a new limit starts at zero, even if objects already exist. So every write to a quota
+//! corrects its counters: it adds the difference between the actual usage and the counters, both read from one
+//! snapshot. Concurrent charges change usage and counters alike, and the guard on the quota's revision prevents two
+//! simultaneous corrections.
 
 use crate::registry::kinds::Kind;
 use crate::registry::quota_cache::decode_tree;
@@ -28,7 +29,7 @@ use std::sync::Arc;
 const PLUGIN: &str = "ResourceQuota";
 const QUOTAS: &str = "resourcequotas";
 
-/// Returns the prefix of a quota's counters. They lie outside `/registry/`, since they are not objects.
+/// Returns the key prefix for a quota's counters. They are stored outside `/registry/`, since they are not objects.
 fn counter_prefix(namespace: &str, quota: &Quota) -> String {
     format!("/quota/{namespace}/{}/", quota.uid)
 }
@@ -54,7 +55,7 @@ pub struct QuotaDelta {
 }
 
 impl QuotaDelta {
-    /// Returns the charges of a change from `old` to `new`; either may be None.
+    /// Returns the charges for a change from `old` to `new`; either may be None.
     ///
     /// # Errors
     /// When a stored quota cannot be read.
@@ -74,7 +75,7 @@ impl QuotaDelta {
             return Ok(quota_delta);
         }
         let Some(quotas) = server.storage.kinds.resource("", QUOTAS) else { return Ok(quota_delta) };
-        // Reads from the store: the caches may not yet have a quota whose creation this server has just
+        // Read from the store, because the caches may not yet have a quota whose creation this server has just
         // confirmed.
         for entry in entries_in_namespace(server.storage.store.view().as_ref(), &quotas, namespace) {
             quota_delta.add_quota(def, namespace, server.storage.quota_cache.read(&quotas, &entry)?, new, old);
@@ -117,7 +118,7 @@ impl QuotaDelta {
         self.changes.iter().map(add).chain(self.own_counters.iter().cloned())
     }
 
-    /// Checks against this server's counters that every quota has room for the charges.
+    /// Checks that every quota has room for the charges, according to this server's copy of the counters.
     ///
     /// # Errors
     /// 403 with the first exceeded quota and its requested, used and limited amounts.
@@ -134,7 +135,7 @@ impl QuotaDelta {
         }
     }
 
-    /// Returns the error for when the operation at `index` of [`QuotaDelta::ops`] exceeded its limit.
+    /// Returns the error to report when the operation at `index` in [`QuotaDelta::ops`] has exceeded its limit.
     pub fn exceeded_status(&self, storage: &Storage, index: usize, def: &KindDef, name: &str) -> Status {
         match self.changes.get(index) {
             Some(change) => self.exceeded(storage.store.view().as_ref(), change, def, name),
@@ -142,8 +143,8 @@ impl QuotaDelta {
         }
     }
 
-    /// Returns the error for the quota of `change`. It lists the limit of `change` and every other exceeded limit of
-    /// that quota.
+    /// Returns the error for the quota that `change` exceeds. It lists the limit that `change` is charged against, and
+    /// every other exceeded limit in that quota.
     fn exceeded(&self, view: &dyn View, change: &CounterChange, def: &KindDef, name: &str) -> Status {
         let quota = &self.quotas[change.quota_index];
         let is_over_limit = |c: &&CounterChange| {

@@ -19,7 +19,7 @@ impl QuotaCache {
     /// Maximum number of entries; few clusters reach it. A full cache is cleared.
     const MAX_ENTRIES: usize = 4096;
 
-    /// Returns the quota of a stored entry.
+    /// Returns the parsed quota for a store entry.
     ///
     /// # Errors
     /// 500 if it cannot be decoded.

@@ -39,7 +39,7 @@ pub(super) enum ValueRange {
     Ports(u16, u16),
 }
 
-/// A range that is open for allocation, and a guard that checks that it is still open at commit.
+/// A range that is open for allocation, and a guard that checks that it is still open when the transaction commits.
 pub(super) type OpenRange = (ValueRange, Option<Guard>);
 
 impl ValueRange {
@@ -52,8 +52,7 @@ impl ValueRange {
         }
     }
 
-    /// Returns the size of the lower part of a range, which is reserved for values that are requested
-    /// explicitly.
+    /// Returns the size of the lower part of the range, which is reserved for explicitly requested values.
     pub(super) fn reserved(self) -> u64 {
         let size = self.size();
         match self {

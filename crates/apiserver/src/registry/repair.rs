@@ -1,9 +1,9 @@
 //! Repairs the allocations of services: addresses (IPAddress objects) and node ports.
 //!
-//! Both are allocated and released in the transaction of the Service itself, so normal operation leaks nothing.
-//! But users can delete and write IPAddresses, and a store may be restored from a backup. The leader checks everything
-//! when its term begins, and from then on each IPAddress that changes. Every repair is guarded by the revisions that it
-//! is based on.
+//! Both are allocated and released in the Service's own transaction, so normal operation leaks nothing. But users can
+//! delete and write IPAddresses, and a store may be restored from a backup. The leader checks all allocations when its
+//! term begins, and afterwards checks each IPAddress that changes. Every repair is guarded by the revisions that it is
+//! based on.
 
 use crate::error::{from_store_error, retry_later};
 use crate::registry::allocator::{NODE_PORTS_PREFIX, Owner};
@@ -32,7 +32,7 @@ const BATCH_SIZE: usize = 64;
 /// The source component of the Events that repairs emit.
 const COMPONENT: &str = "ipallocator-repair-controller";
 
-/// Runs repairs while this server leads.
+/// Runs repairs whenever this server is the leader.
 pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
     let mut leadership = server.storage.store.leadership();
     while let Ok(term) = leadership.wait_for(|l| l.leading).await.map(|l| l.term) {
@@ -205,7 +205,7 @@ impl Repair<'_> {
 /// The problem with an address or port of a Service.
 #[derive(Debug, Clone, Copy)]
 enum AllocationError {
-    /// The value was not allocated, so another Service could have taken it.
+    /// The Service uses the value, but no allocation was recorded, so another Service could have taken it.
     NotAllocated,
     OutOfRange,
     AlreadyAllocated,
@@ -250,8 +250,8 @@ fn owner_and_requests<'a>(kind: &'a Kind, entry: &KeyValue) -> Option<(Owner<'a>
     Some((Owner::of(&kind.def, &tree), kind.def.strategy.allocation_requests(&tree)))
 }
 
-/// Returns the namespace and name of the Service that owns an address or port. None means that another
-/// component manages it.
+/// Returns the namespace and name of the Service that owns an address or port. Returns `None` if another component
+/// manages the address.
 fn owning_service(entry: &KeyValue) -> Option<[String; 2]> {
     if entry.key.starts_with(NODE_PORTS_PREFIX.as_bytes()) {
         let (namespace, name) = std::str::from_utf8(&entry.value).ok()?.split_once('/')?;

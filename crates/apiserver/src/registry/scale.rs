@@ -28,7 +28,7 @@ pub(crate) fn set_at(obj: &mut Value, path: &str, value: Value) {
     *target = value;
 }
 
-/// Rejects a negative number of replicas for the object `name`.
+/// Rejects a negative number of replicas for the object called `name`.
 pub(crate) fn validate_replicas(name: &str, replicas: i64) -> Result<(), Status> {
     if replicas >= 0 {
         return Ok(());
@@ -66,7 +66,7 @@ pub(crate) fn scale_from_tree(def: &KindDef, tree: &Value) -> Result<Value, Stat
     }))
 }
 
-/// Copies the replicas of an admitted Scale to the object.
+/// Copies the replica count from a Scale that has passed admission to the object.
 pub(crate) fn set_replicas(def: &KindDef, obj: &mut Value, scale: &Value) -> Result<(), Status> {
     let replicas = tree::int(scale, "spec.replicas").unwrap_or(0);
     validate_replicas(metadata::text(scale, "name"), replicas)?;

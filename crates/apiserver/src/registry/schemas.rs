@@ -31,7 +31,7 @@ pub(crate) fn api_version_of(sub: &Subresource) -> String {
     if sub.group.is_empty() { sub.version.to_string() } else { format!("{}/{}", sub.group, sub.version) }
 }
 
-/// Returns the OpenAPI name of a kind's definition.
+/// Returns the name of a built-in kind's OpenAPI definition, such as `io.k8s.api.core.v1.Binding`.
 pub(crate) fn definition_of(group: &str, version: &str, kind: &str) -> String {
     let group = match group.split('.').next().unwrap_or_default() {
         "" => "core",

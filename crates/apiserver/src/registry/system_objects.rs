@@ -1,5 +1,5 @@
-//! Recreates deleted system objects immediately, for example after a namespace was emptied. Every server watches them,
-//! and the first server to create an object wins.
+//! Recreates the objects that every cluster must have as soon as they are deleted, for example after a namespace was
+//! emptied. Every server watches them, and the first server to create an object wins.
 
 use crate::error::Error;
 use crate::registry::bootstrap::ensure;
@@ -16,7 +16,7 @@ use kybern_raftstore::store::{Error as StoreError, Store, Watch};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// One object, and its key in the store.
+/// A system object and its key in the store.
 struct SystemObject {
     resource: Resource,
     namespace: String,
@@ -49,7 +49,7 @@ impl SystemObject {
     }
 }
 
-/// The objects, and the watches that report their deletion.
+/// The system objects, and the watches that report their deletion.
 pub(super) struct SystemObjects {
     objects: Vec<SystemObject>,
     watches: Vec<Box<dyn Watch>>,

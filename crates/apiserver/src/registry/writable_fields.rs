@@ -72,8 +72,8 @@ pub fn reset_fields(def: &KindDef, subresource: &str, obj: &mut Value, old: &Val
     }
 }
 
-/// Removes the metadata fields that the status subresource cannot change from an apply configuration for that
-/// subresource, so that its manager does not take ownership of them.
+/// In an apply configuration for the status subresource, removes the metadata fields that this subresource cannot
+/// change, so that the manager does not take ownership of them.
 pub fn remove_read_only_metadata(def: &KindDef, subresource: &str, config: &mut Value) {
     if let Some(metadata) = config.get_mut("metadata").filter(|_| subresource == "status") {
         def.strategy.metadata_kept_by_status().iter().for_each(|key| drop(tree::remove(metadata, key)));

@@ -1,10 +1,11 @@
 //! Creates, updates and deletes objects of any kind.
 //!
-//! A create or update has these steps: system metadata, isolation of status and spec, managed fields, mutating
-//! admission, the kind's strategy (prepare, validate), validating admission, generation, commit. Managed fields come
-//! before admission, because no manager owns the fields that the server sets. Webhooks and policies may return any
-//! object, so the first two steps are repeated if they changed it. After a conflict, an update runs again with the
-//! newest object, unless the client specified a resource version.
+//! A create or update has these steps: set the system metadata, reset the fields that the request may not change (such
+//! as the status), update the managed fields, run mutating admission, run the kind's strategy (prepare, validate), run
+//! validating admission, update the generation, and commit. Managed fields come before admission, because no manager
+//! owns the fields that the server sets. Webhooks and policies may return any object, so the first two steps are
+//! repeated if they changed it. After a conflict, an update runs again with the newest object, unless the client
+//! specified a resource version.
 
 use crate::access::external_calls::ExternalCalls;
 use crate::admission::pipeline::AdmissionPipeline;
@@ -49,7 +50,7 @@ pub struct WrittenObject {
     pub outcome: WriteOutcome,
 }
 
-/// A stored object, as bytes and as a tree.
+/// A stored object, as bytes and as a JSON tree.
 #[derive(Debug)]
 pub struct StoredObject {
     /// The object.
@@ -58,10 +59,10 @@ pub struct StoredObject {
     pub tree: Value,
 }
 
-/// Returns the new state of an object. Its argument is the stored object, or `None` if there is none.
+/// A function that computes the new state of an object. Its argument is the stored object, or `None` if there is none.
 pub type UpdateFn<'a> = dyn FnMut(Option<&StoredObject>) -> Result<Value, Status> + Send + 'a;
 
-/// Maximum number of attempts to update an object. Each attempt uses its newest state.
+/// Maximum number of attempts to update an object. Each attempt uses the object's newest state.
 const MAX_UPDATE_ATTEMPTS: usize = 20;
 /// Maximum size of an object including its managed fields, in bytes. The rest of the transaction limit is left for
 /// keys.
@@ -113,7 +114,7 @@ impl ObjectWriter<'_> {
         }
     }
 
-    /// Sets the fields of a new object that clients do not set.
+    /// Sets the fields that the server, not the client, determines for a new object.
     fn set_system_fields(&self, obj: &mut Value, uid: String) {
         let def = self.resource.def();
         metadata::fill_system_fields(obj, uid, self.auth.now, def.strategy.tracks_generation(def));
@@ -148,7 +149,8 @@ impl ObjectWriter<'_> {
         Err(names::no_unique_name(def, metadata::text(obj, "name")))
     }
 
-    /// Proposes a new object. Returns `None` if the name is already in use. After a commit, `obj` may be null.
+    /// Tries to commit a new object. Returns `None` if the name is already in use. After a successful commit, `obj` may
+    /// be null, because its tree is freed early.
     async fn propose_new(&self, obj: &mut Value) -> Result<Option<WrittenObject>, Status> {
         let name = metadata::text(obj, "name").to_owned();
         let key = self.key(&name);
@@ -168,8 +170,8 @@ impl ObjectWriter<'_> {
             let (mut encoded, unconverted) = (self.encode_within_limit(obj).await?, self.encode_unconverted(obj));
             let meta = std::mem::take(&mut encoded.head);
             // A tree is much cheaper to free now than after the commit, when it has left the CPU cache. If the commit
-            // fails, the tree is rebuilt from its bytes. That does not work for a custom resource, whose bytes may be
-            // in another version.
+            // fails, the tree is rebuilt from its bytes. A custom resource cannot be rebuilt this way, because its
+            // bytes may be in another version.
             let can_drop_tree = allocations.allocates_nothing() && !self.resource.def().is_custom();
             let tree_bytes = can_drop_tree.then(|| encoded.bytes.clone());
             if can_drop_tree {
@@ -239,7 +241,7 @@ impl ObjectWriter<'_> {
                 // Permission to update or patch an object does not include permission to create it.
                 let create = Verb::Create.as_str().into();
                 self.server.access.check_access(&Attributes { verb: create, ..self.auth.attributes.clone() }).await?;
-                // A new object cannot have a resource version as precondition.
+                // A resource version precondition does not apply to a new object.
                 metadata::fields_mut(&mut obj).remove("resourceVersion");
                 return self.create(obj).await;
             };
@@ -310,8 +312,8 @@ impl ObjectWriter<'_> {
     /// Proposes a new state of a stored object. `has_revision_precondition` means that the client specified a resource
     /// version, so a conflict is returned to the client instead of being retried.
     ///
-    /// Trees are dropped as early as possible: a tree takes ten times the memory of its text, and many writes may
-    /// wait for the store at the same time.
+    /// JSON trees are dropped as early as possible: a tree takes ten times as much memory as its text, and many writes
+    /// may wait for the store at the same time.
     pub(crate) async fn commit_update(
         &self,
         mut obj: Value,
@@ -361,8 +363,8 @@ impl ObjectWriter<'_> {
         }
     }
 
-    /// Proposes the deletion of a stored object. `final_state` is its last state if that differs from the stored
-    /// object.
+    /// Proposes the deletion of a stored object. `final_state` is the object's state after the update that completed
+    /// the deletion, if there was such an update.
     pub(super) async fn commit_delete(
         &self,
         final_state: Option<Value>,
@@ -391,8 +393,8 @@ impl ObjectWriter<'_> {
         (self.resource.def(), self.namespace)
     }
 
-    /// Returns the quota usage of a write. If a quota seems to be exceeded, it is checked again with the latest
-    /// state, because another server may just have released some usage.
+    /// Returns the changes in quota usage that a write causes. If a quota seems to be exceeded, it is checked again
+    /// with the latest state, because another server may just have released some usage.
     async fn quota_delta(
         &self,
         name: &str,
@@ -540,7 +542,7 @@ impl ObjectWriter<'_> {
     }
 
     /// Serialises an object for the store. If it would be too large, its managed fields are dropped, since they can be
-    /// as large as the rest. An apply needs them, so it fails instead, as in Kubernetes.
+    /// as large as the rest of the object. An apply needs them, so an oversized apply fails instead, as in Kubernetes.
     async fn encode_within_limit(&self, obj: &mut Value) -> Result<Encoded, Status> {
         let encoded = self.encode(obj).await?;
         let is_too_large = encoded.bytes.len() > MAX_BYTES_WITH_MANAGED_FIELDS && !self.options.applied;
@@ -586,7 +588,7 @@ fn rebuild_tree(bytes: &[u8]) -> Result<Value, Status> {
 }
 
 /// Appends the quota operations to the allocation operations. Also returns the lowest `GuardFailed` index that refers
-/// to a quota operation: the guards, the object's operation and the allocations come before it.
+/// to a quota operation. That index counts the guards first, then the object's own operation, and then the allocations.
 fn append_charges(charges: &quota::QuotaDelta, guards: &[Guard], mut ops: Vec<Op>) -> (usize, Vec<Op>) {
     let first_quota_index = guards.len() + 1 + ops.len();
     ops.extend(charges.ops());

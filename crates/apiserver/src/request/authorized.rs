@@ -1,5 +1,5 @@
-//! Authorised requests. Only `authorize` creates an [`AuthorizedRequest`], and verbs take it by value, so code that
-//! skips authorisation does not compile.
+//! Authorised requests. Only `authorize` creates an [`AuthorizedRequest`], and the verb handlers take one by value, so
+//! code that skips authorisation does not compile.
 
 use crate::access::Access;
 use crate::audit::{AuditDetails, AuditRecord, Level};
@@ -16,14 +16,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The sender of a request, as its listener identified it.
+/// The sender of a request, as identified by the listener that received it.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
     /// The authenticated user.
     pub user: UserInfo,
     /// User-Agent, or the component's name.
     pub user_agent: String,
-    /// The writer's leader term. Writes are rejected once that term has ended. 0 disables the check.
+    /// The leader term in which the caller writes. Writes are rejected once that term has ended. 0 disables the check.
     pub term: u64,
     /// See [`AuthorizedRequest::in_process`].
     pub in_process: bool,
@@ -44,13 +44,13 @@ pub struct AuthorizedRequest {
     pub subpath: String,
     /// User-Agent, or the component's name.
     pub user_agent: String,
-    /// The writer's leader term, or 0.
+    /// The leader term in which the caller writes, or 0 if its writes are not tied to a term.
     pub term: u64,
     /// The time of the authorisation, used for all writes of the request.
     pub now: jiff::Timestamp,
-    /// True for an in-process request, and for a node agent's watch. Such a watch is notified of every change
-    /// immediately. Custom resources that only a webhook can convert are returned as stored: components only read their
-    /// metadata, and so keep working while a webhook is down.
+    /// True for an in-process request, and for a node agent's watch. This has two effects. A watch is notified of every
+    /// change immediately. And custom resources that only a webhook can convert are returned as stored: components only
+    /// read their metadata, and so keep working while a webhook is down.
     pub in_process: bool,
     is_namespace_object: bool,
     feedback: Feedback,
@@ -58,7 +58,8 @@ pub struct AuthorizedRequest {
     _private: Private,
 }
 
-/// Warnings and durations that are collected for the listener while a request is handled. Clones share them.
+/// The warnings and the webhook time that are collected while a request is handled. The listener reports them
+/// afterwards. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct Feedback(Arc<FeedbackState>);
 
@@ -117,7 +118,7 @@ impl AuthorizedRequest {
         self.audit.set_object(object);
     }
 
-    /// Returns the warnings and durations, which the listener reads after the request.
+    /// Returns the warnings and the webhook time, which the listener reads after the request.
     pub fn feedback(&self) -> Feedback {
         self.feedback.clone()
     }
@@ -136,7 +137,8 @@ impl AuthorizedRequest {
 /// Authorises a request, and adds the decision to its audit record.
 ///
 /// # Errors
-/// 403; 500 ServerTimeout before the server has recovered.
+/// 403 if the request is denied; 500 ServerTimeout if the server has just started and not yet caught up with its
+/// cluster.
 pub(super) async fn authorize(
     access: &Access,
     clock: &dyn Clock,

@@ -1,5 +1,5 @@
-//! Reads bearer tokens from `Authorization`, or from the subprotocols of a WebSocket, the only place where
-//! browsers can put them.
+//! Reads bearer tokens from the `Authorization` header, or from the subprotocols of a WebSocket. Browsers cannot set
+//! other headers on a WebSocket request.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -10,7 +10,7 @@ use kybern_stream::negotiate::is_websocket;
 /// The prefix of a subprotocol that carries a token in URL-safe base64.
 const TOKEN_SUBPROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Returns the token of the `Authorization` header.
+/// Returns the token in the `Authorization` header.
 pub(crate) fn from_header(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;
@@ -27,8 +27,8 @@ fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     values.flat_map(|v| v.split(',')).map(str::trim)
 }
 
-/// Removes the token from the subprotocols, so that it is neither returned to the client nor forwarded to a
-/// pod.
+/// Returns the token in the subprotocols and removes it from them, so that it is neither sent back to the client nor
+/// forwarded to a pod.
 ///
 /// # Errors
 /// The reason for a 401.
@@ -40,7 +40,7 @@ pub(crate) fn take_subprotocol(headers: &mut HeaderMap) -> Result<Option<String>
     }
     let token = match tokens[..] {
         _ if !is_websocket(headers) => Ok(None),
-        // The response must name one of the other subprotocols.
+        // The response must name a subprotocol, and that cannot be the one with the token.
         _ if others.is_empty() => Err("missing additional subprotocol"),
         [subprotocol] => decode(subprotocol),
         _ => Err("the subprotocols contain several tokens"),

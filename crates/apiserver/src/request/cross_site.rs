@@ -10,7 +10,7 @@ use http::{Method, Version, header};
 
 /// The prefix of every browser's user agent.
 const BROWSER_AGENT_PREFIX: &str = "Mozilla/";
-/// Headers that proxies add. Pages cannot set them.
+/// Headers that proxies add. Web pages cannot set them.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
 /// Returns the client's certificate chain, or an empty chain for a cross-site request.
@@ -23,8 +23,8 @@ pub(crate) fn trusted_chain(request: &Parts) -> &[Vec<u8>] {
     &[]
 }
 
-/// Returns true if a browser sent this request on behalf of a page of another site. Following a link to this server is
-/// allowed, because it only displays something.
+/// Returns true if a browser sent this request on behalf of a page from another site. Following a link to this server
+/// does not count, because the browser only displays the response.
 fn is_cross_site(request: &Parts) -> bool {
     if is_from_proxy(request) {
         return false;
@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn certificates_are_trusted_for_http1_proxies_that_forward_origin() {
-        // A proxy that only forwards what the browser of a web application has sent.
+        // A simple proxy that forwards the headers of a browser's request to a web application, and adds none of its
+        // own.
         let mut forwarded = request("POST", "user-agent: Mozilla/5.0; origin: http://app.example");
         assert!(trusted_chain(&forwarded).is_empty());
         for version in [Version::HTTP_10, Version::HTTP_11] {

@@ -11,11 +11,11 @@ use kybern_client::transport::Resource;
 /// The verb of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Verb {
-    /// GET of an item.
+    /// GET on a single object.
     Get,
-    /// GET of a collection.
+    /// GET on a collection.
     List,
-    /// GET of a collection with `watch=true`.
+    /// GET on a collection with `watch=true`.
     Watch,
     /// POST.
     Create,
@@ -23,9 +23,9 @@ pub enum Verb {
     Update,
     /// PATCH.
     Patch,
-    /// DELETE of an item.
+    /// DELETE on a single object.
     Delete,
-    /// DELETE of a collection.
+    /// DELETE on a collection.
     DeleteCollection,
     /// Any other method; no resource serves it.
     Other,
@@ -62,7 +62,7 @@ impl Verb {
         }
     }
 
-    /// True when the verb changes something.
+    /// True if the verb writes.
     pub fn is_mutating(self) -> bool {
         !matches!(self, Self::Get | Self::List | Self::Watch | Self::Other)
     }
@@ -98,7 +98,7 @@ impl RequestInfo {
         Ok(parts.into_info(verb, query))
     }
 
-    /// Creates the request info of an in-process request, which has no URL path.
+    /// Creates the request info for an in-process request, which has no URL path.
     pub(crate) fn for_resource(
         verb: Verb,
         resource: &Resource,
@@ -148,9 +148,9 @@ fn is_namespace_object(a: &Attributes) -> bool {
     a.group.is_empty() && a.resource == NAMESPACES && a.namespace == a.name
 }
 
-/// The path segment that scopes the rest to one namespace.
+/// The path segment that precedes a namespace's name.
 const NAMESPACES: &str = "namespaces";
-/// Subresources of a namespace object; any other segment after its name is a resource inside it.
+/// The subresources of a Namespace object. Any other segment after a namespace's name is a resource in that namespace.
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 #[derive(Debug, Default)]
@@ -252,7 +252,8 @@ fn rest_after(path: &str, part: &str) -> String {
     path[end..].to_owned()
 }
 
-/// Sets the field selector and the name consistently, so that a request selects only what it was authorised for.
+/// Sets the field selector and the name so that they agree, which ensures that a request selects only what it was
+/// authorised for.
 fn set_field_selector(attributes: &mut Attributes, client_selector: &str) {
     attributes.field_selector = client_selector.to_owned();
     if attributes.name.is_empty() {

@@ -4,11 +4,11 @@
 //! 2. Flow control, except for long-running requests
 //! 3. Authorization
 //! 4. Routing: finds the resource, the extension API server that serves it, or the handler of a non-resource path
-//! 5. The verb
+//! 5. The handler for the verb
 //!
-//! [`run_http`] serves HTTP requests and the calls of node agents, which the gRPC listener converts into HTTP requests.
-//! [`run_in_process`] serves components of this process and the watches of node agents. Their callers are already
-//! authenticated, so these requests start at step 3.
+//! [`run_http`] serves HTTP requests and calls from node agents, which the gRPC listener converts into HTTP requests.
+//! [`run_in_process`] serves components in this process and watches from node agents. Those callers are already
+//! authenticated, so their requests start at step 3.
 
 pub(crate) mod http_steps;
 
@@ -110,8 +110,8 @@ pub(crate) async fn run_http(
     }
 }
 
-/// Passes a request of a component in this process through the pipeline. Returns the output and the resource, which is
-/// None if an extension API server has served the request.
+/// Passes a request from a component in this process through the pipeline. Returns the output and the resource, which
+/// is None if an extension API server has served the request.
 ///
 /// # Errors
 /// The Status to return to the client.
@@ -164,7 +164,7 @@ async fn serve_resource(
     Ok(websocket::stream(server, Request::from_parts(parts, ()), headers, format, response.into_body()))
 }
 
-/// Runs the verb of a request, and adds the request and response objects to its audit record.
+/// Runs the handler for a request's verb, and adds the request and response objects to the audit record.
 ///
 /// # Errors
 /// The Status to return to the client.
@@ -195,8 +195,8 @@ async fn run_verb(
     Ok(output)
 }
 
-/// Runs the verb. After a write to an object that extends the API (such as a CustomResourceDefinition, webhook
-/// configuration or APIService), waits until the change has taken effect.
+/// Runs the handler for the verb. After a write to an object that extends the API (such as a CustomResourceDefinition,
+/// webhook configuration or APIService), waits until the change has taken effect.
 async fn dispatch_and_await_api_change(
     server: &ServerState,
     resource: &Resource,
@@ -214,7 +214,7 @@ async fn dispatch_and_await_api_change(
     Ok(output)
 }
 
-/// Starts the verb of a request.
+/// Selects the handler for a request's verb and returns its future.
 ///
 /// The future is boxed. The enclosing futures are moved several times for each request, and would otherwise all be as
 /// large as the largest verb's future.

@@ -51,7 +51,7 @@ impl Query {
         self.0.iter().find(|(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
-    /// Returns an optional boolean.
+    /// Like `flag`, but returns `None` if the parameter is absent.
     pub fn optional_flag(&self, key: &str) -> Option<bool> {
         self.contains(key).then(|| self.flag(key))
     }
@@ -68,7 +68,8 @@ impl Query {
     }
 }
 
-/// Returns 422 for an invalid field of an options kind, in the form `ListOptions.meta.k8s.io "" is invalid: ...`.
+/// Returns 422 for an invalid field in the options of a request. `kind` names the options, as in the message
+/// `ListOptions.meta.k8s.io "" is invalid: ...`.
 pub fn invalid_option(kind: &str, field: &str, reason: &str, message: String) -> Status {
     let cause = Cause { reason: reason.into(), message, field: field.into() };
     Status::invalid("meta.k8s.io", kind, "", vec![cause])

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub(crate) enum Route {
     /// An extension API server.
     Extension(Arc<RemoteApi>),
-    /// A resource of this server.
+    /// A resource that this server serves itself.
     Resource(Resource),
     /// A path that names no resource.
     Path,
@@ -34,8 +34,8 @@ pub(super) async fn route(server: &ServerState, auth: &AuthorizedRequest) -> Res
     find_resource(&server.storage, auth).await.map(Route::Resource)
 }
 
-/// Returns the resource of a request. If it is unknown, waits for the latest definitions and looks again, because it
-/// may just have been created through another server.
+/// Returns the requested resource. If it is unknown, waits for the latest CustomResourceDefinitions and looks again,
+/// because its definition may just have been created through another server.
 ///
 /// # Errors
 /// See [`resolve`].
@@ -49,7 +49,7 @@ async fn find_resource(storage: &Storage, auth: &AuthorizedRequest) -> Result<Re
     }
 }
 
-/// Returns the resource of a request.
+/// Looks up the requested resource among the kinds that are currently served.
 ///
 /// # Errors
 /// 404 if the resource is not served, 405 if it does not support the verb.

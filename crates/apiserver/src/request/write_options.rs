@@ -1,11 +1,11 @@
-//! The shared parameters of writes, and DeleteOptions.
+//! The query parameters that create, update and patch share, and DeleteOptions.
 
 use crate::request::query::{Query, invalid_option, unsupported_option};
 use kybern_api::codec::FieldValidation;
 use kybern_api::error::Status;
 use serde_json::Value;
 
-/// Options of create, update and patch.
+/// The options for create, update and patch.
 #[derive(Debug, Clone, Default)]
 pub struct WriteOptions {
     /// True for a dry run, which responds as usual but stores nothing.
@@ -16,7 +16,7 @@ pub struct WriteOptions {
     pub field_manager: String,
     /// True if the client set the `fieldManager` parameter.
     pub has_explicit_manager: bool,
-    /// Takes fields over from other managers (apply only).
+    /// True if an apply may take fields over from other managers; `None` if the parameter is absent.
     pub force: Option<bool>,
     /// True when a server-side apply has already resolved field ownership.
     pub applied: bool,
@@ -71,7 +71,7 @@ fn check_manager(manager: &str, kind: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns the part of a User-Agent before the first slash.
+/// Returns the default field manager: the part of the User-Agent before the first slash.
 fn default_manager(user_agent: &str) -> String {
     let name = user_agent.split('/').next().unwrap_or_default();
     let name: String = name.chars().filter(|c| !c.is_control()).take(MAX_MANAGER_LENGTH).collect();
@@ -86,15 +86,15 @@ fn parse_dry_run<'a>(values: impl Iterator<Item = &'a str>, kind: &str) -> Resul
     Ok(!values.is_empty())
 }
 
-/// The options of a deletion.
+/// The options for a deletion.
 #[derive(Debug, Clone, Default)]
 pub struct DeleteOptions {
     /// Grace period in seconds; None means the object's default.
     pub grace_period_seconds: Option<i64>,
     /// `Background`, `Foreground` or `Orphan`.
     pub propagation_policy: Option<String>,
-    /// True if the deprecated `orphanDependents` is explicitly false. The response is then 202 if the object still
-    /// exists.
+    /// True if the deprecated `orphanDependents` is explicitly false. The response is then 202 if the object is not
+    /// deleted immediately.
     pub returns_202_if_pending: bool,
     /// Precondition: the UID that the object must have.
     pub uid: Option<String>,
@@ -109,7 +109,7 @@ pub struct DeleteOptions {
 const DELETE_OPTIONS: &str = "DeleteOptions";
 
 impl DeleteOptions {
-    /// Parses DeleteOptions from the body or, when it is empty, from the parameters.
+    /// Parses DeleteOptions from the body or, if the body is empty, from the query parameters.
     ///
     /// # Errors
     /// 400 for a malformed body, 422 for an unsupported value.

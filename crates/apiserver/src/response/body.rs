@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Approximate size of a list's chunks. Fewer, larger writes halve the cost over HTTP/2.
+/// Approximate size of a list's chunks, in bytes. Fewer, larger writes halve the cost of sending a list over HTTP/2.
 pub const CHUNK_SIZE: usize = 192 << 10;
 /// Minimum size of compressed chunks.
 const MIN_GZIP_CHUNK: usize = 16 << 10;
@@ -24,17 +24,17 @@ const CHUNK_HEADROOM: usize = 16 << 10;
 /// A list of unknown size counts as long if it has more items than this.
 const LONG_LIST_ITEMS: usize = 100;
 
-/// Errors of wrapped bodies.
+/// The error type for wrapped bodies.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A response body.
 pub struct Body {
     kind: BodyKind,
-    /// True after a chunk was produced: the stream yields before the next one.
+    /// True after a chunk that was expensive to produce, so that the task yields before it produces the next one.
     must_yield: bool,
     /// When dropped, reports the response as complete to the audit log.
     _record: Option<Box<AuditRecord>>,
-    /// Releases the request's seat when it is dropped.
+    /// Releases the request's flow control seat when it is dropped.
     _seat: Option<oneshot::Sender<()>>,
 }
 
@@ -96,12 +96,12 @@ impl Body {
         use http_body_util::BodyExt;
         Self::from_kind(BodyKind::Other(Box::pin(body.map_err(Into::into))))
     }
-    /// Attaches `record`, which reports the response as complete once it has been sent or aborted.
+    /// Attaches the audit record, which logs the response as complete once the body has been sent or aborted.
     pub(crate) fn with_audit_record(self, record: AuditRecord) -> Self {
         Self { _record: Some(Box::new(record)), ..self }
     }
-    /// Attaches the request's flow control seat. Sending a long response is most of the work, so the request keeps its
-    /// seat until the body has been sent, but no longer than `timeout`, since a client may stop reading.
+    /// Attaches the request's flow control seat. For a long response, sending is most of the work, so the request keeps
+    /// its seat until the body has been sent. It keeps it no longer than `timeout`, since a client may stop reading.
     pub(crate) fn with_seat(self, seat: Option<Seat>, timeout: Duration) -> Self {
         let is_long = match &self.kind {
             BodyKind::Items(items) => items.is_long(),
@@ -119,7 +119,7 @@ impl Body {
 
 const LIST_END: &[u8] = b"]}";
 
-/// Appends one item of a list.
+/// A function that appends one list item to a buffer.
 pub type WriteItem = Box<dyn Fn(&Object, &mut Vec<u8>) -> Result<(), Status> + Send + Sync>;
 
 /// A list as JSON: the header, the items separated by commas, and `]}`.
@@ -134,7 +134,7 @@ pub struct ListBody {
 }
 
 impl ListBody {
-    /// Creates a list that copies the stored bytes.
+    /// Creates a list that copies the stored bytes of each item without re-encoding them.
     pub fn stored(header: String, items: Vec<Object>) -> Self {
         let commas = items.len().saturating_sub(1);
         let total_bytes = header.len() + items.iter().map(|o| o.bytes.len()).sum::<usize>() + commas + LIST_END.len();
@@ -220,9 +220,9 @@ impl Iterator for ListBody {
 /// Compresses a stream of chunks.
 struct GzipStream {
     pieces: Box<dyn Iterator<Item = Result<Bytes, Status>> + Send>,
-    /// The remainder of the last chunk.
+    /// The part of the current input piece that has not been compressed yet.
     rest: Bytes,
-    /// None once the end has been written.
+    /// `None` once the gzip stream has been finished.
     encoder: Option<GzEncoder<Vec<u8>>>,
 }
 

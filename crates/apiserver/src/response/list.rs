@@ -35,7 +35,7 @@ pub fn render_json(resource: &Resource, page: ListPage, negotiated: &Negotiated,
     }
 }
 
-/// Returns a list body with `header` and the objects, which omit `kind` and `apiVersion`.
+/// Returns a list body with `header` and the objects, which are written without `kind` and `apiVersion`.
 fn object_list_body(resource: &Resource, header: String, items: Vec<Object>) -> ListBody {
     if resource.is_stored_form() {
         return ListBody::stored(header, items);
@@ -44,7 +44,7 @@ fn object_list_body(resource: &Resource, header: String, items: Vec<Object>) -> 
     ListBody::encoded(header, items, Box::new(move |o, out| write_item(&resource, o, out)))
 }
 
-/// Appends an object in the version of the resource, without kind and apiVersion.
+/// Appends an object in the requested version, without `kind` and `apiVersion`.
 pub(crate) fn write_item(resource: &Resource, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
     // Skip the prefix that holds `kind` and `apiVersion`, and write the opening brace again.
     let bytes = codec::render(resource.def(), resource.served(), object)?;
@@ -101,7 +101,7 @@ pub async fn render_protobuf(
     Ok(pieces)
 }
 
-/// Encodes each object in the requested version, or only its metadata.
+/// Encodes each object as JSON in the requested version, or only its metadata if `partial` is set.
 fn items_json(resource: &Resource, items: Vec<Object>, partial: Option<MetaVersion>) -> Result<Vec<Bytes>, Status> {
     if let Some(version) = partial {
         return items.iter().map(|o| partial::render(o, version)).collect();

@@ -19,9 +19,9 @@ use serde_json::Value;
 /// The output of a verb, before it is rendered for a listener.
 #[derive(Debug)]
 pub enum VerbOutput {
-    /// An object of the request's kind, and the HTTP code.
+    /// An object of the requested kind, and the HTTP status code.
     Object(Object, u16),
-    /// A JSON object of another kind (a Status, a Scale, a review) and its HTTP code.
+    /// A JSON object of another kind (a Status, a Scale, a review), and the HTTP status code.
     Tree(Value, u16),
     /// A collection.
     List(ListPage),

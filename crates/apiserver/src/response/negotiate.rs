@@ -50,7 +50,7 @@ pub enum Representation {
 }
 
 impl Representation {
-    /// Returns the number that identifies the representation in a `FrameKey`.
+    /// Returns the number that identifies the representation in a `FrameKey`, the cache key for encoded watch events.
     pub fn code(self) -> u8 {
         match self {
             Self::Object => 0,
@@ -62,7 +62,7 @@ impl Representation {
     }
 }
 
-/// The version of `meta.k8s.io` for tables and metadata; the versions differ only in name.
+/// The version of `meta.k8s.io` for Table and PartialObjectMetadata responses. The versions differ only in name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetaVersion {
     /// `v1`
@@ -96,7 +96,7 @@ pub struct Negotiated {
     pub media: MediaType,
     /// The representation.
     pub representation: Representation,
-    /// The version of a table or of metadata.
+    /// The version of `meta.k8s.io` for a Table or PartialObjectMetadata.
     pub meta: MetaVersion,
     /// True for indented output.
     pub pretty: bool,
@@ -120,19 +120,19 @@ impl Default for Negotiated {
 }
 
 const NOT_ACCEPTABLE_MESSAGE: &str = "only the following media types are accepted: application/json, application/yaml, application/vnd.kubernetes.protobuf";
-/// The message for kinds without protobuf messages.
+/// The 406 error message for kinds that have no protobuf encoding.
 pub(super) const NO_PROTOBUF: &str = "only the following media types are accepted: application/json, application/yaml";
 const META_GROUP: &str = "meta.k8s.io";
 
 /// The formats that an endpoint offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Offer {
-    /// Objects of a kind, also as tables or metadata.
+    /// Objects of one kind, which can also be sent as a Table or as PartialObjectMetadata.
     Objects {
-        /// True when the kind has protobuf messages.
+        /// True if the kind has a protobuf encoding.
         protobuf: bool,
     },
-    /// A document with a single representation: a Status or discovery.
+    /// A document that cannot be sent as a Table or as PartialObjectMetadata, such as a Status or a discovery document.
     Document,
     /// A document that is always JSON.
     Json,
@@ -165,7 +165,8 @@ const MEDIA_TYPES: [MediaType; 3] = [MediaType::Json, MediaType::Yaml, MediaType
 
 fn select_clause(accept: &str, offer: Offer) -> Option<Negotiated> {
     let mut clauses: Vec<Clause<'_>> = accept.split(',').map(Clause::new).collect();
-    // Kubernetes' router accepts only the wildcard `*/*`, so `application/*` counts only alongside a supported type.
+    // The only wildcard that Kubernetes' router accepts is `*/*`, so `application/*` counts only if the header also
+    // lists a supported type.
     if !clauses.iter().any(|c| c.media == "*/*" || c.is_supported_type()) {
         return None;
     }

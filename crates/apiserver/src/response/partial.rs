@@ -1,4 +1,4 @@
-//! PartialObjectMetadata: an object's metadata without the rest.
+//! Renders PartialObjectMetadata, which contains only an object's metadata.
 
 use crate::response::negotiate::MetaVersion;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ fn opening(version: MetaVersion) -> &'static str {
     }
 }
 
-/// Returns PartialObjectMetadata for an object that is not stored.
+/// Wraps metadata in a PartialObjectMetadata, for an object that is not stored, such as a Scale.
 pub fn from_metadata(metadata: &Value, version: MetaVersion) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": version.api_version(), "metadata": metadata})
 }
@@ -39,7 +39,7 @@ pub fn write(object: &Object, version: MetaVersion, out: &mut Vec<u8>) -> Result
     Ok(())
 }
 
-/// Appends the object as PartialObjectMetadata when the length of its metadata is known.
+/// Appends the object as PartialObjectMetadata. `length` is the size of its metadata's JSON, in bytes.
 pub fn write_with_length(object: &Object, length: usize, version: MetaVersion, out: &mut Vec<u8>) {
     out.extend_from_slice(opening(version).as_bytes());
     out.extend_from_slice(metadata_bytes(object).get(..length).unwrap_or_default());

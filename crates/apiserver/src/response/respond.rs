@@ -86,7 +86,8 @@ fn list_response(mut items: ListBody, negotiated: &Negotiated) -> Result<Respons
     Ok(gzip_response(StatusCode::OK, std::iter::once(Ok(first)).chain(items), negotiated))
 }
 
-/// Maximum size in bytes of a list's items for the audit log; larger lists are not rendered a second time.
+/// Maximum total size of a list's items, in bytes, for the list to be included in the audit log. Larger lists are not
+/// rendered a second time.
 const MAX_AUDITED_LIST: usize = 256 << 10;
 
 /// Returns a verb's output as JSON for the audit log, regardless of the client's format. Returns None for streams and
@@ -138,7 +139,7 @@ fn render_object(
     }
 }
 
-/// Returns a JSON document in the negotiated format.
+/// Converts a JSON document to the negotiated format and returns it as a response.
 ///
 /// # Errors
 /// 500 when it cannot be converted.
@@ -146,7 +147,8 @@ pub fn document_response(code: StatusCode, json: Bytes, negotiated: &Negotiated)
     Ok(chunked_response(code, vec![encode(json, negotiated)?], negotiated))
 }
 
-/// Returns a Status. Kubernetes ends its JSON with a line feed, and some clients compare the body of a Status exactly.
+/// Returns a response with a Status. Its JSON ends in a line feed as in Kubernetes, because some clients compare the
+/// body exactly.
 fn status_response(code: StatusCode, mut json: Vec<u8>, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
     if negotiated.media == MediaType::Json && !negotiated.pretty {
         json.push(b'\n');
@@ -154,7 +156,8 @@ fn status_response(code: StatusCode, mut json: Vec<u8>, negotiated: &Negotiated)
     document_response(code, json.into(), negotiated)
 }
 
-/// Returns a finished document, compressed when the client accepts it and the document is large enough.
+/// Returns a response with an already encoded document, compressed if the client accepts gzip and the document is large
+/// enough.
 fn chunked_response(code: StatusCode, pieces: Vec<Bytes>, negotiated: &Negotiated) -> Response<Body> {
     if negotiated.gzip && pieces.iter().map(Bytes::len).sum::<usize>() >= MIN_GZIP_SIZE {
         return gzip_response(code, pieces.into_iter().map(Ok), negotiated);

@@ -13,7 +13,7 @@ use kybern_api::table_cells::{EncodedCells, TableRow};
 use serde_json::{Value, json};
 use std::cell::OnceCell;
 
-/// Renders rows of one resource.
+/// Renders the table rows for one resource.
 #[derive(Debug, Clone)]
 pub struct TableWriter {
     /// The resource.
@@ -27,7 +27,7 @@ pub struct TableWriter {
 }
 
 impl TableWriter {
-    /// Returns the table of one object.
+    /// Returns a table with a single row for `object`.
     ///
     /// # Errors
     /// 500 when the stored object is not valid JSON.
@@ -85,7 +85,7 @@ impl TableWriter {
     }
 }
 
-/// Returns the table of a Scale, which is not stored and has no kind definition.
+/// Returns the table for a Scale, which is not stored and has no kind definition.
 pub fn scale_table(scale: &Value, include: IncludeObjectPolicy, now: jiff::Timestamp, version: MetaVersion) -> Value {
     let metadata = &scale["metadata"];
     let age = time::age_of(now, metadata.get("creationTimestamp"), "<unknown>");

@@ -1,4 +1,5 @@
-//! Watch streams: one JSON line or protobuf frame per event, built once and shared.
+//! Watch streams: one JSON line or protobuf frame per event. Each is encoded once and shared by all watches that use
+//! the same format.
 
 use crate::cache::window::FrameKey;
 use crate::cache::{Change, WatcherEvent};
@@ -17,14 +18,14 @@ use kybern_api::object::{EventType, Object};
 use serde_json::json;
 use std::sync::Arc;
 
-/// Flags of [`FrameKey::representation`], combined with [`Representation::code`].
+/// Flags in [`FrameKey::representation`], which are combined with [`Representation::code`].
 const PROTOBUF_FLAG: u8 = 1 << 6;
 const V1BETA1_FLAG: u8 = 1 << 7;
 
 /// Length of the size prefix of a protobuf frame, in bytes.
 const LENGTH_PREFIX_BYTES: usize = 4;
 
-/// Encodes the items of one watch.
+/// Encodes the events of one watch.
 pub struct WatchEncoder {
     resource: Resource,
     representation: Representation,
@@ -92,7 +93,8 @@ impl WatchEncoder {
     fn encode_object(&self, event_type: EventType, object: &Object) -> Result<Bytes, Status> {
         let body = match self.representation {
             Representation::Object if self.resource.is_stored_form() => {
-                // Fast path: copy the prefix and the stored bytes into the frame without re-encoding.
+                // Fast path: copy the `kind` and `apiVersion` prefix and the stored bytes into the frame without
+                // re-encoding.
                 let prefix = self.resource.served().prefix.as_bytes();
                 let rest = object.bytes.get(1..).unwrap_or_default();
                 return self.encode_frame(event_type.as_str(), &[prefix, rest]);
@@ -130,7 +132,7 @@ impl WatchEncoder {
         self.encode_frame("ERROR", &[&status.to_json()]).unwrap_or_default()
     }
 
-    /// Encodes an event whose object consists of pieces of JSON.
+    /// Encodes an event. Concatenating the pieces in `object` gives the JSON of its object.
     fn encode_frame(&self, event_type: &str, object: &[&[u8]]) -> Result<Bytes, Status> {
         match self.media {
             MediaType::Protobuf => protobuf_frame(event_type, &object.concat()),
@@ -195,7 +197,7 @@ impl StreamState {
         Self { watcher, encoder, items: Vec::new(), ended: false }
     }
 
-    /// Waits for items. None means that the watch has ended; `Err` holds the final ERROR frame.
+    /// Waits for the next events. `None` means that the watch has ended; `Err` holds the final ERROR frame.
     async fn next_items(&mut self) -> Option<Result<(), Bytes>> {
         while !self.ended {
             match self.watcher.next(&mut self.items).await {

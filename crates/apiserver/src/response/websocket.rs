@@ -1,4 +1,4 @@
-//! Streams over WebSocket, which browsers need: one message per event of a watch or chunk of a log.
+//! Sends streams over a WebSocket, which browsers need. Each watch event or log chunk becomes one message.
 
 use crate::audit::RecordSlot;
 use crate::response::body::Body;
@@ -29,8 +29,8 @@ pub(crate) fn stream<B>(
     let record = RecordSlot::default();
     let response = switching_protocols(headers, &record);
     let drain = server.tasks.drain.clone();
-    // Streams end when the server drains. A client that does not reply to the close message must not delay the
-    // shutdown.
+    // Streams end when the server starts to shut down. A client that does not reply to the close message must not delay
+    // the shutdown.
     let close_deadline = async move {
         drain.cancelled().await;
         tokio::time::sleep(CLOSE_TIMEOUT).await;
@@ -49,7 +49,8 @@ pub(crate) fn stream<B>(
     response
 }
 
-/// Returns a 101 response. The task that serves the connection has to hold `record` until the connection ends.
+/// Returns a 101 response. The task that serves the connection must hold the audit record slot `record` until the
+/// connection ends.
 pub(crate) fn switching_protocols(headers: HeaderMap, record: &RecordSlot) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;

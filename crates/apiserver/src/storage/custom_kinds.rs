@@ -1,4 +1,4 @@
-//! The custom resources that this server serves, for the components that watch them.
+//! Publishes the custom resources that this server serves to the components that watch them.
 
 use kybern_api::kind::KindDef;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use tokio::sync::watch;
 /// The served custom resources at one revision.
 #[derive(Debug)]
 pub(crate) struct CustomKinds {
-    /// The revision of the last definition that was processed.
+    /// The revision up to which changes to CustomResourceDefinitions have been processed.
     pub(crate) revision: watch::Sender<u64>,
     /// One version of each custom resource, sorted by the name of its definition: the storage version if it is served,
     /// otherwise the preferred version.

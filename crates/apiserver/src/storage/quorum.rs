@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Interval of the quorum checks.
+/// Interval between quorum checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval after a failed check.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct QuorumMonitor {
     drain: CancellationToken,
-    /// Ends the open streams; None while there is no quorum.
+    /// The token that ends the open streams; `None` while there is no quorum.
     streams: Mutex<Option<CancellationToken>>,
 }
 
@@ -32,7 +32,7 @@ impl QuorumMonitor {
         Self { drain, streams }
     }
 
-    /// Returns the token that ends a new stream.
+    /// Returns the token for a new stream. The stream must end when the token is cancelled.
     ///
     /// # Errors
     /// 500 ServerTimeout while there is no quorum.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// Minimum interval between the starts of two such barriers.
+/// Minimum interval between the starts of two shared barriers.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The start time and the result of the last barrier.
@@ -17,7 +17,7 @@ impl SharedBarrier {
     /// and the next one starts at least `MIN_INTERVAL` later.
     ///
     /// # Errors
-    /// The error of the barrier.
+    /// The error that the barrier returned.
     pub async fn wait(&self, barrier: impl Future<Output = Result<u64, Status>>) -> Result<(), Status> {
         let called_at = Instant::now();
         let mut last = self.0.lock().await;

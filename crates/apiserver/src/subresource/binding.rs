@@ -18,7 +18,7 @@ use kybern_api::kind::Context;
 use kybern_api::tree;
 use serde_json::{Value, json};
 
-/// Handles POST of `binding`.
+/// Handles a POST to `pods/binding`.
 pub(crate) async fn run(
     server: &ServerState,
     resource: &Resource,
@@ -30,7 +30,7 @@ pub(crate) async fn run(
     bind(server, resource, &auth, &name, binding).await
 }
 
-/// Binds the pod `name` as the Binding specifies.
+/// Binds the pod called `name` as the Binding specifies.
 pub(crate) async fn bind(
     server: &ServerState,
     resource: &Resource,
@@ -99,7 +99,7 @@ fn apply_binding(stored: &StoredObject, binding: &Value, node: &str, now: jiff::
     let mut pod = stored.tree.clone();
     let meta = metadata::fields_mut(&mut pod);
     for key in ["uid", "resourceVersion"] {
-        // The preconditions, checked as for any update.
+        // The Binding's UID and resource version are preconditions, which are checked as for any update.
         match binding["metadata"].get(key) {
             Some(v) => drop(meta.insert(key.into(), v.clone())),
             None => drop(meta.remove(key)),

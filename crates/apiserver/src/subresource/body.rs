@@ -1,4 +1,4 @@
-//! Decodes the request bodies of subresources that have their own kind.
+//! Decodes the request body for subresources that take their own kind, such as Binding or Eviction.
 
 use crate::error::no_such_path;
 use crate::registry::kinds::Resource;

@@ -1,4 +1,4 @@
-//! The options of a connect request (PodExecOptions and the like), which admission receives as an object.
+//! The options for a connect request (PodExecOptions and the like), which admission receives as an object.
 
 use super::portforward;
 use crate::request::authorized::AuthorizedRequest;

@@ -25,12 +25,13 @@ use serde_json::Value;
 /// Group, version and resource of the budgets.
 const BUDGETS: (&str, &str, &str) = ("policy", "v1", "poddisruptionbudgets");
 
-/// Maximum number of evictions that a budget's controller has not processed yet. Further evictions are rejected.
+/// Maximum number of evictions that a budget may record before the disruption controller has processed them. Further
+/// evictions are rejected.
 const MAX_DISRUPTED_PODS: usize = 2000;
-/// Maximum number of attempts for a pod that changes concurrently.
+/// Maximum number of attempts to evict a pod that keeps changing.
 const MAX_ATTEMPTS: usize = 20;
 
-/// Handles POST of `eviction`.
+/// Handles a POST to `pods/eviction`.
 pub(crate) async fn run(
     server: &ServerState,
     resource: &Resource,
@@ -45,7 +46,7 @@ pub(crate) async fn run(
     let dry_run = options(&eviction)?.dry_run;
     let write_options = WriteOptions { dry_run, field_manager: "kybern-eviction".into(), ..WriteOptions::default() };
     let writer = ObjectWriter { admitted: true, ..create::object_writer(server, &auth, resource, &write_options) };
-    // A budget that another server has just written must take effect.
+    // Catch up with the other servers, so that a budget that one of them has just written is respected.
     server.storage.cache_barrier().await?;
     for _ in 0..MAX_ATTEMPTS {
         let pod = writer.read_existing(auth.name()).await?;
@@ -73,7 +74,8 @@ pub(crate) async fn run(
 /// The reason why a pod was not evicted.
 enum EvictionError {
     Status(Status),
-    /// The pod changed after the check. Holds the name of the budget that exempted it, if any.
+    /// The pod changed after the check. If it was to be evicted as an unhealthy pod, holds the name of the budget that
+    /// allowed this.
     Changed(Option<String>),
 }
 
@@ -95,10 +97,10 @@ impl EvictionError {
 
 /// The result of checking an eviction against the pod's disruption budgets.
 enum BudgetDecision {
-    /// No budget covers the pod, or its budget has been charged.
+    /// The pod needs no budget, no budget covers it, or the eviction has been charged to its budget.
     Allowed,
-    /// The pod may be evicted as long as it does not change, because it is pending or unhealthy. Holds the name of the
-    /// budget that exempted it, if any.
+    /// The pod is pending or unhealthy, so it may be evicted without charging a budget, as long as it does not change.
+    /// For an unhealthy pod, holds the name of the budget that allows this.
     AllowedIfUnchanged(Option<String>),
 }
 
@@ -170,7 +172,7 @@ async fn add_disruption_target(writer: &ObjectWriter<'_>, name: &str) -> Result<
         let def = writer.resource.def();
         let stored = stored.ok_or_else(|| Status::not_found(&def.group, &def.plural, name))?;
         let mut pod = with_disruption_target(&stored.tree, writer.auth.now);
-        // No precondition: the budget has been charged, whatever else changed in the pod.
+        // No precondition is needed: the budget has already been charged, so other changes to the pod do not matter.
         tree::remove(&mut pod["metadata"], "resourceVersion");
         Ok(pod)
     };
@@ -234,7 +236,7 @@ fn matching_budgets(storage: &Storage, pod: &Object) -> Result<Vec<Object>, Stat
 
 const BUDGET_VIOLATED_MESSAGE: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
-/// Charges one disruption to the budget, if one is left.
+/// Charges one disruption to the budget if it allows any more, and returns the updated budget.
 fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result<Value, Status> {
     let number = |path| tree::int(budget, path).unwrap_or(0);
     let name = metadata::text(budget, "name");

@@ -85,7 +85,8 @@ fn requested_streams(query: &Query) -> Result<StreamOptions, Status> {
     Ok(streams)
 }
 
-/// Relays the streams until the command or the client ends, and reports a command that was interrupted.
+/// Relays the streams until the command exits or the client disconnects. If the command was interrupted, reports that
+/// to the client.
 async fn relay_streams(session: Session, channel: NodeChannel) {
     let plain = session.sender.plain_status();
     let encode_status = move |status: Bytes| if plain { plain_text(&status) } else { status };

@@ -36,7 +36,7 @@ pub(crate) async fn run(
     Ok(websocket::stream(server, request, headers, format, Body::frames(pieces.boxed())))
 }
 
-/// Opens the container's log; returns None when the container never ran.
+/// Opens the container's log. Returns `None` if the pod has not been scheduled.
 async fn open_log(
     server: &ServerState,
     resource: &Resource,

@@ -1,4 +1,5 @@
-//! The steps of the pipeline that read or write HTTP. The parent module calls them in order.
+//! The steps of the pipeline that read the HTTP request or write the HTTP response. The parent module calls them in
+//! order.
 
 use crate::audit::{AuditDetails, AuditRecord, RequestMetadata};
 use crate::flowcontrol::Classification;
@@ -41,7 +42,7 @@ pub(crate) struct RequestContext {
     pub(crate) id: String,
     /// The record for the audit log.
     pub(crate) record: Option<AuditRecord>,
-    /// Warnings and durations, which are reported even if the request fails.
+    /// Warnings and webhook time, which are reported even if the request fails.
     pub(crate) feedback: Feedback,
     pub(crate) long_running: bool,
 }
@@ -60,7 +61,7 @@ pub(super) fn too_many_requests(server: &ServerState, labels: RequestLabels) -> 
     response
 }
 
-/// Returns the handler that the binary has registered for a POST to this path.
+/// Returns the handler that the `kybern` binary has registered for a POST to this path.
 pub(super) fn path_handler(server: &ServerState, parts: &Parts) -> Option<Arc<dyn PathHandler>> {
     let registered =
         server.path_handlers.iter().find(|(path, _)| parts.method == Method::POST && path == parts.uri.path());
@@ -169,7 +170,8 @@ pub(super) async fn read_payload(
     Ok(RequestBody { content_type: media, bytes: read_body(body, server.config.max_body).await? })
 }
 
-/// Chooses the format of the response. Clients on the same machine get it uncompressed, which is faster there.
+/// Chooses the format of the response. Clients on the same machine get it uncompressed, which is faster over a local
+/// connection.
 pub(super) fn negotiate_response(parts: &Parts, query: &Query, protobuf: bool) -> Result<Negotiated, Status> {
     let negotiated = negotiate(&parts.headers, query, Offer::Objects { protobuf })?;
     let is_local = parts.extensions.get::<PeerAddress>().is_some_and(|a| a.is_local);
@@ -184,7 +186,7 @@ fn source_ips(parts: &Parts) -> Vec<IpAddr> {
     forwarded.chain(parts.extensions.get::<PeerAddress>().map(|a| a.ip)).collect()
 }
 
-/// Maximum length of all warnings together, in bytes. If they are longer, each is truncated.
+/// Maximum total length of all warnings, in bytes. If the total is larger, each warning is truncated.
 const MAX_TOTAL_WARNING_BYTES: usize = 4096;
 /// Maximum length of a truncated warning, in characters.
 const MAX_TRUNCATED_WARNING_CHARS: usize = 256;
