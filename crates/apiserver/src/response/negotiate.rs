@@ -119,7 +119,8 @@ impl Default for Negotiated {
     }
 }
 
-const NOT_ACCEPTABLE_MESSAGE: &str = "only the following media types are accepted: application/json, application/yaml, application/vnd.kubernetes.protobuf";
+const NOT_ACCEPTABLE_MESSAGE: &str = "only the following media types are accepted: \
+    application/json, application/yaml, application/vnd.kubernetes.protobuf";
 /// The 406 error message for kinds that have no protobuf encoding.
 pub(super) const NO_PROTOBUF: &str = "only the following media types are accepted: application/json, application/yaml";
 const META_GROUP: &str = "meta.k8s.io";

@@ -19,7 +19,8 @@ use std::sync::Arc;
 const MIN_GZIP_SIZE: usize = 128 << 10;
 
 const WATCH_PROTOBUF: &str = "application/vnd.kubernetes.protobuf;stream=watch";
-const WATCH_NOT_ACCEPTABLE_MESSAGE: &str = "only the following media types are accepted: application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
+const WATCH_NOT_ACCEPTABLE_MESSAGE: &str = "only the following media types are accepted: \
+    application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
 /// Renders a verb's output for `resource` in the negotiated format.
 ///
