@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// Maximum size of a response in bytes: twice the maximum size of an object.
-const RESPONSE_MAX: usize = 6 << 20;
+const MAX_RESPONSE_BYTES: usize = 6 << 20;
 
 /// Sends requests to webhooks. Each webhook has its own connections.
 #[derive(Clone)]
@@ -57,10 +57,10 @@ impl WebhookClient {
         body: Vec<u8>,
     ) -> Result<Bytes, String> {
         let failed = |cause: String| format!("Post {:?}: {cause}", hook.url());
-        let request = request(hook, body).map_err(failed)?;
+        let request = build_request(hook, body).map_err(failed)?;
         let (sender, response) = self.send(connections, hook, request).await.map_err(failed)?;
         let status = response.status();
-        let collected = Limited::new(response.into_body(), RESPONSE_MAX).collect().await;
+        let collected = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
         let collected = collected.map_err(|e| failed(e.to_string()))?;
         connections.return_to_pool(sender, self.clock.monotonic());
         if status.is_success() {
@@ -94,7 +94,7 @@ impl WebhookClient {
 
     async fn connect(&self, connections: &WebhookConnections, hook: &WebhookEndpoint) -> Result<Sender, String> {
         let connector = TlsConnector::from(connections.tls_config(hook)?);
-        let (host, _) = address(&hook.client);
+        let (host, _) = host_and_path(&hook.client);
         // The last colon of `[fd00::1]` belongs to the address.
         let with_port = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
         let name = with_port.map_or(host.as_str(), |(name, _)| name).to_owned();
@@ -123,8 +123,8 @@ impl WebhookClient {
     }
 }
 
-fn request(hook: &WebhookEndpoint, body: Vec<u8>) -> Result<Request<Full<Bytes>>, String> {
-    let (host, path) = address(&hook.client);
+fn build_request(hook: &WebhookEndpoint, body: Vec<u8>) -> Result<Request<Full<Bytes>>, String> {
+    let (host, path) = host_and_path(&hook.client);
     Request::post(format!("{path}?timeout={}s", hook.timeout.as_secs()))
         .header(header::HOST, host)
         .header(header::CONTENT_TYPE, "application/json")
@@ -135,7 +135,7 @@ fn request(hook: &WebhookEndpoint, body: Vec<u8>) -> Result<Request<Full<Bytes>>
 }
 
 /// Returns the host (with the port, if there is one) and the path.
-fn address(client: &WebhookClientConfig) -> (String, String) {
+fn host_and_path(client: &WebhookClientConfig) -> (String, String) {
     match client {
         WebhookClientConfig::Service { namespace, name, port, path } => {
             (format!("{name}.{namespace}.svc:{port}"), path.clone())
@@ -186,7 +186,7 @@ mod tests {
             expected: expected.clone(),
             presented: presented.iter().map(|name| (*name).to_owned()).collect(),
         };
-        let table = [
+        let cases = [
             (CertificateError::UnknownIssuer, "certificate signed by unknown authority"),
             // Signed by a CA of the same name.
             (CertificateError::BadSignature, "certificate signed by unknown authority"),
@@ -197,7 +197,7 @@ mod tests {
                 "certificate is valid for a.example, b.example, not s.n.svc",
             ),
         ];
-        for (certificate_error, reason) in table {
+        for (certificate_error, reason) in cases {
             let error = std::io::Error::other(rustls::Error::InvalidCertificate(certificate_error));
             assert_eq!(connection_error(&error), format!("tls: failed to verify certificate: x509: {reason}"));
         }
@@ -206,11 +206,11 @@ mod tests {
 
     #[test]
     fn urls_and_services_have_a_host_and_a_path() {
-        let url = |text: &str| address(&WebhookClientConfig::Url(text.to_owned()));
+        let url = |text: &str| host_and_path(&WebhookClientConfig::Url(text.to_owned()));
         assert_eq!(url("https://a.example:8443/x/y"), ("a.example:8443".into(), "/x/y".into()));
         assert_eq!(url("https://a.example"), ("a.example".into(), "/".into()));
         let service =
             WebhookClientConfig::Service { namespace: "n".into(), name: "s".into(), port: 443, path: "/check".into() };
-        assert_eq!(address(&service), ("s.n.svc:443".into(), "/check".into()));
+        assert_eq!(host_and_path(&service), ("s.n.svc:443".into(), "/check".into()));
     }
 }

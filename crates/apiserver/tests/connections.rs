@@ -108,7 +108,7 @@ async fn connect_node(api_server: &ListeningServer) {
 }
 
 /// Returns the response of a pod's web server: a page with links, and the request that it received.
-fn page(dial: &pb::Dial, request: &[u8]) -> Bytes {
+fn web_server_response(dial: &pb::Dial, request: &[u8]) -> Bytes {
     let request_text = String::from_utf8_lossy(request).replace(['<', '>'], "");
     let page = format!("<a href=\"/next\">{}:{}</a><pre>{request_text}</pre>", dial.ip, dial.port);
     let head = "HTTP/1.1 201 Created\r\ncontent-type: text/html\r\nconnection: close\r\nlocation: /made";
@@ -122,7 +122,7 @@ fn not_found_frame() -> from_node::Frame {
 }
 
 /// Returns true if the fake node fails in the middle of its response.
-fn is_interrupted(target: &StreamTarget) -> bool {
+fn should_interrupt(target: &StreamTarget) -> bool {
     matches!(target, StreamTarget::Http(request) if request.path == "/logs/unreadable")
 }
 
@@ -132,7 +132,7 @@ fn handle_frame(
     ToNode { channel, frame }: ToNode,
 ) {
     let send = |frame| out.send(FromNode { channel, frame: Some(frame) }).expect("send");
-    let data = |stream, bytes: Bytes| send(from_node::Frame::Data(pb::Data { stream, bytes, end: false }));
+    let send_data = |stream, bytes: Bytes| send(from_node::Frame::Data(pb::Data { stream, bytes, end: false }));
     let close = || send(from_node::Frame::Close(pb::Close::default()));
     match frame {
         Some(to_node::Frame::Open(o)) => {
@@ -143,51 +143,51 @@ fn handle_frame(
             let is_directory = matches!(&target, StreamTarget::Http(request) if request.path == "/logs");
             let location = is_directory.then(|| "logs/".to_owned());
             send(from_node::Frame::Opened(Opened { code: 200, length: 11, location, ..Opened::default() }));
-            if is_interrupted(&target) {
-                data(0, "the beginning".into());
+            if should_interrupt(&target) {
+                send_data(0, "the beginning".into());
                 return send(from_node::Frame::Close(pb::Close { error: "cannot read the file".into() }));
             }
             if let StreamTarget::Blob(blob) = &target {
                 let from = usize::try_from(blob.offset).expect("small");
-                data(0, Bytes::from_static(b"hello world").slice(from..));
+                send_data(0, Bytes::from_static(b"hello world").slice(from..));
                 close();
             }
             if let StreamTarget::Logs(logs) = &target {
-                data(0, format!("{} says hello\n", logs.container).into());
+                send_data(0, format!("{} says hello\n", logs.container).into());
                 close();
             }
             if is_directory {
-                data(0, "a page for older servers".into());
+                send_data(0, "a page for older servers".into());
                 close();
             } else if let StreamTarget::Http(request) = &target {
                 let is_echo = request.path == "/echo";
                 assert!(is_echo || request.path == "/stats/summary", "{}", request.path);
                 let usage = json!({ "cpu": { "usageNanoCores": 1_000_000 }, "memory": { "workingSetBytes": 1 << 20 } });
-                data(0, if is_echo { request.body.clone() } else { json!({ "node": usage }).to_string().into() });
+                send_data(0, if is_echo { request.body.clone() } else { json!({ "node": usage }).to_string().into() });
                 close();
             }
             open_channels.insert(channel, target);
         }
         Some(to_node::Frame::Data(d)) => match open_channels.get(&channel) {
             Some(StreamTarget::Exec(_)) if d.end => {
-                data(3, Bytes::from_static(EXIT_STATUS.as_bytes()));
+                send_data(3, Bytes::from_static(EXIT_STATUS.as_bytes()));
                 close();
             }
-            Some(StreamTarget::Exec(_)) => data(1, d.bytes.to_ascii_uppercase().into()),
+            Some(StreamTarget::Exec(_)) => send_data(1, d.bytes.to_ascii_uppercase().into()),
             Some(StreamTarget::Dial(dial)) if !d.bytes.is_empty() => {
-                data(0, page(dial, &d.bytes));
+                send_data(0, web_server_response(dial, &d.bytes));
                 send(from_node::Frame::Data(pb::Data { stream: 0, bytes: Bytes::new(), end: true }));
                 close();
             }
             Some(StreamTarget::PortForward(_)) if d.end => close(),
-            Some(StreamTarget::PortForward(_)) => data(0, d.bytes),
+            Some(StreamTarget::PortForward(_)) => send_data(0, d.bytes),
             _ => {}
         },
         _ => {}
     }
 }
 
-const WEBSOCKET: [(&str, &str); 4] = [
+const WEBSOCKET_HEADERS: [(&str, &str); 4] = [
     ("connection", "Upgrade"),
     ("upgrade", "websocket"),
     ("sec-websocket-version", "13"),
@@ -219,12 +219,12 @@ async fn request(
 
 fn websocket_headers(protocol: &str) -> http::HeaderMap {
     let mut headers: http::HeaderMap =
-        WEBSOCKET.iter().map(|(k, v)| (k.parse().expect("name"), v.parse().expect("value"))).collect();
+        WEBSOCKET_HEADERS.iter().map(|(k, v)| (k.parse().expect("name"), v.parse().expect("value"))).collect();
     headers.insert("sec-websocket-protocol", protocol.parse().expect("value"));
     headers
 }
 
-const EXEC: &str =
+const EXEC_PATH: &str =
     "/api/v1/namespaces/default/pods/web/exec?container=main&command=cat&stdin=true&stdout=true&stderr=true";
 
 #[tokio::test]
@@ -237,7 +237,7 @@ async fn a_command_runs_over_spdy_and_websocket() {
         ("POST", websocket_headers("v5.channel.k8s.io"), Framing::Channels(Subprotocol::V5)),
     ];
     for (method, headers, framing) in cases {
-        let io = request(&api_server, method, EXEC, headers).await.expect("switched");
+        let io = request(&api_server, method, EXEC_PATH, headers).await.expect("switched");
         let options = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
         let mut session = Session::open(io, framing, options).await.expect("session");
         session.sender.send(Channel::Stdin, Bytes::from_static(b"hello")).await.expect("send");
@@ -346,9 +346,9 @@ async fn logs_are_plain_text_and_invalid_requests_get_a_status() {
         (format!("{pod}/exec?container=main&command=ls"), 400, "at least 1 of stdin, stdout, stderr"),
         ("/api/v1/namespaces/default/pods/none/log".into(), 404, "pods \\\"none\\\" not found"),
     ];
-    for (path, code, part) in cases {
+    for (path, code, expected_text) in cases {
         let (actual_code, text) = get(path.clone()).await.expect_err("no upgrade");
-        assert!(actual_code == code && text.contains(part), "{path}: {actual_code} {text}");
+        assert!(actual_code == code && text.contains(expected_text), "{path}: {actual_code} {text}");
     }
 }
 
@@ -374,8 +374,8 @@ async fn pods_services_and_nodes_are_proxied() {
     connect_node(&api_server).await;
     let api = admin(&api_server.test_server);
     let status = Target { subresource: "status".into(), ..pod_target("web") };
-    let address = json!({ "status": { "podIP": "10.42.0.7" } }).to_string();
-    api.write(&status, Write::Patch(MERGE_PATCH, address.into())).await.expect("an address");
+    let pod_ip = json!({ "status": { "podIP": "10.42.0.7" } }).to_string();
+    api.write(&status, Write::Patch(MERGE_PATCH, pod_ip.into())).await.expect("an address");
     let create = async |resource: Resource, object: serde_json::Value| {
         let target = Target { resource, ..pod_target("") };
         api.write(&target, Write::Create(object.to_string().into())).await.expect("created");
@@ -399,11 +399,11 @@ async fn pods_services_and_nodes_are_proxied() {
     let link = "<a href=\"/api/v1/namespaces/default/pods/web:81/proxy/next\">10.42.0.7:81</a>";
     assert!(code == 201 && text.starts_with(link), "{code} {text}");
     let lower = text.to_ascii_lowercase();
-    for part in ["get /a%2fb?c=d http/1.1", "host: 10.42.0.7:81", "x-mine: 1", "x-forwarded-host: kybern"] {
-        assert!(lower.contains(part), "no {part}: {text}");
+    for header_text in ["get /a%2fb?c=d http/1.1", "host: 10.42.0.7:81", "x-mine: 1", "x-forwarded-host: kybern"] {
+        assert!(lower.contains(header_text), "no {header_text}: {text}");
     }
-    for part in ["te: trailers", "proxy-authorization"] {
-        assert!(!lower.contains(part), "{part} was forwarded: {text}");
+    for header_text in ["te: trailers", "proxy-authorization"] {
+        assert!(!lower.contains(header_text), "{header_text} was forwarded: {text}");
     }
     for path in
         ["/api/v1/namespaces/default/services/web:http/proxy/", "/api/v1/namespaces/default/services/web:80/proxy/"]
@@ -454,7 +454,7 @@ async fn only_nodes_can_read_image_blobs_from_another_node() {
 
 /// A server that is not connected to the node reaches it through the server that is.
 #[tokio::test]
-async fn a_peer_relays_to_its_node() {
+async fn exec_is_relayed_through_the_server_connected_to_the_node() {
     let (with_node, without_node) = (serve().await, serve().await);
     connect_node(&with_node).await;
     let peer = pb::Server { id: 1, address: with_node.address.to_string() };
@@ -468,7 +468,7 @@ async fn a_peer_relays_to_its_node() {
     let peers = GrpcPeers::new(2, without_node.test_server.server.servers(), connect);
     without_node.test_server.server.nodes().set_peers(Arc::new(peers));
     let headers = spdy_request(REMOTE_COMMAND_V4);
-    let io = request(&without_node, "POST", EXEC, headers).await.expect("switched");
+    let io = request(&without_node, "POST", EXEC_PATH, headers).await.expect("switched");
     let options = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
     let mut session = Session::open(io, Framing::Spdy, options).await.expect("session");
     session.sender.send(Channel::Stdin, Bytes::from_static(b"far")).await.expect("send");
@@ -506,13 +506,13 @@ async fn feed_lists_objects_then_streams_changes() {
         ..pb::Subscribe::default()
     };
     out.send(pb::FeedRequest { request: Some(pb::feed_request::Request::Subscribe(subscribe)) }).expect("send");
-    let mut kinds = Vec::new();
+    let mut event_types = Vec::new();
     for _ in 0..3 {
         let event = events.message().await.expect("open").expect("an event");
         assert_eq!(event.id, 7);
-        kinds.push(event.r#type());
+        event_types.push(event.r#type());
     }
-    assert_eq!(kinds, [Type::Reset, Type::Added, Type::Synced]);
+    assert_eq!(event_types, [Type::Reset, Type::Added, Type::Synced]);
     let label = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
     let patch = Write::Patch(MERGE_PATCH, label.into());
     admin(&api_server.test_server).write(&pod_target("web"), patch).await.expect("patched");
@@ -555,7 +555,7 @@ async fn kubectl_exec_works_over_websocket_and_spdy() {
 }
 
 #[tokio::test]
-async fn usage_is_requested_from_the_nodes() {
+async fn node_metrics_and_proxied_paths_are_served_by_the_node() {
     let api_server = serve().await;
     let nodes = Resource::new("", "v1", "nodes");
     for name in ["n1", "n2"] {
@@ -581,9 +581,10 @@ async fn usage_is_requested_from_the_nodes() {
         let (code, text) = request(&api_server, "GET", path, http::HeaderMap::new()).await.expect_err("a response");
         assert!(code == 200 && text.contains("usageNanoCores"), "{path}: {code} {text}");
     }
-    let send = async |line: &str, body: &str| {
+    let send = async |request_line: &str, body: &str| {
         let mut client = TcpStream::connect(api_server.address).await.expect("connect");
-        let head = format!("{line} HTTP/1.1\r\nhost: kybern\r\nconnection: close\r\ncontent-length: {}", body.len());
+        let head =
+            format!("{request_line} HTTP/1.1\r\nhost: kybern\r\nconnection: close\r\ncontent-length: {}", body.len());
         let request = format!("{head}\r\n\r\n{body}");
         tokio::io::AsyncWriteExt::write_all(&mut client, request.as_bytes()).await.expect("write");
         let mut response = String::new();

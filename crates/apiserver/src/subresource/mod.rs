@@ -27,7 +27,7 @@ use kybern_api::attributes::Attributes;
 use kybern_api::error::Status;
 
 /// Handles a streaming subresource: log, exec, attach, portforward or proxy. A GET of exec, attach or portforward also
-/// needs the `create` permission, because it can run commands.
+/// needs the `create_attributes` permission, because it can run commands.
 pub(crate) async fn connect(
     server: &ServerState,
     resource: &Resource,
@@ -42,8 +42,8 @@ pub(crate) async fn connect(
         return log::run(server, resource, &auth, request).await;
     }
     if auth.verb == Verb::Get && subresource != "proxy" {
-        let create = Attributes { verb: Verb::Create.as_str().into(), ..auth.attributes.clone() };
-        server.access.check_access(&create).await?;
+        let create_attributes = Attributes { verb: Verb::Create.as_str().into(), ..auth.attributes.clone() };
+        server.access.check_access(&create_attributes).await?;
     }
     let mut options = connect_options::read(&auth)?;
     let pipeline = AdmissionPipeline::new(server, &auth, resource);

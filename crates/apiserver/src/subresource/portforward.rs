@@ -22,8 +22,8 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 /// Stream numbers of a forwarded connection in the node protocol.
-const DATA: u32 = 0;
-const ERROR: u32 = 1;
+const DATA_STREAM: u32 = 0;
+const ERROR_STREAM: u32 = 1;
 
 /// Forwards the client's connections into a pod.
 pub(crate) async fn run(
@@ -35,13 +35,13 @@ pub(crate) async fn run(
     let pod = TargetPod::find(server, resource, auth).await?;
     pod.node_name()?;
     let Upgrade { framing, headers } = negotiate::port_forward(request.headers()).map_err(not_upgradable)?;
-    let ports = ports(&auth.query, framing)?;
+    let ports = validated_ports(&auth.query, framing)?;
     let upgrade = hyper::upgrade::on(&mut request);
     let (nodes, drain) = (server.connections.nodes.clone(), server.tasks.drain.clone());
-    let record = RecordSlot::default();
-    let response = switching_protocols(headers, &record);
+    let audit_record = RecordSlot::default();
+    let response = switching_protocols(headers, &audit_record);
     server.tasks.spawn(async move {
-        let _record = record;
+        let _record = audit_record;
         let forwarding = async {
             let io = TokioIo::new(upgrade.await.map_err(std::io::Error::other)?);
             let forwarder = match framing {
@@ -60,18 +60,18 @@ pub(crate) async fn run(
     Ok(response)
 }
 
-/// Parses the parameter `ports`, which may occur several times and contain lists.
+/// Parses the parameter `validated_ports`, which may occur several times and contain lists.
 pub(super) fn requested_ports(query: &Query) -> Result<Vec<u16>, Status> {
-    let port = |text: &str| {
-        let port = text.parse().ok().filter(|port| *port > 0);
-        port.ok_or_else(|| Status::bad_request(format!("unable to parse \"{text}\" as a port")))
+    let parse_port = |text: &str| {
+        let parse_port = text.parse().ok().filter(|parse_port| *parse_port > 0);
+        parse_port.ok_or_else(|| Status::bad_request(format!("unable to parse \"{text}\" as a port")))
     };
-    query.values("ports").flat_map(|value| value.split(',')).map(port).collect()
+    query.values("ports").flat_map(|value| value.split(',')).map(parse_port).collect()
 }
 
 /// Returns the requested ports, validated for the framing. With WebSocket channels, at least one port is required, and
 /// each port uses two channels.
-fn ports(query: &Query, framing: Framing) -> Result<Vec<u16>, Status> {
+fn validated_ports(query: &Query, framing: Framing) -> Result<Vec<u16>, Status> {
     let ports = requested_ports(query)?;
     let Framing::Channels(protocol) = framing else { return Ok(ports) };
     if ports.is_empty() {
@@ -124,11 +124,11 @@ async fn relay_streams(forward: ForwardedConnection, channel: mux::Channel) {
     let mux::Channel { sender, mut receiver } = channel;
     let client_to_pod = async {
         while let Ok(Some(bytes)) = from_client.recv().await {
-            if sender.send(DATA, bytes).await.is_err() {
+            if sender.send(DATA_STREAM, bytes).await.is_err() {
                 return;
             }
         }
-        sender.end(DATA).ok();
+        sender.end(DATA_STREAM).ok();
     };
     let pod_to_client = async {
         loop {
@@ -140,7 +140,7 @@ async fn relay_streams(forward: ForwardedConnection, channel: mux::Channel) {
                     break;
                 }
             };
-            let sent = if data.stream == ERROR {
+            let sent = if data.stream == ERROR_STREAM {
                 error.send.send(data.bytes).await
             } else {
                 send_data(&mut to_client, data.bytes, data.end).await
@@ -185,8 +185,8 @@ mod tests {
         ];
         for (query, expected) in cases {
             let query = Query::parse(Some(query));
-            assert_eq!(ports(&query, Framing::Channels(Subprotocol::V4Base64)).ok(), expected, "{query:?}");
+            assert_eq!(validated_ports(&query, Framing::Channels(Subprotocol::V4Base64)).ok(), expected, "{query:?}");
         }
-        assert_eq!(ports(&Query::default(), Framing::Spdy), Ok(Vec::new()));
+        assert_eq!(validated_ports(&Query::default(), Framing::Spdy), Ok(Vec::new()));
     }
 }

@@ -128,7 +128,7 @@ fn review_self_access(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: 
 }
 
 fn review_access(calls: &ExternalCalls<'_>, _: &AuthorizedRequest, obj: &Value) -> Result<Value, Status> {
-    access_status(calls, subject(obj), obj)
+    access_status(calls, reviewed_user(obj), obj)
 }
 
 fn review_self_rules(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value) -> Result<Value, Status> {
@@ -145,7 +145,7 @@ fn strings(list: &Value) -> Vec<String> {
 }
 
 /// Returns the user of a SubjectAccessReview; its spec has `user` where a UserInfo has `username`.
-fn subject(obj: &Value) -> UserInfo {
+fn reviewed_user(obj: &Value) -> UserInfo {
     let spec = obj.get("spec").cloned().unwrap_or_default();
     UserInfo {
         name: tree::text(&spec, "user").to_owned(),
@@ -184,8 +184,13 @@ fn review_attributes(user: UserInfo, spec: &Value) -> Result<Attributes, Status>
             ..Attributes::default()
         },
         None => {
-            let path = &spec["nonResourceAttributes"];
-            Attributes { user, verb: text(path, "verb"), path: text(path, "path"), ..Attributes::default() }
+            let non_resource = &spec["nonResourceAttributes"];
+            Attributes {
+                user,
+                verb: text(non_resource, "verb"),
+                path: text(non_resource, "path"),
+                ..Attributes::default()
+            }
         }
     })
 }

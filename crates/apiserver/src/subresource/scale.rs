@@ -38,18 +38,18 @@ pub(crate) async fn run(
         return Ok(VerbOutput::Tree(scale_from_object(resource.def(), &object)?, 200));
     }
     let def = resource.def();
-    let kind = match auth.verb {
+    let patch_type = match auth.verb {
         Verb::Update => None,
         Verb::Patch => Some(PatchType::from_content_type(&payload.content_type, !def.is_custom())?),
         verb => return Err(not_allowed(&def.group, &def.plural, verb)),
     };
-    let options = match kind {
-        Some(kind) => patch::options(kind, &auth)?,
+    let options = match patch_type {
+        Some(patch_type) => patch::options(patch_type, &auth)?,
         None => WriteOptions::parse(&auth.query, &auth.user_agent, "UpdateOptions")?,
     };
     let mut change = |stored: Option<&StoredObject>| -> Result<Value, Status> {
         let stored = stored.ok_or_else(|| Status::not_found(&def.group, &def.plural, auth.name()))?;
-        let scale = requested_scale(resource, &auth, (kind, options.field_validation), &payload, stored)?;
+        let scale = requested_scale(resource, &auth, (patch_type, options.field_validation), &payload, stored)?;
         let mut obj = if options.applied {
             apply_scale(resource, &auth, &options, &scale, stored)?
         } else {
@@ -75,11 +75,11 @@ pub(crate) async fn run(
 fn requested_scale(
     resource: &Resource,
     auth: &AuthorizedRequest,
-    (kind, validation): (Option<PatchType>, FieldValidation),
+    (patch_type, validation): (Option<PatchType>, FieldValidation),
     payload: &RequestBody,
     stored: &StoredObject,
 ) -> Result<Value, Status> {
-    let mut scale = match kind {
+    let mut scale = match patch_type {
         None => decode(resource, auth, payload)?,
         Some(PatchType::Apply) => {
             let body = RequestBody { content_type: "application/yaml".into(), bytes: payload.bytes.clone() };
@@ -89,7 +89,7 @@ fn requested_scale(
             }
             scale
         }
-        Some(kind) => patch_scale(resource.def(), auth, (kind, validation), payload, stored)?,
+        Some(patch_type) => patch_scale(resource.def(), auth, (patch_type, validation), payload, stored)?,
     };
     metadata::match_object(&mut scale, auth.namespace(), auth.name())?;
     Ok(scale)
@@ -102,14 +102,14 @@ const SCALE: ExpectedType<'_> =
 fn patch_scale(
     def: &KindDef,
     auth: &AuthorizedRequest,
-    (kind, validation): (PatchType, FieldValidation),
+    (patch_type, validation): (PatchType, FieldValidation),
     payload: &RequestBody,
     stored: &StoredObject,
 ) -> Result<Value, Status> {
-    let node = schema::node(SCALE.definition).ok_or_else(|| Status::internal("no schema of Scale"))?;
+    let scale_schema = schema::node(SCALE.definition).ok_or_else(|| Status::internal("no schema of Scale"))?;
     let mut current = scale_from_object(def, &stored.object)?;
     tree::remove(&mut current["metadata"], "resourceVersion");
-    let Patched { tree, strict_errors } = apply_patch(kind, current, &payload.bytes, &node)?;
+    let Patched { tree, strict_errors } = apply_patch(patch_type, current, &payload.bytes, &scale_schema)?;
     let bytes = tree.to_string();
     let decoded = codec::decode_definition(BodyType::Json, bytes.as_bytes(), SCALE, validation.lenient())
         .map_err(|status| patch::invalid_patch(&status.message))?;
@@ -136,16 +136,16 @@ fn apply_scale(
         api_version: &def.api_version(def.stored_version()),
         now: auth.now,
     };
-    let node = stored_schema(resource)?;
-    apply::apply(def, &node, Some(&stored.tree), config, &writer, options.force.unwrap_or(false))
+    let object_schema = stored_schema(resource)?;
+    apply::apply(def, &object_schema, Some(&stored.tree), config, &writer, options.force.unwrap_or(false))
 }
 
 /// Returns the Scale of a stored object.
 fn scale_from_object(def: &KindDef, object: &Object) -> Result<Value, Status> {
     let tree = object.tree().map_err(|e| Status::internal(e.to_string()))?;
-    let spec = scale_paths(def).spec;
-    if def.is_custom() && tree::int(&tree, &spec).is_none() {
-        return Err(Status::internal(format!("the spec replicas field \".{spec}\" does not exist")));
+    let replicas_path = scale_paths(def).spec;
+    if def.is_custom() && tree::int(&tree, &replicas_path).is_none() {
+        return Err(Status::internal(format!("the spec replicas field \".{replicas_path}\" does not exist")));
     }
     scale_from_tree(def, &tree)
 }

@@ -25,22 +25,22 @@ pub(crate) struct TargetPod {
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
 struct PodStatus {
-    container_statuses: Vec<Container>,
-    init_container_statuses: Vec<Container>,
-    ephemeral_container_statuses: Vec<Container>,
+    container_statuses: Vec<ContainerStatus>,
+    init_container_statuses: Vec<ContainerStatus>,
+    ephemeral_container_statuses: Vec<ContainerStatus>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
-struct Container {
+struct ContainerStatus {
     name: String,
-    state: State,
-    last_state: State,
+    state: ContainerState,
+    last_state: ContainerState,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct State {
+struct ContainerState {
     waiting: Option<Waiting>,
     terminated: Option<serde::de::IgnoredAny>,
 }
@@ -118,8 +118,8 @@ impl TargetPod {
             [only] => Ok(only.clone()),
             [] => Err(Status::bad_request(format!("a container name must be specified for pod {}", self.name))),
             several => {
-                let (name, choice) = (&self.name, several.join(" "));
-                let mut text = format!("a container name must be specified for pod {name}, choose one of: [{choice}]");
+                let (name, choices) = (&self.name, several.join(" "));
+                let mut text = format!("a container name must be specified for pod {name}, choose one of: [{choices}]");
                 if !self.init_containers.is_empty() {
                     text.push_str(&format!(" or one of the init containers: [{}]", self.init_containers.join(" ")));
                 }

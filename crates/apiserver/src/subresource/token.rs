@@ -22,7 +22,7 @@ const DEFAULT_LIFETIME: i64 = 3600;
 const MIN_LIFETIME: i64 = 600;
 
 /// Kinds that a token may be bound to, with their resources.
-const BINDABLE: [(&str, &str); 3] = [("Pod", "pods"), ("Secret", "secrets"), ("Node", "nodes")];
+const BINDABLE_KINDS: [(&str, &str); 3] = [("Pod", "pods"), ("Secret", "secrets"), ("Node", "nodes")];
 
 /// Handles POST of `token`.
 pub(crate) async fn run(
@@ -55,7 +55,7 @@ pub(crate) async fn run(
         secret: None,
         node: None,
     };
-    bind_claim(&server.storage, &auth, &request, &mut claim)?;
+    add_bound_object(&server.storage, &auth, &request, &mut claim)?;
     let spec = TokenSpec { claim, audiences: &audiences, lifetime: jiff::SignedDuration::from_secs(seconds) };
     let minted = issuer.mint(&spec, server.ids.as_ref(), auth.now).map_err(|e| Status::internal(e.to_string()))?;
     if audiences.is_empty() {
@@ -71,13 +71,13 @@ pub(crate) async fn run(
 }
 
 /// Checks the service account's name in the body, which may be empty.
-fn check_name(body_name: &str, name: &str) -> Result<(), Status> {
-    if body_name.is_empty() || body_name == name {
+fn check_name(body_name: &str, account_name: &str) -> Result<(), Status> {
+    if body_name.is_empty() || body_name == account_name {
         return Ok(());
     }
     let message = format!("Invalid value: {body_name:?}: must match the service account name if specified");
     let cause = Cause { reason: "FieldValueInvalid".into(), message, field: "metadata.name".into() };
-    Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, vec![cause]))
+    Err(Status::invalid("authentication.k8s.io", "TokenRequest", account_name, vec![cause]))
 }
 
 fn validate_expiration(request: &Value, name: &str, seconds: i64) -> Result<(), Status> {
@@ -94,7 +94,7 @@ fn validate_expiration(request: &Value, name: &str, seconds: i64) -> Result<(), 
 }
 
 /// Adds the bound object to the claims; deleting that object invalidates the token.
-fn bind_claim(
+fn add_bound_object(
     storage: &Storage,
     auth: &AuthorizedRequest,
     request: &Value,
@@ -102,7 +102,7 @@ fn bind_claim(
 ) -> Result<(), Status> {
     let Some(reference) = tree::at(request, "spec.boundObjectRef").filter(|r| r.is_object()) else { return Ok(()) };
     let (kind, name) = (tree::text(reference, "kind"), tree::text(reference, "name"));
-    let Some((_, plural)) = BINDABLE.iter().find(|(k, _)| *k == kind) else {
+    let Some((_, plural)) = BINDABLE_KINDS.iter().find(|(k, _)| *k == kind) else {
         return Err(Status::bad_request(format!("cannot bind token to object of kind {kind:?}")));
     };
     let target = storage.kinds.find("", "v1", plural).ok_or_else(crate::error::no_such_path)?;
@@ -126,7 +126,7 @@ fn bind_claim(
                 );
                 return Err(Status::bad_request(text));
             }
-            claim.node = node_of(storage, tree::text(&pod, "spec.nodeName"));
+            claim.node = node_ref(storage, tree::text(&pod, "spec.nodeName"));
             claim.pod = Some(bound);
         }
         "secrets" => claim.secret = Some(bound),
@@ -135,7 +135,7 @@ fn bind_claim(
     Ok(())
 }
 
-fn node_of(storage: &Storage, name: &str) -> Option<BoundRef> {
+fn node_ref(storage: &Storage, name: &str) -> Option<BoundRef> {
     use kybern_api::environment::Lister;
     let node = storage.kinds.get("", "nodes", "", name)?;
     Some(BoundRef { name: name.to_owned(), uid: node.metadata.uid.to_string() })

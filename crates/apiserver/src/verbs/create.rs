@@ -32,8 +32,8 @@ pub(crate) fn decode(
     payload: &RequestBody,
     options: &WriteOptions,
 ) -> Result<Value, Status> {
-    let (def, media) = (resource.def(), payload.body_type()?);
-    let decoded = codec::decode_body(media, &payload.bytes, def, resource.served(), options.field_validation)?;
+    let (def, body_type) = (resource.def(), payload.body_type()?);
+    let decoded = codec::decode_body(body_type, &payload.bytes, def, resource.served(), options.field_validation)?;
     auth.warn(decoded.warnings);
     auth.add_audit_object(&decoded.tree);
     warn_if_stored_only(resource, auth);

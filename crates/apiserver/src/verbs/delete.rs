@@ -14,7 +14,7 @@ use kybern_extensions::definition::{GROUP, PLURAL};
 use serde_json::{Value, json};
 
 /// The user name of the controller that deletes the objects of a deleted CustomResourceDefinition.
-const DEFINITION_FINALIZER: &str = "system:serviceaccount:kube-system:crd-finalizer";
+const CRD_FINALIZER_USER: &str = "system:serviceaccount:kube-system:crd-finalizer";
 
 /// Deletes the object, or marks it as being deleted.
 pub async fn run(
@@ -71,7 +71,7 @@ pub(crate) fn object_writer<'a>(
 /// deletion skips admission: a webhook whose server is already gone would otherwise block the definition's deletion
 /// forever.
 fn is_definition_cleanup(server: &ServerState, auth: &AuthorizedRequest, resource: &Resource) -> bool {
-    if auth.attributes.user.name != DEFINITION_FINALIZER {
+    if auth.attributes.user.name != CRD_FINALIZER_USER {
         return false;
     }
     let def = resource.def();
@@ -89,11 +89,11 @@ fn deletion_output(resource: &Resource, written: WrittenObject, options: &Delete
         return VerbOutput::Object(written.object, code);
     }
     let meta = &written.object.metadata;
-    VerbOutput::Tree(success(&def.group, &def.plural, &meta.name, &meta.uid), 200)
+    VerbOutput::Tree(success_status(&def.group, &def.plural, &meta.name, &meta.uid), 200)
 }
 
 /// Returns a `Success` Status.
-fn success(group: &str, plural: &str, name: &str, uid: &str) -> Value {
+fn success_status(group: &str, plural: &str, name: &str, uid: &str) -> Value {
     let mut details = json!({"name": name, "kind": plural});
     for (key, value) in [("group", group), ("uid", uid)] {
         if !value.is_empty() {

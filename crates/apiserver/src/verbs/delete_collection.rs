@@ -12,7 +12,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use kybern_api::error::{Reason, Status};
 
 /// Maximum number of concurrent deletions.
-const MAX_CONCURRENT: usize = 16;
+const MAX_CONCURRENT_DELETIONS: usize = 16;
 
 /// Deletes the selected objects and returns them.
 pub async fn run(
@@ -26,7 +26,7 @@ pub async fn run(
     let page = list::list(server, resource, &auth).await?;
     stream::iter(&page.items)
         .map(Ok::<_, Status>)
-        .try_for_each_concurrent(MAX_CONCURRENT, |object| {
+        .try_for_each_concurrent(MAX_CONCURRENT_DELETIONS, |object| {
             let writer = ObjectWriter {
                 server,
                 auth: &auth,

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 /// A response is cut off once it reaches this size in bytes. Its `continue` field is then the revision of the next
 /// state.
-const MAX_BYTES: usize = 2 << 20;
+const MAX_RESPONSE_BYTES: usize = 2 << 20;
 /// Maximum number of attempts to read the window. A read fails if the oldest changes are dropped in the meantime.
 const MAX_ATTEMPTS: usize = 5;
 
@@ -42,7 +42,7 @@ pub(crate) async fn run(
     resource: &Resource,
     auth: AuthorizedRequest,
 ) -> Result<VerbOutput, Status> {
-    let newest_revision = server.storage.cache_barrier().await?;
+    let current_revision = server.storage.cache_barrier().await?;
     let mut states = past_states(server, resource, &auth)?;
     if states.is_empty() {
         let def = resource.def();
@@ -57,18 +57,18 @@ pub(crate) async fn run(
     }
     let mut bytes = 0;
     let fits = |(_, object): &&PastState| {
-        let has_room = bytes < MAX_BYTES;
+        let has_room = bytes < MAX_RESPONSE_BYTES;
         bytes += object.bytes.len();
         has_room
     };
-    let rest = states.split_off(states.iter().take_while(fits).count());
-    let mut metadata = json!({"resourceVersion": newest_revision.to_string()});
-    if let Some((_, next)) = rest.first() {
+    let later_pages = states.split_off(states.iter().take_while(fits).count());
+    let mut metadata = json!({"resourceVersion": current_revision.to_string()});
+    if let Some((_, next)) = later_pages.first() {
         metadata["continue"] = next.revision.to_string().into();
     }
-    let (changes, objects): (Vec<_>, Vec<_>) = states.into_iter().unzip();
+    let (event_types, objects): (Vec<_>, Vec<_>) = states.into_iter().unzip();
     let objects = server.converter.convert_objects(resource, objects).await?;
-    let items = changes.into_iter().zip(objects).map(|(change, object)| {
+    let items = event_types.into_iter().zip(objects).map(|(change, object)| {
         let rendered = codec::render(resource.def(), resource.served(), &object)?;
         let object: Value = serde_json::from_slice(&rendered).map_err(|error| Status::internal(error.to_string()))?;
         Ok::<_, Status>(match change {
@@ -99,10 +99,10 @@ fn past_states(server: &ServerState, resource: &Resource, auth: &AuthorizedReque
     };
     events.reverse();
     let states = events.into_iter().filter_map(|event| {
-        let WatcherEvent::Change(kind, change) = event else { return None };
-        let deleted = change.previous.as_ref().filter(|_| kind == EventType::Deleted);
+        let WatcherEvent::Change(event_type, change) = event else { return None };
+        let deleted = change.previous.as_ref().filter(|_| event_type == EventType::Deleted);
         let object = deleted.map(|previous| restamp(previous, change.revision)).or_else(|| change.current.clone());
-        Some((Some(kind), object?))
+        Some((Some(event_type), object?))
     });
     Ok(states.chain(oldest_state.map(|object| (None, object))).collect())
 }
@@ -123,8 +123,8 @@ fn changes(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) 
     let start = WatchStart::After(cache.oldest());
     let mut watcher = Watcher::open(server.storage.caches.clone(), cache.clone(), start, options);
     let (mut events, mut batch) = (Vec::new(), Vec::new());
-    while let Some(more) = watcher.next(&mut batch).now_or_never() {
-        if !more? {
+    while let Some(is_open) = watcher.next(&mut batch).now_or_never() {
+        if !is_open? {
             break;
         }
         events.append(&mut batch);

@@ -28,7 +28,7 @@ pub async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedRe
     if resource.kind.conversion.is_some() && !auth.in_process {
         return list_page(&server.converter, resource, &snapshot, &prefix, &selector, &options).await;
     }
-    Ok(page(&snapshot, &prefix, &selector, &options))
+    Ok(read_page(&snapshot, &prefix, &selector, &options))
 }
 
 /// Returns a snapshot of the kind's objects at the revision that `version_match` selects.
@@ -46,7 +46,7 @@ async fn snapshot(
         ResourceVersionMatch::Exact(revision) => {
             wait_until_fresh(storage, revision).await?;
             let found = cache.snapshot_at(revision).filter(|_| revision >= storage.caches.oldest_listed());
-            return found.ok_or_else(|| expired(start));
+            return found.ok_or_else(|| expired_error(start));
         }
     }
     Ok(cache.snapshot(storage.caches.applied()))
@@ -64,7 +64,7 @@ pub(crate) async fn wait_until_fresh(storage: &Storage, revision: u64) -> Result
 }
 
 /// Returns 410 Expired. A client that is paging also gets a token with which it can continue at the newest revision.
-fn expired(start: Option<&str>) -> Status {
+fn expired_error(start: Option<&str>) -> Status {
     let mut status = match start {
         None => Status::new(Reason::Expired, "The resourceVersion for the provided list is too old."),
         Some(_) => Status::new(
@@ -78,17 +78,17 @@ fn expired(start: Option<&str>) -> Status {
     status
 }
 
-fn page(snapshot: &Snapshot, prefix: &str, selector: &Selector, options: &ListOptions) -> ListPage {
+fn read_page(snapshot: &Snapshot, prefix: &str, selector: &Selector, options: &ListOptions) -> ListPage {
     let start = options.start.as_deref().map(str::as_bytes);
     let mut items = Vec::new();
     let mut continue_token = None;
-    let mut rest = snapshot.objects.candidates(prefix, start, selector);
+    let mut candidates = snapshot.objects.candidates(prefix, start, selector);
     let mut last_suffix = None;
-    for (suffix, object) in rest.by_ref() {
+    for (suffix, object) in candidates.by_ref() {
         if options.limit > 0 && items.len() == options.limit {
             // The next page starts right after this key, even if the object is deleted in the meantime.
-            continue_token = last_suffix.map(|l: &bytes::Bytes| {
-                encode_continue(revision_of(snapshot), &format!("{}\0", String::from_utf8_lossy(l)))
+            continue_token = last_suffix.map(|last: &bytes::Bytes| {
+                encode_continue(revision_of(snapshot), &format!("{}\0", String::from_utf8_lossy(last)))
             });
             break;
         }
@@ -97,7 +97,7 @@ fn page(snapshot: &Snapshot, prefix: &str, selector: &Selector, options: &ListOp
         }
         last_suffix = Some(suffix);
     }
-    let remaining = (continue_token.is_some() && selector.is_everything()).then(|| 1 + rest.count() as u64);
+    let remaining = (continue_token.is_some() && selector.is_everything()).then(|| 1 + candidates.count() as u64);
     ListPage { revision: snapshot.revision, items, continue_token, remaining_item_count: remaining }
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 const KIND: &str = "ListOptions";
-const MATCH: &str = "resourceVersionMatch";
+const MATCH_PARAM: &str = "resourceVersionMatch";
 
 /// The revision at which a list is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +93,11 @@ impl ListOptions {
         // continue token.
         let limit = if rv == Some("0") { 0 } else { limit };
         let Some(text) = query.get("continue") else {
-            return Ok(Self { version_match: parse_version_match(rv, query.get(MATCH), limit)?, limit, start: None });
+            return Ok(Self {
+                version_match: parse_version_match(rv, query.get(MATCH_PARAM), limit)?,
+                limit,
+                start: None,
+            });
         };
         let token = decode_continue(text, prefix)?;
         if rv.is_some_and(|r| r != "0") {
@@ -106,10 +110,10 @@ impl ListOptions {
 
 /// Rejects list parameters that are mutually exclusive.
 fn check_list(query: &Query) -> Result<(), Status> {
-    let (rv, match_param) = (query.get("resourceVersion"), query.get(MATCH));
-    let (options, mut causes) = (json!({ MATCH: match_param }), Causes::new());
+    let (rv, match_param) = (query.get("resourceVersion"), query.get(MATCH_PARAM));
+    let (options, mut causes) = (json!({ MATCH_PARAM: match_param }), Causes::new());
     let root = Field::root(&options);
-    let field = root.field(MATCH);
+    let field = root.field(MATCH_PARAM);
     if match_param.is_some() && rv.is_none() {
         field.forbidden("resourceVersionMatch is forbidden unless resourceVersion is provided", &mut causes);
     }
@@ -166,7 +170,7 @@ impl WatchOptions {
         let send_initial_param = query.optional_flag("sendInitialEvents");
         let rv = query.get("resourceVersion");
         check_watch(query)?;
-        let number = |n: &str| {
+        let revision = |n: &str| {
             parse_revision(n).map_err(|s| {
                 invalid_option(KIND, "resourceVersion", "FieldValueInvalid", format!("Invalid value: \"{n}\": {s}"))
             })
@@ -174,8 +178,8 @@ impl WatchOptions {
         let version_match = match (rv, send_initial_param) {
             (None, _) => ResourceVersionMatch::Latest,
             (Some("0"), _) => ResourceVersionMatch::Any,
-            (Some(n), Some(true)) => ResourceVersionMatch::NotOlderThan(number(n)?),
-            (Some(n), _) => ResourceVersionMatch::Exact(number(n)?),
+            (Some(n), Some(true)) => ResourceVersionMatch::NotOlderThan(revision(n)?),
+            (Some(n), _) => ResourceVersionMatch::Exact(revision(n)?),
         };
         let send_initial_events = send_initial_param
             .unwrap_or(matches!(version_match, ResourceVersionMatch::Latest | ResourceVersionMatch::Any));
@@ -190,14 +194,14 @@ impl WatchOptions {
 }
 
 fn check_watch(query: &Query) -> Result<(), Status> {
-    let (match_param, sends_initial) = (query.get(MATCH), query.contains("sendInitialEvents"));
-    let (options, mut causes) = (json!({ MATCH: match_param }), Causes::new());
+    let (match_param, has_send_initial) = (query.get(MATCH_PARAM), query.contains("sendInitialEvents"));
+    let (options, mut causes) = (json!({ MATCH_PARAM: match_param }), Causes::new());
     let root = Field::root(&options);
-    let field = root.field(MATCH);
-    if sends_initial && match_param != Some("NotOlderThan") {
+    let field = root.field(MATCH_PARAM);
+    if has_send_initial && match_param != Some("NotOlderThan") {
         field.forbidden("sendInitialEvents requires setting resourceVersionMatch to NotOlderThan", &mut causes);
     }
-    if !sends_initial && match_param.is_some() {
+    if !has_send_initial && match_param.is_some() {
         let text = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
         field.forbidden(text, &mut causes);
     }
@@ -249,10 +253,10 @@ mod tests {
     #[test]
     fn all_conflicting_parameters_are_reported_together() {
         let cause_count = |status: Status| status.details.map_or(0, |details| details.causes.len());
-        let list = "resourceVersionMatch=Newest&continue=x&sendInitialEvents=true";
-        assert_eq!(ListOptions::parse(&Query::parse(Some(list)), "").map_err(cause_count), Err(4));
-        let watch = "resourceVersionMatch=Exact&sendInitialEvents=true";
-        assert_eq!(WatchOptions::parse(&Query::parse(Some(watch))).map_err(cause_count), Err(2));
+        let list_query = "resourceVersionMatch=Newest&continue=x&sendInitialEvents=true";
+        assert_eq!(ListOptions::parse(&Query::parse(Some(list_query)), "").map_err(cause_count), Err(4));
+        let watch_query = "resourceVersionMatch=Exact&sendInitialEvents=true";
+        assert_eq!(WatchOptions::parse(&Query::parse(Some(watch_query))).map_err(cause_count), Err(2));
     }
 
     #[test]

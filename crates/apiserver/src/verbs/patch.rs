@@ -29,14 +29,14 @@ pub async fn run(
     auth: AuthorizedRequest,
     payload: RequestBody,
 ) -> Result<VerbOutput, Status> {
-    let kind = PatchType::from_content_type(&payload.content_type, !resource.def().is_custom())?;
-    let options = options(kind, &auth)?;
+    let patch_type = PatchType::from_content_type(&payload.content_type, !resource.def().is_custom())?;
+    let options = options(patch_type, &auth)?;
     let mut change = |stored: Option<&StoredObject>| {
-        let patched = match kind {
+        let patched = match patch_type {
             PatchType::Apply => apply(resource, &auth, &options, &payload, stored),
-            _ => patch_object(kind, resource, &auth, &options, &payload, stored),
+            _ => patch_object(patch_type, resource, &auth, &options, &payload, stored),
         };
-        patched.map(|tree| clear_stored_revision(tree, stored))
+        patched.map(|tree| clear_unchanged_resource_version(tree, stored))
     };
     let written = object_writer(server, &auth, resource, &options).update(auth.name(), &mut change).await?;
     Ok(update::output(written))
@@ -44,7 +44,7 @@ pub async fn run(
 
 /// Removes the `resourceVersion` if it equals the stored object's, so that a concurrent write causes a retry instead of
 /// a conflict. If the patch itself sets that version, the retry still detects that it is outdated.
-fn clear_stored_revision(mut tree: Value, stored: Option<&StoredObject>) -> Value {
+fn clear_unchanged_resource_version(mut tree: Value, stored: Option<&StoredObject>) -> Value {
     let revision = stored.map(|s| s.object.revision.to_string()).unwrap_or_default();
     if metadata::text(&tree, "resourceVersion") == revision {
         metadata::fields_mut(&mut tree).remove("resourceVersion");
@@ -56,8 +56,8 @@ fn clear_stored_revision(mut tree: Value, stored: Option<&StoredObject>) -> Valu
 ///
 /// # Errors
 /// 422 if an option is missing or not allowed for this type of patch.
-pub(crate) fn options(kind: PatchType, auth: &AuthorizedRequest) -> Result<WriteOptions, Status> {
-    let is_apply = kind == PatchType::Apply;
+pub(crate) fn options(patch_type: PatchType, auth: &AuthorizedRequest) -> Result<WriteOptions, Status> {
+    let is_apply = patch_type == PatchType::Apply;
     let options = WriteOptions { applied: is_apply, ..WriteOptions::parse(&auth.query, &auth.user_agent, KIND)? };
     if is_apply && !options.has_explicit_manager {
         let text = "Required value: is required for apply patch".to_owned();
@@ -71,7 +71,7 @@ pub(crate) fn options(kind: PatchType, auth: &AuthorizedRequest) -> Result<Write
 }
 
 fn patch_object(
-    kind: PatchType,
+    patch_type: PatchType,
     resource: &Resource,
     auth: &AuthorizedRequest,
     options: &WriteOptions,
@@ -81,13 +81,13 @@ fn patch_object(
     let (def, served) = (resource.def(), resource.served());
     let stored = stored.ok_or_else(|| Status::not_found(&def.group, &def.plural, auth.name()))?;
     let mut current = stored.tree.clone();
-    if !kind.may_need_managed_fields(&payload.bytes) {
+    if !patch_type.may_need_managed_fields(&payload.bytes) {
         // Leave out the managed fields. The writer restores them from the stored object.
         take_managed_fields(&mut current);
     }
     let current = codec::served_tree(def, served, current);
-    let node = served_schema(resource)?;
-    let Patched { mut tree, strict_errors } = patch::apply_patch(kind, current, &payload.bytes, &node)?;
+    let schema = served_schema(resource)?;
+    let Patched { mut tree, strict_errors } = patch::apply_patch(patch_type, current, &payload.bytes, &schema)?;
     preserve_managed_fields_reset(&mut tree);
     let stored_tree = resource.is_stored_form().then_some(&stored.tree);
     // Errors in the patch and in its result are reported together, so decoding must not fail on them.
@@ -141,7 +141,7 @@ fn apply(
     remove_read_only_metadata(def, &auth.attributes.subresource, &mut config);
     let api_version = def.api_version(served);
     if stored.is_none() {
-        check_new(&mut config, resource, auth)?;
+        check_create_by_apply(&mut config, resource, auth)?;
     }
     let live = stored.map(|s| {
         let mut tree = s.tree.clone();
@@ -156,8 +156,9 @@ fn apply(
         api_version: &api_version,
         now: auth.now,
     };
-    let node = served_schema(resource)?;
-    let mut applied = patch::apply::apply(def, &node, live.as_ref(), config, &writer, options.force.unwrap_or(false))?;
+    let schema = served_schema(resource)?;
+    let mut applied =
+        patch::apply::apply(def, &schema, live.as_ref(), config, &writer, options.force.unwrap_or(false))?;
     let managed_fields = take_managed_fields(&mut applied);
     let stored_tree = stored.filter(|_| resource.is_stored_form()).map(|s| &s.tree);
     let mut decoded = codec::decode_tree(applied, stored_tree, def, served, options.field_validation)?;
@@ -172,7 +173,7 @@ fn take_managed_fields(tree: &mut Value) -> Option<(String, Value)> {
 }
 
 /// Checks an applied configuration whose object does not exist yet.
-fn check_new(config: &mut Value, resource: &Resource, auth: &AuthorizedRequest) -> Result<(), Status> {
+fn check_create_by_apply(config: &mut Value, resource: &Resource, auth: &AuthorizedRequest) -> Result<(), Status> {
     let def = resource.def();
     if !auth.attributes.subresource.is_empty() {
         return Err(Status::not_found(&def.group, &def.plural, auth.name()));

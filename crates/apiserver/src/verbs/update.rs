@@ -21,12 +21,12 @@ pub async fn run(
     payload: RequestBody,
 ) -> Result<VerbOutput, Status> {
     let options = WriteOptions::parse(&auth.query, &auth.user_agent, "UpdateOptions")?;
-    let obj = complete_body(decode(resource, &auth, &payload, &options)?, &auth, &payload)?;
+    let obj = prepare_decoded_body(decode(resource, &auth, &payload, &options)?, &auth, &payload)?;
     let def = resource.def();
     let lacks_resource_version = matches!(kybern_api::tree::text(&obj, "metadata.resourceVersion"), "" | "0");
-    let mut first_attempt = Some(obj);
+    let mut already_decoded = Some(obj);
     let mut change = |stored: Option<&StoredObject>| -> Result<Value, Status> {
-        let obj = first_attempt.take().map_or_else(|| decode_again(resource, &auth, &payload), Ok)?;
+        let obj = already_decoded.take().map_or_else(|| decode_again(resource, &auth, &payload), Ok)?;
         if stored.is_none() {
             metadata::check_new_uid(def, &obj, auth.name())?;
         }
@@ -45,7 +45,7 @@ pub async fn run(
 }
 
 /// Checks a decoded body against the URL, and restores an empty list of managed fields that the codec has dropped.
-fn complete_body(mut obj: Value, auth: &AuthorizedRequest, payload: &RequestBody) -> Result<Value, Status> {
+fn prepare_decoded_body(mut obj: Value, auth: &AuthorizedRequest, payload: &RequestBody) -> Result<Value, Status> {
     if field_ownership::resets_managed_fields(&payload.bytes) {
         metadata::fields_mut(&mut obj).insert("managedFields".into(), json!([{}]));
     }
@@ -56,9 +56,9 @@ fn complete_body(mut obj: Value, auth: &AuthorizedRequest, payload: &RequestBody
 /// Decodes the body for a retry, without repeating its warnings. Retries are rare, so this is cheaper than keeping a
 /// copy of every tree.
 fn decode_again(resource: &Resource, auth: &AuthorizedRequest, payload: &RequestBody) -> Result<Value, Status> {
-    let (def, media) = (resource.def(), payload.body_type()?);
-    let decoded = codec::decode_body(media, &payload.bytes, def, resource.served(), FieldValidation::Ignore)?;
-    complete_body(decoded.tree, auth, payload)
+    let (def, body_type) = (resource.def(), payload.body_type()?);
+    let decoded = codec::decode_body(body_type, &payload.bytes, def, resource.served(), FieldValidation::Ignore)?;
+    prepare_decoded_body(decoded.tree, auth, payload)
 }
 
 /// Returns the output of a write that may have created the object.

@@ -36,8 +36,8 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
         ResourceVersionMatch::Exact(revision) => WatchStart::After(revision),
     };
     let stop = server.storage.quorum.stream_token()?;
-    let is_converted = resource.kind.conversion.is_some() && !auth.in_process;
-    let conversion = is_converted.then(|| WatchConversion {
+    let needs_conversion = resource.kind.conversion.is_some() && !auth.in_process;
+    let conversion = needs_conversion.then(|| WatchConversion {
         converter: server.converter.clone(),
         resource: resource.clone(),
         selector: std::mem::take(&mut selector),

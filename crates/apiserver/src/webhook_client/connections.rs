@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Maximum number of idle connections.
-const IDLE_MAX: usize = 8;
+const MAX_IDLE_CONNECTIONS: usize = 8;
 /// How long an idle connection is kept. Webhooks usually close idle connections after 90 seconds, and a request sent at
 /// that moment would be lost.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ impl WebhookConnections {
     /// Returns a connection to the pool, or closes it if the pool is full.
     pub(super) fn return_to_pool(&self, sender: Sender, now: Instant) {
         let mut idle = self.idle.lock();
-        if idle.len() < IDLE_MAX {
+        if idle.len() < MAX_IDLE_CONNECTIONS {
             idle.push((sender, now));
         }
     }

@@ -18,9 +18,9 @@ const VERBS_NEEDING_CALL: [&str; 4] = ["change", "change-more", "review", "accep
 
 /// Allows everything, but the verbs in `VERBS_NEEDING_CALL` only after an external call.
 #[derive(Default)]
-struct CallingAuthorizer(Mutex<HashSet<String>>);
+struct ExternalAuthorizer(Mutex<HashSet<String>>);
 
-impl Authorizer for CallingAuthorizer {
+impl Authorizer for ExternalAuthorizer {
     fn authorize(&self, attributes: &Attributes, _: &dyn Lister) -> Decision {
         let needs_call =
             VERBS_NEEDING_CALL.contains(&attributes.verb.as_str()) && !self.0.lock().contains(&attributes.verb);
@@ -42,10 +42,12 @@ fn access_check_expression(verb: &str) -> String {
 }
 
 /// Creates a policy for config maps and its binding.
-async fn create_policy(server: &TestServer, kind: &str, mut spec: Value, binding: Value) {
+async fn create_policy(server: &TestServer, resource_prefix: &str, mut spec: Value, binding: Value) {
     spec["matchConstraints"] = json!({"resourceRules": [
         {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}]});
-    for (resource, spec) in [(format!("{kind}policies"), spec), (format!("{kind}policybindings"), binding)] {
+    for (resource, spec) in
+        [(format!("{resource_prefix}policies"), spec), (format!("{resource_prefix}policybindings"), binding)]
+    {
         let body = json!({"metadata": {"name": "checked"}, "spec": spec});
         let created = server.call("POST", &format!("{CONFIGURATIONS}/{resource}"), &body).await;
         assert_eq!(created.code, 201, "{}", created.text());
@@ -54,7 +56,7 @@ async fn create_policy(server: &TestServer, kind: &str, mut spec: Value, binding
 
 #[tokio::test]
 async fn expressions_wait_for_the_result_of_an_access_check() {
-    let server = Builder::default().authorizer(Arc::new(CallingAuthorizer::default())).start().await;
+    let server = Builder::default().authorizer(Arc::new(ExternalAuthorizer::default())).start().await;
     let label_value = format!("{} ? 'yes' : 'no'", access_check_expression("change-more"));
     let label = format!("Object{{metadata: Object.metadata{{labels: {{'allowed': {label_value}}}}}}}");
     let mutating = json!({

@@ -80,8 +80,8 @@ async fn new_service_cidr_is_usable_immediately_and_deleted_one_is_not() {
     let server = TestServer::start().await;
     let response = server.call("POST", SERVICES, &service("early", "10.99.0.5")).await;
     assert_eq!(code_and_reason(&response), "422 Invalid");
-    let range = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.99.0.0/29"]}});
-    assert_eq!(server.call("POST", SERVICE_CIDRS, &range).await.code, 201);
+    let service_cidr = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.99.0.0/29"]}});
+    assert_eq!(server.call("POST", SERVICE_CIDRS, &service_cidr).await.code, 201);
     assert_eq!(server.call("POST", SERVICES, &service("web", "10.99.0.5")).await.code, 201);
     for edge in ["10.99.0.0", "10.99.0.7"] {
         assert_eq!(
@@ -128,8 +128,8 @@ async fn wait_for_key(server: &TestServer, key: &[u8], should_exist: bool) {
 
 #[tokio::test]
 async fn lost_and_leaked_allocations_are_repaired() {
-    const LEAKED: &[u8] = b"/allocations/node-ports/TCP/30500";
-    const ADDRESS: &[u8] = b"/registry/networking.k8s.io/ipaddresses/10.43.0.77";
+    const LEAKED_PORT_KEY: &[u8] = b"/allocations/node-ports/TCP/30500";
+    const ADDRESS_KEY: &[u8] = b"/registry/networking.k8s.io/ipaddresses/10.43.0.77";
     let server = TestServer::start().await;
     assert_eq!(server.call("POST", SERVICES, &service("web", "10.43.0.77")).await.code, 201);
     let put = |key: &'static [u8]| Op::Put {
@@ -139,14 +139,14 @@ async fn lost_and_leaked_allocations_are_repaired() {
         lease: 0,
         ttl: None,
     };
-    let ops = vec![put(LEAKED), Op::Delete(Bytes::from_static(ADDRESS))];
+    let ops = vec![put(LEAKED_PORT_KEY), Op::Delete(Bytes::from_static(ADDRESS_KEY))];
     server.store.txn(Txn { ops, ..Txn::default() }).await.expect("the allocations are corrupted");
     let listener = serve(&server).await;
-    wait_for_key(&server, LEAKED, false).await;
-    wait_for_key(&server, ADDRESS, true).await;
+    wait_for_key(&server, LEAKED_PORT_KEY, false).await;
+    wait_for_key(&server, ADDRESS_KEY, true).await;
     let uid = get(&server, &format!("{ADDRESSES}/10.43.0.77")).await["metadata"]["uid"].clone();
     assert_eq!(server.call("DELETE", &format!("{ADDRESSES}/10.43.0.77"), &Value::Null).await.code, 200);
-    wait_for_key(&server, ADDRESS, true).await;
+    wait_for_key(&server, ADDRESS_KEY, true).await;
     assert_ne!(get(&server, &format!("{ADDRESSES}/10.43.0.77")).await["metadata"]["uid"], uid);
     let mut stray = get(&server, &format!("{ADDRESSES}/10.43.0.77")).await;
     stray["metadata"] = json!({"name": "10.43.0.78", "labels": stray["metadata"]["labels"]});

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-const NODE: &str = "system:node:n1";
+const NODE_USER: &str = "system:node:n1";
 
 /// Returns a server that issues tokens, with two nodes that have one pod each, `mine` and `theirs`. The
 /// authoriser allows everything, so only admission restricts a node.
@@ -85,7 +85,7 @@ async fn create(server: &TestServer, path: &str, body: &Value) {
     assert_eq!(response.code, 201, "{}", response.text());
 }
 
-async fn uid(server: &TestServer, pod: &str) -> String {
+async fn pod_uid(server: &TestServer, pod: &str) -> String {
     let pod = server.call("GET", &format!("{PODS}/{pod}"), &no_body()).await.json();
     pod["metadata"]["uid"].as_str().expect("a pod").to_owned()
 }
@@ -97,7 +97,7 @@ fn binding(pod: &str) -> Value {
 #[tokio::test]
 async fn a_node_cannot_mint_a_token_that_is_not_bound_to_its_own_pod() {
     let server = server_with_two_nodes().await;
-    let (own_pod_uid, other_pod_uid) = (uid(&server, "mine").await, uid(&server, "theirs").await);
+    let (own_pod_uid, other_pod_uid) = (pod_uid(&server, "mine").await, pod_uid(&server, "theirs").await);
     let bound_ref =
         |kind: &str, name: &str, uid: &str| json!({"kind": kind, "apiVersion": "v1", "name": name, "uid": uid});
     let cases = [
@@ -115,7 +115,7 @@ async fn a_node_cannot_mint_a_token_that_is_not_bound_to_its_own_pod() {
     for (account, reference, audiences, expected) in cases {
         let path = format!("/api/v1/namespaces/default/serviceaccounts/{account}/token");
         let body = json!({"spec": {"boundObjectRef": reference, "audiences": audiences}});
-        let response = server.call_as(NODE, "POST", &path, &body).await;
+        let response = server.call_as(NODE_USER, "POST", &path, &body).await;
         assert_eq!(response.code, expected, "{account} {body}: {}", response.text());
         assert_eq!(response.json()["status"]["token"].is_string(), expected == 201, "{account} {body}");
     }
@@ -138,7 +138,7 @@ async fn a_node_cannot_bind_pods_or_connect_to_them() {
         ("PATCH", format!("{PODS}/mine"), json!({"metadata": {"labels": {"a": "b"}}})),
     ];
     for (method, path, body) in cases {
-        let response = server.call_as(NODE, method, &path, &body).await;
+        let response = server.call_as(NODE_USER, method, &path, &body).await;
         assert_eq!(code_and_reason(&response), "403 Forbidden", "{method} {path}: {}", response.text());
     }
     let unbound_pod = server.call("GET", &format!("{PODS}/free"), &no_body()).await.json();
@@ -148,11 +148,12 @@ async fn a_node_cannot_bind_pods_or_connect_to_them() {
 #[tokio::test]
 async fn node_evicts_and_deletes_only_its_own_pods() {
     let server = server_with_two_nodes().await;
-    let evict = |pod: &str| json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
-    let other_eviction = server.call_as(NODE, "POST", &format!("{PODS}/theirs/eviction"), &evict("theirs")).await;
+    let eviction = |pod: &str| json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
+    let other_eviction =
+        server.call_as(NODE_USER, "POST", &format!("{PODS}/theirs/eviction"), &eviction("theirs")).await;
     assert_eq!(code_and_reason(&other_eviction), "403 Forbidden");
     let delete_collection =
-        server.call_as(NODE, "DELETE", &format!("{PODS}?fieldSelector=metadata.name%3Dtheirs"), &no_body()).await;
+        server.call_as(NODE_USER, "DELETE", &format!("{PODS}?fieldSelector=metadata.name%3Dtheirs"), &no_body()).await;
     assert_eq!(
         code_and_reason(&delete_collection),
         "403 Forbidden",
@@ -160,7 +161,7 @@ async fn node_evicts_and_deletes_only_its_own_pods() {
     );
     let other_pod = server.call("GET", &format!("{PODS}/theirs"), &no_body()).await.json();
     assert_eq!(other_pod["metadata"].get("deletionTimestamp"), None);
-    let own_eviction = server.call_as(NODE, "POST", &format!("{PODS}/mine/eviction"), &evict("mine")).await;
+    let own_eviction = server.call_as(NODE_USER, "POST", &format!("{PODS}/mine/eviction"), &eviction("mine")).await;
     assert_eq!(own_eviction.code, 201, "{}", own_eviction.text());
 }
 

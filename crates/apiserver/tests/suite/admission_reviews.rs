@@ -9,7 +9,7 @@ use kybern_testkit::{Builder, TestServer, objects};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-const CORE: &str = "/api/v1/namespaces/default";
+const DEFAULT_NAMESPACE: &str = "/api/v1/namespaces/default";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
 fn rules(group: &str, resource: &str) -> Value {
@@ -29,7 +29,8 @@ fn config_map(name: &str, value: &str) -> Value {
 async fn reinvoked_webhook_sees_plugin_defaults_on_a_container_added_by_a_webhook() {
     let server = TestServer::start().await;
     let limits = json!({"limits": [{"type": "Container", "default": {"cpu": "1"}}]});
-    create(&server, &format!("{CORE}/limitranges"), &json!({"metadata": {"name": "l"}, "spec": limits})).await;
+    create(&server, &format!("{DEFAULT_NAMESPACE}/limitranges"), &json!({"metadata": {"name": "l"}, "spec": limits}))
+        .await;
     let reviewer = Reviewer::start(|path, _| match path {
         "/inject" => {
             let container = json!({"name": "extra", "image": "example.org/extra:1"});
@@ -38,11 +39,11 @@ async fn reinvoked_webhook_sees_plugin_defaults_on_a_container_added_by_a_webhoo
         _ => Reply::Allow,
     });
     let reviewer = reviewer.await;
-    let mut reinvoked = rules("", "pods");
-    reinvoked["reinvocationPolicy"] = "IfNeeded".into();
-    let hooks = vec![reviewer.hook("inject", rules("", "pods")), reviewer.hook("again", reinvoked)];
+    let mut reinvoked_settings = rules("", "pods");
+    reinvoked_settings["reinvocationPolicy"] = "IfNeeded".into();
+    let hooks = vec![reviewer.hook("inject", rules("", "pods")), reviewer.hook("again", reinvoked_settings)];
     configure(&server, "Mutating", hooks).await;
-    create(&server, &format!("{CORE}/pods"), &objects::pod("a")).await;
+    create(&server, &format!("{DEFAULT_NAMESPACE}/pods"), &objects::pod("a")).await;
     let limit = |request: &Value| request["object"]["spec"]["containers"][1]["resources"]["limits"]["cpu"].clone();
     let cpu_limits: Vec<Value> = reviewer.take("again").iter().map(limit).collect();
     assert_eq!(cpu_limits, [Value::Null, json!("1")]);
@@ -79,16 +80,16 @@ async fn an_empty_patch_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_scale_is_reviewed_as_a_scale() {
+async fn scale_request_is_reviewed_as_a_scale_object() {
     let server = TestServer::start().await;
     let reviewer = Reviewer::start(|path, _| match path {
         "/five" => Reply::Patch(json!([{"op": "replace", "path": "/spec/replicas", "value": 5}])),
         _ => Reply::Allow,
     });
     let reviewer = reviewer.await;
-    let scales = rules("apps", "deployments/scale");
-    configure(&server, "Mutating", vec![reviewer.hook("five", scales.clone())]).await;
-    configure(&server, "Validating", vec![reviewer.hook("check", scales)]).await;
+    let scale_rules = rules("apps", "deployments/scale");
+    configure(&server, "Mutating", vec![reviewer.hook("five", scale_rules.clone())]).await;
+    configure(&server, "Validating", vec![reviewer.hook("check", scale_rules)]).await;
     create(&server, DEPLOYMENTS, &objects::deployment("web", 1)).await;
     let path = format!("{DEPLOYMENTS}/web/scale");
     let scaled = server.call("PATCH", &path, &json!({"spec": {"replicas": 3}})).await;
@@ -117,8 +118,8 @@ async fn server_with_tokens() -> TestServer {
     let issuer = Issuer::new(&config.issuer, &config.audiences, &[new_key_pem().expect("a key")]).expect("an issuer");
     let server = Builder::default().issuer(Arc::new(issuer)).start().await;
     create(&server, "/api/v1/nodes", &objects::node("n")).await;
-    create(&server, &format!("{CORE}/serviceaccounts"), &json!({"metadata": {"name": "web"}})).await;
-    create(&server, &format!("{CORE}/pods"), &objects::pod("a")).await;
+    create(&server, &format!("{DEFAULT_NAMESPACE}/serviceaccounts"), &json!({"metadata": {"name": "web"}})).await;
+    create(&server, &format!("{DEFAULT_NAMESPACE}/pods"), &objects::pod("a")).await;
     server
 }
 
@@ -147,7 +148,7 @@ async fn bindings_evictions_and_token_requests_are_reviewed_as_their_own_kind() 
         ("pods/a/eviction", json!({"metadata": {"name": "a"}}), "policy/v1", "Eviction"),
     ];
     for (path, body, api_version, kind) in cases {
-        create(&server, &format!("{CORE}/{path}"), &body).await;
+        create(&server, &format!("{DEFAULT_NAMESPACE}/{path}"), &body).await;
         let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
         for name in ["change", "check"] {
             let request = reviewer.take(name).remove(0);
@@ -165,13 +166,13 @@ async fn bindings_evictions_and_token_requests_are_reviewed_as_their_own_kind() 
 #[tokio::test]
 async fn a_webhook_can_make_an_eviction_a_dry_run() {
     let server = TestServer::start().await;
-    create(&server, &format!("{CORE}/pods"), &objects::pod("a")).await;
+    create(&server, &format!("{DEFAULT_NAMESPACE}/pods"), &objects::pod("a")).await;
     let change = json!([{"op": "add", "path": "/deleteOptions", "value": {"dryRun": ["All"]}}]);
     let reviewer = Reviewer::start(move |_, _| Reply::Patch(change.clone())).await;
     configure(&server, "Mutating", vec![reviewer.hook("try", rules("", "pods/eviction"))]).await;
-    create(&server, &format!("{CORE}/pods/a/eviction"), &json!({"metadata": {"name": "a"}})).await;
+    create(&server, &format!("{DEFAULT_NAMESPACE}/pods/a/eviction"), &json!({"metadata": {"name": "a"}})).await;
     assert_eq!(reviewer.take("try").len(), 1);
-    let pod = server.call("GET", &format!("{CORE}/pods/a"), &no_body()).await;
+    let pod = server.call("GET", &format!("{DEFAULT_NAMESPACE}/pods/a"), &no_body()).await;
     assert_eq!((pod.code, &pod.json()["metadata"]["deletionTimestamp"]), (200, &Value::Null), "{}", pod.text());
 }
 
@@ -181,7 +182,7 @@ async fn connect_requests_are_reviewed_with_their_options() {
     create(&server, "/api/v1/nodes", &objects::node("n")).await;
     let mut pod = objects::pod("a");
     pod["spec"]["nodeName"] = "n".into();
-    create(&server, &format!("{CORE}/pods"), &pod).await;
+    create(&server, &format!("{DEFAULT_NAMESPACE}/pods"), &pod).await;
     let reviewer = Reviewer::start(|path, request| match path {
         "/change" if request["subResource"] == "exec" => Reply::Patch(json!([{"op": "remove", "path": "/command"}])),
         "/change" if request["subResource"] == "proxy" => Reply::Patch(json!([{"op": "remove", "path": "/path"}])),
@@ -202,7 +203,7 @@ async fn connect_requests_are_reviewed_with_their_options() {
         ("proxy/x/y?z=1", json!({"kind": "PodProxyOptions", "path": "/x/y"})),
     ];
     for (path, mut options) in cases {
-        let response = server.call("GET", &format!("{CORE}/pods/a/{path}"), &no_body()).await;
+        let response = server.call("GET", &format!("{DEFAULT_NAMESPACE}/pods/a/{path}"), &no_body()).await;
         options["apiVersion"] = "v1".into();
         let request = reviewer.take("change").remove(0);
         assert_eq!((&request["object"], &request["operation"]), (&options, &json!("CONNECT")), "{path}");
@@ -225,17 +226,19 @@ async fn fields_set_by_a_webhook_have_no_field_manager() {
     });
     let reviewer = reviewer.await;
     configure(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
-    let item = format!("{CONFIG_MAPS}/a");
+    let object_path = format!("{CONFIG_MAPS}/a");
     let apply = http::Request::builder()
         .method("PATCH")
-        .uri(format!("{item}?fieldManager=me&force=true"))
+        .uri(format!("{object_path}?fieldManager=me&force=true"))
         .header("authorization", "Bearer admin")
         .header("content-type", "application/apply-patch+yaml")
         .body(config_map("a", "4").to_string().into());
     let responses = [
         server.call("POST", CONFIG_MAPS, &config_map("a", "1")).await,
-        server.call("PUT", &item, &json!({"metadata": {"name": "a"}, "data": {"key": "2", "hook": "CREATE"}})).await,
-        server.call("PATCH", &item, &json!({"data": {"key": "3"}})).await,
+        server
+            .call("PUT", &object_path, &json!({"metadata": {"name": "a"}, "data": {"key": "2", "hook": "CREATE"}}))
+            .await,
+        server.call("PATCH", &object_path, &json!({"data": {"key": "3"}})).await,
         server.http(apply.expect("a request")).await,
     ];
     for (response, operation) in responses.iter().zip(["CREATE", "UPDATE", "UPDATE", "UPDATE"]) {
@@ -262,11 +265,11 @@ async fn webhook_changes_are_limited_to_the_fields_the_request_may_change() {
     });
     let reviewer = reviewer.await;
     configure(&server, "Mutating", vec![reviewer.hook("change", rules("apps", "deployments/*"))]).await;
-    let item = format!("{DEPLOYMENTS}/web");
+    let object_path = format!("{DEPLOYMENTS}/web");
     let requests = [
         ("POST", DEPLOYMENTS.to_owned(), objects::deployment("web", 1), 201, Value::Null),
-        ("PATCH", item.clone(), json!({"spec": {"replicas": 2}}), 200, Value::Null),
-        ("PATCH", format!("{item}/status"), json!({"status": {"replicas": 3}}), 200, json!(7)),
+        ("PATCH", object_path.clone(), json!({"spec": {"replicas": 2}}), 200, Value::Null),
+        ("PATCH", format!("{object_path}/status"), json!({"status": {"replicas": 3}}), 200, json!(7)),
     ];
     for (method, path, body, code, replicas) in requests {
         let response = server.call(method, &path, &body).await;

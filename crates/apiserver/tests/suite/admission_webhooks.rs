@@ -92,14 +92,15 @@ async fn failing_webhook_is_handled_by_its_failure_policy() {
         let expression = format!("object.metadata.name == '{name}'");
         json!({"matchConditions": [{"name": "n", "expression": expression}]})
     };
-    let ignored = |name: &str| json!({"failurePolicy": "Ignore", "matchConditions": only_for(name)["matchConditions"]});
+    let ignore_failures_for =
+        |name: &str| json!({"failurePolicy": "Ignore", "matchConditions": only_for(name)["matchConditions"]});
     configure(
         &server,
         "Validating",
         vec![
             hook(&webhook, "garbage", only_for("garbage")),
             hook(&webhook, "error", only_for("error")),
-            hook(&webhook, "silent", ignored("ignored")),
+            hook(&webhook, "silent", ignore_failures_for("ignored")),
         ],
     )
     .await;
@@ -116,9 +117,14 @@ async fn failing_webhook_is_handled_by_its_failure_policy() {
 #[tokio::test]
 async fn webhook_is_reinvoked_after_later_changes_if_needed() {
     let (server, webhook) = (TestServer::start().await, start_webhook().await);
-    let reinvoked = json!({"reinvocationPolicy": "IfNeeded",
+    let reinvoked_settings = json!({"reinvocationPolicy": "IfNeeded",
         "matchConditions": [{"name": "n", "expression": "has(object.metadata.labels)"}]});
-    configure(&server, "Mutating", vec![hook(&webhook, "again", reinvoked), hook(&webhook, "mutate", json!({}))]).await;
+    configure(
+        &server,
+        "Mutating",
+        vec![hook(&webhook, "again", reinvoked_settings), hook(&webhook, "mutate", json!({}))],
+    )
+    .await;
     let mut labelled = config_map("a");
     labelled["metadata"]["labels"] = json!({"x": "y"});
     let created = server.call("POST", CONFIG_MAPS, &labelled).await.json();
@@ -176,7 +182,7 @@ async fn validating_policy_denies_using_variables_and_parameters() {
 }
 
 #[tokio::test]
-async fn misconfigured_policy_denies_only_after_earlier_policies_pass() {
+async fn misconfigured_policy_denies_only_if_earlier_policies_pass() {
     let server = TestServer::start().await;
     let rules =
         json!([{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}]);
@@ -193,9 +199,9 @@ async fn misconfigured_policy_denies_only_after_earlier_policies_pass() {
         create_policy(&server, "validatingadmissionpolicies", name, policy).await;
         create_policy(&server, "validatingadmissionpolicybindings", name, binding).await;
     }
-    let no_parameter =
+    let no_params_message =
         "failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction";
-    for (name, policy, reason) in [("a", "first", "another name"), ("b", "second", no_parameter)] {
+    for (name, policy, reason) in [("a", "first", "another name"), ("b", "second", no_params_message)] {
         let response = server.call("POST", CONFIG_MAPS, &config_map(name)).await;
         let message = format!(
             "configmaps \"{name}\" is forbidden: ValidatingAdmissionPolicy '{policy}' with binding '{policy}' denied \

@@ -22,8 +22,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
-const PATH: &str = "/apis/wardle.example.com/v1alpha1";
-const NAME: &str = "v1alpha1.wardle.example.com";
+const GROUP_VERSION_PATH: &str = "/apis/wardle.example.com/v1alpha1";
+const API_SERVICE_NAME: &str = "v1alpha1.wardle.example.com";
 const THINGS: &str = "/apis/wardle.example.com/v1alpha1/namespaces/default/things";
 const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
@@ -39,13 +39,13 @@ async fn wait_for_reason(server: &TestServer, name: &str, reason: &str) -> Strin
 }
 
 /// Waits until the condition `Available` has this reason and these words in its message.
-async fn wait_for_condition(server: &TestServer, name: &str, reason: &str, words: &str) -> String {
-    wait_until(&format!("{reason}: {words}"), async || {
+async fn wait_for_condition(server: &TestServer, name: &str, reason: &str, expected_text: &str) -> String {
+    wait_until(&format!("{reason}: {expected_text}"), async || {
         let service = server.call("GET", &format!("{API_SERVICES}/{name}"), &no_body()).await.json();
         let conditions = service["status"]["conditions"].as_array().cloned().unwrap_or_default();
         let available = conditions.iter().find(|c| c["type"] == "Available" && c["reason"] == reason);
         let message = available.map(|c| c["message"].as_str().unwrap_or_default().to_owned());
-        message.filter(|message| message.contains(words)).ok_or(service)
+        message.filter(|message| message.contains(expected_text)).ok_or(service)
     })
     .await
 }
@@ -57,10 +57,10 @@ async fn register(server: &TestServer, service: &Value) {
 
 /// Starts an extension API server and a listening API server, and waits until the APIService is available.
 async fn start() -> (ExtensionServer, TestListener) {
-    let extension = ExtensionServer::start(PATH).await;
+    let extension = ExtensionServer::start(GROUP_VERSION_PATH).await;
     let listener = serve(&extension.test_server).await;
-    register(&extension.test_server, &api_service(NAME, &extension.ca)).await;
-    assert_eq!(wait_for_reason(&extension.test_server, NAME, "Passed").await, "all checks passed");
+    register(&extension.test_server, &api_service(API_SERVICE_NAME, &extension.ca)).await;
+    assert_eq!(wait_for_reason(&extension.test_server, API_SERVICE_NAME, "Passed").await, "all checks passed");
     (extension, listener)
 }
 
@@ -71,13 +71,13 @@ fn request(method: &str, path: &str) -> http::request::Builder {
 #[tokio::test]
 async fn requests_arrive_with_their_user_and_without_credentials() {
     let (extension, listener) = start().await;
-    let forged = request("GET", &format!("{THINGS}?labelSelector=a%3Db"))
+    let forged_request = request("GET", &format!("{THINGS}?labelSelector=a%3Db"))
         .header("x-remote-user", "admin")
         .header("x-remote-group", "system:masters")
         .header("x-remote-extra-scopes", "all")
         .header("audit-id", "a-b-c")
         .header("accept", "application/json");
-    let response = send_request(&listener, forged, "").await;
+    let response = send_request(&listener, forged_request, "").await;
     assert_eq!((response.code, &response.headers["x-own"]), (200, &"1".parse().expect("a value")));
     assert_eq!(names(&response.json()), ["a"]);
     let received = extension.take_requests().pop().expect("a request");
@@ -91,9 +91,9 @@ async fn requests_arrive_with_their_user_and_without_credentials() {
     let response = send_request(&listener, post, "{\"a\":1}").await;
     assert_eq!((response.code, response.text().as_str()), (201, "{\"a\":1}"), "{}", response.text());
     assert_eq!(extension.take_requests().pop().expect("a request").body, "{\"a\":1}");
-    let missing = send_request(&listener, request("GET", &format!("{PATH}/others")), "").await;
+    let missing = send_request(&listener, request("GET", &format!("{GROUP_VERSION_PATH}/others")), "").await;
     assert_eq!((missing.code, missing.text().as_str()), (404, "not here"), "errors are passed on");
-    let redirected = send_request(&listener, request("GET", &format!("{PATH}/redirect")), "").await;
+    let redirected = send_request(&listener, request("GET", &format!("{GROUP_VERSION_PATH}/redirect")), "").await;
     assert_eq!((redirected.code, redirected.headers.contains_key("location")), (502, false));
     listener.end().await;
 }
@@ -101,10 +101,10 @@ async fn requests_arrive_with_their_user_and_without_credentials() {
 #[tokio::test]
 async fn only_authorized_requests_are_proxied() {
     let builder = Builder::default().authorizer(Arc::new(UnionAuthorizer::new()));
-    let extension = ExtensionServer::start_with(PATH, builder).await;
+    let extension = ExtensionServer::start_with(GROUP_VERSION_PATH, builder).await;
     let listener = serve(&extension.test_server).await;
-    register(&extension.test_server, &api_service(NAME, &extension.ca)).await;
-    wait_for_reason(&extension.test_server, NAME, "Passed").await;
+    register(&extension.test_server, &api_service(API_SERVICE_NAME, &extension.ca)).await;
+    wait_for_reason(&extension.test_server, API_SERVICE_NAME, "Passed").await;
     assert_eq!(send_request(&listener, request("GET", THINGS), "").await.code, 403);
     assert!(extension.take_requests().is_empty());
     listener.end().await;
@@ -113,20 +113,20 @@ async fn only_authorized_requests_are_proxied() {
 #[tokio::test]
 async fn watches_and_upgrades_pass_through() {
     let (extension, listener) = start().await;
-    let watch = open(&listener, &format!("{THINGS}?watch=true"), "").await;
+    let watch = open_request(&listener, &format!("{THINGS}?watch=true"), "").await;
     assert_eq!(watch.status(), 200);
     let mut lines = Lines::new(watch.into_body());
     for name in ["a", "b"] {
         extension.send_event(&json!({"type": "ADDED", "object": {"metadata": {"name": name}}}));
         assert_eq!(lines.next().await.expect("an event")["object"]["metadata"]["name"], name);
     }
-    let response = open(&listener, &format!("{THINGS}/a/echo"), "echo").await;
+    let response = open_request(&listener, &format!("{THINGS}/a/echo"), "echo").await;
     assert_eq!((response.status().as_u16(), &response.headers()["upgrade"]), (101, &"echo".parse().expect("a value")));
     assert_echo(response).await;
 }
 
 /// Opens a connection for one request, which requests a protocol upgrade unless `upgrade` is empty.
-async fn open(listener: &TestListener, path: &str, upgrade: &str) -> Response<Incoming> {
+async fn open_request(listener: &TestListener, path: &str, upgrade: &str) -> Response<Incoming> {
     let tcp = TcpStream::connect(listener.address).await.expect("connected");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.expect("a client");
     tokio::spawn(connection.with_upgrades());
@@ -150,12 +150,12 @@ async fn assert_echo(response: Response<Incoming>) {
 async fn an_upgraded_connection_is_audited_as_complete_when_it_ends() {
     let rules = json!([{"level": "Metadata", "resources": [{"group": "wardle.example.com"}]}]);
     let (builder, sink) = audited(rules, json!([]));
-    let extension = ExtensionServer::start_with(PATH, builder).await;
+    let extension = ExtensionServer::start_with(GROUP_VERSION_PATH, builder).await;
     let listener = serve(&extension.test_server).await;
-    register(&extension.test_server, &api_service(NAME, &extension.ca)).await;
-    wait_for_reason(&extension.test_server, NAME, "Passed").await;
+    register(&extension.test_server, &api_service(API_SERVICE_NAME, &extension.ca)).await;
+    wait_for_reason(&extension.test_server, API_SERVICE_NAME, "Passed").await;
     sink.take();
-    let response = open(&listener, &format!("{THINGS}/a/echo"), "echo").await;
+    let response = open_request(&listener, &format!("{THINGS}/a/echo"), "echo").await;
     assert_eq!(response.status(), 101);
     assert_eq!(stages(&sink.take()), ["RequestReceived"]);
     assert_echo(response).await;
@@ -169,7 +169,7 @@ async fn only_discovered_resources_become_metric_labels() {
     wait_for_resources(&extension.test_server).await;
     extension.set_mode(Mode::Down);
     for resource in ["things", "ghosts"] {
-        let path = format!("{PATH}/namespaces/default/{resource}");
+        let path = format!("{GROUP_VERSION_PATH}/namespaces/default/{resource}");
         assert_eq!(send_request(&listener, request("GET", &path), "").await.code, 503);
     }
     let metrics = extension.test_server.call("GET", "/metrics", &no_body()).await.text();
@@ -179,13 +179,13 @@ async fn only_discovered_resources_become_metric_labels() {
 
 #[tokio::test]
 async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
-    let extension = ExtensionServer::start(PATH).await;
+    let extension = ExtensionServer::start(GROUP_VERSION_PATH).await;
     let server = &extension.test_server;
     let listener = serve(server).await;
     let other_ca = crate::https_server::HttpsServer::start(|_, _| (200, String::new())).await.ca;
-    register(server, &api_service(NAME, &other_ca)).await;
+    register(server, &api_service(API_SERVICE_NAME, &other_ca)).await;
     let assert_unavailable = async |cause: &str| {
-        let message = wait_for_condition(server, NAME, "FailedDiscoveryCheck", cause).await;
+        let message = wait_for_condition(server, API_SERVICE_NAME, "FailedDiscoveryCheck", cause).await;
         let url = "https://extension.default.svc:443/apis/wardle.example.com/v1alpha1";
         assert!(message.starts_with(&format!("failing or missing response from {url}: ")), "{message}");
         let response = send_request(&listener, request("GET", THINGS), "").await;
@@ -193,10 +193,10 @@ async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
     };
     assert_unavailable("x509: certificate signed by unknown authority").await;
 
-    let path = format!("{API_SERVICES}/{NAME}");
+    let path = format!("{API_SERVICES}/{API_SERVICE_NAME}");
     let spec = |ca: Value, insecure: bool| json!({"spec": {"caBundle": ca, "insecureSkipTLSVerify": insecure}});
     assert_eq!(server.call("PATCH", &path, &spec(Value::Null, true)).await.code, 200);
-    wait_for_reason(server, NAME, "Passed").await;
+    wait_for_reason(server, API_SERVICE_NAME, "Passed").await;
     assert_eq!(send_request(&listener, request("GET", THINGS), "").await.code, 200, "the certificate is not verified");
 
     extension.set_mode(Mode::Down);
@@ -204,24 +204,26 @@ async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
     assert_unavailable("connection refused").await;
     wait_until("the metrics", async || {
         let metrics = server.call("GET", "/metrics", &no_body()).await.text();
-        let sample = |name: &str, reason: &str| format!("aggregator_unavailable_{name}{{name=\"{NAME}\"{reason}}} 1\n");
+        let sample = |name: &str, reason: &str| {
+            format!("aggregator_unavailable_{name}{{name=\"{API_SERVICE_NAME}\"{reason}}} 1\n")
+        };
         let total = sample("apiservice_total", ",reason=\"FailedDiscoveryCheck\"");
         let is_shown = metrics.contains(&sample("apiservice", "")) && metrics.contains(&total);
         if is_shown { Ok(()) } else { Err(json!(metrics)) }
     })
     .await;
     extension.set_mode(Mode::Healthy);
-    wait_for_reason(server, NAME, "Passed").await;
+    wait_for_reason(server, API_SERVICE_NAME, "Passed").await;
     extension.set_mode(Mode::Hangs);
     trigger_refresh(server, "hangs").await;
     assert_unavailable("context deadline exceeded").await;
 
-    let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/extension";
-    assert_eq!(server.call("DELETE", slices, &no_body()).await.code, 200);
-    let message = wait_for_reason(server, NAME, "EndpointsNotFound").await;
+    let slice_path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/extension";
+    assert_eq!(server.call("DELETE", slice_path, &no_body()).await.code, 200);
+    let message = wait_for_reason(server, API_SERVICE_NAME, "EndpointsNotFound").await;
     assert_eq!(message, "cannot find endpointslices for service/extension in \"default\"");
     assert_eq!(server.call("DELETE", "/api/v1/namespaces/default/services/extension", &no_body()).await.code, 200);
-    wait_for_reason(server, NAME, "ServiceNotFound").await;
+    wait_for_reason(server, API_SERVICE_NAME, "ServiceNotFound").await;
 }
 
 async fn get_document(listener: &TestListener, path: &str, accept: &str) -> Value {
@@ -258,13 +260,16 @@ async fn discovery_and_openapi_include_the_aggregated_api() {
     assert_eq!(groups[groups.len() - 2..], ["wardle.example.com", "metrics.k8s.io"], "by priority");
     let group = get_document(&listener, "/apis/wardle.example.com", "application/json").await;
     assert_eq!(group["preferredVersion"]["version"], "v1alpha1");
-    let resources = get_document(&listener, PATH, "application/json").await;
+    let resources = get_document(&listener, GROUP_VERSION_PATH, "application/json").await;
     assert_eq!(resources["resources"][0]["name"], "things", "served by the extension API server");
 
     let v2 = get_document(&listener, "/openapi/v2", "application/json").await;
-    assert!(v2["paths"][format!("{PATH}/things")].is_object() && v2["definitions"]["Thing"].is_object());
+    assert!(v2["paths"][format!("{GROUP_VERSION_PATH}/things")].is_object() && v2["definitions"]["Thing"].is_object());
     let index = get_document(&listener, "/openapi/v3", "application/json").await;
-    let url = index["paths"][PATH.trim_start_matches('/')]["serverRelativeURL"].as_str().expect("a URL").to_owned();
+    let url = index["paths"][GROUP_VERSION_PATH.trim_start_matches('/')]["serverRelativeURL"]
+        .as_str()
+        .expect("a URL")
+        .to_owned();
     let v3 = get_document(&listener, &url, "application/json").await;
     assert!(v3["components"]["schemas"]["Thing"].is_object(), "converted from OpenAPI v2: {v3}");
     let document = send_request(&listener, request("GET", &url), "").await;
@@ -307,7 +312,7 @@ async fn installed_metrics_api_replaces_the_built_in_one() {
 #[tokio::test]
 async fn controllers_can_list_and_delete_aggregated_resources() {
     let (extension, listener) = start().await;
-    let resource = things();
+    let resource = things_resource();
     let aggregated = wait_for_resources(&extension.test_server).await;
     assert_eq!(aggregated.resources, std::slice::from_ref(&resource));
     assert!(aggregated.known_versions.iter().eq(["wardle.example.com/v1alpha1"]));
@@ -321,7 +326,7 @@ async fn controllers_can_list_and_delete_aggregated_resources() {
     listener.end().await;
 }
 
-fn things() -> Resource {
+fn things_resource() -> Resource {
     Resource::new("wardle.example.com", "v1alpha1", "things")
 }
 
@@ -333,11 +338,11 @@ async fn wait_for_resources(test_server: &TestServer) -> AggregatedResources {
     AggregatedResources::clone(&aggregated.expect("in time").expect("a list"))
 }
 
-/// Deletes all `things` in a namespace as the namespace controller does. Returns the method and path of each request
+/// Deletes all `things_resource` in a namespace as the namespace controller does. Returns the method and path of each request
 /// that the extension API server received.
 async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
     let target = Target {
-        resource: things(),
+        resource: things_resource(),
         namespace: "default".into(),
         name: String::new(),
         subresource: String::new(),
@@ -353,7 +358,7 @@ async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn objects_are_deleted_individually_without_deletecollection() {
+async fn objects_are_deleted_individually_if_deletecollection_is_unsupported() {
     let (extension, listener) = start().await;
     wait_for_resources(&extension.test_server).await;
     extension.set_mode(Mode::NoCollections);
@@ -371,9 +376,9 @@ async fn objects_are_deleted_individually_without_deletecollection() {
 }
 
 /// Changes a label of the APIService, which makes the API server fetch its documents again.
-async fn trigger_refresh(server: &TestServer, label: &str) {
-    let patch = json!({"metadata": {"labels": {"look": label}}});
-    let patched = server.call("PATCH", &format!("{API_SERVICES}/{NAME}"), &patch).await;
+async fn trigger_refresh(server: &TestServer, label_value: &str) {
+    let patch = json!({"metadata": {"labels": {"look": label_value}}});
+    let patched = server.call("PATCH", &format!("{API_SERVICES}/{API_SERVICE_NAME}"), &patch).await;
     assert_eq!(patched.code, 200, "{}", patched.text());
 }
 
@@ -422,11 +427,11 @@ async fn local_apis_are_registered_as_api_services() {
     wait_for_label(name, json!("true")).await;
     let path = format!("{API_SERVICES}/{name}");
     let uid = async || server.call("GET", &path, &no_body()).await.json()["metadata"]["uid"].clone();
-    let before = uid().await;
+    let original_uid = uid().await;
     assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
     wait_until("the APIService is recreated", async || {
         let current_uid = uid().await;
-        if current_uid.is_string() && current_uid != before { Ok(()) } else { Err(current_uid) }
+        if current_uid.is_string() && current_uid != original_uid { Ok(()) } else { Err(current_uid) }
     })
     .await;
     let patch = json!({"spec": {"versionPriority": 1}});
@@ -437,22 +442,22 @@ async fn local_apis_are_registered_as_api_services() {
     })
     .await;
     let crd = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/crontabs.stable.example.com";
-    let finalizers = json!({"metadata": {"finalizers": null}});
+    let remove_finalizers = json!({"metadata": {"finalizers": null}});
     server.call("DELETE", crd, &no_body()).await;
-    server.call("PATCH", crd, &finalizers).await;
+    server.call("PATCH", crd, &remove_finalizers).await;
     wait_for_label(name, Value::Null).await;
     listener.end().await;
 }
 
 #[tokio::test]
 async fn extension_apiserver_authentication_config_map_is_maintained() {
-    let extension = ExtensionServer::start(PATH).await;
+    let extension = ExtensionServer::start(GROUP_VERSION_PATH).await;
     let (server, listener) = (&extension.test_server, serve(&extension.test_server).await);
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     for _ in 0..2 {
         let data = wait_until("the ConfigMap", async || {
-            let map = server.call("GET", path, &no_body()).await;
-            if map.code == 200 { Ok(map.json()["data"].clone()) } else { Err(map.json()) }
+            let config_map = server.call("GET", path, &no_body()).await;
+            if config_map.code == 200 { Ok(config_map.json()["data"].clone()) } else { Err(config_map.json()) }
         })
         .await;
         let text = |key: &str| data[key].as_str().unwrap_or_default().to_owned();

@@ -99,11 +99,11 @@ async fn denied_and_impersonated_requests_are_audited() {
     assert_eq!(event["annotations"]["authorization.k8s.io/decision"], "forbid");
 
     let request = |headers: &[(&str, &str)]| {
-        let mut r = http::Request::builder().uri(CONFIG_MAPS).header("x-forwarded-for", "192.0.2.7, junk");
+        let mut builder = http::Request::builder().uri(CONFIG_MAPS).header("x-forwarded-for", "192.0.2.7, junk");
         for (key, value) in headers {
-            r = r.header(*key, *value);
+            builder = builder.header(*key, *value);
         }
-        r.body(Bytes::new()).expect("a request")
+        builder.body(Bytes::new()).expect("a request")
     };
     server.http(request(&[])).await;
     let event = sink.take().remove(0);
@@ -117,9 +117,9 @@ async fn denied_and_impersonated_requests_are_audited() {
     assert_eq!((&event["user"]["username"], &event["impersonatedUser"]["username"]), (&json!("admin"), &json!("jane")));
     assert_eq!((&event["auditID"], &event["responseStatus"]["code"]), (&json!("mine"), &json!(403)));
 
-    let long = "x".repeat(65);
-    let response = server.http(request(&[("authorization", "Bearer admin"), ("audit-id", &long)])).await;
-    assert_ne!(response.headers["audit-id"], long.as_str(), "an overlong audit ID is replaced");
+    let long_id = "x".repeat(65);
+    let response = server.http(request(&[("authorization", "Bearer admin"), ("audit-id", &long_id)])).await;
+    assert_ne!(response.headers["audit-id"], long_id.as_str(), "an overlong audit ID is replaced");
 }
 
 #[tokio::test]
@@ -357,10 +357,10 @@ async fn webhook_calls_are_annotated_with_round_and_index() {
     let text = |key: &str| annotations[key].as_str().unwrap_or_default().to_owned();
     let json_at = |key: &str| serde_json::from_str::<Value>(&text(key)).unwrap_or_default();
     // The index of a mutating webhook also counts webhooks that do not match; the index of a validating one does not.
-    for stage in
+    for key_suffix in
         ["mutation.webhook.admission.k8s.io/round_0_index_2", "validating.webhook.admission.k8s.io/round_0_index_1"]
     {
-        assert_eq!(text(&format!("failed-open.{stage}")), "broken.example.com", "{annotations}");
+        assert_eq!(text(&format!("failed-open.{key_suffix}")), "broken.example.com", "{annotations}");
     }
     let change = json!({"configuration": "a", "webhook": "change.example.com", "mutated": true});
     assert_eq!(json_at("mutation.webhook.admission.k8s.io/round_0_index_1"), change, "{annotations}");
@@ -383,8 +383,9 @@ async fn policy_violations_are_audited_up_to_a_limit() {
         "auditAnnotations": [{"key": "value", "valueExpression": "string(object.data.value)"}]}});
     let binding =
         json!({"metadata": {"name": "here"}, "spec": {"policyName": "strict", "validationActions": ["Audit"]}});
-    for (kind, body) in [("policies", &policy), ("policybindings", &binding)] {
-        let created = server.call("POST", &format!("{CONFIGURATIONS}/validatingadmission{kind}"), body).await;
+    for (resource_suffix, body) in [("policies", &policy), ("policybindings", &binding)] {
+        let created =
+            server.call("POST", &format!("{CONFIGURATIONS}/validatingadmission{resource_suffix}"), body).await;
         assert_eq!(created.code, 201, "{}", created.text());
     }
     let create = async |name: &str, data: Value| {

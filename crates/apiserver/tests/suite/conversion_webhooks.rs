@@ -21,8 +21,8 @@ pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefin
 pub const DEFINITION: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/backends.example.com";
 pub const V1: &str = "/apis/example.com/v1/namespaces/default/backends";
 pub const V2: &str = "/apis/example.com/v2/namespaces/default/backends";
-const APPLY: &str = "application/apply-patch+yaml";
-const MERGE: &str = "application/merge-patch+json";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
+const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// Changes a webhook's response before it is sent.
 type Fault = fn(&mut Value);
@@ -75,8 +75,8 @@ impl Webhook {
     /// Returns a CRD with both versions, of which v2 is preferred.
     pub fn definition(&self, storage_version: &str) -> Value {
         let HttpsServer { url, ca } = &self.https_server;
-        let client = json!({"url": format!("{url}/convert"), "caBundle": STANDARD.encode(ca)});
-        definition(&["v1", "v2"], storage_version, &client)
+        let client_config = json!({"url": format!("{url}/convert"), "caBundle": STANDARD.encode(ca)});
+        definition(&["v1", "v2"], storage_version, &client_config)
     }
 }
 
@@ -96,7 +96,7 @@ fn convert(mut object: Value, version: &str) -> Value {
     object
 }
 
-fn definition(versions: &[&str], storage_version: &str, client: &Value) -> Value {
+fn definition(versions: &[&str], storage_version: &str, client_config: &Value) -> Value {
     let version = |name: &&str| {
         let fields: &[&str] = if *name == "v1" { &["hostPort"] } else { &["host", "port"] };
         let mut properties = json!({"replicas": {"type": "integer"}});
@@ -115,9 +115,12 @@ fn definition(versions: &[&str], storage_version: &str, client: &Value) -> Value
                 "spec": {"type": "object", "required": fields, "properties": properties}, "status": status}}},
         })
     };
-    let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": client});
-    let conversion =
-        if client.is_null() { json!({"strategy": "None"}) } else { json!({"strategy": "Webhook", "webhook": webhook}) };
+    let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": client_config});
+    let conversion = if client_config.is_null() {
+        json!({"strategy": "None"})
+    } else {
+        json!({"strategy": "Webhook", "webhook": webhook})
+    };
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "backends.example.com"},
@@ -130,7 +133,7 @@ fn definition(versions: &[&str], storage_version: &str, client: &Value) -> Value
 
 /// Returns the status that the leader's controller writes when it accepts a CRD.
 pub fn accepted_status() -> Value {
-    let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    let condition = |condition_type: &str| json!({"type": condition_type, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
     let names = json!({"plural": "backends", "singular": "backend", "kind": "Backend", "listKind": "BackendList"});
     json!({"status": {"acceptedNames": names, "conditions": [condition("NamesAccepted"), condition("Established")]}})
 }
@@ -170,19 +173,19 @@ impl Fixture {
         fixture
     }
 
-    async fn request(&self, method: &str, path: &str, media: &str, accept: &str, body: &Value) -> TestResponse {
+    async fn request(&self, method: &str, path: &str, content_type: &str, accept: &str, body: &Value) -> TestResponse {
         let request = http::Request::builder()
             .method(method)
             .uri(path)
             .header("authorization", "Bearer admin")
-            .header("content-type", media)
+            .header("content-type", content_type)
             .header("accept", accept);
         send_request(&self.listener, request, if body.is_null() { String::new() } else { body.to_string() }).await
     }
 
     async fn call(&self, method: &str, path: &str, body: &Value) -> TestResponse {
-        let media = if method == "PATCH" { MERGE } else { "application/json" };
-        self.request(method, path, media, "application/json", body).await
+        let content_type = if method == "PATCH" { MERGE_PATCH } else { "application/json" };
+        self.request(method, path, content_type, "application/json", body).await
     }
 
     async fn get(&self, path: &str) -> Value {
@@ -200,8 +203,8 @@ impl Fixture {
     async fn watch(&self, path: &str) -> Lines {
         let request = http::Request::get(format!("http://{}{path}", self.listener.address));
         let request = request.header("authorization", "Bearer admin").body(Empty::<Bytes>::new()).expect("a request");
-        let client = Client::builder(TokioExecutor::new()).build_http();
-        Lines::new(client.request(request).await.expect("a response").into_body())
+        let client_config = Client::builder(TokioExecutor::new()).build_http();
+        Lines::new(client_config.request(request).await.expect("a response").into_body())
     }
 
     /// Returns an object as it is stored.
@@ -216,7 +219,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn every_version_reads_and_writes_every_object() {
+async fn every_object_can_be_read_and_written_in_every_version() {
     for storage_version in ["v1", "v2"] {
         let fixture = Fixture::start(storage_version).await;
         let created = fixture.create(V1, &v1("a", "h:1")).await;
@@ -274,11 +277,11 @@ async fn every_version_reads_and_writes_every_object() {
 }
 
 #[tokio::test]
-async fn managed_fields_belong_to_a_version_and_are_compared_in_it() {
+async fn field_ownership_is_compared_in_the_version_that_each_manager_used() {
     let fixture = Fixture::start("v1").await;
     let apply = async |path: &str, manager: &str, object: &Value| {
         let path = format!("{path}/a?fieldManager={manager}");
-        fixture.request("PATCH", &path, APPLY, "application/json", object).await
+        fixture.request("PATCH", &path, APPLY_PATCH, "application/json", object).await
     };
     let created = apply(V1, "one", &v1("a", "h:1")).await;
     assert_eq!(created.code, 201, "{}", created.text());
@@ -321,8 +324,8 @@ async fn list_watch_and_get_share_one_webhook_call() {
     assert_eq!(names(&fixture.get(&format!("{V2}?limit=2")).await), ["a", "b"]);
     assert_eq!(fixture.webhook.take_calls(), [3]);
     fixture.call("PATCH", &format!("{V1}/b"), &json!({"spec": {"hostPort": "h:2"}})).await;
-    let (one, two) = (format!("{V2}/b"), format!("{V2}/b"));
-    tokio::join!(fixture.get(&one), fixture.get(&two), fixture.get(V2), lines.next());
+    let (first_path, second_path) = (format!("{V2}/b"), format!("{V2}/b"));
+    tokio::join!(fixture.get(&first_path), fixture.get(&second_path), fixture.get(V2), lines.next());
     assert_eq!(fixture.webhook.take_calls(), [1], "one object has changed");
     fixture.end().await;
 }
@@ -397,7 +400,7 @@ async fn invalid_webhook_responses_fail_the_request_with_the_reason() {
     let fixture = Fixture::start("v1").await;
     fixture.create(V1, &v1("a", "h:1")).await;
     fixture.create(V1, &v1("b", "h:1")).await;
-    let table: [(Fault, &str, &str); 6] = [
+    let cases: [(Fault, &str, &str); 6] = [
         (
             |reply| reply["response"]["uid"] = "x".into(),
             "failed: expected response.uid=",
@@ -425,7 +428,7 @@ async fn invalid_webhook_responses_fail_the_request_with_the_reason() {
         ),
         (|reply| *reply = "down".into(), "failed: the server rejected our request", "failed: the server rejected"),
     ];
-    for (fault, get_error, list_error) in table {
+    for (fault, get_error, list_error) in cases {
         fixture.webhook.inject_fault(fault);
         for (path, expected) in [(format!("{V2}/a"), get_error), (V2.to_owned(), list_error)] {
             let failed = fixture.call("GET", &path, &no_body()).await;
@@ -485,7 +488,7 @@ async fn requests_without_conversion_work_while_the_webhook_is_down() {
         term: 0,
     };
     let remove_finalizers = Bytes::from_static(br#"{"metadata":{"finalizers":null}}"#);
-    admin.write(&target, Write::Patch(MERGE, remove_finalizers)).await.expect("a write");
+    admin.write(&target, Write::Patch(MERGE_PATCH, remove_finalizers)).await.expect("a write");
     assert_eq!(names(&fixture.get(V1).await), ["c"]);
     fixture.get(&format!("{V2}/c")).await;
     fixture.call("PATCH", &format!("{V1}/c"), &json!({"spec": {"hostPort": "h:2"}})).await;
@@ -501,8 +504,8 @@ async fn hanging_webhook_does_not_delay_other_requests() {
     let webhook = Webhook::start().await;
     let silent_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("https://localhost:{}", silent_listener.local_addr().expect("an address").port());
-    let client = json!({"url": url, "caBundle": STANDARD.encode(&webhook.https_server.ca)});
-    let fixture = Fixture::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client)).await;
+    let client_config = json!({"url": url, "caBundle": STANDARD.encode(&webhook.https_server.ca)});
+    let fixture = Fixture::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client_config)).await;
     fixture.create(V1, &v1("a", "h:1")).await;
     let path = format!("{V2}/a");
     let hanging_request = fixture.get(&path);
@@ -524,8 +527,8 @@ async fn webhook_call_times_out_after_thirty_seconds() {
     let webhook = Webhook::start().await;
     let silent_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("https://localhost:{}", silent_listener.local_addr().expect("an address").port());
-    let client = json!({"url": url, "caBundle": STANDARD.encode(&webhook.https_server.ca)});
-    let fixture = Fixture::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client)).await;
+    let client_config = json!({"url": url, "caBundle": STANDARD.encode(&webhook.https_server.ca)});
+    let fixture = Fixture::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client_config)).await;
     fixture.create(V1, &v1("a", "h:1")).await;
     // The request is sent in-process, so the paused clock only skips the wait for the webhook.
     tokio::time::pause();
@@ -541,7 +544,7 @@ async fn webhook_call_times_out_after_thirty_seconds() {
 #[tokio::test]
 async fn admission_receives_objects_in_the_version_that_its_rules_match() {
     let fixture = Fixture::start("v1").await;
-    let admission = HttpsServer::start(|_, review| {
+    let admission_webhook = HttpsServer::start(|_, review| {
         let request = &review["request"];
         let patch = json!([{"op": "replace", "path": "/spec/port", "value": "77"}]).to_string();
         let is_v2 = request["object"]["spec"]["host"] == "h" && request["kind"]["version"] == "v2";
@@ -558,7 +561,7 @@ async fn admission_receives_objects_in_the_version_that_its_rules_match() {
         fixture.create(&format!("{configurations}/{resource}"), &body).await;
     };
     let hook = json!({"name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "rules": rules,
-        "clientConfig": {"url": admission.url, "caBundle": STANDARD.encode(&admission.ca)},
+        "clientConfig": {"url": admission_webhook.url, "caBundle": STANDARD.encode(&admission_webhook.ca)},
         "matchConditions": [{"name": "host", "expression": "object.spec.host == 'h'"}]});
     post("mutatingwebhookconfigurations", "test", json!({"webhooks": [hook]})).await;
     let created = fixture.create(V1, &v1("a", "h:1")).await;

@@ -44,7 +44,7 @@ pub async fn create_crd(server: &TestServer, definition: &Value) {
     let created = server.call("POST", DEFINITIONS, definition).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let name = definition["metadata"]["name"].as_str().expect("a name");
-    let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    let condition = |condition_type: &str| json!({"type": condition_type, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
     let status = json!({"status": {"acceptedNames": created.json()["spec"]["names"],
         "conditions": [condition("NamesAccepted"), condition("Established")]}});
     let path = format!("{DEFINITIONS}/{name}/status");
@@ -101,19 +101,19 @@ async fn status_scale_columns_and_selectors_work() {
     let server = server_with_crontabs().await;
     server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "*", "image": "x"}))).await;
     server.call("POST", CRONTABS, &crontab("b", json!({"cronSpec": "*", "image": "y"}))).await;
-    let item = format!("{CRONTABS}/a");
+    let object_path = format!("{CRONTABS}/a");
     let status = json!({"spec": {"cronSpec": "no"}, "status": {"replicas": 3, "selector": "app=a"}});
-    let patched = server.call("PATCH", &format!("{item}/status"), &status).await.json();
+    let patched = server.call("PATCH", &format!("{object_path}/status"), &status).await.json();
     assert_eq!(
         (&patched["spec"]["cronSpec"], &patched["metadata"]["generation"]),
         (&json!("*"), &json!(1)),
         "{patched}"
     );
-    let scale = server.call("GET", &format!("{item}/scale"), &no_body()).await.json();
+    let scale = server.call("GET", &format!("{object_path}/scale"), &no_body()).await.json();
     assert_eq!(scale["status"], json!({"replicas": 3, "selector": "app=a"}));
-    let scaled = server.call("PATCH", &format!("{item}/scale"), &json!({"spec": {"replicas": 5}})).await;
+    let scaled = server.call("PATCH", &format!("{object_path}/scale"), &json!({"spec": {"replicas": 5}})).await;
     assert_eq!(scaled.json()["spec"]["replicas"], 5, "{}", scaled.text());
-    assert_eq!(server.call("GET", &item, &no_body()).await.json()["spec"]["replicas"], 5);
+    assert_eq!(server.call("GET", &object_path, &no_body()).await.json()["spec"]["replicas"], 5);
     let selected = server.call("GET", &format!("{CRONTABS}?fieldSelector=spec.image%3Dy"), &no_body()).await.json();
     assert_eq!(selected["items"].as_array().map(Vec::len), Some(1), "{selected}");
 }
@@ -178,11 +178,11 @@ async fn replaced_definition_is_freed() {
 #[tokio::test]
 async fn patches_and_apply_use_the_schema() {
     let server = server_with_crontabs().await;
-    let item = format!("{CRONTABS}/a");
+    let object_path = format!("{CRONTABS}/a");
     let apply = async |manager: &str, body: &Value| {
         let request = http::Request::builder()
             .method("PATCH")
-            .uri(format!("{item}?fieldManager={manager}"))
+            .uri(format!("{object_path}?fieldManager={manager}"))
             .header("authorization", "Bearer admin")
             .header("content-type", "application/apply-patch+yaml")
             .body(body.to_string().into());
@@ -205,7 +205,7 @@ async fn patches_and_apply_use_the_schema() {
     );
     let request = http::Request::builder()
         .method("PATCH")
-        .uri(&item)
+        .uri(&object_path)
         .header("authorization", "Bearer admin")
         .header("content-type", "application/strategic-merge-patch+json")
         .body("{}".into());
@@ -218,8 +218,9 @@ async fn crd_changes_and_deletion_take_effect_immediately() {
     server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "*"}))).await;
     let crd_path = format!("{DEFINITIONS}/crontabs.stable.example.com");
     let mut changed = server.call("GET", &crd_path, &no_body()).await.json();
-    let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
-    *changed.pointer_mut(&format!("{spec}/image")).expect("a field") = json!({"type": "string", "default": "new"});
+    let properties_pointer = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
+    *changed.pointer_mut(&format!("{properties_pointer}/image")).expect("a field") =
+        json!({"type": "string", "default": "new"});
     let updated = server.call("PUT", &crd_path, &changed).await;
     assert_eq!(updated.code, 200, "{}", updated.text());
     let created = server.call("POST", CRONTABS, &crontab("b", json!({"cronSpec": "*"}))).await.json();

@@ -7,16 +7,16 @@ use serde_json::{Value, json};
 const API_PATH: &str = "/apis/resource.k8s.io/v1";
 const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
 
-fn claim(name: &str, request: &Value) -> Value {
+fn claim(name: &str, request_fields: &Value) -> Value {
     let mut exactly = json!({"deviceClassName": "gpu"});
-    exactly.as_object_mut().expect("an object").extend(request.as_object().expect("an object").clone());
+    exactly.as_object_mut().expect("an object").extend(request_fields.as_object().expect("an object").clone());
     json!({"metadata": {"name": name}, "spec": {"devices": {"requests": [{"name": "r", "exactly": exactly}]}}})
 }
 
 #[tokio::test]
 async fn claims_are_validated_defaulted_and_allocated() {
     let server = TestServer::start().await;
-    let selectors = |source: &str| json!({"selectors": [{"cel": {"expression": source}}]});
+    let selectors = |expression: &str| json!({"selectors": [{"cel": {"expression": expression}}]});
     let created = server.call("POST", CLAIMS, &claim("a", &selectors("device.driver == 'gpu.example.com'"))).await;
     assert_eq!(created.code, 201, "{}", created.text());
     assert_eq!(created.json()["spec"]["devices"]["requests"][0]["exactly"]["count"], 1);

@@ -36,11 +36,11 @@ fn split_list(text: &'static str) -> Vec<&'static str> {
 }
 
 /// Parses `name=Kind[verbs]` or `name=group/version:Kind[verbs]`.
-fn subresource(text: &'static str) -> Subresource {
+fn parse_subresource(text: &'static str) -> Subresource {
     let (name, rest) = text.split_once('=').expect("a kind");
     let (kind, verbs) = rest.strip_suffix(']').and_then(|r| r.split_once('[')).expect("verbs");
     let (group_version, kind) = match kind.split_once(':') {
-        Some((api, kind)) => (api.split_once('/'), kind),
+        Some((api_version, kind)) => (api_version.split_once('/'), kind),
         None => (None, kind),
     };
     Subresource { name, group_version, kind, verbs: split_list(verbs) }
@@ -50,16 +50,16 @@ fn reference_entries() -> impl Iterator<Item = ReferenceEntry> {
     REFERENCE_DATA.lines().filter(|l| !l.is_empty() && !l.starts_with('#')).map(|line| {
         let parts: Vec<&str> = line.split('|').collect();
         let mut head = parts[0].split_whitespace();
-        let mut next = || head.next().expect("a word");
-        let api = next();
-        let (group, version) = api.split_once('/').unwrap_or(("", api));
+        let mut next_word = || head.next().expect("a word");
+        let api_version = next_word();
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         ReferenceEntry {
             group,
             version,
-            plural: next(),
-            kind: next(),
-            namespaced: next() == "namespaced",
-            verbs: split_list(next()),
+            plural: next_word(),
+            kind: next_word(),
+            namespaced: next_word() == "namespaced",
+            verbs: split_list(next_word()),
             subresources: parts[1].split_whitespace().map(subresource).collect(),
             short_names: split_list(parts[2]),
             categories: split_list(parts[3]),
@@ -71,7 +71,7 @@ fn kind_def(reference: &ReferenceEntry) -> &'static KindDef {
     kinds::find(reference.group, reference.plural).expect(reference.plural)
 }
 
-fn add_names(entry: &mut Value, reference: &ReferenceEntry) {
+fn add_short_names_and_categories(entry: &mut Value, reference: &ReferenceEntry) {
     if !reference.short_names.is_empty() {
         entry["shortNames"] = json!(reference.short_names);
     }
@@ -86,7 +86,7 @@ fn legacy_entries(reference: &ReferenceEntry) -> Vec<Value> {
         "name": reference.plural, "singularName": reference.kind.to_lowercase(), "namespaced": reference.namespaced,
         "kind": reference.kind, "verbs": reference.verbs,
     });
-    add_names(&mut entry, reference);
+    add_short_names_and_categories(&mut entry, reference);
     let mut entries = vec![entry];
     for Subresource { name, group_version, kind, verbs } in &reference.subresources {
         let mut entry = json!({
@@ -109,7 +109,7 @@ fn aggregated_entry(reference: &ReferenceEntry) -> Value {
         "responseKind": {"group": "", "version": "", "kind": reference.kind},
         "scope": if reference.namespaced { "Namespaced" } else { "Cluster" },
     });
-    add_names(&mut entry, reference);
+    add_short_names_and_categories(&mut entry, reference);
     let subresource_entry = |Subresource { name, group_version, kind, verbs }: &Subresource| {
         let (group, version) = group_version.unwrap_or_default();
         json!({"subresource": name, "responseKind": {"group": group, "version": version, "kind": kind}, "verbs": verbs})
@@ -120,13 +120,13 @@ fn aggregated_entry(reference: &ReferenceEntry) -> Value {
     entry
 }
 
-async fn document(server: &TestServer, path: &str, accept: &str) -> Value {
+async fn get_document(server: &TestServer, path: &str, accept: &str) -> Value {
     let request = http::Request::get(path).header("authorization", "Bearer admin").header("accept", accept);
     let response = server.http(request.body(bytes::Bytes::new()).expect("a request")).await;
     if response.code == 200 { response.json() } else { Value::Null }
 }
 
-fn entries<'d>(list: &'d Value, key: &str, is_match: impl Fn(&str) -> bool) -> Vec<&'d Value> {
+fn matching_entries<'d>(list: &'d Value, key: &str, is_match: impl Fn(&str) -> bool) -> Vec<&'d Value> {
     list.as_array().into_iter().flatten().filter(|e| e[key].as_str().is_some_and(&is_match)).collect()
 }
 
@@ -140,28 +140,29 @@ fn without_hash(entry: &Value) -> Value {
 #[tokio::test]
 async fn discovery_matches_the_reference_data() {
     let server = TestServer::start().await;
-    let core = document(&server, "/api", AGGREGATED_DISCOVERY).await;
-    let groups = document(&server, "/apis", AGGREGATED_DISCOVERY).await;
+    let core = get_document(&server, "/api", AGGREGATED_DISCOVERY).await;
+    let groups = get_document(&server, "/apis", AGGREGATED_DISCOVERY).await;
     let mut served_count = 0;
     for reference in reference_entries() {
         let path = match reference.group {
             "" => format!("/api/{}", reference.version),
             group => format!("/apis/{group}/{}", reference.version),
         };
-        let list = document(&server, &path, "application/json").await;
+        let list = get_document(&server, &path, "application/json").await;
         let (plural, subresource_prefix) = (reference.plural, format!("{}/", reference.plural));
-        let legacy_matches =
-            entries(&list["resources"], "name", |name| name == plural || name.starts_with(&subresource_prefix));
+        let legacy_matches = matching_entries(&list["resources"], "name", |name| {
+            name == plural || name.starts_with(&subresource_prefix)
+        });
         let items = if reference.group.is_empty() { &core["items"] } else { &groups["items"] };
         let group = items
             .as_array()
             .expect("groups")
             .iter()
             .find(|i| i["metadata"]["name"].as_str().unwrap_or("") == reference.group);
-        let version =
-            group.and_then(|g| entries(&g["versions"], "version", |v| v == reference.version).first().copied());
+        let version = group
+            .and_then(|g| matching_entries(&g["versions"], "version", |v| v == reference.version).first().copied());
         let aggregated_matches =
-            version.map(|v| entries(&v["resources"], "resource", |r| r == plural)).unwrap_or_default();
+            version.map(|v| matching_entries(&v["resources"], "resource", |r| r == plural)).unwrap_or_default();
         if kind_def(&reference).support == Support::NotServed {
             assert!(legacy_matches.is_empty() && aggregated_matches.is_empty(), "{plural} must not be served");
             continue;
@@ -180,7 +181,7 @@ async fn discovery_matches_the_reference_data() {
 #[tokio::test]
 async fn groups_prefer_the_version_that_kubernetes_prefers() {
     let server = TestServer::start().await;
-    let list = document(&server, "/apis", "application/json").await;
+    let list = get_document(&server, "/apis", "application/json").await;
     for group in list["groups"].as_array().expect("groups") {
         let name = group["name"].as_str().expect("a name");
         let expected = match name {
@@ -191,14 +192,14 @@ async fn groups_prefer_the_version_that_kubernetes_prefers() {
         };
         assert_eq!(group["preferredVersion"]["version"], expected, "{name}");
         assert_eq!(
-            document(&server, &format!("/apis/{name}"), "application/json").await["versions"],
+            get_document(&server, &format!("/apis/{name}"), "application/json").await["versions"],
             group["versions"]
         );
-        let versions =
+        let version_entry =
             |s: &ServedVersion| json!({"groupVersion": format!("{name}/{}", s.version), "version": s.version});
         let defs = kinds::table().iter().cloned().chain(kinds::metrics::defs()).collect::<Vec<_>>();
         let kind_with_most_versions = defs.iter().filter(|d| d.group == name).max_by_key(|d| d.served.len());
-        let expected: Vec<Value> = kind_with_most_versions.expect("a kind").served.iter().map(versions).collect();
+        let expected: Vec<Value> = kind_with_most_versions.expect("a kind").served.iter().map(version_entry).collect();
         assert_eq!(group["versions"], json!(expected));
     }
 }

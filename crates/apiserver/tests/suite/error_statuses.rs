@@ -10,7 +10,7 @@ use kybern_testkit::{TestServer, objects};
 type Case = (&'static str, &'static str, &'static str, &'static str, &'static str);
 
 const JSON: &str = "application/json";
-const MERGE: &str = "application/merge-patch+json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 
 const CASES: &[Case] = &[
@@ -69,14 +69,14 @@ const CASES: &[Case] = &[
     ("DELETE", "/missing?propagationPolicy=Sideways", JSON, "", "422 Invalid"),
     ("DELETE", "/here", JSON, r#"{"kind":"Pod"}"#, "400 BadRequest"),
     ("PATCH", "/here", "text/plain", "{}", "415 UnsupportedMediaType"),
-    ("PATCH", "/here", MERGE, "{", "400 BadRequest"),
-    ("PATCH", "/here", MERGE, r#"{"metadata":{"resourceVersion":"1"}}"#, "409 Conflict"),
-    ("PATCH", "/here", MERGE, r#"{"data":5}"#, "422 Invalid"),
-    ("PATCH", "/here?force=true", MERGE, "{}", "422 Invalid"),
+    ("PATCH", "/here", MERGE_PATCH, "{", "400 BadRequest"),
+    ("PATCH", "/here", MERGE_PATCH, r#"{"metadata":{"resourceVersion":"1"}}"#, "409 Conflict"),
+    ("PATCH", "/here", MERGE_PATCH, r#"{"data":5}"#, "422 Invalid"),
+    ("PATCH", "/here?force=true", MERGE_PATCH, "{}", "422 Invalid"),
     ("PATCH", "/here", JSON_PATCH, r#"[{"op":"remove","path":"/nowhere"}]"#, "422 Invalid"),
     ("PATCH", "/here", JSON_PATCH, r#"[{"op":"test","path":"/data/key","value":"z"}]"#, "422 Invalid"),
     ("PATCH", "/here", "application/apply-patch+yaml", "apiVersion: v1\nkind: ConfigMap\n", "422 Invalid"),
-    ("PATCH", "/missing", MERGE, "{}", "404 NotFound"),
+    ("PATCH", "/missing", MERGE_PATCH, "{}", "404 NotFound"),
 ];
 
 #[tokio::test]
@@ -85,8 +85,8 @@ async fn invalid_requests_get_the_expected_code_and_reason() {
     create_config_maps(&server, &["here"]).await;
     let listener = serve(&server).await;
     let mut failures = Vec::new();
-    for (method, suffix, media, body, expected) in CASES {
-        let response = send(&listener, method, &format!("{CONFIG_MAPS}{suffix}"), media, *body).await;
+    for (method, suffix, content_type, body, expected) in CASES {
+        let response = send(&listener, method, &format!("{CONFIG_MAPS}{suffix}"), content_type, *body).await;
         if code_and_reason(&response) != *expected {
             failures.push(format!(
                 "{method} {suffix} {body}\n  want {expected}, got {}: {}",
@@ -119,7 +119,7 @@ async fn unknown_paths_return_404() {
 }
 
 #[tokio::test]
-async fn create_in_a_missing_namespace_reports_the_namespace() {
+async fn create_in_a_missing_namespace_reports_the_namespace_as_not_found() {
     let server = TestServer::start().await;
     let path = "/api/v1/namespaces/none/configmaps";
     let response = server.call("POST", path, &objects::config_map("x", "1")).await;

@@ -33,8 +33,8 @@ async fn evict(server: &TestServer, pod: &str, options: Value) -> TestResponse {
     server.call("POST", &format!("{PODS}/{pod}/eviction"), &body).await
 }
 
-fn observed_status(allowed: i64, healthy: i64) -> Value {
-    json!({"observedGeneration": 1, "disruptionsAllowed": allowed, "currentHealthy": healthy, "desiredHealthy": 2, "expectedPods": healthy})
+fn observed_status(disruptions_allowed: i64, healthy: i64) -> Value {
+    json!({"observedGeneration": 1, "disruptionsAllowed": disruptions_allowed, "currentHealthy": healthy, "desiredHealthy": 2, "expectedPods": healthy})
 }
 
 async fn budget_status(server: &TestServer) -> Value {
@@ -69,7 +69,7 @@ async fn exhausted_budget_rejects_eviction_with_a_cause() {
 }
 
 #[tokio::test]
-async fn budget_not_yet_observed_rejects_eviction_with_retry_after() {
+async fn budget_with_an_outdated_status_rejects_eviction_with_retry_after() {
     let server = TestServer::start().await;
     create_running_pod(&server, "a", true).await;
     let status = json!({"observedGeneration": 0, "disruptionsAllowed": 5, "currentHealthy": 7, "desiredHealthy": 2,

@@ -179,8 +179,8 @@ impl ExtensionServer {
     /// Returns the `If-None-Match` header of each request for the OpenAPI v2 document; empty if it had none.
     pub fn offered_etags(&self) -> Vec<String> {
         let requests = self.state.requests.lock();
-        let documents = requests.iter().filter(|request| request.path == "/openapi/v2");
-        documents.map(|request| request.header("if-none-match").concat()).collect()
+        let openapi_requests = requests.iter().filter(|request| request.path == "/openapi/v2");
+        openapi_requests.map(|request| request.header("if-none-match").concat()).collect()
     }
 }
 
@@ -259,15 +259,17 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
         return response.body(Full::default().boxed_unsync()).expect("a response");
     }
     if query.contains("watch=true") {
-        return Response::new(BodyExt::boxed_unsync(StreamBody::new(events(state).map(|line| Ok(Frame::data(line))))));
+        return Response::new(BodyExt::boxed_unsync(StreamBody::new(
+            event_stream(state).map(|line| Ok(Frame::data(line))),
+        )));
     }
     let things = format!("{}/namespaces/default/things", state.path);
     match (parts.method, path.as_str()) {
-        (Method::GET, path) if path == state.path => response_with(200, &resources(mode).to_string()),
+        (Method::GET, path) if path == state.path => response_with(200, &resource_list(mode).to_string()),
         (Method::GET, "/openapi/v2") => {
             // Each response has a new ETag.
             let count = state.requests.lock().iter().filter(|request| request.path == "/openapi/v2").count();
-            let mut response = response_with(200, &openapi(&state.path).to_string());
+            let mut response = response_with(200, &openapi_document(&state.path).to_string());
             response.headers_mut().insert("etag", format!("\"{count}\"").parse().expect("a value"));
             response
         }
@@ -287,7 +289,7 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
 }
 
 /// Streams the event lines that are sent from now on. An empty line ends the stream.
-fn events(state: &State) -> impl futures::Stream<Item = Bytes> + Send + 'static {
+fn event_stream(state: &State) -> impl futures::Stream<Item = Bytes> + Send + 'static {
     let mut events = state.events.subscribe();
     let sent_count = events.borrow_and_update().len();
     tokio_stream::wrappers::WatchStream::from_changes(events).scan(sent_count, |sent_count, events| {
@@ -302,7 +304,7 @@ fn response_with(code: u16, body: &str) -> Response<ResponseBody> {
     response.body(Full::new(Bytes::from(body.to_owned())).boxed_unsync()).expect("a response")
 }
 
-fn resources(mode: Mode) -> Value {
+fn resource_list(mode: Mode) -> Value {
     let mut verbs = vec!["create", "delete", "get", "list", "watch"];
     if mode != Mode::NoCollections {
         verbs.push("deletecollection");
@@ -311,7 +313,7 @@ fn resources(mode: Mode) -> Value {
         {"name": "things", "singularName": "thing", "namespaced": true, "kind": "Thing", "verbs": verbs}]})
 }
 
-fn openapi(path: &str) -> Value {
+fn openapi_document(path: &str) -> Value {
     let response = json!({"200": {"description": "OK", "schema": {"$ref": "#/definitions/Thing"}}});
     json!({"swagger": "2.0", "definitions": {"Thing": {"type": "object"}},
         "paths": {format!("{path}/things"): {"get": {"responses": response}}, "/version": {}}})

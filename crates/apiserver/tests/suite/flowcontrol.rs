@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::time::Duration;
 
-const LEVELS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations";
-const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
+const PRIORITY_LEVELS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations";
+const FLOW_SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 async fn create(server: &TestServer, path: &str, object: Value) -> Value {
@@ -33,13 +33,13 @@ async fn create_level_for_jane(server: &TestServer, limit_response: Value) -> (V
         "matchingPrecedence": 300, "priorityLevelConfiguration": {"name": "jane"},
         "distinguisherMethod": {"type": "ByUser"},
         "rules": [{"subjects": [subject], "resourceRules": [rule]}]}});
-    (create(server, LEVELS, level).await, create(server, SCHEMAS, schema).await)
+    (create(server, PRIORITY_LEVELS, level).await, create(server, FLOW_SCHEMAS, schema).await)
 }
 
 /// Sends a request as jane whose body never ends, so that it occupies her seat until the task is aborted.
 async fn occupy_seat(test_server: &TestServer) -> tokio::task::JoinHandle<()> {
     let (started_sender, started_receiver) = tokio::sync::oneshot::channel();
-    let first = futures::stream::once(async move {
+    let first_frame = futures::stream::once(async move {
         let _ = started_sender.send(());
         Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"{")))
     });
@@ -48,7 +48,7 @@ async fn occupy_seat(test_server: &TestServer) -> tokio::task::JoinHandle<()> {
         .uri(CONFIG_MAPS)
         .header("authorization", "Bearer jane")
         .header("content-type", "application/json")
-        .body(StreamBody::new(first.chain(futures::stream::pending()).boxed()))
+        .body(StreamBody::new(first_frame.chain(futures::stream::pending()).boxed()))
         .expect("a request");
     let server = test_server.server.clone();
     let task = tokio::spawn(async move {
@@ -66,7 +66,7 @@ async fn list_as(server: &TestServer, user: &str) -> kybern_testkit::TestRespons
 async fn default_flow_schemas_are_reconciled() {
     let server = TestServer::start().await;
     let listener = serve(&server).await;
-    let schema = async |name: &str| server.call("GET", &format!("{SCHEMAS}/{name}"), &Value::Null).await;
+    let schema = async |name: &str| server.call("GET", &format!("{FLOW_SCHEMAS}/{name}"), &Value::Null).await;
     while schema("catch-all").await.code != 200 {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -74,11 +74,11 @@ async fn default_flow_schemas_are_reconciled() {
     for (name, auto_update) in [("service-accounts", "true"), ("kube-scheduler", "false")] {
         let annotations = json!({"apf.kubernetes.io/autoupdate-spec": auto_update});
         let change = json!({"metadata": {"annotations": annotations}, "spec": {"matchingPrecedence": 77}});
-        assert_eq!(server.call("PATCH", &format!("{SCHEMAS}/{name}"), &change).await.code, 200);
+        assert_eq!(server.call("PATCH", &format!("{FLOW_SCHEMAS}/{name}"), &change).await.code, 200);
     }
     let mut obsolete = global_default.clone();
     obsolete["metadata"] = json!({"name": "of-an-older-version", "annotations": obsolete["metadata"]["annotations"]});
-    create(&server, SCHEMAS, obsolete).await;
+    create(&server, FLOW_SCHEMAS, obsolete).await;
     tokio::time::sleep(Duration::from_secs(130)).await;
     let precedence = async |name: &str| schema(name).await.json()["spec"]["matchingPrecedence"].clone();
     assert_eq!((precedence("service-accounts").await, precedence("kube-scheduler").await), (json!(9000), json!(77)));
@@ -88,7 +88,7 @@ async fn default_flow_schemas_are_reconciled() {
 }
 
 #[tokio::test]
-async fn level_without_queues_rejects_excess_requests_and_reports_schema_and_level() {
+async fn level_without_queues_rejects_excess_requests_with_flow_control_headers() {
     let server = Builder::default().configure(|c| c.max_requests = 6).start().await;
     let (level, schema) = create_level_for_jane(&server, json!({"type": "Reject"})).await;
     let blocking_request = occupy_seat(&server).await;
@@ -106,10 +106,10 @@ async fn level_without_queues_rejects_excess_requests_and_reports_schema_and_lev
     assert_eq!(server.call_as("jane", "GET", "/api/v1/ghosts", &Value::Null).await.code, 429);
     let metrics = server.call("GET", "/metrics", &Value::Null).await.text();
     let name = "apiserver_request_terminations_total";
-    let count = |labels: &str| format!("{name}{{verb=\"LIST\",{labels},code=\"429\"}} 1\n");
+    let sample = |labels: &str| format!("{name}{{verb=\"LIST\",{labels},code=\"429\"}} 1\n");
     let (known_resource, unknown_resource) = (
-        count(r#"group="",version="v1",resource="configmaps",subresource="",scope="namespace""#),
-        count(r#"group="",version="",resource="",subresource="",scope="""#),
+        sample(r#"group="",version="v1",resource="configmaps",subresource="",scope="namespace""#),
+        sample(r#"group="",version="",resource="",subresource="",scope="""#),
     );
     assert!(metrics.contains(&known_resource) && metrics.contains(&unknown_resource), "{metrics}");
     blocking_request.abort();
@@ -132,14 +132,14 @@ async fn a_deleted_level_has_no_metrics() {
         .await;
     };
     wait_for_metrics(3).await;
-    for path in [format!("{SCHEMAS}/jane"), format!("{LEVELS}/jane")] {
+    for path in [format!("{FLOW_SCHEMAS}/jane"), format!("{PRIORITY_LEVELS}/jane")] {
         assert_eq!(server.call("DELETE", &path, &Value::Null).await.code, 200);
     }
     wait_for_metrics(0).await;
 }
 
 #[tokio::test]
-async fn level_with_queues_queues_excess_requests() {
+async fn excess_requests_wait_until_the_queue_is_full() {
     let test_server = Builder::default().configure(|c| c.max_requests = 6).start().await;
     create_level_for_jane(
         &test_server,
@@ -163,24 +163,28 @@ async fn levels_and_schemas_are_validated() {
     let queuing = json!({"type": "Queue", "queuing": {"queues": 2, "handSize": 3}});
     let cases = [
         (
-            LEVELS,
+            PRIORITY_LEVELS,
             json!({"metadata": {"name": "x"}, "spec": {"type": "Limited"}}),
             "spec.limited: Required value: must not be empty",
         ),
-        (LEVELS, limited(json!({"limitResponse": queuing})), "should not be greater than queues (2)"),
-        (LEVELS, limited(json!({"limitResponse": {"type": "Drop"}})), "supported values: \"Queue\", \"Reject\""),
+        (PRIORITY_LEVELS, limited(json!({"limitResponse": queuing})), "should not be greater than queues (2)"),
         (
-            LEVELS,
+            PRIORITY_LEVELS,
+            limited(json!({"limitResponse": {"type": "Drop"}})),
+            "supported values: \"Queue\", \"Reject\"",
+        ),
+        (
+            PRIORITY_LEVELS,
             limited(json!({"lendablePercent": 101, "limitResponse": {"type": "Reject"}})),
             "must be between 0 and 100, inclusive",
         ),
         (
-            SCHEMAS,
+            FLOW_SCHEMAS,
             json!({"metadata": {"name": "x"}, "spec": {"priorityLevelConfiguration": {"name": "x"}, "matchingPrecedence": 1}}),
             "only the schema named 'exempt' may have matchingPrecedence 1",
         ),
         (
-            SCHEMAS,
+            FLOW_SCHEMAS,
             json!({"metadata": {"name": "x"}, "spec": {"priorityLevelConfiguration": {"name": ""}}}),
             "spec.priorityLevelConfiguration.name: Required value: must reference a priority level",
         ),

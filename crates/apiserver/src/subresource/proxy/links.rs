@@ -45,8 +45,8 @@ pub(super) fn rewrite_page(page: &[u8], base: &str, authority: &str) -> Vec<u8> 
                 scanner.replace(from, to, link.as_bytes());
             }
         }
-        if let Some(raw) = RAW_TEXT_ELEMENTS.iter().find(|r| name.eq_ignore_ascii_case(r)) {
-            scanner.skip_raw(raw);
+        if let Some(raw_element) = RAW_TEXT_ELEMENTS.iter().find(|r| name.eq_ignore_ascii_case(r)) {
+            scanner.skip_raw_text(raw_element);
         }
     }
     scanner.out.extend_from_slice(&page[scanner.copied..]);
@@ -65,9 +65,9 @@ impl<'a> HtmlScanner<'a> {
     fn peek(&self) -> Option<u8> {
         self.page.get(self.offset).copied()
     }
-    fn take_while(&mut self, take: impl Fn(u8) -> bool) -> &'a [u8] {
+    fn take_while(&mut self, predicate: impl Fn(u8) -> bool) -> &'a [u8] {
         let from = self.offset;
-        while self.peek().is_some_and(&take) {
+        while self.peek().is_some_and(&predicate) {
             self.offset += 1;
         }
         &self.page[from..self.offset]
@@ -79,7 +79,7 @@ impl<'a> HtmlScanner<'a> {
             self.peek()?;
             self.offset += 1;
             if self.page[self.offset..].starts_with(b"!--") {
-                self.skip_to(b"-->");
+                self.skip_past(b"-->");
             } else if self.peek()?.is_ascii_alphabetic() {
                 return Some(self.take_while(|b| b.is_ascii_alphanumeric() || b == b'-'));
             }
@@ -118,13 +118,13 @@ impl<'a> HtmlScanner<'a> {
         self.out.extend_from_slice(replacement);
         self.copied = to;
     }
-    fn skip_to(&mut self, end: &[u8]) {
+    fn skip_past(&mut self, end: &[u8]) {
         let rest = &self.page[self.offset..];
         let found = rest.windows(end.len()).position(|w| w.eq_ignore_ascii_case(end));
         self.offset += found.map_or(rest.len(), |p| p + end.len());
     }
-    fn skip_raw(&mut self, name: &[u8]) {
-        self.skip_to(&[b"</", name].concat());
+    fn skip_raw_text(&mut self, name: &[u8]) {
+        self.skip_past(&[b"</", name].concat());
     }
 }
 

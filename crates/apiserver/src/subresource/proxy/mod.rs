@@ -23,7 +23,7 @@ use target::ProxyTarget;
 
 /// Credentials for this server, which are not forwarded.
 const CREDENTIAL_HEADERS: [&str; 1] = ["authorization"];
-const IMPERSONATION: &str = "impersonate-";
+const IMPERSONATION_HEADER_PREFIX: &str = "impersonate-";
 
 /// Forwards a request and returns the response.
 pub(crate) async fn run(
@@ -33,7 +33,7 @@ pub(crate) async fn run(
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
     if auth.subpath.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
-        return redirect(&with_slash(request.uri()));
+        return redirect(&with_trailing_slash(request.uri()));
     }
     let path = request.uri().path();
     let base = path.strip_suffix(&auth.subpath).unwrap_or(path).to_owned();
@@ -46,7 +46,7 @@ pub(crate) async fn run(
 }
 
 /// Returns the URI with a trailing slash added to its path. Relative links only resolve correctly with that slash.
-fn with_slash(uri: &Uri) -> String {
+fn with_trailing_slash(uri: &Uri) -> String {
     let query = uri.query().map(|q| format!("?{q}")).unwrap_or_default();
     format!("{}/{query}", uri.path())
 }
@@ -112,12 +112,12 @@ impl ProxyRequest<'_> {
             }
         });
         let upgrade = request.headers().get(header::UPGRADE).cloned();
-        let client = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
+        let client_upgrade = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
         self.prepare(&mut request, upgrade)?;
         let mut response = sender.send_request(request).await.map_err(unreachable)?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let Some(client) = client else { return Err(unreachable("unexpected protocol switch")) };
-            return Ok(switch_protocols(response, client, &self.server.tasks));
+            let Some(client_upgrade) = client_upgrade else { return Err(unreachable("unexpected protocol switch")) };
+            return Ok(switch_protocols(response, client_upgrade, &self.server.tasks));
         }
         remove_hop_by_hop(response.headers_mut());
         confine_to_path(response.headers_mut());
@@ -139,8 +139,8 @@ impl ProxyRequest<'_> {
         for name in CREDENTIAL_HEADERS {
             headers.remove(name);
         }
-        let impersonating = |n: &&HeaderName| n.as_str().starts_with(IMPERSONATION);
-        for name in headers.keys().filter(impersonating).cloned().collect::<Vec<_>>() {
+        let is_impersonation_header = |n: &&HeaderName| n.as_str().starts_with(IMPERSONATION_HEADER_PREFIX);
+        for name in headers.keys().filter(is_impersonation_header).cloned().collect::<Vec<_>>() {
             headers.remove(name);
         }
         // Request an uncompressed response, because links cannot be rewritten in a compressed page.
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn path_without_a_trailing_slash_is_redirected() {
         let uri: Uri = "/api/v1/namespaces/a/pods/b/proxy?x=1".parse().expect("uri");
-        let response = redirect(&with_slash(&uri)).expect("redirect");
+        let response = redirect(&with_trailing_slash(&uri)).expect("redirect");
         assert_eq!(response.status(), 301);
         assert_eq!(response.headers()["location"], "/api/v1/namespaces/a/pods/b/proxy/?x=1");
     }

@@ -111,8 +111,9 @@ struct PodStatus {
 
 /// Returns a pod's address. If the request has no port, uses the first port that a container declares.
 fn pod_address(pod: &Pod, target: &SchemeNamePort<'_>) -> Result<Address, Status> {
-    let first = || pod.spec.containers.iter().flat_map(|c| &c.ports).map(|p| p.container_port).next();
-    let port = if target.port.is_empty() { first().unwrap_or(target.default_port()) } else { target.port_number()? };
+    let first_port = || pod.spec.containers.iter().flat_map(|c| &c.ports).map(|p| p.container_port).next();
+    let port =
+        if target.port.is_empty() { first_port().unwrap_or(target.default_port()) } else { target.port_number()? };
     Ok(Address { node: pod.spec.node_name.clone(), ip: proxyable_address(&pod.status.pod_ip)?, port, tls: target.tls })
 }
 
@@ -141,8 +142,8 @@ fn node_target(object: &Object, target: &SchemeNamePort<'_>) -> Result<ProxyTarg
     }
     let addresses = decode::<Node>(object)?.status.addresses;
     let internal = addresses.iter().find(|a| a.kind == "InternalIP");
-    let missing = || Status::new(Reason::ServiceUnavailable, format!("node \"{node}\" has no address yet"));
-    let internal = internal.ok_or_else(missing)?;
+    let no_address = || Status::new(Reason::ServiceUnavailable, format!("node \"{node}\" has no address yet"));
+    let internal = internal.ok_or_else(no_address)?;
     Ok(ProxyTarget::Address(Address { node, ip: proxyable_address(&internal.address)?, port, tls: target.tls }))
 }
 

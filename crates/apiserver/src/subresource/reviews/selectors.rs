@@ -86,11 +86,15 @@ mod tests {
     fn selectors_are_converted_to_their_query_form() {
         let requirement =
             |key: &str, operator: &str, values: &[&str]| json!({"key": key, "operator": operator, "values": values});
-        let with = |field: &str, selector: Value| json!({field: selector});
-        let fields = |list: Value| field(&with("fieldSelector", json!({"requirements": list}))).map_err(|s| s.message);
-        let labels = |list: Value| label(&with("labelSelector", json!({"requirements": list}))).map_err(|s| s.message);
+        let attributes_with = |field: &str, selector: Value| json!({field: selector});
+        let fields = |list: Value| {
+            field(&attributes_with("fieldSelector", json!({"requirements": list}))).map_err(|s| s.message)
+        };
+        let labels = |list: Value| {
+            label(&attributes_with("labelSelector", json!({"requirements": list}))).map_err(|s| s.message)
+        };
         assert_eq!(field(&json!({})).unwrap(), "");
-        assert_eq!(field(&with("fieldSelector", json!({"rawSelector": "a=b"}))).unwrap(), "a=b");
+        assert_eq!(field(&attributes_with("fieldSelector", json!({"rawSelector": "a=b"}))).unwrap(), "a=b");
         assert_eq!(
             fields(json!([requirement("a", "In", &["b"]), requirement("c", "NotIn", &["d"])])),
             Ok("a=b,c!=d".into())
@@ -99,13 +103,13 @@ mod tests {
             fields(json!([requirement("a", "In", &["b", "c"]), requirement("d", "Exists", &[])])),
             Ok(String::new())
         );
-        let all = json!([
+        let all_operators = json!([
             requirement("a", "In", &["b", "c"]),
             requirement("d", "NotIn", &["e"]),
             requirement("f", "Exists", &[]),
             requirement("g", "DoesNotExist", &[])
         ]);
-        assert_eq!(labels(all), Ok("a in (b,c),d notin (e),f,!g".into()));
+        assert_eq!(labels(all_operators), Ok("a in (b,c),d notin (e),f,!g".into()));
         for invalid in [
             json!({}),
             json!({"rawSelector": "a=b", "requirements": [requirement("a", "In", &["b"])]}),
@@ -114,7 +118,11 @@ mod tests {
             json!({"requirements": [requirement("a", "Exists", &["b"])]}),
             json!({"requirements": [requirement("a", "Like", &["b"])]}),
         ] {
-            assert_eq!(label(&with("labelSelector", invalid.clone())).map_err(|s| s.code), Err(400), "{invalid}");
+            assert_eq!(
+                label(&attributes_with("labelSelector", invalid.clone())).map_err(|s| s.code),
+                Err(400),
+                "{invalid}"
+            );
         }
     }
 }

@@ -19,7 +19,7 @@ fn match_deployments_in(namespace: &str) -> Value {
 /// Creates a policy, its binding and a namespace, all with the same name. Returns the namespace's `apps/v1` path.
 async fn create_bound_policy(
     cluster: &TestCluster,
-    kind: &str,
+    policy_type: &str,
     name: &str,
     mut policy: Value,
     binding: Value,
@@ -31,7 +31,7 @@ async fn create_bound_policy(
             spec["policyName"] = name.into();
         }
         let object = json!({"metadata": {"name": name}, "spec": spec});
-        create(cluster, &format!("{CONFIGURATIONS}/{kind}admission{resource}"), &object).await;
+        create(cluster, &format!("{CONFIGURATIONS}/{policy_type}admission{resource}"), &object).await;
     }
     format!("/apis/apps/v1/namespaces/{name}")
 }
@@ -86,15 +86,16 @@ fn a_binding_matches_equivalent_versions() {
     run(async |cluster| {
         const NAME: &str = "policy-equivalent";
         create_namespace(cluster, NAME).await;
-        let autoscalers = |version: &str| {
+        let match_autoscalers = |version: &str| {
             json!({
                 "resourceRules": [{"operations": ["CREATE"], "apiGroups": ["autoscaling"], "apiVersions": [version],
                     "resources": ["horizontalpodautoscalers"]}],
                 "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": NAME}},
             })
         };
-        let policy = json!({"matchConstraints": autoscalers("v2"), "validations": [{"expression": "false"}]});
-        let binding = json!({"policyName": NAME, "matchResources": autoscalers("v1"), "validationActions": ["Deny"]});
+        let policy = json!({"matchConstraints": match_autoscalers("v2"), "validations": [{"expression": "false"}]});
+        let binding =
+            json!({"policyName": NAME, "matchResources": match_autoscalers("v1"), "validationActions": ["Deny"]});
         for (resource, spec) in [("policies", policy), ("policybindings", binding)] {
             let object = json!({"metadata": {"name": NAME}, "spec": spec});
             create(cluster, &format!("{CONFIGURATIONS}/validatingadmission{resource}"), &object).await;
@@ -176,18 +177,18 @@ async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_sta
     assert_eq!(updated.code, 200, "{}", updated.json);
     let annotations = json!({"patched": "yes", "updated": "yes"});
     assert_eq!(cluster.get(&first_path).await.json["metadata"]["annotations"], annotations);
-    let status = format!("{first_path}/status");
-    assert_eq!(cluster.get(&status).await.code, if has_status { 200 } else { 404 });
+    let status_path = format!("{first_path}/status");
+    assert_eq!(cluster.get(&status_path).await.code, if has_status { 200 } else { 404 });
     if has_status {
         let condition = json!({"type": "Test", "status": "False", "reason": "ByTest", "message": "changed",
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
-        let patched = cluster.merge(&status, &json!({"status": {"conditions": [condition]}})).await;
+        let patched = cluster.merge(&status_path, &json!({"status": {"conditions": [condition]}})).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
         assert_eq!(cluster.get(&first_path).await.json["status"]["conditions"], json!([condition]));
     }
     assert_eq!(cluster.delete(&first_path, &no_body()).await.code, 200);
-    for kind in ["MODIFIED", "MODIFIED", "MODIFIED", "DELETED"].iter().skip(usize::from(!has_status)) {
-        assert_eq!(type_and_name(&next_event(&mut lines).await), format!("{kind} {name}"));
+    for event_type in ["MODIFIED", "MODIFIED", "MODIFIED", "DELETED"].iter().skip(usize::from(!has_status)) {
+        assert_eq!(type_and_name(&next_event(&mut lines).await), format!("{event_type} {name}"));
     }
 
     created.sort();

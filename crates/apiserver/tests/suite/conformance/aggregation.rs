@@ -8,11 +8,11 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
-const NAME: &str = "v1alpha1.aggregated.example.com";
-const PATH: &str = "/apis/aggregated.example.com/v1alpha1";
+const API_SERVICE_NAME: &str = "v1alpha1.aggregated.example.com";
+const GROUP_VERSION_PATH: &str = "/apis/aggregated.example.com/v1alpha1";
 
 /// Returns the messages of an APIService's conditions.
-fn messages(service: &Value) -> Vec<&str> {
+fn condition_messages(service: &Value) -> Vec<&str> {
     let conditions = service["status"]["conditions"].as_array().into_iter().flatten();
     conditions.filter_map(|condition| condition["message"].as_str()).collect()
 }
@@ -21,12 +21,14 @@ fn messages(service: &Value) -> Vec<&str> {
 fn an_extension_api_server_is_reached_through_every_server() {
     run(async |cluster| {
         let servers = &cluster.servers;
-        let extension = ExtensionServer::start_in(PATH, servers.certificates.clone(), &servers.test_servers).await;
-        let service = json!({"metadata": {"name": NAME, "labels": {"test": "aggregation"}}, "spec": {
+        let extension =
+            ExtensionServer::start_in(GROUP_VERSION_PATH, servers.certificates.clone(), &servers.test_servers).await;
+        let service = json!({"metadata": {"name": API_SERVICE_NAME, "labels": {"test": "aggregation"}}, "spec": {
             "group": "aggregated.example.com", "version": "v1alpha1", "groupPriorityMinimum": 2000, "versionPriority": 200,
             "caBundle": STANDARD.encode(&extension.ca), "service": {"namespace": "default", "name": "extension"}}});
         create(cluster, API_SERVICES, &service).await;
-        let (path, things) = (format!("{API_SERVICES}/{NAME}"), format!("{PATH}/namespaces/default/things"));
+        let (path, things) =
+            (format!("{API_SERVICES}/{API_SERVICE_NAME}"), format!("{GROUP_VERSION_PATH}/namespaces/default/things"));
         wait_for_all_servers("the API is served", async || {
             let reply = cluster.get(&things).await;
             if reply.code == 200 {
@@ -39,7 +41,7 @@ fn an_extension_api_server_is_reached_through_every_server() {
         .await;
         wait_until("all checks passed", async || {
             let service = cluster.get(&format!("{path}/status")).await.json;
-            if messages(&service).contains(&"all checks passed") { Ok(()) } else { Err(service) }
+            if condition_messages(&service).contains(&"all checks passed") { Ok(()) } else { Err(service) }
         })
         .await;
 
@@ -48,7 +50,7 @@ fn an_extension_api_server_is_reached_through_every_server() {
             let created = create(cluster, &things, &thing).await;
             assert_eq!(created, thing);
             assert_eq!(names(&cluster.get(&things).await.json), ["a"]);
-            assert_eq!(cluster.get(PATH).await.json["resources"][0]["name"], "things");
+            assert_eq!(cluster.get(GROUP_VERSION_PATH).await.json["resources"][0]["name"], "things");
             assert_eq!(cluster.delete(&things, &no_body()).await.code, 201);
         }
         let received: Vec<String> =
@@ -69,11 +71,11 @@ fn an_extension_api_server_is_reached_through_every_server() {
         assert_eq!(patched.code, 200, "{}", patched.json);
         let api_service = cluster.get(&path).await.json;
         for message in ["all checks passed", "Updated", "Patched"] {
-            assert!(messages(&api_service).contains(&message), "{api_service}");
+            assert!(condition_messages(&api_service).contains(&message), "{api_service}");
         }
 
         let selector_path = format!("{API_SERVICES}?labelSelector=patched%3Dyes");
-        assert_eq!(names(&cluster.get(&selector_path).await.json), [NAME]);
+        assert_eq!(names(&cluster.get(&selector_path).await.json), [API_SERVICE_NAME]);
         assert_eq!(cluster.delete(&selector_path, &no_body()).await.code, 200);
         assert!(names(&cluster.get(&selector_path).await.json).is_empty());
     });

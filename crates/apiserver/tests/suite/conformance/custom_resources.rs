@@ -58,15 +58,15 @@ fn definitions_are_listed_and_deleted_by_label() {
 fn the_status_of_a_definition_is_read_and_written() {
     run(async |cluster| {
         let path = create_crd(cluster, &definition("status.example.com", &[("v1", any_fields())])).await;
-        let status = format!("{path}/status");
-        let mut stored = cluster.get(&status).await.json;
+        let status_path = format!("{path}/status");
+        let mut stored = cluster.get(&status_path).await.json;
         // Go clients also send the fields that they leave empty.
         let condition =
             |message: &str| json!({"type": "", "status": "", "lastTransitionTime": null, "message": message});
         let conditions = stored["status"]["conditions"].as_array_mut().expect("conditions");
         conditions.push(condition("updated"));
         let mut conditions = conditions.clone();
-        let updated = cluster.put(&status, &stored).await;
+        let updated = cluster.put(&status_path, &stored).await;
         assert_eq!((updated.code, &updated.json["spec"]), (200, &stored["spec"]), "{}", updated.json);
         let messages = |definition: &Value| {
             let conditions = definition["status"]["conditions"].as_array().cloned().unwrap_or_default();
@@ -74,7 +74,7 @@ fn the_status_of_a_definition_is_read_and_written() {
         };
         assert!(messages(&cluster.get(&path).await.json).contains(&json!("updated")));
         conditions.push(condition("patched"));
-        let patched = cluster.merge(&status, &json!({"status": {"conditions": conditions}})).await;
+        let patched = cluster.merge(&status_path, &json!({"status": {"conditions": conditions}})).await;
         assert_eq!((patched.code, &patched.json["spec"]), (200, &stored["spec"]), "{}", patched.json);
         assert!(messages(&cluster.get(&path).await.json).ends_with(&[json!("updated"), json!("patched")]));
     });
@@ -137,12 +137,12 @@ fn defaults_are_set_when_objects_are_read_and_written() {
 }
 
 #[test]
-fn objects_are_watched_by_their_names() {
+fn objects_are_watched_by_name() {
     run(async |cluster| {
         const GROUP: &str = "watched.example.com";
-        let mut cluster_wide = definition(GROUP, &[("v1", any_fields())]);
-        cluster_wide["spec"]["scope"] = "Cluster".into();
-        create_crd(cluster, &cluster_wide).await;
+        let mut cluster_scoped = definition(GROUP, &[("v1", any_fields())]);
+        cluster_scoped["spec"]["scope"] = "Cluster".into();
+        create_crd(cluster, &cluster_scoped).await;
         let collection = format!("/apis/{GROUP}/v1/test-things");
         let mut watches = Vec::new();
         for name in ["a", "b"] {
@@ -153,44 +153,44 @@ fn objects_are_watched_by_their_names() {
             create(cluster, &collection, &thing(GROUP, "v1", name, json!({}))).await;
         }
         for name in ["b", "a"] {
-            let object = format!("{collection}/{name}");
-            assert_eq!(cluster.merge(&object, &json!({"num": 1})).await.code, 200);
-            assert_eq!(cluster.delete(&object, &no_body()).await.code, 200);
+            let object_path = format!("{collection}/{name}");
+            assert_eq!(cluster.merge(&object_path, &json!({"num": 1})).await.code, 200);
+            assert_eq!(cluster.delete(&object_path, &no_body()).await.code, 200);
         }
         for (lines, name) in watches.iter_mut().zip(["a", "b"]) {
-            for kind in ["ADDED", "MODIFIED", "DELETED"] {
-                assert_eq!(type_and_name(&next_event(lines).await), format!("{kind} {name}"));
+            for event_type in ["ADDED", "MODIFIED", "DELETED"] {
+                assert_eq!(type_and_name(&next_event(lines).await), format!("{event_type} {name}"));
             }
         }
     });
 }
 
 /// Waits until each server finds these objects by a field selector.
-async fn wait_for_selected(cluster: &TestCluster, selector: &str, expected: &[&str]) {
-    wait_for_all_servers(selector, async || {
-        let found = cluster.get(selector).await.json;
+async fn wait_for_selected(cluster: &TestCluster, list_path: &str, expected: &[&str]) {
+    wait_for_all_servers(list_path, async || {
+        let found = cluster.get(list_path).await.json;
         if names(&found) == expected { Ok(()) } else { Err(found) }
     })
     .await;
 }
 
 #[test]
-fn objects_are_selected_by_the_fields_of_each_version() {
+fn field_selectors_use_the_fields_of_the_requested_version() {
     run(async |cluster| {
         let webhook = Webhook::start().await;
         create_crd(cluster, &webhook.definition("v1")).await;
         create(cluster, V1, &v1("a", "host1:80")).await;
         create(cluster, V1, &v1("b", "host1:8080")).await;
         create(cluster, V2, &v2("c", "host1", "80")).await;
-        let selectors = [
+        let selector_paths = [
             format!("{V1}?fieldSelector=spec.hostPort%3Dhost1:80"),
             format!("{V2}?fieldSelector=spec.host%3Dhost1,spec.port%3D80"),
         ];
         let mut watches = Vec::new();
-        for selector in &selectors {
-            wait_for_selected(cluster, selector, &["a", "c"]).await;
-            let revision = cluster.get(selector).await.revision();
-            watches.push(cluster.watch(&format!("{selector}&watch=true&resourceVersion={revision}")).await);
+        for selector_path in &selector_paths {
+            wait_for_selected(cluster, selector_path, &["a", "c"]).await;
+            let revision = cluster.get(selector_path).await.revision();
+            watches.push(cluster.watch(&format!("{selector_path}&watch=true&resourceVersion={revision}")).await);
         }
         for (path, patch) in [
             (format!("{V2}/a"), json!({"spec": {"port": "8080"}})),
@@ -206,7 +206,7 @@ fn objects_are_selected_by_the_fields_of_each_version() {
                 assert!(event["object"]["spec"][field].is_string(), "{event}");
             }
         }
-        let deleted = cluster.delete(&selectors[1], &no_body()).await;
+        let deleted = cluster.delete(&selector_paths[1], &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
         for collection in [V1, V2] {
             wait_for_selected(cluster, collection, &["a"]).await;

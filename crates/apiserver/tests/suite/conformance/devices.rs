@@ -29,8 +29,8 @@ async fn check_verbs(cluster: &TestCluster, collection: &str, spec: &Value) {
     assert_eq!(cluster.get(&first_path).await.json["metadata"]["annotations"], annotations);
 
     assert_eq!(cluster.delete(&first_path, &no_body()).await.code, 200);
-    for kind in ["MODIFIED", "MODIFIED", "DELETED"] {
-        assert_eq!(type_and_name(&next_event(&mut events).await), format!("{kind} first"));
+    for event_type in ["MODIFIED", "MODIFIED", "DELETED"] {
+        assert_eq!(type_and_name(&next_event(&mut events).await), format!("{event_type} first"));
     }
     check_patches(cluster, &format!("{collection}/second")).await;
     assert_eq!(cluster.delete(&selector_path, &no_body()).await.code, 200);
@@ -46,9 +46,9 @@ async fn check_patches(cluster: &TestCluster, path: &str) {
     ] {
         let mut stored = cluster.get(path).await.json;
         let mut metadata = stored["metadata"].take();
-        let members = metadata.as_object_mut().expect("metadata");
-        members.retain(|key, _| ["name", "namespace", "uid"].contains(&key.as_str()));
-        members.insert("labels".into(), json!({label: "yes"}));
+        let fields = metadata.as_object_mut().expect("metadata");
+        fields.retain(|key, _| ["name", "namespace", "uid"].contains(&key.as_str()));
+        fields.insert("labels".into(), json!({label: "yes"}));
         let patch = json!({"apiVersion": stored["apiVersion"], "kind": stored["kind"], "metadata": metadata});
         let path = format!("{path}?fieldValidation=Strict{query}");
         let patched = cluster.request("PATCH", &path, media_type, patch.to_string()).await;
@@ -100,16 +100,16 @@ fn resource_claims_support_all_verbs_and_the_status_subresource() {
         check_verbs(cluster, &claims, &claim_spec()).await;
 
         create(cluster, &claims, &json!({"metadata": {"name": "a"}, "spec": claim_spec()})).await;
-        let status = format!("{claims}/a/status");
+        let status_path = format!("{claims}/a/status");
         let result = json!({"request": "r", "driver": "gpu.example.com", "pool": "n1", "device": "d0"});
         let allocation = json!({"devices": {"results": [result]}});
-        let patched = cluster.merge(&status, &json!({"status": {"allocation": allocation}})).await;
+        let patched = cluster.merge(&status_path, &json!({"status": {"allocation": allocation}})).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
-        let mut stored = cluster.get(&status).await.json;
+        let mut stored = cluster.get(&status_path).await.json;
         assert_eq!(stored["status"]["allocation"]["devices"]["results"][0]["device"], "d0");
         let consumer = json!({"resource": "pods", "name": "p", "uid": "p"});
         stored["status"]["reservedFor"] = json!([consumer]);
-        assert_eq!(cluster.put(&status, &stored).await.code, 200);
+        assert_eq!(cluster.put(&status_path, &stored).await.code, 200);
         assert_eq!(cluster.get(&format!("{claims}/a")).await.json["status"]["reservedFor"], json!([consumer]));
     });
 }

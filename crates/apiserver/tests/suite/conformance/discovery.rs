@@ -14,8 +14,8 @@ const CLIENT_GO_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=A
 /// Reads an aggregated discovery document.
 async fn get_aggregated_discovery(cluster: &TestCluster, path: &str, accept: &str) -> Value {
     let reply = cluster.get_as(path, accept).await;
-    let media = reply.headers["content-type"].to_str().expect("text").to_owned();
-    assert!(media.contains("as=APIGroupDiscoveryList") && media.contains("v=v2"), "{media}");
+    let content_type = reply.headers["content-type"].to_str().expect("text").to_owned();
+    assert!(content_type.contains("as=APIGroupDiscoveryList") && content_type.contains("v=v2"), "{content_type}");
     assert_eq!((reply.code, &reply.json["kind"]), (200, &json!("APIGroupDiscoveryList")));
     reply.json
 }
@@ -33,12 +33,12 @@ fn check_built_in_groups(accept: &'static str) {
 }
 
 #[test]
-fn aggregated_documents_have_the_built_in_groups() {
+fn aggregated_discovery_lists_the_built_in_groups() {
     check_built_in_groups(RAW_ACCEPT);
 }
 
 #[test]
-fn client_libraries_get_aggregated_documents() {
+fn client_libraries_get_aggregated_discovery() {
     check_built_in_groups(CLIENT_GO_ACCEPT);
 }
 
@@ -58,7 +58,7 @@ fn check_new_group(group: &'static str, accept: &'static str) {
 }
 
 #[test]
-fn aggregated_documents_have_custom_resources() {
+fn aggregated_discovery_lists_custom_resources() {
     check_new_group("aggregated-raw.example.com", RAW_ACCEPT);
 }
 

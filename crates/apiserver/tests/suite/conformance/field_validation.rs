@@ -18,7 +18,7 @@ async fn deployment_error(cluster: &TestCluster, name: &str, text: &str, replace
 }
 
 #[test]
-fn unknown_and_duplicate_fields_of_a_deployment_are_refused() {
+fn unknown_and_duplicate_fields_in_a_deployment_are_rejected() {
     run(async |cluster| {
         let bad_fields = r#""unknownField":1,"replicas":1,"replicas":1"#;
         let message = deployment_error(cluster, "strict", r#""replicas":1"#, bad_fields).await;
@@ -29,7 +29,7 @@ fn unknown_and_duplicate_fields_of_a_deployment_are_refused() {
 }
 
 #[test]
-fn unknown_metadata_of_a_deployment_is_refused() {
+fn unknown_metadata_in_a_deployment_is_rejected() {
     run(async |cluster| {
         let name = r#""name":"strict-metadata""#;
         let message = deployment_error(cluster, "strict-metadata", name, &format!(r#"{name},"unknownMeta":1"#)).await;
@@ -84,7 +84,7 @@ fn arbitrary_fields_are_applied_without_a_schema() {
 }
 
 #[test]
-fn an_unknown_field_of_a_custom_resource_is_refused() {
+fn unknown_field_in_a_custom_resource_is_rejected() {
     run(async |cluster| {
         let message = apply_error(cluster, "unknown-field.example.com", json!({"unknownField": 1})).await;
         assert!(message.contains(".unknownField: field not declared in schema"), "{message}");
@@ -92,7 +92,7 @@ fn an_unknown_field_of_a_custom_resource_is_refused() {
 }
 
 #[test]
-fn unknown_metadata_of_a_custom_resource_is_refused() {
+fn unknown_metadata_in_a_custom_resource_is_rejected() {
     run(async |cluster| {
         let fields = json!({"metadata": {"unknownMeta": 1}});
         let message = apply_error(cluster, "unknown-meta.example.com", fields).await;
@@ -105,7 +105,7 @@ fn unknown_metadata_of_a_custom_resource_is_refused() {
 }
 
 #[test]
-fn duplicate_fields_of_a_custom_resource_are_refused_with_their_line() {
+fn duplicate_field_in_a_custom_resource_is_rejected_with_its_line_number() {
     run(async |cluster| {
         const GROUP: &str = "duplicates.example.com";
         create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;

@@ -138,10 +138,10 @@ async fn create_crd(cluster: &TestCluster, definition: &Value) -> String {
     let created = create(cluster, DEFINITIONS, definition).await;
     let name = created["metadata"]["name"].as_str().expect("a name");
     let definitions = cluster.get(DEFINITIONS).await.json;
-    let is_other = |other: &&Value| {
+    let is_other_in_group = |other: &&Value| {
         other["spec"]["group"] == created["spec"]["group"] && other["metadata"]["name"] != created["metadata"]["name"]
     };
-    let others = definitions["items"].as_array().expect("definitions").iter().filter(is_other);
+    let others = definitions["items"].as_array().expect("definitions").iter().filter(is_other_in_group);
     let decision = calculate_names(&created, others, "2026-01-01T00:00:00Z");
     let path = format!("{DEFINITIONS}/{name}");
     let status = json!({"status": {"acceptedNames": decision.accepted, "conditions": decision.conditions}});

@@ -66,7 +66,7 @@ async fn create_strictly(cluster: &TestCluster, group: &str, object: &Value) -> 
 }
 
 #[test]
-fn a_schema_is_published_and_checked() {
+fn a_schema_is_published_and_enforced() {
     run(async |cluster| {
         const GROUP: &str = "schema.example.com";
         create_crd(cluster, &definition(GROUP, &[("v1", nested_schema())])).await;
@@ -94,14 +94,14 @@ fn a_schema_is_published_and_checked() {
             let (actual_code, message) = create_strictly(cluster, GROUP, &with_bar(bar)).await;
             assert_eq!((actual_code, message.contains(expected_message)), (code, true), "{message}");
         }
-        let texts = [
+        let descriptions = [
             (vec![], "A thing for tests."),
             (vec!["spec"], "What the thing should be."),
             (vec!["spec", "bars"], "The bars of the thing."),
             (vec!["spec", "bars", "age"], "Age of the bar."),
         ];
-        for (fields, text) in texts {
-            assert_eq!(explain(cluster, GROUP, "v1", &fields).await.as_deref(), Some(text));
+        for (fields, description) in descriptions {
+            assert_eq!(explain(cluster, GROUP, "v1", &fields).await.as_deref(), Some(description));
         }
         assert!(explain(cluster, GROUP, "v1", &["metadata"]).await.is_some());
         assert_eq!(explain(cluster, GROUP, "v1", &["spec", "bars2"]).await, None);
@@ -109,7 +109,7 @@ fn a_schema_is_published_and_checked() {
 }
 
 /// Creates an object with fields that no schema declares, and checks that they are stored.
-async fn check_any_fields(cluster: &TestCluster, group: &str, fields: Value) {
+async fn check_unknown_fields_are_stored(cluster: &TestCluster, group: &str, fields: Value) {
     assert_eq!(create_strictly(cluster, group, &thing(group, "v1", "a", fields.clone())).await.0, 201);
     let stored = cluster.get(&format!("{}/a", things(group, "v1"))).await.json;
     for (field, value) in fields.as_object().expect("fields") {
@@ -118,7 +118,7 @@ async fn check_any_fields(cluster: &TestCluster, group: &str, fields: Value) {
 }
 
 #[test]
-fn a_definition_without_schema_is_published_as_an_object() {
+fn a_crd_without_a_schema_is_published_as_a_plain_object() {
     run(async |cluster| {
         const GROUP: &str = "schemaless.example.com";
         create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
@@ -126,7 +126,7 @@ fn a_definition_without_schema_is_published_as_an_object() {
         let kind = json!([{"group": GROUP, "version": "v1", "kind": "Test-Thing"}]);
         let expected = json!({"type": "object", "x-kubernetes-group-version-kind": kind});
         wait_for_definitions(cluster, 3, |definitions| definitions[&name] == expected).await;
-        check_any_fields(cluster, GROUP, json!({"a": {"b": [{"c": "d"}]}})).await;
+        check_unknown_fields_are_stored(cluster, GROUP, json!({"a": {"b": [{"c": "d"}]}})).await;
         assert_eq!(explain(cluster, GROUP, "v1", &[]).await.as_deref(), Some(""));
     });
 }
@@ -143,7 +143,7 @@ fn unknown_fields_are_kept_at_the_root() {
             definitions[&name]["type"] == "object" && definitions[&name]["properties"].is_null()
         })
         .await;
-        check_any_fields(cluster, GROUP, json!({"a": {"b": [{"c": "d"}]}})).await;
+        check_unknown_fields_are_stored(cluster, GROUP, json!({"a": {"b": [{"c": "d"}]}})).await;
         assert_eq!(explain(cluster, GROUP, "v1", &[]).await.as_deref(), Some("A thing for tests."));
     });
 }
@@ -161,7 +161,7 @@ fn unknown_fields_are_kept_in_a_nested_object() {
             fields["spec"].is_object() && fields["spec"]["properties"].is_null() && fields["status"].is_object()
         })
         .await;
-        check_any_fields(cluster, GROUP, json!({"spec": {"b": [{"c": "d"}]}})).await;
+        check_unknown_fields_are_stored(cluster, GROUP, json!({"spec": {"b": [{"c": "d"}]}})).await;
         let response = create_strictly(cluster, GROUP, &thing(GROUP, "v1", "b", json!({"other": 1}))).await;
         assert_eq!(response.0, 400, "{}", response.1);
         assert_eq!(explain(cluster, GROUP, "v1", &["spec", "bars"]).await.as_deref(), Some("The bars of the thing."));
@@ -194,7 +194,7 @@ fn renamed(mut definition: Value, plural: &str, kind: &str) -> Value {
 }
 
 #[test]
-fn definitions_of_different_groups_are_published() {
+fn crds_in_different_groups_are_published() {
     run(async |cluster| {
         let groups = ["first-group.example.com", "second-group.example.com"];
         check_published(cluster, groups.map(|group| definition(group, &[("v1", nested_schema())])).into()).await;
@@ -202,7 +202,7 @@ fn definitions_of_different_groups_are_published() {
 }
 
 #[test]
-fn definitions_of_different_versions_are_published() {
+fn crds_with_different_versions_are_published() {
     run(async |cluster| {
         let multi_version = definition("versions.example.com", &[("v2", nested_schema()), ("v3", nested_schema())]);
         let others = ["v4", "v5"].map(|version| {
@@ -214,7 +214,7 @@ fn definitions_of_different_versions_are_published() {
 }
 
 #[test]
-fn definitions_of_different_kinds_are_published() {
+fn crds_with_different_kinds_are_published() {
     run(async |cluster| {
         let kinds = [("cats", "Cat"), ("dogs", "Dog")];
         let definition = || definition("kinds.example.com", &[("v1", nested_schema())]);

@@ -27,7 +27,7 @@ struct Fixture {
 /// Reads an input and returns a description of the result.
 type Reader = fn(&Fixture, &[u8]) -> String;
 
-fn check_request(fixture: &Fixture, parsed: kybern_authn::Result<CertificateRequest>) -> String {
+fn check_certificate_request(fixture: &Fixture, parsed: kybern_authn::Result<CertificateRequest>) -> String {
     let request = match parsed {
         Ok(request) => request,
         Err(e) => return e.to_string(),
@@ -81,20 +81,22 @@ fn check_token(fixture: &Fixture, bytes: &[u8]) -> String {
     }
 }
 
-const REQUEST: Reader = |fixture, bytes| check_request(fixture, CertificateRequest::from_pem(bytes));
-const REQUEST_DER: Reader = |fixture, bytes| check_request(fixture, CertificateRequest::from_der(bytes));
-const CERTIFICATES: Reader = |fixture, bytes| match certificates(&String::from_utf8_lossy(bytes)) {
+const READ_REQUEST_PEM: Reader =
+    |fixture, bytes| check_certificate_request(fixture, CertificateRequest::from_pem(bytes));
+const READ_REQUEST_DER: Reader =
+    |fixture, bytes| check_certificate_request(fixture, CertificateRequest::from_der(bytes));
+const READ_CERTIFICATES_PEM: Reader = |fixture, bytes| match certificates(&String::from_utf8_lossy(bytes)) {
     Ok(list) => check_chain(fixture, &list.iter().map(|c| c.to_vec()).collect::<Vec<_>>()),
     Err(e) => e.to_string(),
 };
-const CHAIN: Reader = |fixture, bytes| check_chain(fixture, &[bytes.to_vec()]);
-const KUBECONFIG: Reader = |_, bytes| match Kubeconfig::parse(&String::from_utf8_lossy(bytes)) {
+const READ_CERTIFICATE_DER: Reader = |fixture, bytes| check_chain(fixture, &[bytes.to_vec()]);
+const READ_KUBECONFIG: Reader = |_, bytes| match Kubeconfig::parse(&String::from_utf8_lossy(bytes)) {
     Ok(config) => result_text(config.http_config()),
     Err(e) => e.to_string(),
 };
-const JOIN: Reader = |_, bytes| result_text(String::from_utf8_lossy(bytes).parse::<JoinToken>());
-const BUNDLE: Reader = |_, bytes| result_text(ClusterKeys::from_bundle(&String::from_utf8_lossy(bytes)));
-const SEALED: Reader = |fixture, bytes| match fixture.keys.sealing.open(bytes, b"here") {
+const READ_JOIN_TOKEN: Reader = |_, bytes| result_text(String::from_utf8_lossy(bytes).parse::<JoinToken>());
+const READ_KEY_BUNDLE: Reader = |_, bytes| result_text(ClusterKeys::from_bundle(&String::from_utf8_lossy(bytes)));
+const READ_SEALED_VALUE: Reader = |fixture, bytes| match fixture.keys.sealing.open(bytes, b"here") {
     Ok(plain) => {
         assert_eq!(plain, b"a secret", "only the original plaintext can be decrypted");
         "opened".into()
@@ -115,7 +117,7 @@ fn signed_request(mut change_name: impl FnMut(&str) -> String) -> Vec<u8> {
 }
 
 /// Returns the token with a mutated header or payload and the original signature.
-fn forged(token: &[u8], random: &mut Random) -> Vec<u8> {
+fn forge_token(token: &[u8], random: &mut Random) -> Vec<u8> {
     use base64::Engine as _;
     let base64url = base64::engine::general_purpose::URL_SAFE_NO_PAD;
     let text = String::from_utf8_lossy(token);
@@ -155,15 +157,15 @@ async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
     let join = JoinToken::generate(keys.server_ca.der()).expect("a token");
     let sealed = keys.sealing.seal(b"a secret", b"here").expect("sealed");
     let seeds: Vec<(&'static str, Reader, Vec<u8>)> = vec![
-        ("a request", REQUEST, pem.into_bytes()),
-        ("a request in DER", REQUEST_DER, request),
-        ("certificates", CERTIFICATES, admin.chain.clone().into_bytes()),
-        ("a certificate in DER", CHAIN, der),
+        ("a request", READ_REQUEST_PEM, pem.into_bytes()),
+        ("a request in DER", READ_REQUEST_DER, request),
+        ("certificates", READ_CERTIFICATES_PEM, admin.chain.clone().into_bytes()),
+        ("a certificate in DER", READ_CERTIFICATE_DER, der),
         ("a token", check_token, account_token.into_bytes()),
-        ("a kubeconfig", KUBECONFIG, kubeconfig.to_text().expect("text").into_bytes()),
-        ("a join token", JOIN, join.to_string().into_bytes()),
-        ("a server's keys", BUNDLE, keys.to_bundle().expect("a bundle").into_bytes()),
-        ("a sealed value", SEALED, sealed),
+        ("a kubeconfig", READ_KUBECONFIG, kubeconfig.to_text().expect("text").into_bytes()),
+        ("a join token", READ_JOIN_TOKEN, join.to_string().into_bytes()),
+        ("a server's keys", READ_KEY_BUNDLE, keys.to_bundle().expect("a bundle").into_bytes()),
+        ("a sealed value", READ_SEALED_VALUE, sealed),
     ];
     (
         Fixture { keys, authentication, objects: test_server.server.lister(), now: start.as_second() + 60 },
@@ -187,7 +189,7 @@ async fn credentials_are_accepted_or_rejected() {
         let (mut input, other) = (run.pick(), run.pick());
         let random = &mut run.random;
         match input.target_name {
-            "a token" if random.one_in(2) => input.bytes = forged(&input.bytes, random),
+            "a token" if random.one_in(2) => input.bytes = forge_token(&input.bytes, random),
             "a request in DER" if random.one_in(2) => {
                 input.bytes = signed_request(|valid_name| mutate::text(valid_name, random))
             }

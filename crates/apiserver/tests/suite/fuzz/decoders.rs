@@ -58,15 +58,15 @@ fn decoders_handle_arbitrary_input() {
 }
 
 /// Decodes a body and runs every step before it is stored.
-fn check_body(input: &Input, media: BodyType, bytes: &[u8]) -> String {
+fn check_body(input: &Input, body_type: BodyType, bytes: &[u8]) -> String {
     let def = input.def;
     let _guard = ExecutionGuard::new(&def.kind, bytes);
     let version = def.served.last().expect("a version");
-    let tree = match codec::decode_body(media, bytes, def, version, FieldValidation::Warn) {
+    let tree = match codec::decode_body(body_type, bytes, def, version, FieldValidation::Warn) {
         Ok(decoded) => decoded.tree,
         Err(status) => {
             assert!(matches!(status.code, 400 | 415), "{status}");
-            return format!("{media:?} {status}");
+            return format!("{body_type:?} {status}");
         }
     };
     let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
@@ -100,8 +100,8 @@ fn check_body(input: &Input, media: BodyType, bytes: &[u8]) -> String {
 fn check_protobuf_round_trip(input: &Input, tree: &Value) {
     let (def, version) = (input.def, &input.def.served[0]);
     let round_trip = |tree: Value| {
-        let complete = codec::served_tree(def, version, tree).to_string();
-        let Ok(Some(bytes)) = codec::to_protobuf(complete.as_bytes()) else { return None };
+        let served_json = codec::served_tree(def, version, tree).to_string();
+        let Ok(Some(bytes)) = codec::to_protobuf(served_json.as_bytes()) else { return None };
         let decoded = codec::decode_body(BodyType::Protobuf, &bytes, def, version, FieldValidation::Strict);
         Some(decoded.expect("the encoded message decodes").tree)
     };
@@ -166,7 +166,7 @@ fn check_text_parsers(input: &Input, random: &mut Random) -> String {
         let next = schedule.next(jiff::Timestamp::UNIX_EPOCH, &zone);
         assert!(next.is_none_or(|timestamp| timestamp > jiff::Timestamp::UNIX_EPOCH), "{text}");
     }
-    let object =
+    let structured_selector =
         Selector::from_object(Some(&json!({"matchExpressions": [{"key": text, "operator": "In", "values": [text]}]})));
     let describe = |e: Option<String>| e.unwrap_or_else(|| "fine".into());
     format!(
@@ -176,7 +176,7 @@ fn check_text_parsers(input: &Input, random: &mut Random) -> String {
         describe(quantity.err().map(|e| e.to_string())),
         timestamp.is_some(),
         describe(schedule.err()),
-        describe(object.err()),
+        describe(structured_selector.err()),
         time_zone(&text).is_ok(),
     )
 }

@@ -76,7 +76,7 @@ struct ReviewStatus {
     denied: Option<bool>,
 }
 
-const DISCOVERY: &str = "/.well-known/openid-configuration";
+const OIDC_DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
 impl Fixture {
     async fn new() -> Self {
@@ -102,7 +102,7 @@ impl Fixture {
         let page = |path: &str| serde_json::from_str(&self.issuer.pages.lock()[path].1).expect("JSON");
         let user = json!({"username": "jane", "groups": ["devs"], "extra": {"a": ["b"]}});
         vec![
-            (ResponseKind::Discovery, page(DISCOVERY)),
+            (ResponseKind::Discovery, page(OIDC_DISCOVERY_PATH)),
             (ResponseKind::Keys, page("/keys")),
             (ResponseKind::Claims, self.issuer.claims("jane")),
             (ResponseKind::Token, json!({"status": {"authenticated": true, "user": user, "audiences": ["api"]}})),
@@ -114,7 +114,7 @@ impl Fixture {
         ]
     }
 
-    async fn decide(&self, response_kind: ResponseKind, tree: &Value, bytes: &[u8], number: u64) -> String {
+    async fn decide(&self, response_kind: ResponseKind, tree: &Value, bytes: &[u8], input_number: u64) -> String {
         match response_kind {
             ResponseKind::Discovery | ResponseKind::Keys | ResponseKind::Claims => {
                 self.authenticate_oidc(response_kind, tree, bytes).await
@@ -131,7 +131,7 @@ impl Fixture {
             ResponseKind::Images => {
                 self.external_server.set_response("/images", bytes);
                 let mut pod = objects::pod("a");
-                pod["spec"]["containers"][0]["image"] = format!("i{number}").into();
+                pod["spec"]["containers"][0]["image"] = format!("i{input_number}").into();
                 let path = "/api/v1/namespaces/default/pods?dryRun=All";
                 let response = self.test_server.call("POST", path, &pod).await;
                 assert!(matches!(response.code, 201 | 403), "{}", response.text());
@@ -145,7 +145,7 @@ impl Fixture {
             self.external_server.set_response(path, page.as_bytes());
         }
         match response_kind {
-            ResponseKind::Discovery => self.external_server.set_response(DISCOVERY, bytes),
+            ResponseKind::Discovery => self.external_server.set_response(OIDC_DISCOVERY_PATH, bytes),
             ResponseKind::Keys => self.external_server.set_response("/keys", bytes),
             _ => {}
         }
@@ -196,7 +196,7 @@ impl Fixture {
 async fn external_responses_always_lead_to_a_decision() {
     let fixture = Fixture::new().await;
     let mut run = Run::new(SHORT_RUN_INPUTS, fixture.seeds());
-    let mut number = 0;
+    let mut input_number = 0;
     while run.should_continue() {
         let ((response_kind, mut tree), (_, other)) = (run.pick(), run.pick());
         mutate::tree(&mut tree, &other, &mut run.random);
@@ -204,13 +204,13 @@ async fn external_responses_always_lead_to_a_decision() {
         if run.random.one_in(3) {
             mutate::bytes(&mut bytes, other.to_string().as_bytes(), &mut run.random);
         }
-        number += 1;
+        input_number += 1;
         let outcome = {
             let _guard = ExecutionGuard::new("an external response", &bytes);
-            fixture.decide(response_kind, &tree, &bytes, number).await
+            fixture.decide(response_kind, &tree, &bytes, input_number).await
         };
-        let kind = char::from(b'a' + response_kind as u8);
-        run.learn((response_kind, tree), &format!("{kind}: {outcome}"));
+        let kind_letter = char::from(b'a' + response_kind as u8);
+        run.learn((response_kind, tree), &format!("{kind_letter}: {outcome}"));
     }
     run.report("external responses", 20);
 }

@@ -17,13 +17,13 @@ async fn start_webhook(kind: &'static str) -> Reviewer {
     .await
 }
 
-/// Waits until every server calls the webhooks for new ConfigMaps or, if `are_reviewed` is false, stops calling them.
-async fn wait_for_reviews(cluster: &TestCluster, namespace: &str, are_reviewed: bool) {
+/// Waits until every server calls the webhooks for new ConfigMaps or, if `should_review` is false, stops calling them.
+async fn wait_for_reviews(cluster: &TestCluster, namespace: &str, should_review: bool) {
     let config_maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
-    wait_for_all_servers(if are_reviewed { "reviews" } else { "no reviews" }, async || {
+    wait_for_all_servers(if should_review { "reviews" } else { "no reviews" }, async || {
         let reply = cluster.post(&config_maps, &objects::config_map("a", "x")).await;
         let is_reviewed = reply.message().contains("all are refused") || reply.json["data"]["changed"] == "yes";
-        if is_reviewed == are_reviewed { Ok(()) } else { Err(reply.json) }
+        if is_reviewed == should_review { Ok(()) } else { Err(reply.json) }
     })
     .await;
 }
@@ -94,7 +94,7 @@ fn mutating_webhooks_are_listed_and_deleted_together() {
 }
 
 /// Returns a configuration with these match conditions, whose webhook reviews a namespace that does not exist.
-fn with_conditions(kind: &str, name: &str, conditions: &Value) -> (String, Value) {
+fn configuration_with_conditions(kind: &str, name: &str, conditions: &Value) -> (String, Value) {
     let mut hook = hook_settings(name, "", &["configmaps"]);
     hook["name"] = "conditions.example.com".into();
     hook["sideEffects"] = "None".into();
@@ -112,7 +112,7 @@ fn check_conditions(kind: &'static str) {
             {"name": "expression-1", "expression": "object.metadata.namespace == 'production'"},
             {"name": "expression-2", "expression": "object.metadata.name.startsWith('a')"},
         ]);
-        let (collection, body) = with_conditions(kind, &name, &first);
+        let (collection, body) = configuration_with_conditions(kind, &name, &first);
         create(cluster, &collection, &body).await;
         let path = format!("{collection}/{name}");
         let mut stored = cluster.get(&path).await.json;
@@ -126,19 +126,19 @@ fn check_conditions(kind: &'static str) {
 }
 
 #[test]
-fn conditions_of_validating_webhooks_are_stored() {
+fn match_conditions_of_validating_webhooks_are_stored() {
     check_conditions("Validating");
 }
 
 #[test]
-fn conditions_of_mutating_webhooks_are_stored() {
+fn match_conditions_of_mutating_webhooks_are_stored() {
     check_conditions("Mutating");
 }
 
 fn check_bad_condition(kind: &'static str) {
     run(async |cluster| {
         let bad = json!([{"name": "bad", "expression": "... [] bad expression"}]);
-        let (collection, body) = with_conditions(kind, "bad-conditions", &bad);
+        let (collection, body) = configuration_with_conditions(kind, "bad-conditions", &bad);
         let response = cluster.post(&collection, &body).await;
         assert_eq!(response.code_and_reason(), "422 Invalid");
         assert!(response.message().contains("compilation failed"), "{}", response.message());
@@ -146,12 +146,12 @@ fn check_bad_condition(kind: &'static str) {
 }
 
 #[test]
-fn bad_conditions_of_validating_webhooks_are_refused() {
+fn invalid_match_condition_in_a_validating_webhook_is_rejected() {
     check_bad_condition("Validating");
 }
 
 #[test]
-fn bad_conditions_of_mutating_webhooks_are_refused() {
+fn invalid_match_condition_in_a_mutating_webhook_is_rejected() {
     check_bad_condition("Mutating");
 }
 

@@ -54,17 +54,17 @@ fn webhook_denies_pods_and_config_maps() {
         // This listener never accepts, so the TLS handshake hangs.
         let silent_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let settings = hook_settings(NAME, "", &["pods", "configmaps"]);
-        let mut hanging = settings.clone();
-        hanging["objectSelector"] = json!({"matchLabels": {"hang": "yes"}});
-        hanging["timeoutSeconds"] = 1.into();
-        hanging["clientConfig"] =
+        let mut hanging_settings = settings.clone();
+        hanging_settings["objectSelector"] = json!({"matchLabels": {"hang": "yes"}});
+        hanging_settings["timeoutSeconds"] = 1.into();
+        hanging_settings["clientConfig"] =
             json!({"url": format!("https://localhost:{}", silent_listener.local_addr().expect("an address").port())});
-        let mut ignored = settings.clone();
-        ignored["failurePolicy"] = "Ignore".into();
+        let mut fail_open_settings = settings.clone();
+        fail_open_settings["failurePolicy"] = "Ignore".into();
         let hooks = vec![
             reviewer.hook("deny", settings),
-            reviewer.hook("hang", hanging),
-            without_ca(reviewer.hook("ignored", ignored)),
+            reviewer.hook("hang", hanging_settings),
+            without_ca(reviewer.hook("ignored", fail_open_settings)),
         ];
         register(cluster, "Validating", NAME, hooks).await;
 
@@ -112,7 +112,7 @@ fn webhook_denies_attach() {
 }
 
 #[test]
-fn webhook_denies_writes_of_custom_resources() {
+fn webhook_denies_writes_to_custom_resources() {
     run(async |cluster| {
         const NAME: &str = "webhook-custom";
         const GROUP: &str = "denied.example.com";
@@ -145,7 +145,7 @@ fn webhook_denies_writes_of_custom_resources() {
 }
 
 #[test]
-fn a_webhook_that_cannot_be_trusted_fails_closed() {
+fn webhook_with_an_untrusted_certificate_fails_closed() {
     run(async |cluster| {
         const NAME: &str = "webhook-closed";
         let namespace_path = create_namespace(cluster, NAME).await;

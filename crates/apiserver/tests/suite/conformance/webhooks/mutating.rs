@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 /// if the first has acted.
 async fn start_two_stage_webhooks() -> Reviewer {
     let reviewer = Reviewer::start(|path, request| {
-        let (before, after) = if path == "/first" { ("start", "stage-1") } else { ("stage-1", "stage-2") };
-        if request["object"]["data"][before] != "yes" {
+        let (required_key, added_key) = if path == "/first" { ("start", "stage-1") } else { ("stage-1", "stage-2") };
+        if request["object"]["data"][required_key] != "yes" {
             return Reply::Allow;
         }
-        Reply::Patch(json!([{"op": "add", "path": format!("/data/{after}"), "value": "yes"}]))
+        Reply::Patch(json!([{"op": "add", "path": format!("/data/{added_key}"), "value": "yes"}]))
     });
     reviewer.await
 }
@@ -38,8 +38,8 @@ fn config_map_is_mutated_by_webhooks_in_order() {
         const NAME: &str = "webhook-stages";
         let namespace_path = create_namespace(cluster, NAME).await;
         register_stages(cluster, NAME, "", "configmaps").await;
-        let map = json!({"metadata": {"name": "a"}, "data": {"start": "yes"}});
-        create(cluster, &format!("{namespace_path}/configmaps"), &map).await;
+        let config_map = json!({"metadata": {"name": "a"}, "data": {"start": "yes"}});
+        create(cluster, &format!("{namespace_path}/configmaps"), &config_map).await;
         assert_eq!(cluster.get(&format!("{namespace_path}/configmaps/a")).await.json["data"], data_after_both_stages());
     });
 }
@@ -64,7 +64,7 @@ fn defaults_are_applied_to_mutated_pods() {
 
 /// Creates a namespace and a definition with these versions, whose objects both webhooks change. Returns the
 /// definition's path.
-async fn define_with_webhooks(cluster: &TestCluster, name: &str, versions: &[(&str, Value)]) -> String {
+async fn create_crd_with_webhooks(cluster: &TestCluster, name: &str, versions: &[(&str, Value)]) -> String {
     let group = format!("{name}.example.com");
     create_namespace(cluster, name).await;
     let path = create_crd(cluster, &definition(&group, versions)).await;
@@ -76,7 +76,7 @@ async fn define_with_webhooks(cluster: &TestCluster, name: &str, versions: &[(&s
 fn custom_resources_are_mutated() {
     run(async |cluster| {
         const NAME: &str = "webhook-changes";
-        define_with_webhooks(cluster, NAME, &[("v1", any_fields())]).await;
+        create_crd_with_webhooks(cluster, NAME, &[("v1", any_fields())]).await;
         let group = format!("{NAME}.example.com");
         let collection = format!("/apis/{group}/v1/namespaces/{NAME}/test-things");
         create(cluster, &collection, &thing(&group, "v1", "a", json!({"data": {"start": "yes"}}))).await;
@@ -91,7 +91,7 @@ fn webhook_changes_to_custom_resources_are_pruned() {
         let string_schema = json!({"type": "string"});
         let schema = json!({"type": "object", "properties": {"data": {"type": "object",
             "properties": {"start": string_schema, "stage-1": string_schema}}}});
-        define_with_webhooks(cluster, NAME, &[("v1", schema)]).await;
+        create_crd_with_webhooks(cluster, NAME, &[("v1", schema)]).await;
         let group = format!("{NAME}.example.com");
         let collection = format!("/apis/{group}/v1/namespaces/{NAME}/test-things");
         create(cluster, &collection, &thing(&group, "v1", "a", json!({"data": {"start": "yes"}}))).await;
@@ -104,7 +104,7 @@ fn webhook_changes_to_custom_resources_are_pruned() {
 fn custom_resources_are_mutated_after_the_storage_version_changes() {
     run(async |cluster| {
         const NAME: &str = "webhook-stored";
-        let path = define_with_webhooks(cluster, NAME, &[("v1", any_fields()), ("v2", any_fields())]).await;
+        let path = create_crd_with_webhooks(cluster, NAME, &[("v1", any_fields()), ("v2", any_fields())]).await;
         let group = format!("{NAME}.example.com");
         let collection = |version: &str| format!("/apis/{group}/{version}/namespaces/{NAME}/test-things");
         create(cluster, &collection("v1"), &thing(&group, "v1", "a", json!({"data": {}}))).await;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 /// Number of objects in a short run. A run with KYBERN_FUZZ_SECONDS=120 checks more than 100,000.
 const MIN_OBJECTS: u64 = 10_000;
 /// Number of writes of each object.
-const WRITES: i64 = 3;
+const WRITES_PER_OBJECT: i64 = 3;
 
 #[test]
 fn managed_fields_match_the_reference_implementation() {
@@ -24,9 +24,9 @@ fn managed_fields_match_the_reference_implementation() {
     while run.should_continue() {
         let (mut input, other) = (run.pick(), run.pick());
         let (def, mut stored) = (input.def, None);
-        for second in 0..WRITES {
+        for write_index in 0..WRITES_PER_OBJECT {
             let mut body = input.tree.clone();
-            if second > 0 {
+            if write_index > 0 {
                 mutate::tree(&mut body, &other.tree, &mut run.random);
             }
             let Some(mut new) = decode(def, &body) else { continue };
@@ -35,7 +35,7 @@ fn managed_fields_match_the_reference_implementation() {
             let manager = *run.random.choose(&["kubectl", "manager", "a \"b\"\\"]);
             let subresource = *run.random.choose(&["", "", "status"]);
             let api_version = *run.random.choose(&["v1", "v1", "apps/v1"]);
-            let now = Timestamp::from_second(second).expect("a time");
+            let now = Timestamp::from_second(write_index).expect("a time");
             let writer = Writer { manager, subresource, api_version, now };
             stored = Some(write(def, stored.as_ref(), &new, &writer));
         }
@@ -72,16 +72,16 @@ fn add_managed_fields(new: &mut Value, stored: Option<&Bytes>, random: &mut Rand
 fn write(def: &KindDef, stored: Option<&Bytes>, new: &Value, writer: &Writer<'_>) -> Bytes {
     let text = new.to_string();
     let _guard = ExecutionGuard::new(&def.kind, text.as_bytes());
-    let node = schema::node(&def.stored_version().schema).expect("a schema");
+    let schema_node = schema::node(&def.stored_version().schema).expect("a schema");
     let encode = |old: Option<Value>, update: &dyn Fn(Option<&Value>, &mut Value)| {
         let mut new = new.clone();
         update(old.as_ref(), &mut new);
         codec::stamp(&codec::encode(def, &new), 7)
     };
     let old = stored.map(|bytes| codec::decode_stored(bytes, def).expect("a stored object"));
-    let expected = encode(old, &|old, new| reference::update_managers(def, &node, old, new, writer));
+    let expected = encode(old, &|old, new| reference::update_managers(def, &schema_node, old, new, writer));
     let old = stored.map(|bytes| codec::decode_for_update(bytes, def).expect("a stored object"));
-    let actual = encode(old, &|old, new| update_managers(def, &node, old, new, writer));
+    let actual = encode(old, &|old, new| update_managers(def, &schema_node, old, new, writer));
     assert_eq!(String::from_utf8_lossy(&actual), String::from_utf8_lossy(&expected));
     actual
 }

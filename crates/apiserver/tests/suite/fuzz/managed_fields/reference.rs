@@ -150,7 +150,7 @@ pub(super) fn update_managers(
     if old.is_some() && entries.is_empty() {
         return;
     }
-    let changes = changes(node, old, new, OwnershipScope::of(def, writer.subresource));
+    let changes = compute_changes(node, old, new, OwnershipScope::of(def, writer.subresource));
     if !changes.is_empty() {
         update_ownership(&mut entries, changes, writer);
     }
@@ -186,8 +186,9 @@ fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, wri
 
 /// Merges the oldest Update entries beyond the limit into one per version.
 fn cap_managers(entries: &mut Vec<ManagedFieldsEntry>) {
-    let updates = |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
-    while updates(entries) > MAX_UPDATE_ENTRIES {
+    let update_count =
+        |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
+    while update_count(entries) > MAX_UPDATE_ENTRIES {
         let oldest = (0..entries.len())
             .filter(|i| entries[*i].operation == Operation::Update && entries[*i].manager != ANCIENT_CHANGES)
             .min_by(|a, b| entries[*a].time.cmp(&entries[*b].time));
@@ -238,14 +239,15 @@ impl Changes {
 }
 
 /// Compares two objects. `old` is None for a create, which is compared with an empty object.
-fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: OwnershipScope) -> Changes {
-    let mut unset = Value::Object(Map::new());
+fn compute_changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: OwnershipScope) -> Changes {
+    let mut empty_object = Value::Object(Map::new());
     if old.is_none() {
-        codec::normalize_zeros(node, &mut unset);
+        codec::normalize_zeros(node, &mut empty_object);
     }
     let mut diff = Diff::default();
     let empty = Map::new();
-    let (old, new) = (members(Some(old.unwrap_or(&unset))).unwrap_or(&empty), members(Some(new)).unwrap_or(&empty));
+    let (old, new) =
+        (members(Some(old.unwrap_or(&empty_object))).unwrap_or(&empty), members(Some(new)).unwrap_or(&empty));
     for key in keys(old, new).filter(|key| scope.covers(key)) {
         let (node, is_always_present) = member(node, key);
         let (a, b) = (old.get(key), new.get(key));
@@ -253,11 +255,11 @@ fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Ownership
             let mut inner = Diff::default();
             let (a, b) = (members(a).unwrap_or(&empty), members(b).unwrap_or(&empty));
             for key in keys(a, b).filter(|k| !UNTRACKED_METADATA.contains(k)) {
-                inner.child(field(key), node.member(key).unwrap_or(&ANY), a.get(key), b.get(key), false);
+                inner.compare_child(field(key), node.member(key).unwrap_or(&ANY), a.get(key), b.get(key), false);
             }
-            diff.nest(field(key), inner);
+            diff.add_nested(field(key), inner);
         } else {
-            diff.child(field(key), node, a, b, is_always_present);
+            diff.compare_child(field(key), node, a, b, is_always_present);
         }
     }
     Changes { touched: FieldSet::from_map(diff.touched), removed: FieldSet::from_map(diff.removed) }
@@ -286,7 +288,7 @@ struct Diff {
 impl Diff {
     /// Compares the values of one element. `is_always_present` marks structs that Kubernetes' types always contain: a
     /// manager that sets such a struct owns its members, not the struct itself.
-    fn child(
+    fn compare_child(
         &mut self,
         element: String,
         node: &SchemaNode,
@@ -305,8 +307,8 @@ impl Diff {
             }
             (Some(old), Some(new)) if old != new => {
                 let mut inner = Self::default();
-                if inner.descend(node, old, new) {
-                    self.nest(element, inner);
+                if inner.compare_contents(node, old, new) {
+                    self.add_nested(element, inner);
                 } else {
                     self.touched.insert(element, Value::Object(Map::new()));
                 }
@@ -315,7 +317,7 @@ impl Diff {
         }
     }
 
-    fn nest(&mut self, element: String, inner: Self) {
+    fn add_nested(&mut self, element: String, inner: Self) {
         if !inner.touched.is_empty() {
             self.touched.insert(element.clone(), Value::Object(inner.touched));
         }
@@ -325,7 +327,7 @@ impl Diff {
     }
 
     /// Compares the members; returns false for atomic values.
-    fn descend(&mut self, node: &SchemaNode, old: &Value, new: &Value) -> bool {
+    fn compare_contents(&mut self, node: &SchemaNode, old: &Value, new: &Value) -> bool {
         if node.is_atomic_at(new) {
             return false;
         }
@@ -333,17 +335,17 @@ impl Diff {
             (Value::Object(old), Value::Object(new)) => {
                 for key in keys(old, new) {
                     let (inner, is_always_present) = member(node, key);
-                    self.child(field(key), inner, old.get(key), new.get(key), is_always_present);
+                    self.compare_child(field(key), inner, old.get(key), new.get(key), is_always_present);
                 }
                 true
             }
             (Value::Array(old), Value::Array(new)) => {
                 let item = node.element().unwrap_or(&ANY);
-                let (old, new) = (by_element(node, old), by_element(node, new));
+                let (old, new) = (items_by_key(node, old), items_by_key(node, new));
                 let removed_keys = old.keys().filter(|k| !new.contains_key(*k));
                 for element in new.keys().chain(removed_keys) {
                     let (a, b) = (old.get(element).copied(), new.get(element).copied());
-                    self.child(element.clone(), item, a, b, false);
+                    self.compare_child(element.clone(), item, a, b, false);
                 }
                 true
             }
@@ -360,7 +362,7 @@ fn member<'a>(node: &'a SchemaNode, key: &str) -> (&'a SchemaNode, bool) {
     }
 }
 
-fn by_element<'a>(node: &SchemaNode, items: &'a [Value]) -> BTreeMap<String, &'a Value> {
+fn items_by_key<'a>(node: &SchemaNode, items: &'a [Value]) -> BTreeMap<String, &'a Value> {
     items.iter().map(|item| (item_key(node, item), item)).collect()
 }
 
@@ -433,7 +435,7 @@ fn paths_below(node: &SchemaNode, value: &Value) -> Map<String, Value> {
     }
 }
 
-const SELF: &str = ".";
+const SELF_KEY: &str = ".";
 
 /// A set of field paths.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -471,7 +473,7 @@ impl FieldSet {
 
 fn is_well_formed(map: &Map<String, Value>) -> bool {
     map.iter().all(|(key, value)| match value {
-        Value::Object(children) if key == SELF => children.is_empty(),
+        Value::Object(children) if key == SELF_KEY => children.is_empty(),
         Value::Object(children) => {
             ["f:", "k:", "v:", "i:"].iter().any(|p| key.starts_with(p)) && is_well_formed(children)
         }
@@ -480,11 +482,11 @@ fn is_well_formed(map: &Map<String, Value>) -> bool {
 }
 
 fn is_member(map: &Map<String, Value>) -> bool {
-    map.is_empty() || map.contains_key(SELF)
+    map.is_empty() || map.contains_key(SELF_KEY)
 }
 
 fn mark_as_member(map: &mut Map<String, Value>) {
-    map.insert(SELF.to_owned(), Value::Object(Map::new()));
+    map.insert(SELF_KEY.to_owned(), Value::Object(Map::new()));
 }
 
 fn union_with(into: &mut Map<String, Value>, from: Map<String, Value>) {
@@ -495,9 +497,9 @@ fn union_with(into: &mut Map<String, Value>, from: Map<String, Value>) {
             }
             Some(children) => {
                 let Value::Object(other_children) = other_children else { continue };
-                let member = is_member(children) || is_member(&other_children);
+                let is_in_union = is_member(children) || is_member(&other_children);
                 union_with(children, other_children);
-                if member && !children.is_empty() {
+                if is_in_union && !children.is_empty() {
                     mark_as_member(children);
                 }
             }
@@ -512,14 +514,14 @@ fn subtract(from: &mut Map<String, Value>, other: &Map<String, Value>) {
         else {
             continue;
         };
-        if key == SELF {
+        if key == SELF_KEY {
             continue;
         }
-        let member = is_member(children) && !is_member(other_children);
+        let stays_member = is_member(children) && !is_member(other_children);
         let had_children = !children.is_empty();
-        children.remove(SELF);
+        children.remove(SELF_KEY);
         subtract(children, other_children);
-        match (children.is_empty(), member) {
+        match (children.is_empty(), stays_member) {
             (true, false) => {
                 from.remove(key);
             }
