@@ -1,4 +1,4 @@
-//! The tasks of a server, and the signals that end them.
+//! A server's tasks, and the cancellation tokens that end them.
 
 use futures::FutureExt;
 use std::panic::AssertUnwindSafe;
@@ -14,7 +14,7 @@ pub(crate) struct Tasks {
     tracker: TaskTracker,
     /// Cancelled to end streams and to reject new requests.
     pub(crate) drain: CancellationToken,
-    /// Cancelled to end the server's own tasks.
+    /// Cancelled to end the server's background tasks.
     pub(crate) stop: CancellationToken,
 }
 
@@ -37,7 +37,7 @@ impl Tasks {
         self.spawn(self.drain.clone().run_until_cancelled_owned(task))
     }
 
-    /// Starts a task of the server itself. It ends when the server stops.
+    /// Starts a background task. It ends when the server stops.
     pub(crate) fn spawn_until_stop<F>(&self, task: F) -> JoinHandle<Option<F::Output>>
     where
         F: Future + Send + 'static,
@@ -46,7 +46,7 @@ impl Tasks {
         self.spawn(self.stop.clone().run_until_cancelled_owned(task))
     }
 
-    /// Cancels both signals.
+    /// Cancels both `drain` and `stop`.
     pub(crate) fn cancel(&self) {
         self.drain.cancel();
         self.stop.cancel();
@@ -60,7 +60,7 @@ impl Tasks {
     }
 }
 
-/// Runs a future to completion. If it panics, logs the panic with the name of the `task` and returns `None`.
+/// Runs a future to completion. If it panics, logs the panic under the name `task` and returns `None`.
 pub(crate) async fn catch_panic<F: Future>(task: &'static str, future: F) -> Option<F::Output> {
     match AssertUnwindSafe(future).catch_unwind().await {
         Ok(output) => Some(output),

@@ -36,7 +36,8 @@ impl WebhookClient {
         Self { network, clock, tasks }
     }
 
-    /// Sends a review and returns the response body. The webhook's timeout applies.
+    /// Posts `body`, such as an AdmissionReview, to a webhook and returns the response body. The webhook's timeout
+    /// applies.
     ///
     /// # Errors
     /// If the call fails or times out. The messages match those of Go's HTTP client, because users search for them.
@@ -95,7 +96,7 @@ impl WebhookClient {
     async fn connect(&self, connections: &WebhookConnections, hook: &WebhookEndpoint) -> Result<Sender, String> {
         let connector = TlsConnector::from(connections.tls_config(hook)?);
         let (host, _) = host_and_path(&hook.client);
-        // The last colon of `[fd00::1]` belongs to the address.
+        // In an IPv6 address without a port, such as `[fd00::1]`, the last colon does not start a port.
         let with_port = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
         let name = with_port.map_or(host.as_str(), |(name, _)| name).to_owned();
         let name = ServerName::try_from(name.trim_matches(['[', ']']).to_owned()).map_err(|e| e.to_string())?;
@@ -117,7 +118,7 @@ impl WebhookClient {
             }
         };
         let (sender, connection) = handshake(TokioIo::new(io)).await.map_err(|e| e.to_string())?;
-        // The result is ignored, because connection errors are reported to the requests.
+        // The task's result is ignored, because the requests that use the connection get its errors too.
         self.tasks.spawn_until_drain(connection);
         Ok(sender)
     }
@@ -148,7 +149,8 @@ fn host_and_path(client: &WebhookClientConfig) -> (String, String) {
     }
 }
 
-/// Returns the message for a failed connection. A rejected certificate has the message of Go's x509 package.
+/// Returns the error message for a failed connection. For a rejected certificate, the wording follows Go's x509
+/// package.
 pub(crate) fn connection_error(error: &std::io::Error) -> String {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(certificate_error)) = cause else { return error.to_string() };
@@ -162,7 +164,7 @@ pub(crate) fn connection_error(error: &std::io::Error) -> String {
         | CertificateError::NotValidYetContext { .. } => "certificate has expired or is not yet valid".to_owned(),
         CertificateError::NotValidForNameContext { expected, presented } => {
             let expected = expected.to_str();
-            // webpki writes a name as `DnsName("a.example")`.
+            // webpki formats a name as `DnsName("a.example")`.
             let names: Vec<_> = presented.iter().map(|name| name.split('"').nth(1).unwrap_or(name)).collect();
             if names.is_empty() {
                 format!("certificate is not valid for any names, but wanted to match {expected}")
@@ -188,7 +190,7 @@ mod tests {
         };
         let cases = [
             (CertificateError::UnknownIssuer, "certificate signed by unknown authority"),
-            // Signed by a CA of the same name.
+            // Signed by another CA that has the same name as the trusted one.
             (CertificateError::BadSignature, "certificate signed by unknown authority"),
             (CertificateError::Expired, "certificate has expired or is not yet valid"),
             (wrong_name(&[]), "certificate is not valid for any names, but wanted to match s.n.svc"),

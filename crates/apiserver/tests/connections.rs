@@ -1,5 +1,5 @@
-//! Tests connections to pods through a listening API server, with test clients over SPDY and WebSocket, a fake node on
-//! the real gRPC listener, and (on demand) kubectl.
+//! Tests connections to pods through an API server that listens on a port. The tests use SPDY and WebSocket clients,
+//! and a fake node that connects to the real gRPC listener. One test, which is ignored by default, uses kubectl.
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
@@ -33,8 +33,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 const EXIT_STATUS: &str = r#"{"metadata":{},"status":"Failure","message":"command terminated with non-zero exit code","reason":"NonZeroExitCode","details":{"causes":[{"reason":"ExitCode","message":"3"}]}}"#;
 
-/// Treats a bearer token as the name of a node. A request without a token comes from the administrator (kubectl sends
-/// no token over plain HTTP), or from another server if it calls the relay service.
+/// Treats a bearer token as the name of a node. A request without a token is attributed to the administrator (kubectl
+/// sends no token over plain HTTP) or, if it calls the relay service, to another API server.
 struct TestAuthenticator;
 
 impl Authenticator for TestAuthenticator {
@@ -88,8 +88,8 @@ async fn serve() -> ListeningServer {
     ListeningServer { test_server, address, _stop: stop.drop_guard() }
 }
 
-/// Connects a fake node to the real listener. Its commands echo their input in upper case and exit with code 3 at the
-/// end of the input. Its ports echo, and each log has one line.
+/// Connects a fake node to the real listener. On this node, every command echoes its input in upper case and exits with
+/// code 3 when the input ends, every forwarded port echoes what it receives, and every log has one line.
 async fn connect_node(api_server: &ListeningServer) {
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", api_server.address)).expect("endpoint");
     let mut client = NodeClient::new(channel.connect().await.expect("connected"));
@@ -107,7 +107,7 @@ async fn connect_node(api_server: &ListeningServer) {
     });
 }
 
-/// Returns the response of a pod's web server: a page with links, and the request that it received.
+/// Returns the response from a pod's web server: a page that contains a link and the request that the server received.
 fn web_server_response(dial: &pb::Dial, request: &[u8]) -> Bytes {
     let request_text = String::from_utf8_lossy(request).replace(['<', '>'], "");
     let page = format!("<a href=\"/next\">{}:{}</a><pre>{request_text}</pre>", dial.ip, dial.port);
@@ -121,7 +121,7 @@ fn not_found_frame() -> from_node::Frame {
     from_node::Frame::Close(pb::Close { error: String::from_utf8(error).expect("text") })
 }
 
-/// Returns true if the fake node fails in the middle of its response.
+/// Returns true if the fake node should fail in the middle of its response for `target`.
 fn should_interrupt(target: &StreamTarget) -> bool {
     matches!(target, StreamTarget::Http(request) if request.path == "/logs/unreadable")
 }
@@ -279,7 +279,7 @@ async fn ports_are_forwarded_over_spdy_and_websocket() {
     }
 }
 
-/// Opens a WebSocket as clients other than kubectl do.
+/// Opens a WebSocket in the way that clients other than kubectl do.
 async fn open_websocket(
     api_server: &ListeningServer,
     path: &str,
@@ -452,7 +452,7 @@ async fn only_nodes_can_read_image_blobs_from_another_node() {
     assert_eq!(read_blob("n1", "sha256:abc", 0, None).await, Err(tonic::Code::PermissionDenied), "not a node");
 }
 
-/// A server that is not connected to the node reaches it through the server that is.
+/// A server that is not connected to a node reaches that node through a server that is.
 #[tokio::test]
 async fn exec_is_relayed_through_the_server_connected_to_the_node() {
     let (with_node, without_node) = (serve().await, serve().await);
@@ -530,7 +530,7 @@ async fn feed_lists_objects_then_streams_changes() {
     assert!(response.body.starts_with(br#"{"kind":"Pod""#), "{:?}", response.body);
 }
 
-/// Tests real kubectl against the same server, over its WebSocket and its SPDY transport.
+/// Runs the real kubectl against the test server, once over WebSocket and once over SPDY.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs kubectl on the machine"]
 async fn kubectl_exec_works_over_websocket_and_spdy() {
@@ -566,7 +566,7 @@ async fn node_metrics_and_proxied_paths_are_served_by_the_node() {
     }
     connect_node(&api_server).await;
     let metrics = Resource::new("metrics.k8s.io", "v1beta1", "nodes");
-    // The stream is registered when the server has read its first frame.
+    // The node counts as connected only once the server has read its first frame.
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(5);
     while api_server.test_server.server.nodes().connected().is_empty() {
         assert!(tokio::time::Instant::now() < deadline, "the node did not connect");

@@ -1,4 +1,4 @@
-//! Subresources: parts of objects, and actions on them, with their own paths.
+//! Subresources: the parts of an object, and the actions on it, that have their own URL path.
 
 pub mod binding;
 mod body;
@@ -26,8 +26,8 @@ use kybern_admission::Operation;
 use kybern_api::attributes::Attributes;
 use kybern_api::error::Status;
 
-/// Handles a streaming subresource: log, exec, attach, portforward or proxy. A GET of exec, attach or portforward also
-/// needs the `create_attributes` permission, because it can run commands.
+/// Handles a streaming subresource: log, exec, attach, portforward or proxy. A GET request for exec, attach or
+/// portforward also needs the `create` permission, because it can run commands.
 pub(crate) async fn connect(
     server: &ServerState,
     resource: &Resource,

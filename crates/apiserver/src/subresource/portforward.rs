@@ -21,7 +21,7 @@ use kybern_wire::node::open::StreamTarget;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
-/// Stream numbers of a forwarded connection in the node protocol.
+/// The two streams that each forwarded connection has in the protocol between the server and the node.
 const DATA_STREAM: u32 = 0;
 const ERROR_STREAM: u32 = 1;
 
@@ -33,7 +33,7 @@ pub(crate) async fn run(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
     let pod = TargetPod::find(server, resource, auth).await?;
-    pod.node_name()?;
+    pod.node_name()?; // Fails if the pod is not scheduled.
     let Upgrade { framing, headers } = negotiate::port_forward(request.headers()).map_err(not_upgradable)?;
     let ports = validated_ports(&auth.query, framing)?;
     let upgrade = hyper::upgrade::on(&mut request);
@@ -41,7 +41,7 @@ pub(crate) async fn run(
     let audit_record = RecordSlot::default();
     let response = switching_protocols(headers, &audit_record);
     server.tasks.spawn(async move {
-        let _record = audit_record;
+        let _audit_record = audit_record;
         let forwarding = async {
             let io = TokioIo::new(upgrade.await.map_err(std::io::Error::other)?);
             let forwarder = match framing {
@@ -60,7 +60,7 @@ pub(crate) async fn run(
     Ok(response)
 }
 
-/// Parses the parameter `validated_ports`, which may occur several times and contain lists.
+/// Parses the query parameter `ports`. It may occur several times, and each value may be a comma-separated list.
 pub(super) fn requested_ports(query: &Query) -> Result<Vec<u16>, Status> {
     let parse_port = |text: &str| {
         let parse_port = text.parse().ok().filter(|parse_port| *parse_port > 0);
@@ -69,8 +69,8 @@ pub(super) fn requested_ports(query: &Query) -> Result<Vec<u16>, Status> {
     query.values("ports").flat_map(|value| value.split(',')).map(parse_port).collect()
 }
 
-/// Returns the requested ports, validated for the framing. With WebSocket channels, at least one port is required, and
-/// each port uses two channels.
+/// Returns the requested ports, and checks that `framing` can carry them. With WebSocket channels, at least one port is
+/// required, and each port uses two channels.
 fn validated_ports(query: &Query, framing: Framing) -> Result<Vec<u16>, Status> {
     let ports = requested_ports(query)?;
     let Framing::Channels(protocol) = framing else { return Ok(ports) };
@@ -117,7 +117,7 @@ async fn end_streams(streams: [&mut Sender; 2]) {
     }
 }
 
-/// Relays bytes in both directions until the pod's side has ended.
+/// Relays bytes in both directions until the pod has finished sending.
 async fn relay_streams(forward: ForwardedConnection, channel: mux::Channel) {
     let ForwardedConnection { data, mut error, .. } = forward;
     let (mut to_client, mut from_client) = (data.send, data.recv);

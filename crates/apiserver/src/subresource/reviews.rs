@@ -1,4 +1,4 @@
-//! Kinds that can only be created: reviews, which are answered and not stored, and bindings.
+//! Kinds that support only the `create` verb: reviews, which are answered but not stored, and bindings.
 
 mod selectors;
 
@@ -24,13 +24,13 @@ use kybern_authn::{AuthOutcome, Credentials};
 use kybern_rbac::Decision;
 use serde_json::{Value, json};
 
-/// Maximum number of audiences of a TokenReview, since each is checked separately.
+/// Maximum number of audiences in a TokenReview. The number is limited because each audience is checked separately.
 const MAX_AUDIENCES: usize = 64;
 
 /// Computes the status of a review from its spec.
 type ReviewHandler = fn(&ExternalCalls<'_>, &AuthorizedRequest, &Value) -> Result<Value, Status>;
 
-/// The handler of each review kind. Binding, the other create-only kind, has none.
+/// The group, resource and handler for each review kind. Binding, the only other create-only kind, is not listed.
 const REVIEW_HANDLERS: [(&str, &str, ReviewHandler); 6] = [
     ("authentication.k8s.io", "selfsubjectreviews", review_self_subject),
     ("authentication.k8s.io", "tokenreviews", review_token),
@@ -40,7 +40,7 @@ const REVIEW_HANDLERS: [(&str, &str, ReviewHandler); 6] = [
     ("authorization.k8s.io", "localsubjectaccessreviews", review_access),
 ];
 
-/// Handles a POST of a create-only kind.
+/// Handles a POST request for a create-only kind.
 pub(crate) async fn run(
     server: &ServerState,
     resource: &Resource,
@@ -71,7 +71,7 @@ pub(crate) async fn run(
     Ok(VerbOutput::Tree(codec::served_tree(def, resource.served(), obj), 201))
 }
 
-/// Handles a Binding that was posted to its collection; the body names the pod.
+/// Handles a Binding that was posted to `bindings` rather than to a pod's subresource. The body names the pod.
 async fn bind(server: &ServerState, auth: &AuthorizedRequest, obj: Value) -> Result<VerbOutput, Status> {
     let pods = server.storage.kinds.find("", "v1", "pods").ok_or_else(no_such_path)?;
     let name = metadata::text(&obj, "name").to_owned();
@@ -144,7 +144,8 @@ fn strings(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(|g| g.as_str().map(str::to_owned)).collect()
 }
 
-/// Returns the user of a SubjectAccessReview; its spec has `user` where a UserInfo has `username`.
+/// Returns the user that a SubjectAccessReview asks about. The spec cannot be deserialized as a UserInfo, because it
+/// has `user` instead of `username`.
 fn reviewed_user(obj: &Value) -> UserInfo {
     let spec = obj.get("spec").cloned().unwrap_or_default();
     UserInfo {

@@ -1,4 +1,4 @@
-//! `scale`: reads and writes the number of replicas, in the same way for all kinds that have one.
+//! The `scale` subresource, which reads and writes the number of replicas in the same way for all scalable kinds.
 
 use super::body::decode;
 use crate::error::not_allowed;
@@ -24,7 +24,7 @@ use kybern_api::object::Object;
 use kybern_api::{schema, tree};
 use serde_json::{Value, json};
 
-/// Handles GET, PUT and PATCH of `scale`.
+/// Handles GET, PUT and PATCH requests for `scale`.
 pub(crate) async fn run(
     server: &ServerState,
     resource: &Resource,
@@ -61,7 +61,8 @@ pub(crate) async fn run(
         let replicas = tree::int(&obj, &replicas_path).unwrap_or(0);
         validate_replicas(auth.name(), replicas)?;
         set_at(&mut obj, &replicas_path, replicas.into());
-        // A Scale has the uid and revision of its object. If the client sends them, they are preconditions.
+        // A Scale carries the uid and `resourceVersion` of the scaled object. If the client sends them, they act as
+        // preconditions.
         for key in ["uid", "resourceVersion"] {
             obj["metadata"][key] = scale["metadata"][key].clone();
         }
@@ -71,7 +72,8 @@ pub(crate) async fn run(
     Ok(VerbOutput::Tree(scale_from_object(def, &written.object)?, 200))
 }
 
-/// Returns the requested Scale: the body of a PUT or an apply, or the current Scale after a patch.
+/// Returns the Scale that the client wants. For a PUT or a server-side apply, this is the request body. For other patch
+/// types, it is the current Scale with the patch applied.
 fn requested_scale(
     resource: &Resource,
     auth: &AuthorizedRequest,
@@ -106,7 +108,7 @@ fn patch_scale(
     payload: &RequestBody,
     stored: &StoredObject,
 ) -> Result<Value, Status> {
-    let scale_schema = schema::node(SCALE.definition).ok_or_else(|| Status::internal("no schema of Scale"))?;
+    let scale_schema = schema::node(SCALE.definition).ok_or_else(|| Status::internal("no schema for Scale"))?;
     let mut current = scale_from_object(def, &stored.object)?;
     tree::remove(&mut current["metadata"], "resourceVersion");
     let Patched { tree, strict_errors } = apply_patch(patch_type, current, &payload.bytes, &scale_schema)?;

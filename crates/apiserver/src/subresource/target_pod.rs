@@ -7,7 +7,7 @@ use crate::verbs::get;
 use kybern_api::error::Status;
 use serde::Deserialize;
 
-/// The properties of a pod that these requests need.
+/// The properties of a pod that log, exec, attach and port-forward requests need.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TargetPod {
     pub(crate) namespace: String,
@@ -18,7 +18,7 @@ pub(crate) struct TargetPod {
     containers: Vec<String>,
     init_containers: Vec<String>,
     ephemeral_containers: Vec<String>,
-    /// The waiting reasons of containers that have never run, by name.
+    /// The name and the `state.waiting.reason` of each container that is waiting and has never run.
     waiting: Vec<(String, String)>,
 }
 
@@ -52,7 +52,7 @@ struct Waiting {
 }
 
 impl PodStatus {
-    fn waiting(self) -> Vec<(String, String)> {
+    fn waiting_reasons(self) -> Vec<(String, String)> {
         let all = [self.container_statuses, self.init_container_statuses, self.ephemeral_container_statuses];
         let never_ran = all.into_iter().flatten().filter(|c| c.last_state.terminated.is_none());
         never_ran.filter_map(|c| Some((c.name, c.state.waiting?.reason))).collect()
@@ -83,8 +83,8 @@ struct PodView {
 }
 
 impl TargetPod {
-    /// Returns the pod that a request names. Waits for a read barrier first, because the pod may have just been created
-    /// through another server.
+    /// Returns the pod that a request names. First waits for this server's store to catch up (a read barrier), because
+    /// the pod may have just been created through another server.
     pub(crate) async fn find(
         server: &ServerState,
         resource: &Resource,
@@ -102,7 +102,7 @@ impl TargetPod {
             containers: names(spec.containers),
             init_containers: names(spec.init_containers),
             ephemeral_containers: names(spec.ephemeral_containers),
-            waiting: status.waiting(),
+            waiting: status.waiting_reasons(),
         })
     }
     /// Returns the requested container, or the pod's only container if none was requested.
@@ -138,7 +138,7 @@ impl TargetPod {
         let name = &self.name;
         Err(Status::bad_request(format!("container \"{container}\" in pod \"{name}\" is waiting to start: {detail}")))
     }
-    /// Returns the pod's node.
+    /// Returns the name of the pod's node, or an error if the pod is not scheduled.
     pub(crate) fn node_name(&self) -> Result<&str, Status> {
         if self.node.is_empty() {
             return Err(Status::bad_request(format!("pod {} does not have a host assigned", self.name)));
@@ -170,7 +170,7 @@ mod tests {
             {"name": "b", "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 1}}},
             {"name": "c", "state": {"running": {}}}]}))
         .unwrap();
-        let pod = TargetPod { waiting: status.waiting(), ..pod(&["a", "b", "c"], &[]) };
+        let pod = TargetPod { waiting: status.waiting_reasons(), ..pod(&["a", "b", "c"], &[]) };
         let expected = "container \"a\" in pod \"web\" is waiting to start: trying and failing to pull image";
         assert_eq!(pod.check_started("a").unwrap_err().message, expected);
         assert!(pod.check_started("b").is_ok() && pod.check_started("c").is_ok());

@@ -21,10 +21,10 @@ const DEFAULT_LIFETIME: i64 = 3600;
 /// Minimum lifetime of a token in seconds.
 const MIN_LIFETIME: i64 = 600;
 
-/// Kinds that a token may be bound to, with their resources.
+/// The kinds that a token may be bound to, each with its resource name.
 const BINDABLE_KINDS: [(&str, &str); 3] = [("Pod", "pods"), ("Secret", "secrets"), ("Node", "nodes")];
 
-/// Handles POST of `token`.
+/// Handles a POST request for `token`.
 pub(crate) async fn run(
     server: &ServerState,
     resource: &Resource,
@@ -70,7 +70,7 @@ pub(crate) async fn run(
     Ok(VerbOutput::Tree(request, 201))
 }
 
-/// Checks the service account's name in the body, which may be empty.
+/// Checks that the name in the request body is either empty or the service account's name.
 fn check_name(body_name: &str, account_name: &str) -> Result<(), Status> {
     if body_name.is_empty() || body_name == account_name {
         return Ok(());
@@ -93,7 +93,7 @@ fn validate_expiration(request: &Value, name: &str, seconds: i64) -> Result<(), 
     Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, vec![cause]))
 }
 
-/// Adds the bound object to the claims; deleting that object invalidates the token.
+/// Adds the object in `spec.boundObjectRef`, if any, to `claim`. Deleting that object invalidates the token.
 fn add_bound_object(
     storage: &Storage,
     auth: &AuthorizedRequest,

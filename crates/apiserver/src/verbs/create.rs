@@ -25,7 +25,7 @@ pub async fn run(
     Ok(VerbOutput::Object(written.object, 201))
 }
 
-/// Decodes the body into the stored version.
+/// Decodes the request body, and converts the object to the API version in which it is stored.
 pub(crate) fn decode(
     resource: &Resource,
     auth: &AuthorizedRequest,
@@ -40,7 +40,7 @@ pub(crate) fn decode(
     Ok(decoded.tree)
 }
 
-/// Warns clients that write objects of kinds without a controller.
+/// Warns the client if no controller acts on the kind that it is writing.
 pub(crate) fn warn_if_stored_only(resource: &Resource, auth: &AuthorizedRequest) {
     let def = resource.def();
     if def.support == Support::StoredOnly {

@@ -1,4 +1,4 @@
-//! Handles DELETE of a single object.
+//! Handles DELETE requests for a single object.
 
 use crate::registry::kinds::Resource;
 use crate::registry::writer::{ObjectWriter, WriteOutcome, WrittenObject};
@@ -13,7 +13,7 @@ use kybern_api::error::Status;
 use kybern_extensions::definition::{GROUP, PLURAL};
 use serde_json::{Value, json};
 
-/// The user name of the controller that deletes the objects of a deleted CustomResourceDefinition.
+/// The user name of the controller that deletes the custom resources when their CustomResourceDefinition is deleted.
 const CRD_FINALIZER_USER: &str = "system:serviceaccount:kube-system:crd-finalizer";
 
 /// Deletes the object, or marks it as being deleted.
@@ -30,7 +30,7 @@ pub async fn run(
     Ok(deletion_output(resource, written, &options))
 }
 
-/// Returns the options in the body, if there is one.
+/// Decodes the DeleteOptions in the request body. Returns `None` if the body is empty.
 pub(crate) fn decode_options(payload: &RequestBody) -> Result<Option<Value>, Status> {
     if payload.bytes.is_empty() {
         return Ok(None);
@@ -42,7 +42,7 @@ pub(crate) fn decode_options(payload: &RequestBody) -> Result<Option<Value>, Sta
     };
     let decoded = codec::decode_definition(payload.body_type()?, &payload.bytes, expected, FieldValidation::Ignore)?;
     let mut options = decoded.tree;
-    // Webhooks see the options in the version that all groups share.
+    // Admission webhooks always receive the options as `meta.k8s.io/v1`, whichever version the client sent.
     options["kind"] = "DeleteOptions".into();
     options["apiVersion"] = "meta.k8s.io/v1".into();
     Ok(Some(options))

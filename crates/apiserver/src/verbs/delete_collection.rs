@@ -1,4 +1,4 @@
-//! Handles DELETE of a collection: deletes each selected object as a single DELETE does.
+//! Handles DELETE requests for a collection. Each selected object is deleted in the same way as by a single DELETE.
 
 use crate::registry::kinds::Resource;
 use crate::registry::writer::ObjectWriter;

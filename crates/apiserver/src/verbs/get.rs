@@ -1,4 +1,4 @@
-//! Handles GET of an object.
+//! Handles GET requests for a single object.
 
 use crate::error::too_large_revision;
 use crate::registry::kinds::Resource;
@@ -11,7 +11,7 @@ use kybern_api::error::Status;
 use kybern_api::object::Object;
 use std::time::Duration;
 
-/// Maximum time that a server waits for a revision that it has not reached.
+/// How long a server waits to catch up with a revision that a client has requested.
 pub(crate) const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the requested object.
@@ -32,8 +32,8 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
     Ok(VerbOutput::Object(object, 200))
 }
 
-/// Returns the object from this server's store, without a read barrier. An object that only a webhook can convert stays
-/// in its stored version.
+/// Returns the object from this server's copy of the store, without waiting for that copy to catch up (no read
+/// barrier). If converting the object needs a webhook, it is returned in its stored version.
 pub fn read_current(storage: &Storage, resource: &Resource, namespace: &str, name: &str) -> Result<Object, Status> {
     let (def, key) = (resource.def(), resource.kind.cache.keys().object(namespace, name));
     let entry = storage.store.get(&key).ok_or_else(|| Status::not_found(&def.group, &def.plural, name))?;
@@ -43,7 +43,7 @@ pub fn read_current(storage: &Storage, resource: &Resource, namespace: &str, nam
 /// Waits until this server's store has reached `revision`.
 ///
 /// # Errors
-/// 504 after three seconds.
+/// 504 if the store has not reached it after three seconds.
 pub(crate) async fn wait_for_revision(storage: &Storage, revision: u64) -> Result<(), Status> {
     if storage.store.view().revision() >= revision || storage.store.wait_for(revision, REVISION_TIMEOUT).await.is_ok() {
         return Ok(());

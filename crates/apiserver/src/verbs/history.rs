@@ -1,5 +1,5 @@
-//! Handles GET of an object with `history=true`: returns its past states, newest first, as far back as the watch
-//! cache's window reaches.
+//! Handles GET requests with `history=true`, which return an object's past states, newest first. The states come from
+//! the replay window: the recent changes that the watch cache keeps.
 //!
 //! The request is authorized like any other GET, so a user only needs permission to read the object.
 
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 /// A response is cut off once it reaches this size in bytes. Its `continue` field is then the revision of the next
 /// state.
 const MAX_RESPONSE_BYTES: usize = 2 << 20;
-/// Maximum number of attempts to read the window. A read fails if the oldest changes are dropped in the meantime.
+/// Maximum number of attempts to read the replay window. A read fails if the oldest changes are dropped while it runs.
 const MAX_ATTEMPTS: usize = 5;
 
 /// A state of the object, and the type of the change that led to it. The type is `None` for the state before the first
@@ -107,7 +107,7 @@ fn past_states(server: &ServerState, resource: &Resource, auth: &AuthorizedReque
     Ok(states.chain(oldest_state.map(|object| (None, object))).collect())
 }
 
-/// Returns the changes of the object in the replay window, oldest first.
+/// Returns the changes to the object that are in the replay window, oldest first.
 fn changes(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) -> Result<Vec<WatcherEvent>, Status> {
     let cache = &resource.kind.cache;
     let options = WatcherOptions {

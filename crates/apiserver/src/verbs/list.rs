@@ -1,4 +1,4 @@
-//! Handles GET of a collection, which returns a page of an immutable snapshot.
+//! Handles GET requests for a collection. Each response is one page of an immutable snapshot.
 
 use crate::cache::kind::Snapshot;
 use crate::cache::selector::Selector;
@@ -55,7 +55,7 @@ async fn snapshot(
 /// Waits until the caches have reached `revision`.
 ///
 /// # Errors
-/// 504 after three seconds.
+/// 504 if they have not reached it after three seconds.
 pub(crate) async fn wait_until_fresh(storage: &Storage, revision: u64) -> Result<(), Status> {
     if storage.caches.wait_applied(revision, REVISION_TIMEOUT).await {
         return Ok(());
@@ -86,7 +86,8 @@ fn read_page(snapshot: &Snapshot, prefix: &str, selector: &Selector, options: &L
     let mut last_suffix = None;
     for (suffix, object) in candidates.by_ref() {
         if options.limit > 0 && items.len() == options.limit {
-            // The next page starts right after this key, even if the object is deleted in the meantime.
+            // The next page starts right after the last key that was examined, even if its object is deleted in the
+            // meantime.
             continue_token = last_suffix.map(|last: &bytes::Bytes| {
                 encode_continue(revision_of(snapshot), &format!("{}\0", String::from_utf8_lossy(last)))
             });

@@ -15,7 +15,7 @@ const MATCH_PARAM: &str = "resourceVersionMatch";
 /// The revision at which a list is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResourceVersionMatch {
-    /// At least everything committed before the request.
+    /// A revision that includes everything that was committed before the request.
     Latest,
     /// Any revision, such as the cached one.
     Any,
@@ -30,7 +30,7 @@ pub enum ResourceVersionMatch {
 pub struct ListOptions {
     /// The required revision.
     pub version_match: ResourceVersionMatch,
-    /// Maximum number of items of a page; 0 means all.
+    /// Maximum number of items per page; 0 means no limit.
     pub limit: usize,
     /// First key of the page.
     pub start: Option<String>,
@@ -80,8 +80,8 @@ fn fail_if_any(causes: Causes) -> Result<(), Status> {
 }
 
 impl ListOptions {
-    /// Parses and validates the parameters. `prefix` is the key prefix of the namespace, and a continue token must stay
-    /// within it.
+    /// Parses and validates the parameters. `prefix` is the key prefix for the requested namespace. The start key in a
+    /// continue token must have this prefix.
     ///
     /// # Errors
     /// 400 for a malformed value or token, 422 for parameters that contradict each other.
@@ -149,9 +149,9 @@ fn parse_version_match(
 pub struct WatchOptions {
     /// The revision at which the watch begins.
     pub version_match: ResourceVersionMatch,
-    /// Sends existing objects first, as ADDED events.
+    /// True if the existing objects are sent first, as ADDED events.
     pub send_initial_events: bool,
-    /// Sends a bookmark after the initial objects.
+    /// True if a bookmark is sent after the initial events.
     pub initial_events_end: bool,
     /// True when the client accepts bookmarks.
     pub bookmarks: bool,

@@ -1,4 +1,4 @@
-//! Handles PATCH of an object or a subresource.
+//! Handles PATCH requests for objects and their subresources.
 
 use crate::managed_fields::Writer;
 use crate::patch::{self, PatchType, Patched};
@@ -43,7 +43,8 @@ pub async fn run(
 }
 
 /// Removes the `resourceVersion` if it equals the stored object's, so that a concurrent write causes a retry instead of
-/// a conflict. If the patch itself sets that version, the retry still detects that it is outdated.
+/// a conflict. If the patch itself sets that version, the client still gets a conflict: on the retry, the version
+/// differs from the stored one and is kept.
 fn clear_unchanged_resource_version(mut tree: Value, stored: Option<&StoredObject>) -> Value {
     let revision = stored.map(|s| s.object.revision.to_string()).unwrap_or_default();
     if metadata::text(&tree, "resourceVersion") == revision {
@@ -99,7 +100,7 @@ fn patch_object(
 /// Rejects, warns about or ignores unknown and duplicate fields, depending on `fieldValidation`.
 ///
 /// # Errors
-/// 422 on field `patch` when the validation is strict.
+/// 422 for the field `patch`, if validation is strict and `strict_errors` is not empty.
 pub(crate) fn report_strict_errors(
     auth: &AuthorizedRequest,
     validation: FieldValidation,
@@ -124,8 +125,8 @@ pub(crate) fn invalid_patch(problem: &str) -> Status {
     Status::invalid("", "", "", vec![Cause { reason: "FieldValueInvalid".into(), message, field: "patch".into() }])
 }
 
-/// Handles server-side apply. The body contains all fields that the manager wants to own. A missing object may be
-/// created.
+/// Handles server-side apply. The body contains all fields that the field manager wants to own. If the object does not
+/// exist, it may be created.
 fn apply(
     resource: &Resource,
     auth: &AuthorizedRequest,
@@ -167,7 +168,8 @@ fn apply(
     Ok(decoded.tree)
 }
 
-/// Removes the managed fields from a tree. They are in the stored form (a JSON string), which no schema allows.
+/// Removes the managed fields from a tree and returns them. They are in their stored form (a JSON string), which would
+/// not pass any schema.
 fn take_managed_fields(tree: &mut Value) -> Option<(String, Value)> {
     metadata::fields_mut(tree).remove_entry("managedFields")
 }

@@ -53,8 +53,8 @@ fn prepare_decoded_body(mut obj: Value, auth: &AuthorizedRequest, payload: &Requ
     Ok(obj)
 }
 
-/// Decodes the body for a retry, without repeating its warnings. Retries are rare, so this is cheaper than keeping a
-/// copy of every tree.
+/// Decodes the body again for a retry, without repeating its warnings. Retries are rare, so this is cheaper than
+/// cloning the decoded body for every request.
 fn decode_again(resource: &Resource, auth: &AuthorizedRequest, payload: &RequestBody) -> Result<Value, Status> {
     let (def, body_type) = (resource.def(), payload.body_type()?);
     let decoded = codec::decode_body(body_type, &payload.bytes, def, resource.served(), FieldValidation::Ignore)?;

@@ -1,4 +1,4 @@
-//! Handles GET of a collection with `watch=true`.
+//! Handles GET requests for a collection with `watch=true`.
 
 use crate::cache::Watcher;
 use crate::cache::selector::Selector;
@@ -17,8 +17,8 @@ use tokio::time::Instant;
 /// Maximum duration of a watch in seconds, whatever timeout the client requests.
 const MAX_TIMEOUT_SECONDS: u64 = 24 * 3600;
 
-/// Opens the watch. If its revision has expired, it still opens, and ends immediately with an error event, as clients
-/// expect.
+/// Opens the watch. If the requested revision has expired, the watch is opened anyway and ends immediately with an
+/// error event, as clients expect.
 pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequest) -> Result<VerbOutput, Status> {
     let options = WatchOptions::parse(&auth.query)?;
     let attributes = &auth.attributes;
@@ -57,7 +57,7 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
     Ok(VerbOutput::Watch(Box::new(ResourceWatcher::new(watcher, conversion))))
 }
 
-/// Returns a timeout between half an hour and an hour, so that watches opened together do not end together.
+/// Returns a timeout in seconds, between half an hour and an hour, so that watches opened together do not end together.
 fn random_timeout(server: &ServerState) -> u64 {
     const HALF_HOUR: u64 = 1800;
     let nanos = server.clock.now().subsec_nanosecond().unsigned_abs();

@@ -39,14 +39,14 @@ impl WebhookConnections {
         config.clone()
     }
 
-    /// Returns an idle connection that is still open.
+    /// Takes an idle connection that is still open out of the pool.
     pub(super) fn take_idle(&self, now: Instant) -> Option<Sender> {
         let mut idle = self.idle.lock();
         idle.retain(|(sender, since)| !sender.is_closed() && now.saturating_duration_since(*since) < IDLE_TIMEOUT);
         idle.pop().map(|(sender, _)| sender)
     }
 
-    /// Returns a connection to the pool, or closes it if the pool is full.
+    /// Puts a connection back into the pool, or closes it if the pool is full.
     pub(super) fn return_to_pool(&self, sender: Sender, now: Instant) {
         let mut idle = self.idle.lock();
         if idle.len() < MAX_IDLE_CONNECTIONS {

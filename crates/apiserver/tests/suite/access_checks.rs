@@ -1,5 +1,5 @@
-//! Access checks in the expressions of webhooks and admission policies, with an authorizer that must call another
-//! server first.
+//! Tests `authorizer` checks in the CEL expressions of webhooks and admission policies. The authorizer in these tests
+//! has to call an external server before it can decide.
 
 use crate::helpers::CONFIG_MAPS;
 use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure};
@@ -16,7 +16,8 @@ use std::sync::Arc;
 /// The verbs whose authorization needs an external call.
 const VERBS_NEEDING_CALL: [&str; 4] = ["change", "change-more", "review", "accept"];
 
-/// Allows everything, but the verbs in `VERBS_NEEDING_CALL` only after an external call.
+/// Allows everything. For the verbs in `VERBS_NEEDING_CALL`, the decision is pending until an external call has been
+/// made.
 #[derive(Default)]
 struct ExternalAuthorizer(Mutex<HashSet<String>>);
 

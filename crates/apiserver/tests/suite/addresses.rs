@@ -1,4 +1,5 @@
-//! Tests the IPAddress objects of Services: ServiceCIDRs, IP families, and the repair of lost allocations.
+//! Tests the IPAddress objects that are allocated for Services: ServiceCIDRs, IP families, and the repair of lost
+//! allocations.
 
 use crate::helpers::code_and_reason;
 use crate::sockets::serve;
@@ -140,7 +141,7 @@ async fn lost_and_leaked_allocations_are_repaired() {
         ttl: None,
     };
     let ops = vec![put(LEAKED_PORT_KEY), Op::Delete(Bytes::from_static(ADDRESS_KEY))];
-    server.store.txn(Txn { ops, ..Txn::default() }).await.expect("the allocations are corrupted");
+    server.store.txn(Txn { ops, ..Txn::default() }).await.expect("a write that corrupts the allocations");
     let listener = serve(&server).await;
     wait_for_key(&server, LEAKED_PORT_KEY, false).await;
     wait_for_key(&server, ADDRESS_KEY, true).await;

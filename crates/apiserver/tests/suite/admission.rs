@@ -1,4 +1,5 @@
-//! Tests that every write path goes through admission, using the restrictions on nodes.
+//! Tests that every write path goes through admission. Most tests rely on the admission rules that restrict what a node
+//! may do.
 
 use crate::helpers::{code_and_reason, no_body};
 use base64::Engine as _;
@@ -15,8 +16,8 @@ use std::time::Duration;
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const NODE_USER: &str = "system:node:n1";
 
-/// Returns a server that issues tokens, with two nodes that have one pod each, `mine` and `theirs`. The
-/// authoriser allows everything, so only admission restricts a node.
+/// Returns a server that issues tokens and has two nodes: `n1` with the pod `mine`, and `n2` with the pod `theirs`. The
+/// authorizer allows everything, so only admission restricts a node.
 async fn server_with_two_nodes() -> TestServer {
     let config = TokenConfig::for_domain("cluster.local");
     let issuer = Issuer::new(&config.issuer, &config.audiences, &[new_key_pem().expect("a key")]).expect("an issuer");
@@ -44,7 +45,7 @@ async fn a_pod_waits_for_the_service_account_of_a_new_namespace() {
     let account = json!({"metadata": {"name": "default"}});
     let pod = objects::pod("p");
     let (pod, ()) = tokio::join!(server.call("POST", "/api/v1/namespaces/new/pods", &pod), async {
-        // The controller may take a while.
+        // The controller that creates the default service account may take a while.
         tokio::time::sleep(Duration::from_secs(1)).await;
         create(&server, "/api/v1/namespaces/new/serviceaccounts", &account).await;
     },);
@@ -157,7 +158,7 @@ async fn node_evicts_and_deletes_only_its_own_pods() {
     assert_eq!(
         code_and_reason(&delete_collection),
         "403 Forbidden",
-        "each object of a collection goes through admission"
+        "each object in a collection goes through admission"
     );
     let other_pod = server.call("GET", &format!("{PODS}/theirs"), &no_body()).await.json();
     assert_eq!(other_pod["metadata"].get("deletionTimestamp"), None);

@@ -209,10 +209,13 @@ async fn connect_requests_are_reviewed_with_their_options() {
         assert_eq!((&request["object"], &request["operation"]), (&options, &json!("CONNECT")), "{path}");
         if path.starts_with("exec") {
             let message = response.json()["message"].clone();
-            assert_eq!(message, "you must specify at least one command for the container", "the webhook removed it");
+            assert_eq!(
+                message, "you must specify at least one command for the container",
+                "the webhook removed the command"
+            );
         }
         if path.starts_with("proxy") {
-            assert_eq!(response.code, 301, "a proxy without a path redirects to its root: {}", response.text());
+            assert_eq!(response.code, 301, "a proxy request without a path is redirected: {}", response.text());
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Admission webhooks over real TLS: their requests, and the effect of their responses.
+//! Tests admission webhooks over real TLS: the requests that they receive, and the effect of their responses. Also
+//! tests validating admission policies.
 
 use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::https_server::{HANG_UP, HttpsServer};
@@ -65,7 +66,7 @@ async fn webhooks_mutate_deny_and_warn() {
     assert!(odd.headers.get_all("warning").iter().any(|w| w == "299 - \"this is odd\""), "{:?}", odd.headers);
     let deleted = server.call("DELETE", &format!("{CONFIG_MAPS}/good"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
-    // The webhook does not match other kinds, nor webhook configurations.
+    // The webhooks match neither other kinds nor webhook configurations.
     let secret = json!({"metadata": {"name": "bad"}});
     assert_eq!(server.call("POST", "/api/v1/namespaces/default/secrets", &secret).await.code, 201);
     let path = format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test");

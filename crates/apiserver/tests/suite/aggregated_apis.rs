@@ -1,4 +1,4 @@
-//! Tests aggregated APIs over real sockets: an extension API server with TLS serves a group version.
+//! Tests aggregated APIs over real sockets. An extension API server serves one group version over TLS.
 
 use crate::audit::{audited, stages};
 use crate::extension_server::{ExtensionServer, Mode};
@@ -33,12 +33,12 @@ fn api_service(name: &str, ca: &str) -> Value {
         "versionPriority": 200, "caBundle": STANDARD.encode(ca), "service": {"namespace": "default", "name": "extension"}}})
 }
 
-/// Waits until the condition `Available` has this reason, and returns its message.
+/// Waits until the `Available` condition on the APIService `name` has the given reason, and returns its message.
 async fn wait_for_reason(server: &TestServer, name: &str, reason: &str) -> String {
     wait_for_condition(server, name, reason, "").await
 }
 
-/// Waits until the condition `Available` has this reason and these words in its message.
+/// Like `wait_for_reason`, but the condition's message must also contain `expected_text`.
 async fn wait_for_condition(server: &TestServer, name: &str, reason: &str, expected_text: &str) -> String {
     wait_until(&format!("{reason}: {expected_text}"), async || {
         let service = server.call("GET", &format!("{API_SERVICES}/{name}"), &no_body()).await.json();
@@ -125,7 +125,7 @@ async fn watches_and_upgrades_pass_through() {
     assert_echo(response).await;
 }
 
-/// Opens a connection for one request, which requests a protocol upgrade unless `upgrade` is empty.
+/// Sends a GET request over a new connection. Unless `upgrade` is empty, it asks for an upgrade to that protocol.
 async fn open_request(listener: &TestListener, path: &str, upgrade: &str) -> Response<Incoming> {
     let tcp = TcpStream::connect(listener.address).await.expect("connected");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.expect("a client");
@@ -137,7 +137,8 @@ async fn open_request(listener: &TestListener, path: &str, upgrade: &str) -> Res
     sender.send_request(request.body(Empty::<Bytes>::new()).expect("a request")).await.expect("a response")
 }
 
-/// Sends a word over an upgraded connection. The extension API server echoes it in upper case and closes.
+/// Sends a word over an upgraded connection, and checks that the extension API server echoes it in upper case and
+/// closes the connection.
 async fn assert_echo(response: Response<Incoming>) {
     let mut io = TokioIo::new(hyper::upgrade::on(response).await.expect("upgraded"));
     io.write_all(b"hello").await.expect("written");
@@ -232,7 +233,7 @@ async fn get_document(listener: &TestListener, path: &str, accept: &str) -> Valu
     response.json()
 }
 
-/// Returns the version's entry in the aggregated discovery document.
+/// Returns the entry for the extension's API version in the aggregated discovery document.
 async fn discovered_version(listener: &TestListener) -> Value {
     let document = get_document(listener, "/apis", AGGREGATED_DISCOVERY).await;
     let groups = document["items"].as_array().cloned().unwrap_or_default();
@@ -257,7 +258,7 @@ async fn discovery_and_openapi_include_the_aggregated_api() {
     let groups: Vec<&str> =
         list["groups"].as_array().into_iter().flatten().filter_map(|g| g["name"].as_str()).collect();
     assert_eq!(groups[0], "apiregistration.k8s.io");
-    assert_eq!(groups[groups.len() - 2..], ["wardle.example.com", "metrics.k8s.io"], "by priority");
+    assert_eq!(groups[groups.len() - 2..], ["wardle.example.com", "metrics.k8s.io"], "sorted by priority");
     let group = get_document(&listener, "/apis/wardle.example.com", "application/json").await;
     assert_eq!(group["preferredVersion"]["version"], "v1alpha1");
     let resources = get_document(&listener, GROUP_VERSION_PATH, "application/json").await;
@@ -330,7 +331,7 @@ fn things_resource() -> Resource {
     Resource::new("wardle.example.com", "v1alpha1", "things")
 }
 
-/// Waits until the server has discovered resources of extension API servers.
+/// Waits until the API server has discovered the resources that the extension API server serves.
 async fn wait_for_resources(test_server: &TestServer) -> AggregatedResources {
     let mut resources = test_server.server.aggregated_resources();
     let aggregated = resources.wait_for(|aggregated| !aggregated.resources.is_empty());
@@ -338,8 +339,8 @@ async fn wait_for_resources(test_server: &TestServer) -> AggregatedResources {
     AggregatedResources::clone(&aggregated.expect("in time").expect("a list"))
 }
 
-/// Deletes all `things_resource` in a namespace as the namespace controller does. Returns the method and path of each request
-/// that the extension API server received.
+/// Deletes all `things` in a namespace in the same way as the namespace controller. Returns the method and path of each
+/// request that the extension API server received.
 async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
     let target = Target {
         resource: things_resource(),
@@ -371,11 +372,12 @@ async fn objects_are_deleted_individually_if_deletecollection_is_unsupported() {
         if verbs.as_array().is_some_and(|verbs| verbs.len() == 5) { Ok(()) } else { Err(verbs) }
     })
     .await;
-    assert_eq!(delete_things(&extension).await, requests[1..], "discovery rules out deletecollection");
+    assert_eq!(delete_things(&extension).await, requests[1..], "discovery no longer lists deletecollection");
     listener.end().await;
 }
 
-/// Changes a label of the APIService, which makes the API server fetch its documents again.
+/// Changes a label on the APIService, which makes the API server fetch the extension's discovery and OpenAPI documents
+/// again.
 async fn trigger_refresh(server: &TestServer, label_value: &str) {
     let patch = json!({"metadata": {"labels": {"look": label_value}}});
     let patched = server.call("PATCH", &format!("{API_SERVICES}/{API_SERVICE_NAME}"), &patch).await;

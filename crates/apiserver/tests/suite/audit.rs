@@ -84,7 +84,7 @@ async fn object_ref_is_filled_in_from_the_request_body() {
         assert_eq!(object_ref[key], created[key], "{key}");
     }
     let (_, object_ref) = send("POST", CONFIG_MAPS, &json!({"metadata": {"name": "A"}})).await;
-    assert_eq!(object_ref["name"], "A", "a rejected object");
+    assert_eq!(object_ref["name"], "A", "the name of a rejected object is recorded too");
 }
 
 #[tokio::test]
@@ -218,7 +218,7 @@ async fn log_request_is_audited_at_start_and_completion() {
     assert_eq!(stages(&sink.take()), ["ResponseStarted", "ResponseComplete"]);
 }
 
-/// The request is complete when the connection ends, not when the protocol has been switched.
+/// An upgraded request counts as complete when its connection ends, not as soon as the protocol is switched.
 #[tokio::test]
 async fn upgraded_connection_is_audited_as_complete_when_it_closes() {
     let (server, sink) = audited_server(json!([{"level": "Metadata"}]), json!(["RequestReceived"])).await;
@@ -243,7 +243,7 @@ async fn upgraded_connection_is_audited_as_complete_when_it_closes() {
         let (code, _, socket) = open(&listener, path, &headers).await;
         assert_eq!(code, 101, "{path}");
         assert_eq!(next_stage().await, "ResponseStarted", "{path}");
-        // Waits long enough to catch a `ResponseComplete` event that is sent too early.
+        // Wait long enough to catch a `ResponseComplete` event that is sent too early.
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(!sink.take().iter().any(is_upgrade), "{path}");
         drop(socket);
@@ -376,7 +376,7 @@ async fn policy_violations_are_audited_up_to_a_limit() {
     let (server, sink) = audited_server(json!([{"level": "Metadata"}]), json!(["RequestReceived"])).await;
     let rules =
         json!([{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}]);
-    let message = "Each of these texts is long enough that all of them need several kilobytes.";
+    let message = "This message is long enough that all its copies add up to several kilobytes.";
     let policy = json!({"metadata": {"name": "strict"}, "spec": {
         "matchConstraints": {"resourceRules": rules},
         "validations": vec![json!({"expression": "false", "message": message}); 60],

@@ -1,4 +1,4 @@
-//! Tests the console, and requests that browsers send on behalf of other sites.
+//! Tests the web console, and requests that browsers send on behalf of other sites.
 
 use crate::helpers::{CONFIG_MAPS, no_body};
 use bytes::Bytes;
@@ -31,7 +31,7 @@ async fn the_console_needs_no_credentials_and_can_be_turned_off() {
     assert_eq!(without_console.call("GET", "/console", &no_body()).await.code, 404);
 }
 
-/// Authenticates every client that presents a certificate as `ann`.
+/// Authenticates any client that presents a certificate. The user name is always `ann`.
 pub struct ByCertificate;
 
 impl Authenticator for ByCertificate {

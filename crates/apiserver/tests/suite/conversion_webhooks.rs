@@ -24,10 +24,11 @@ pub const V2: &str = "/apis/example.com/v2/namespaces/default/backends";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// Changes a webhook's response before it is sent.
+/// An injected fault: a function that corrupts the webhook's response before it is sent.
 type Fault = fn(&mut Value);
 
-/// A webhook that turns `hostPort` of version v1 into `host` and `port` of version v2, and back.
+/// A conversion webhook that splits `hostPort` in v1 into `host` and `port` in v2, and joins them in the other
+/// direction.
 pub struct Webhook {
     https_server: HttpsServer,
     /// The number of objects in each call.
@@ -72,7 +73,7 @@ impl Webhook {
         *self.fault.lock() = None;
     }
 
-    /// Returns a CRD with both versions, of which v2 is preferred.
+    /// Returns a CRD with the versions v1 and v2 (the preferred version) that uses this webhook for conversion.
     pub fn definition(&self, storage_version: &str) -> Value {
         let HttpsServer { url, ca } = &self.https_server;
         let client_config = json!({"url": format!("{url}/convert"), "caBundle": STANDARD.encode(ca)});
@@ -131,7 +132,7 @@ fn definition(versions: &[&str], storage_version: &str, client_config: &Value) -
     })
 }
 
-/// Returns the status that the leader's controller writes when it accepts a CRD.
+/// Returns the status that the CRD controller writes when it accepts a CRD's names.
 pub fn accepted_status() -> Value {
     let condition = |condition_type: &str| json!({"type": condition_type, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
     let names = json!({"plural": "backends", "singular": "backend", "kind": "Backend", "listKind": "BackendList"});
@@ -249,7 +250,7 @@ async fn every_object_can_be_read_and_written_in_every_version() {
             .await;
         assert_eq!(patched.json()["spec"]["port"], "5", "{}", patched.text());
         let invalid = fixture.call("PATCH", &format!("{V2}/a"), &json!({"spec": {"port": 5}})).await;
-        assert_eq!(code_and_reason(&invalid), "422 Invalid", "the request's version is validated");
+        assert_eq!(code_and_reason(&invalid), "422 Invalid", "the schema of the requested version applies");
 
         let status = fixture.call("PATCH", &format!("{V2}/a/status"), &json!({"status": {"replicas": 3}})).await;
         assert_eq!(status.json()["status"]["replicas"], 3, "{}", status.text());
@@ -286,7 +287,7 @@ async fn field_ownership_is_compared_in_the_version_that_each_manager_used() {
     let created = apply(V1, "one", &v1("a", "h:1")).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let conflict = apply(V2, "two", &v2("a", "h", "2")).await;
-    assert_eq!(conflict.code, 409, "the port is a part of hostPort: {}", conflict.text());
+    assert_eq!(conflict.code, 409, "`port` is part of `hostPort`: {}", conflict.text());
     assert_eq!(conflict.json()["details"]["causes"][0]["field"], ".spec.hostPort");
     let same = apply(V2, "two", &v2("a", "h", "1")).await;
     assert_eq!(same.code, 200, "{}", same.text());
@@ -472,7 +473,7 @@ async fn requests_without_conversion_work_while_the_webhook_is_down() {
     assert_eq!((deleted.code, &object["apiVersion"], object.get("spec")), (200, &json!("example.com/v2"), None));
     assert!(object["metadata"]["deletionTimestamp"].is_string(), "{object}");
     assert_eq!(fixture.call("DELETE", &format!("{V2}/b"), &no_body()).await.code, 200);
-    // Controllers in the server see all objects and can change their metadata.
+    // In-process controllers still see all objects and can change their metadata.
     let kinds = fixture.server.server.custom_kinds().borrow().clone();
     let resource = Resource::new("example.com", &kinds[0].served[0].version, "backends");
     assert_eq!(resource.version, "v1", "controllers use the storage version");
@@ -493,7 +494,7 @@ async fn requests_without_conversion_work_while_the_webhook_is_down() {
     fixture.get(&format!("{V2}/c")).await;
     fixture.call("PATCH", &format!("{V1}/c"), &json!({"spec": {"hostPort": "h:2"}})).await;
     let failed = fixture.call("GET", &format!("{V2}/c"), &no_body()).await;
-    assert_eq!(failed.code, 500, "only earlier conversions are cached: {}", failed.text());
+    assert_eq!(failed.code, 500, "the changed object has no cached conversion: {}", failed.text());
     fixture.webhook.recover();
     assert_eq!(names(&fixture.get(V2).await), ["c"]);
     fixture.end().await;
@@ -530,7 +531,8 @@ async fn webhook_call_times_out_after_thirty_seconds() {
     let client_config = json!({"url": url, "caBundle": STANDARD.encode(&webhook.https_server.ca)});
     let fixture = Fixture::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client_config)).await;
     fixture.create(V1, &v1("a", "h:1")).await;
-    // The request is sent in-process, so the paused clock only skips the wait for the webhook.
+    // The request is sent in-process, without a socket, so the only wait that the paused clock skips is the one for the
+    // webhook.
     tokio::time::pause();
     let start = tokio::time::Instant::now();
     let failed = fixture.server.call("GET", &format!("{V2}/a"), &no_body()).await;
@@ -565,7 +567,7 @@ async fn admission_receives_objects_in_the_version_that_its_rules_match() {
         "matchConditions": [{"name": "host", "expression": "object.spec.host == 'h'"}]});
     post("mutatingwebhookconfigurations", "test", json!({"webhooks": [hook]})).await;
     let created = fixture.create(V1, &v1("a", "h:1")).await;
-    assert_eq!(created["spec"]["hostPort"], "h:77", "the patch to v2 is converted to v1");
+    assert_eq!(created["spec"]["hostPort"], "h:77", "the object is patched as v2, then converted back");
 
     let policy = json!({"matchConstraints": {"resourceRules": rules}, "validations": [{"expression": "object.spec.host != 'bad'"}]});
     post("validatingadmissionpolicies", "hosts", json!({"spec": policy})).await;

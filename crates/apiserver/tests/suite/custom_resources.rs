@@ -5,7 +5,7 @@ use kybern_testkit::{TestResponse, TestServer};
 use serde_json::{Value, json};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// The collection of the custom resource of [`server_with_crontabs`].
+/// The collection path for the custom resource that [`server_with_crontabs`] defines.
 pub const CRONTABS: &str = "/apis/stable.example.com/v1/namespaces/default/crontabs";
 
 fn no_body() -> Value {
@@ -39,7 +39,7 @@ pub fn definition() -> Value {
     })
 }
 
-/// Creates the CRD and accepts its names, as the leader's controller does.
+/// Creates the CRD and marks its names as accepted, which a controller would do in a real cluster.
 pub async fn create_crd(server: &TestServer, definition: &Value) {
     let created = server.call("POST", DEFINITIONS, definition).await;
     assert_eq!(created.code, 201, "{}", created.text());
@@ -156,8 +156,8 @@ async fn new_crd_appears_immediately_in_discovery_and_openapi() {
     assert!(v2["definitions"]["com.example.stable.v1.CronTabList"]["required"][0] == "items");
 }
 
-/// Controllers hold on to their list of custom kinds for a long time. It must not keep a replaced definition alive,
-/// because a definition can be large.
+/// Controllers keep their list of custom kinds for a long time. That list must not keep a replaced definition in
+/// memory, because a definition can be large.
 #[tokio::test]
 async fn replaced_definition_is_freed() {
     let test_server = server_with_crontabs().await;
@@ -238,7 +238,8 @@ async fn crd_changes_and_deletion_take_effect_immediately() {
     assert_eq!(server.call("GET", CRONTABS, &no_body()).await.code, 404);
 }
 
-/// An operator is often removed together with its CRDs, and its webhook server is deleted first.
+/// An operator is often uninstalled together with its CRDs, and its webhook server may be gone before the custom
+/// resources are deleted.
 #[tokio::test]
 async fn webhooks_do_not_block_cleanup_of_a_deleted_crd() {
     let server = server_with_crontabs().await;

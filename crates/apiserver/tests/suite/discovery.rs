@@ -1,12 +1,13 @@
-//! Compares the legacy and the aggregated discovery documents with the reference data, for every served kind.
+//! Compares the legacy and the aggregated discovery documents with the expected values in `resources.txt` (the
+//! reference data), for every served kind.
 
 use kybern_api::kind::{KindDef, ServedVersion, Support};
 use kybern_api::kinds;
 use kybern_testkit::TestServer;
 use serde_json::{Value, json};
 
-/// The reference data, which the tests of the kind table also use: `group/version plural kind scope verbs |
-/// subresources | short names | categories`.
+/// The reference data, which the tests for the table of built-in kinds also use. Each line has the format
+/// `group/version plural kind scope verbs | subresources | short names | categories`.
 const REFERENCE_DATA: &str = include_str!("../../../api/tests/data/resources.txt");
 const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
@@ -60,7 +61,7 @@ fn reference_entries() -> impl Iterator<Item = ReferenceEntry> {
             kind: next_word(),
             namespaced: next_word() == "namespaced",
             verbs: split_list(next_word()),
-            subresources: parts[1].split_whitespace().map(subresource).collect(),
+            subresources: parts[1].split_whitespace().map(parse_subresource).collect(),
             short_names: split_list(parts[2]),
             categories: split_list(parts[3]),
         }
@@ -80,7 +81,7 @@ fn add_short_names_and_categories(entry: &mut Value, reference: &ReferenceEntry)
     }
 }
 
-/// Returns the expected entries of a kind and its subresources in `/apis/GROUP/VERSION`.
+/// Returns the expected entries for a kind and its subresources in `/apis/GROUP/VERSION`.
 fn legacy_entries(reference: &ReferenceEntry) -> Vec<Value> {
     let mut entry = json!({
         "name": reference.plural, "singularName": reference.kind.to_lowercase(), "namespaced": reference.namespaced,
@@ -102,7 +103,7 @@ fn legacy_entries(reference: &ReferenceEntry) -> Vec<Value> {
     entries
 }
 
-/// Returns the expected entry of a kind in the aggregated document.
+/// Returns the expected entry for a kind in the aggregated document.
 fn aggregated_entry(reference: &ReferenceEntry) -> Value {
     let mut entry = json!({
         "resource": reference.plural, "singularResource": reference.kind.to_lowercase(), "verbs": reference.verbs,
@@ -186,7 +187,7 @@ async fn groups_prefer_the_version_that_kubernetes_prefers() {
         let name = group["name"].as_str().expect("a name");
         let expected = match name {
             "autoscaling" => "v2",
-            // In Kubernetes, metrics-server serves this group, and it has no newer version.
+            // In Kubernetes, this group is served by metrics-server, which offers only v1beta1.
             "metrics.k8s.io" => "v1beta1",
             _ => "v1",
         };

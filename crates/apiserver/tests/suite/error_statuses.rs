@@ -1,4 +1,4 @@
-//! Tests the code and reason of the responses to invalid requests.
+//! Tests the status code and reason with which invalid requests are rejected.
 
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps};
 use crate::hostile_input::send;
@@ -6,7 +6,7 @@ use crate::sockets::serve;
 use bytes::Bytes;
 use kybern_testkit::{TestServer, objects};
 
-/// Method, path, media type, body, code and reason.
+/// The method, the suffix for the `CONFIG_MAPS` path, the content type, the body, and the expected code and reason.
 type Case = (&'static str, &'static str, &'static str, &'static str, &'static str);
 
 const JSON: &str = "application/json";

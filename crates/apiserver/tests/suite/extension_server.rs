@@ -1,5 +1,5 @@
-//! An extension API server for tests. It serves real TLS behind a Service, is reached through a fake node, and requires
-//! the front proxy's client certificate.
+//! An extension API server for tests. It serves real TLS behind a Service and is reached through a fake node. It
+//! requires the front-proxy client certificate, with which an API server identifies itself when it proxies a request.
 
 use crate::https_server::machine_time;
 use bytes::Bytes;
@@ -32,7 +32,7 @@ use tokio::sync::watch;
 
 type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 
-/// The behaviour of the server.
+/// How the extension API server responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
     #[default]
@@ -47,7 +47,7 @@ pub enum Mode {
     NoCollections,
 }
 
-/// A request as it arrived.
+/// A request that the extension API server received.
 #[derive(Debug, Clone)]
 pub struct ReceivedRequest {
     pub method: Method,
@@ -67,7 +67,7 @@ struct State {
     path: String,
     mode: Mutex<Mode>,
     requests: Mutex<Vec<ReceivedRequest>>,
-    /// The event lines for all watches.
+    /// The watch events sent so far, one JSON line each. All watches share them.
     events: watch::Sender<Vec<String>>,
 }
 
@@ -76,7 +76,7 @@ pub struct ClusterCertificates {
     keys: ClusterKeys,
     /// The identity that the API servers present to extension API servers.
     pub front_proxy: FrontProxy,
-    /// Keeps the channel that publishes the client CAs open.
+    /// Held only so that the channel that publishes the client CAs stays open.
     _authorities: watch::Sender<Arc<ClientAuthorities>>,
 }
 
@@ -126,8 +126,8 @@ pub struct ExtensionServer {
 }
 
 impl ExtensionServer {
-    /// Starts an extension API server for `/apis/GROUP/VERSION`, and an API server with the Service `default/extension`
-    /// for it.
+    /// Starts an extension API server that serves `path` (`/apis/GROUP/VERSION`), and an API server in which the
+    /// Service `default/extension` points to it.
     pub async fn start(path: &str) -> Self {
         Self::start_with(path, Builder::default()).await
     }
@@ -165,7 +165,7 @@ impl ExtensionServer {
         *self.state.mode.lock() = mode;
     }
 
-    /// Sends a line to all watches.
+    /// Sends an event to all open watches.
     pub fn send_event(&self, event: &Value) {
         self.state.events.send_modify(|events| events.push(format!("{event}\n")));
     }
@@ -176,7 +176,8 @@ impl ExtensionServer {
         all.into_iter().filter(|request| request.header("x-remote-user") != ["system:kube-aggregator"]).collect()
     }
 
-    /// Returns the `If-None-Match` header of each request for the OpenAPI v2 document; empty if it had none.
+    /// Returns the `If-None-Match` header from each request for the OpenAPI v2 document, or an empty string for a
+    /// request without one.
     pub fn offered_etags(&self) -> Vec<String> {
         let requests = self.state.requests.lock();
         let openapi_requests = requests.iter().filter(|request| request.path == "/openapi/v2");
@@ -319,7 +320,8 @@ fn openapi_document(path: &str) -> Value {
         "paths": {format!("{path}/things"): {"get": {"responses": response}}, "/version": {}}})
 }
 
-/// Simulates the node `n1`, which connects every dial request to the extension API server.
+/// Simulates the node `n1`. Whenever the API server asks it to open a connection, it connects to the extension API
+/// server.
 async fn run_node(test_server: TestServer, address: SocketAddr, state: Arc<State>) {
     let (connection, mut queue) = test_server.server.nodes().attach("n1");
     let to_server = connection.clone();
@@ -337,7 +339,7 @@ async fn run_node(test_server: TestServer, address: SocketAddr, state: Arc<State
             Some(to_node::Frame::Open(open)) => {
                 assert!(
                     matches!(open.stream_target, Some(StreamTarget::Dial(dial)) if dial.port == 8443),
-                    "a connection to the endpoint"
+                    "expected a connection to the Service's endpoint"
                 );
                 let frame = if *state.mode.lock() == Mode::Down {
                     from_node::Frame::Close(pb::Close { error: "connection refused".into() })

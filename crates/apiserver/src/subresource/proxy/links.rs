@@ -24,7 +24,9 @@ const URL_ATTRIBUTES: [&[u8]; 15] = [
 /// Elements whose content is not markup.
 const RAW_TEXT_ELEMENTS: [&[u8]; 2] = [b"script", b"style"];
 
-/// Returns a link's path through the proxy; None for a link to another host, which stays unchanged.
+/// Rewrites a link so that it goes through the proxy. `base` is the proxy's own path, and `authority` is the host and
+/// port of the proxied target. Returns `None` if the link stays unchanged: it is relative, points to another host, or
+/// already goes through the proxy.
 pub(super) fn rewrite_link(link: &str, base: &str, authority: &str) -> Option<String> {
     let path = ["http://", "https://"]
         .iter()
@@ -85,8 +87,8 @@ impl<'a> HtmlScanner<'a> {
             }
         }
     }
-    /// Returns the name and the value range of the tag's next attribute that has a value. None means that the tag has
-    /// ended.
+    /// Advances to the tag's next attribute that has a value. Returns its name, and the start and end offsets of its
+    /// value, or `None` at the end of the tag.
     fn next_attribute(&mut self) -> Option<(&'a [u8], usize, usize)> {
         loop {
             self.take_while(|b| b.is_ascii_whitespace() || b == b'/');
@@ -96,7 +98,7 @@ impl<'a> HtmlScanner<'a> {
             let name = self.take_while(|b| !b.is_ascii_whitespace() && !matches!(b, b'=' | b'>' | b'/'));
             self.take_while(|b| b.is_ascii_whitespace());
             if self.peek()? != b'=' {
-                // An attribute without a name or a value is skipped.
+                // Skip an attribute that has no value. If it has no name either, advance by one byte to make progress.
                 if name.is_empty() {
                     self.offset += 1;
                 }

@@ -21,7 +21,7 @@ use kybern_wire::node as pb;
 use kybern_wire::node::open::StreamTarget;
 use target::ProxyTarget;
 
-/// Credentials for this server, which are not forwarded.
+/// Headers that carry credentials for this server, and are therefore not forwarded.
 const CREDENTIAL_HEADERS: [&str; 1] = ["authorization"];
 const IMPERSONATION_HEADER_PREFIX: &str = "impersonate-";
 
@@ -87,10 +87,10 @@ async fn proxy_to_kubelet(
     Ok(response)
 }
 
-/// A request that is forwarded to an address.
+/// A request that is forwarded to the IP address and port of a pod or node.
 struct ProxyRequest<'a> {
     server: &'a ServerState,
-    /// The path of the proxy itself.
+    /// The path of the `proxy` subresource: the request's path without `subpath`.
     base: String,
     /// The path to request from the target.
     subpath: &'a str,
@@ -178,7 +178,7 @@ impl ProxyRequest<'_> {
         }
         let (mut parts, body) = response.into_parts();
         let (prefix, rest) = body::read_up_to(body, links::MAX_PAGE).await.map_err(unreachable)?;
-        // A longer page is forwarded unchanged.
+        // A page that exceeds the size limit is forwarded unchanged.
         let body = match rest {
             Some(rest) => body::resume_body(prefix, rest),
             None => Body::full(links::rewrite_page(&prefix, &self.base, &self.address.authority())),

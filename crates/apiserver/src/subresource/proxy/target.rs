@@ -1,5 +1,5 @@
-//! Resolves the target of a proxied request: `[scheme:]NAME[:PORT]` of a pod, service or node becomes an
-//! address and the node to connect from.
+//! Resolves the target of a proxied request. The request names a pod, service or node as `[SCHEME:]NAME[:PORT]`, which
+//! is resolved to an address and to the node that opens the connection.
 
 use crate::error::no_such_path;
 use crate::pod_network::address::{Address, proxyable_address};
@@ -12,19 +12,19 @@ use kybern_api::object::Object;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-/// Node requests with this port, or with no port, are served by the node's agent itself.
+/// A request for this port of a node, or for a node without naming a port, is served by the node's agent itself.
 const KUBELET_PORT: u16 = 10250;
 
 /// The target of a request.
 #[derive(Debug, PartialEq)]
 pub(super) enum ProxyTarget {
-    /// The agent of this node, which serves the path itself.
+    /// The agent on the named node, which serves the path itself.
     Kubelet(String),
-    /// An address.
+    /// An IP address and port to connect to.
     Address(Address),
 }
 
-/// The parts of the requested name.
+/// The parts of `[SCHEME:]NAME[:PORT]` in the request's path.
 #[derive(Debug, PartialEq)]
 struct SchemeNamePort<'a> {
     tls: bool,

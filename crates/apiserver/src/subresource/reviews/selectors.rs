@@ -1,10 +1,10 @@
-//! Converts the selectors of a SubjectAccessReview to the string form that query parameters use.
+//! Converts the selectors in a SubjectAccessReview to the string form that query parameters use.
 
 use kybern_api::error::Status;
 use serde_json::Value;
 
-/// Converts the `fieldSelector` of `resourceAttributes`. Requirements that a field selector cannot express (more than
-/// one value, existence) are ignored, so the review checks a broader request.
+/// Converts the `fieldSelector` in `resourceAttributes`. Requirements that a field selector cannot express (those with
+/// several values, `Exists` and `DoesNotExist`) are ignored, so the review checks a broader request.
 pub(super) fn field(attributes: &Value) -> Result<String, Status> {
     selector_string(attributes, "fieldSelector", |key, operator, values| match (operator, values) {
         ("In", [value]) => Some(format!("{key}={value}")),
@@ -13,7 +13,7 @@ pub(super) fn field(attributes: &Value) -> Result<String, Status> {
     })
 }
 
-/// Converts the `labelSelector` of `resourceAttributes`.
+/// Converts the `labelSelector` in `resourceAttributes`.
 pub(super) fn label(attributes: &Value) -> Result<String, Status> {
     selector_string(attributes, "labelSelector", |key, operator, values| {
         Some(match operator {

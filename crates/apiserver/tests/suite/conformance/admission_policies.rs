@@ -1,4 +1,4 @@
-//! Conformance specs for ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
+//! Conformance tests for ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
 
 use super::{create, create_namespace, next_event, run, type_and_name, wait_for_all_servers};
 use crate::helpers::{names, no_body};
@@ -36,7 +36,7 @@ async fn create_bound_policy(
     format!("/apis/apps/v1/namespaces/{name}")
 }
 
-/// Creates a validating policy, and waits until all servers deny a Deployment with one replica with the message
+/// Creates a validating policy, and waits until all servers deny a one-replica Deployment with a message that ends in
 /// `expected`. Then checks that a Deployment with `allowed_replicas` and a ReplicaSet are admitted.
 async fn check_denied(cluster: &TestCluster, name: &str, policy: Value, expected: &str, allowed_replicas: i64) {
     let apps = create_bound_policy(cluster, "validating", name, policy, json!({"validationActions": ["Deny"]})).await;
@@ -147,7 +147,7 @@ fn a_mutating_policy_changes_deployments() {
     });
 }
 
-/// Exercises every verb of a resource. `spec` must not affect the requests of other tests.
+/// Exercises every verb that a resource supports. `spec` must not affect the requests that other tests send.
 async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_status: bool) {
     let discovery = cluster.get(CONFIGURATIONS).await.json;
     let is_served = |name: &str| {

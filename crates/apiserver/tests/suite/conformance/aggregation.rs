@@ -1,4 +1,5 @@
-//! The conformance spec for aggregated APIs: an extension API server behind a Service, reached through every server.
+//! The conformance test for aggregated APIs: an extension API server behind a Service can be reached through every API
+//! server.
 
 use super::{create, run, wait_for_all_servers};
 use crate::extension_server::ExtensionServer;

@@ -1,5 +1,5 @@
-//! Conformance specs for CustomResourceDefinitions and their objects. Two more specs, for conversion to another version
-//! and for lists of objects stored in different versions, are in `three_servers/conversion.rs`.
+//! Conformance tests for CustomResourceDefinitions and their objects. Two more, for conversion to another version and
+//! for lists of objects stored in different versions, are in `three_servers/conversion.rs`.
 
 use super::{
     DEFINITIONS, JSON_PATCH, any_fields, create, create_crd, definition, finish_deletion, next_event, run, thing,
@@ -165,7 +165,8 @@ fn objects_are_watched_by_name() {
     });
 }
 
-/// Waits until each server finds these objects by a field selector.
+/// Waits until every server lists exactly the objects named in `expected` at `list_path`, which may include a field
+/// selector.
 async fn wait_for_selected(cluster: &TestCluster, list_path: &str, expected: &[&str]) {
     wait_for_all_servers(list_path, async || {
         let found = cluster.get(list_path).await.json;

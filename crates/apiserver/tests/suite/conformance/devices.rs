@@ -1,4 +1,4 @@
-//! Conformance specs for the dynamic resource allocation API.
+//! Conformance tests for the dynamic resource allocation API.
 
 use super::{APPLY_PATCH, create, create_namespace, next_event, run, type_and_name};
 use crate::helpers::{names, no_body};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 const API_PATH: &str = "/apis/resource.k8s.io/v1";
 
-/// Creates, lists, watches, changes and deletes objects of a resource.
+/// Creates, lists, watches, changes and deletes objects in a collection.
 async fn check_verbs(cluster: &TestCluster, collection: &str, spec: &Value) {
     let (first_path, selector_path) =
         (format!("{collection}/first"), format!("{collection}?labelSelector=test%3Dverbs"));
@@ -61,7 +61,7 @@ fn claim_spec() -> Value {
     json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}})
 }
 
-/// The conformance spec "CRUD operations for deviceclasses".
+/// Kubernetes' conformance test "CRUD operations for deviceclasses".
 #[test]
 fn device_classes_support_all_verbs() {
     run(async |cluster| {
@@ -70,7 +70,7 @@ fn device_classes_support_all_verbs() {
     });
 }
 
-/// The conformance spec "CRUD operations for resoureslices" (sic).
+/// Kubernetes' conformance test "CRUD operations for resoureslices" (sic).
 #[test]
 fn resource_slices_support_all_verbs() {
     run(async |cluster| {
@@ -81,7 +81,7 @@ fn resource_slices_support_all_verbs() {
     });
 }
 
-/// The conformance spec "CRUD operations for resourceclaimtemplates".
+/// Kubernetes' conformance test "CRUD operations for resourceclaimtemplates".
 #[test]
 fn resource_claim_templates_support_all_verbs() {
     run(async |cluster| {
@@ -91,7 +91,7 @@ fn resource_claim_templates_support_all_verbs() {
     });
 }
 
-/// The conformance spec "CRUD operations for resourceclaims".
+/// Kubernetes' conformance test "CRUD operations for resourceclaims".
 #[test]
 fn resource_claims_support_all_verbs_and_the_status_subresource() {
     run(async |cluster| {

@@ -1,13 +1,13 @@
-//! Conformance specs for discovery.
+//! Conformance tests for discovery.
 
 use super::{any_fields, create, create_crd, definition, run, wait_for_all_servers};
 use crate::helpers::names;
 use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
 
-/// The Accept header of specs that read the aggregated documents directly.
+/// The Accept header sent by conformance tests that request aggregated discovery without a client library.
 const RAW_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-/// The Accept header of the Go client library.
+/// The Accept header that client-go sends.
 const CLIENT_GO_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;\
                       g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
@@ -75,7 +75,7 @@ fn the_preferred_version_is_a_version_of_the_group() {
             let name = group["name"].as_str().expect("a name");
             let versions = group["versions"].as_array().expect("versions");
             assert!(versions.contains(&group["preferredVersion"]), "{group}");
-            // Other tests create and delete groups concurrently.
+            // Skip the `example.com` groups, which other tests create and delete concurrently.
             if !name.ends_with("example.com") {
                 assert_eq!(
                     &cluster.get(&format!("/apis/{name}")).await.json["preferredVersion"],

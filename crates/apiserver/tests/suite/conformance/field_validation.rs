@@ -1,4 +1,4 @@
-//! Conformance specs for `fieldValidation=Strict`.
+//! Conformance tests for `fieldValidation=Strict`.
 
 use super::{APPLY_PATCH, any_fields, create_crd, definition, run, thing, things};
 use crate::three_servers::{Reply, TestCluster};
@@ -37,7 +37,7 @@ fn unknown_metadata_in_a_deployment_is_rejected() {
     });
 }
 
-/// A schema with a field and an embedded resource.
+/// A schema whose `spec` has a string field and an embedded resource.
 fn schema() -> Value {
     let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true,
         "properties": {"spec": {"type": "object"}}});
@@ -45,7 +45,7 @@ fn schema() -> Value {
         "schedule": {"type": "string"}, "template": embedded}}}})
 }
 
-/// Applies `config`, which is JSON or YAML, to the object `a`.
+/// Applies `config`, which is JSON or YAML, to the object named `a` with server-side apply.
 async fn apply(cluster: &TestCluster, group: &str, config: String) -> Reply {
     let path = format!("{}/a?fieldManager=test&fieldValidation=Strict", things(group, "v1"));
     cluster.request("PATCH", &path, APPLY_PATCH, config).await

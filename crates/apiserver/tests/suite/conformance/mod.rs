@@ -1,8 +1,8 @@
-//! The specs of Kubernetes' conformance suite for custom resources, webhooks, admission policies, aggregated APIs and
-//! devices. Each spec has one test, over TLS against three servers. Objects that one server stores are checked on the
-//! next one.
+//! Ports of Kubernetes' conformance tests for custom resources, webhooks, admission policies, aggregated APIs and
+//! devices. Each upstream test has one counterpart here, which runs over TLS against three API servers. Requests go to
+//! the servers in turn, so an object that is written through one server is checked through the next.
 //!
-//! The tests share a cluster, as they do in Kubernetes, so each test uses its own namespaces and groups.
+//! The tests share a cluster, as they do in Kubernetes, so each test uses its own namespaces and API groups.
 
 mod admission_policies;
 mod aggregation;
@@ -65,7 +65,7 @@ async fn create(cluster: &TestCluster, path: &str, object: &Value) -> Value {
     created.json
 }
 
-/// Creates a namespace and returns the path of its core resources.
+/// Creates a namespace and returns its path, which is also the prefix for the core resources in it.
 async fn create_namespace(cluster: &TestCluster, name: &str) -> String {
     create(cluster, "/api/v1/namespaces", &json!({"metadata": {"name": name}})).await;
     format!("/api/v1/namespaces/{name}")
@@ -88,13 +88,13 @@ async fn wait_for_all_servers(description: &str, mut check: impl AsyncFnMut() ->
     .await;
 }
 
-/// Returns the next event of a watch.
+/// Returns the next event from a watch.
 async fn next_event(lines: &mut Lines) -> Value {
     let event = tokio::time::timeout(Duration::from_secs(30), lines.next()).await.expect("an event in time");
     event.expect("an event")
 }
 
-/// Returns the type of an event and the name of its object, such as `ADDED a`.
+/// Returns a watch event's type and its object's name, such as `ADDED a`.
 fn type_and_name(event: &Value) -> String {
     let name = event["object"]["metadata"]["name"].as_str().unwrap_or_default();
     format!("{} {name}", event["type"].as_str().unwrap_or_default())
@@ -119,7 +119,7 @@ fn any_fields() -> Value {
     json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
 
-/// Returns the collection path for objects of a [`definition`] in the namespace `default`.
+/// Returns the path of the `test-things` collection (see [`definition`]) in the namespace `default`.
 fn things(group: &str, version: &str) -> String {
     format!("/apis/{group}/{version}/namespaces/default/test-things")
 }
@@ -133,7 +133,8 @@ fn thing(group: &str, version: &str, name: &str, fields: Value) -> Value {
     thing
 }
 
-/// Creates a CRD and accepts its names, as the leader's controller does. Returns its path.
+/// Creates a CRD and marks its names as accepted, which a controller would do in a real cluster. Returns the CRD's
+/// path.
 async fn create_crd(cluster: &TestCluster, definition: &Value) -> String {
     let created = create(cluster, DEFINITIONS, definition).await;
     let name = created["metadata"]["name"].as_str().expect("a name");
@@ -150,7 +151,7 @@ async fn create_crd(cluster: &TestCluster, definition: &Value) -> String {
     path
 }
 
-/// Removes the finalizers of a deleted CRD, as the leader's controller does once the CRD's objects are deleted.
+/// Removes the finalizers from a deleted CRD, which a controller would do once the CRD's objects are deleted.
 async fn finish_deletion(cluster: &TestCluster, crd_path: &str) {
     let response = cluster.merge(crd_path, &json!({"metadata": {"finalizers": null}})).await;
     assert_eq!(response.code, 200, "{}", response.json);

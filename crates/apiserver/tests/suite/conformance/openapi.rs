@@ -1,4 +1,5 @@
-//! Conformance specs for the OpenAPI documents of custom resources, which kubectl uses to validate and explain objects.
+//! Conformance tests for the OpenAPI schemas that are published for custom resources. kubectl uses them to validate and
+//! explain objects.
 
 use super::{JSON_PATCH, any_fields, create_crd, definition, run, thing, things};
 use crate::helpers::wait_until;
@@ -20,8 +21,8 @@ fn nested_schema() -> Value {
     })
 }
 
-/// Waits until the definitions in the OpenAPI v2 document are as expected `times` times in a row. Each request goes to
-/// the next server.
+/// Waits until the `definitions` in the OpenAPI v2 document satisfy `is_expected` in `times` consecutive requests. The
+/// requests go to the servers in turn.
 async fn wait_for_definitions(cluster: &TestCluster, times: usize, is_expected: impl Fn(&Value) -> bool) {
     let mut passed = 0;
     wait_until("the definitions", async || {
@@ -58,7 +59,7 @@ async fn explain(cluster: &TestCluster, group: &str, version: &str, fields: &[&s
     Some(schema["description"].as_str().unwrap_or_default().to_owned())
 }
 
-/// Sends an object as `kubectl create` does; returns the code and the message.
+/// Creates an object with strict field validation, as `kubectl create` does. Returns the status code and the message.
 async fn create_strictly(cluster: &TestCluster, group: &str, object: &Value) -> (u16, String) {
     let path = format!("{}?fieldManager=kubectl-create&fieldValidation=Strict", things(group, "v1"));
     let reply = cluster.post(&path, object).await;
@@ -168,7 +169,7 @@ fn unknown_fields_are_kept_in_a_nested_object() {
     });
 }
 
-/// Creates definitions and waits until each of their versions is published.
+/// Creates the CRDs and waits until each of their versions is published.
 async fn check_published(cluster: &TestCluster, definitions: Vec<Value>) {
     let mut models = Vec::new();
     for definition in &definitions {
@@ -185,7 +186,7 @@ async fn check_published(cluster: &TestCluster, definitions: Vec<Value>) {
     .await;
 }
 
-/// Returns a definition with another name and kind.
+/// Returns the CRD with its plural name and its kind replaced.
 fn renamed(mut definition: Value, plural: &str, kind: &str) -> Value {
     let group = definition["spec"]["group"].as_str().expect("a group").to_owned();
     definition["metadata"]["name"] = format!("{plural}.{group}").into();

@@ -1,5 +1,5 @@
-//! Fuzzes credentials and related input: certificates, certificate requests, tokens, kubeconfigs and keys. Each input
-//! is accepted or rejected, and no forged input authenticates as another user.
+//! Fuzzes credentials and related input: certificates, certificate requests, tokens, kubeconfigs and keys. Every input
+//! must be accepted or rejected without a panic, and no forged input may authenticate as another user.
 
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::Lister;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// Number of inputs in a short run.
 const SHORT_RUN_INPUTS: u64 = 4_000;
 
-/// The keys, accounts and authenticators for the inputs.
+/// The keys, service accounts and authenticators that inputs are checked against.
 struct Fixture {
     keys: ClusterKeys,
     authentication: Authentication,
@@ -24,7 +24,7 @@ struct Fixture {
     now: i64,
 }
 
-/// Reads an input and returns a description of the result.
+/// Parses and checks an input, and returns a description of the result.
 type Reader = fn(&Fixture, &[u8]) -> String;
 
 fn check_certificate_request(fixture: &Fixture, parsed: kybern_authn::Result<CertificateRequest>) -> String {
@@ -44,7 +44,7 @@ fn check_certificate_request(fixture: &Fixture, parsed: kybern_authn::Result<Cer
     if let Ok(signed) = request.sign(&fixture.keys.client_ca, &usages, start, hour) {
         let chain: Vec<Vec<u8>> = certificates(&signed).expect("a valid chain").iter().map(|c| c.to_vec()).collect();
         let outcome = authenticate_chain(fixture, &chain);
-        // The signed data must be the data that was checked.
+        // The certificate must name the same user and groups as the request that was checked.
         if let AuthOutcome::Authenticated(user) = &outcome {
             assert_eq!(Some(user.name.as_str()), request.common_name());
             assert!(request.organizations.iter().all(|o| user.is_in(o)));
@@ -104,7 +104,8 @@ const READ_SEALED_VALUE: Reader = |fixture, bytes| match fixture.keys.sealing.op
     Err(e) => e.to_string(),
 };
 
-/// Returns a correctly signed certificate request. Each of its otherwise valid names is passed through `change_name`.
+/// Returns a correctly signed certificate request in DER. Each name in it starts out valid and is then passed through
+/// `change_name`.
 fn signed_request(mut change_name: impl FnMut(&str) -> String) -> Vec<u8> {
     let names: Vec<String> =
         (0..2).map(|_| change_name("a.example")).filter(|n| n.is_ascii() && !n.is_empty()).collect();

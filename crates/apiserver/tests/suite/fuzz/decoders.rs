@@ -1,5 +1,5 @@
-//! Fuzzes the decoders and the subsequent steps of a write: no panic, no hang, every error is a Status, and
-//! accepted input survives a round trip.
+//! Fuzzes the decoders and the steps of a write that follow decoding. Nothing may panic or hang, every error must be a
+//! Status, and accepted input must survive a round trip.
 
 use super::{Input, run};
 use kybern_api::codec::{self, BodyType, FieldValidation};
@@ -57,7 +57,7 @@ fn decoders_handle_arbitrary_input() {
     run.report("decoders", 20);
 }
 
-/// Decodes a body and runs every step before it is stored.
+/// Decodes a body and runs all the steps that precede storing it. Returns a description of the outcome.
 fn check_body(input: &Input, body_type: BodyType, bytes: &[u8]) -> String {
     let def = input.def;
     let _guard = ExecutionGuard::new(&def.kind, bytes);
@@ -96,7 +96,8 @@ fn check_body(input: &Input, body_type: BodyType, bytes: &[u8]) -> String {
     causes.first().map_or_else(|| format!("accepted {}", def.kind), |c| format!("{} {}", c.field, c.message))
 }
 
-/// Accepted input must have a protobuf form, and must not change in a second round trip.
+/// Checks that the protobuf encoding of an accepted input, if it has one, can be decoded, and that a second round trip
+/// changes nothing.
 fn check_protobuf_round_trip(input: &Input, tree: &Value) {
     let (def, version) = (input.def, &input.def.served[0]);
     let round_trip = |tree: Value| {

@@ -1,5 +1,5 @@
-//! Fuzzes the responses of external services: token issuers, and webhooks that authenticate users, authorise
-//! requests or review images. Every response leads to a decision, and none grants access by accident.
+//! Fuzzes the responses from external services: token issuers, and webhooks that authenticate users, authorize requests
+//! or review images. Every response must lead to a decision, and none may grant access by accident.
 
 use crate::oidc::Issuer;
 use kybern_admission::{ImagePolicy, parse_image_policy_settings};
@@ -63,8 +63,9 @@ struct Fixture {
     now: i64,
 }
 
-/// The fields of an authoriser's response that affect the decision. Other fields may contain invalid Unicode, which
-/// Go's decoder also tolerates by replacing it with U+FFFD (see `Unmarshal` in `encoding/json`).
+/// The fields in an authorizer's response that affect the decision. Only these are parsed, because other fields may
+/// contain invalid Unicode. Go's decoder also tolerates that, by replacing it with U+FFFD (see `Unmarshal` in
+/// `encoding/json`).
 #[derive(serde::Deserialize)]
 struct Review {
     status: ReviewStatus,
@@ -97,7 +98,7 @@ impl Fixture {
         }
     }
 
-    /// Returns valid responses.
+    /// Returns one valid response of each kind, as a starting point for mutations.
     fn seeds(&self) -> Vec<(ResponseKind, Value)> {
         let page = |path: &str| serde_json::from_str(&self.issuer.pages.lock()[path].1).expect("JSON");
         let user = json!({"username": "jane", "groups": ["devs"], "extra": {"a": ["b"]}});

@@ -1,4 +1,4 @@
-//! Tests the effect of changes to webhook configurations, and that webhooks never review these objects.
+//! Tests the effect of changes to webhook configurations, and that webhooks never review the configurations themselves.
 
 use super::super::{JSON_PATCH, create, create_namespace, run, wait_for_all_servers};
 use super::{hook_settings, register};
@@ -28,7 +28,7 @@ async fn wait_for_reviews(cluster: &TestCluster, namespace: &str, should_review:
     .await;
 }
 
-/// Changes the operations of a webhook by PUT and PATCH.
+/// Checks that changing a webhook's `operations` takes effect, first with PUT and then with PATCH.
 fn check_updated_rules(kind: &'static str) {
     run(async |cluster| {
         let name = format!("{}-rules", kind.to_lowercase());
@@ -93,7 +93,8 @@ fn mutating_webhooks_are_listed_and_deleted_together() {
     check_collection("Mutating");
 }
 
-/// Returns a configuration with these match conditions, whose webhook reviews a namespace that does not exist.
+/// Returns the collection path and the body for a webhook configuration with the given match conditions. Its webhook is
+/// never called, because it selects a namespace that does not exist.
 fn configuration_with_conditions(kind: &str, name: &str, conditions: &Value) -> (String, Value) {
     let mut hook = hook_settings(name, "", &["configmaps"]);
     hook["name"] = "conditions.example.com".into();
@@ -104,7 +105,7 @@ fn configuration_with_conditions(kind: &str, name: &str, conditions: &Value) -> 
     configuration(kind, name, vec![hook])
 }
 
-/// Creates and updates match conditions.
+/// Checks that match conditions are stored on create and on update.
 fn check_conditions(kind: &'static str) {
     run(async |cluster| {
         let name = format!("{}-conditions", kind.to_lowercase());

@@ -1,4 +1,4 @@
-//! Conformance specs for admission webhooks. Each test's webhooks review only requests in that test's namespace.
+//! Conformance tests for admission webhooks. Each test's webhooks review only requests in that test's namespace.
 
 mod configurations;
 mod denying;
@@ -9,7 +9,7 @@ use crate::test_webhook::{Reply, Reviewer, configuration};
 use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
 
-/// Returns the fields of a webhook that reviews creations and updates of some resources in one namespace.
+/// Returns the settings for a webhook that reviews CREATE and UPDATE requests for `resources` in one namespace.
 fn hook_settings(namespace: &str, group: &str, resources: &[&str]) -> Value {
     json!({
         "rules": [{"operations": ["CREATE", "UPDATE"], "apiGroups": [group], "apiVersions": ["*"], "resources": resources}],
@@ -17,8 +17,9 @@ fn hook_settings(namespace: &str, group: &str, resources: &[&str]) -> Value {
     })
 }
 
-/// Creates a webhook configuration of `kind`, named after the namespace, and waits until every server calls its
-/// webhooks.
+/// Creates a webhook configuration that is named after the namespace, and waits until every server calls its webhooks.
+/// `kind` is `Mutating` or `Validating`. To detect when the configuration is active, it includes an extra webhook that
+/// denies a ConfigMap named `marker`.
 async fn register(cluster: &TestCluster, kind: &str, namespace: &str, mut hooks: Vec<Value>) {
     let marker = Reviewer::start(|_, _| Reply::Deny("marked")).await;
     let mut settings = hook_settings(namespace, "", &["configmaps"]);

@@ -1,4 +1,4 @@
-//! Webhooks that change objects.
+//! Tests webhooks that change objects.
 
 use super::super::{JSON_PATCH, any_fields, create, create_crd, create_namespace, definition, run, thing};
 use super::{hook_settings, register};
@@ -7,8 +7,8 @@ use crate::three_servers::TestCluster;
 use kybern_testkit::objects;
 use serde_json::{Value, json};
 
-/// Starts two webhooks that add a key to an object's `data`. The first acts if the key `start` is set, and the second
-/// if the first has acted.
+/// Starts two webhooks that each add a key to an object's `data`. The first adds `stage-1` if `start` is set, and the
+/// second adds `stage-2` if `stage-1` is set.
 async fn start_two_stage_webhooks() -> Reviewer {
     let reviewer = Reviewer::start(|path, request| {
         let (required_key, added_key) = if path == "/first" { ("start", "stage-1") } else { ("stage-1", "stage-2") };
@@ -20,7 +20,7 @@ async fn start_two_stage_webhooks() -> Reviewer {
     reviewer.await
 }
 
-/// Registers both webhooks for a resource in a namespace.
+/// Starts the webhooks for both stages, and registers them for one resource in one namespace.
 async fn register_stages(cluster: &TestCluster, namespace: &str, group: &str, resource: &str) {
     let reviewer = start_two_stage_webhooks().await;
     let hooks = ["first", "second"].map(|name| reviewer.hook(name, hook_settings(namespace, group, &[resource])));
@@ -62,8 +62,8 @@ fn defaults_are_applied_to_mutated_pods() {
     });
 }
 
-/// Creates a namespace and a definition with these versions, whose objects both webhooks change. Returns the
-/// definition's path.
+/// Creates a namespace and a CRD with the given versions, and registers the webhooks for both stages for the CRD's
+/// objects. Returns the CRD's path.
 async fn create_crd_with_webhooks(cluster: &TestCluster, name: &str, versions: &[(&str, Value)]) -> String {
     let group = format!("{name}.example.com");
     create_namespace(cluster, name).await;

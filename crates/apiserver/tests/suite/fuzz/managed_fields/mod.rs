@@ -1,5 +1,5 @@
-//! Differential test of managed fields: the server works on JSON text, `reference` on JSON trees. Both must store the
-//! same bytes.
+//! A differential test for managed fields. The server's implementation works on JSON text, and the one in `reference`
+//! works on JSON trees. Both must store the same bytes.
 
 mod reference;
 
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 /// Number of objects in a short run. A run with KYBERN_FUZZ_SECONDS=120 checks more than 100,000.
 const MIN_OBJECTS: u64 = 10_000;
-/// Number of writes of each object.
+/// Number of times that each object is written.
 const WRITES_PER_OBJECT: i64 = 3;
 
 #[test]
@@ -52,7 +52,8 @@ fn decode(def: &KindDef, body: &Value) -> Option<Value> {
     decoded.ok().map(|decoded| decoded.tree).filter(|tree| tree["metadata"].is_object())
 }
 
-/// Adds managed fields to the body of an update: usually none, otherwise the stored ones, mutated ones or `[{}]`.
+/// Randomly sets `managedFields` in the body of an update. Usually nothing is set; otherwise the value is the stored
+/// entries, a mutation of them, or `[{}]`.
 fn add_managed_fields(new: &mut Value, stored: Option<&Bytes>, random: &mut Random) {
     let Some(stored) = stored.and_then(|bytes| serde_json::from_slice::<Value>(bytes).ok()) else { return };
     let mut entries = stored["metadata"]["managedFields"].clone();

@@ -11,11 +11,11 @@ use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// Maximum number of Update entries of an object; older ones are merged into one.
+/// Maximum number of Update entries in an object's `managedFields`. Older entries are merged.
 const MAX_UPDATE_ENTRIES: usize = 10;
-/// The manager of the merged entry.
+/// The manager name for entries that result from that merge.
 const ANCIENT_CHANGES: &str = "ancient-changes";
-/// Initial capacity in bytes, which is enough for most keys of list items.
+/// Initial capacity in bytes of a list item's key, which is enough for most keys.
 const KEY_CAPACITY: usize = 48;
 
 /// One manager's entry.
@@ -31,7 +31,7 @@ struct ManagedFieldsEntry {
     subresource: String,
     /// Time of the last change, RFC 3339; may be empty.
     time: String,
-    /// The fields.
+    /// The fields that the manager owns.
     fields: FieldSet,
 }
 
@@ -95,7 +95,8 @@ impl ManagedFieldsEntry {
     }
 }
 
-/// Removes the entries from a tree; returns None when one of them is malformed.
+/// Removes the managed fields entries from a tree and returns them. Returns `None` if they are missing or one of them
+/// is malformed.
 fn take_entries(tree: &mut Value) -> Option<Vec<ManagedFieldsEntry>> {
     match tree.get_mut("metadata")?.as_object_mut()?.remove("managedFields")? {
         Value::Array(entries) => entries.into_iter().map(ManagedFieldsEntry::read).collect(),
@@ -103,7 +104,7 @@ fn take_entries(tree: &mut Value) -> Option<Vec<ManagedFieldsEntry>> {
     }
 }
 
-/// Reads the entries of a tree without changing it.
+/// Reads the managed fields entries in a tree, without changing the tree.
 fn read_entries(tree: &Value) -> Vec<ManagedFieldsEntry> {
     let entries = tree::at(tree, "metadata.managedFields").and_then(Value::as_array);
     entries.into_iter().flatten().filter_map(|e| ManagedFieldsEntry::read(e.clone())).collect()
@@ -125,11 +126,11 @@ fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
     }
 }
 
-/// Records a create, an update or a patch other than apply in `new`.
+/// Updates the managed fields in `new` for a create, an update, or any patch other than server-side apply.
 ///
-/// Both trees are in the version of the request. `new` may carry the client's managedFields: valid entries are
-/// used, `[{}]` stops tracking, and anything else is replaced by the stored entries. Writes of subresources always
-/// use the stored entries. An untracked object stays untracked until it is applied.
+/// `old` and `new` are in the request's API version. `new` may carry the client's managedFields: valid entries are
+/// used, `[{}]` stops tracking, and anything else is replaced by the stored entries. Writes to subresources always use
+/// the stored entries. An object without managed fields gets none until it is written with server-side apply.
 pub(super) fn update_managers(
     def: &KindDef,
     node: &SchemaNode,
@@ -162,7 +163,7 @@ fn ends_tracking(tree: &Value) -> bool {
     matches!(entries.map(Vec::as_slice), Some([Value::Object(only)]) if only.is_empty())
 }
 
-/// Assigns the touched fields to the writer and removes touched and removed fields from all other entries.
+/// Makes the writer the only owner of the added and modified fields, and drops the removed fields from all entries.
 fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, writer: &Writer<'_>) {
     let mut writer_index = None;
     for (index, entry) in entries.iter_mut().enumerate() {
@@ -184,7 +185,8 @@ fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, wri
     }
 }
 
-/// Merges the oldest Update entries beyond the limit into one per version.
+/// Merges the oldest Update entries until the number of Update entries is within the limit. They are merged into one
+/// `ancient-changes` entry per API version and subresource.
 fn cap_managers(entries: &mut Vec<ManagedFieldsEntry>) {
     let update_count =
         |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
@@ -202,7 +204,7 @@ fn cap_managers(entries: &mut Vec<ManagedFieldsEntry>) {
                 ancient.fields.union_with(old.fields);
                 ancient.time = ancient.time.clone().max(old.time);
             }
-            // Renaming alone does not reduce the number; the next iteration merges into this entry.
+            // Renaming the entry does not yet reduce the count, but later iterations can merge other entries into it.
             None => entries.push(ManagedFieldsEntry { manager: ANCIENT_CHANGES.to_owned(), ..old }),
         }
     }
@@ -286,8 +288,8 @@ struct Diff {
 }
 
 impl Diff {
-    /// Compares the values of one element. `is_always_present` marks structs that Kubernetes' types always contain: a
-    /// manager that sets such a struct owns its members, not the struct itself.
+    /// Compares the old and new value at one path element, such as `f:spec`. `is_always_present` marks structs that
+    /// Kubernetes' Go types always contain: a manager that sets such a struct owns its fields, not the struct itself.
     fn compare_child(
         &mut self,
         element: String,
@@ -326,7 +328,7 @@ impl Diff {
         }
     }
 
-    /// Compares the members; returns false for atomic values.
+    /// Compares the fields or items of two values. Returns false if they can only be compared as a whole.
     fn compare_contents(&mut self, node: &SchemaNode, old: &Value, new: &Value) -> bool {
         if node.is_atomic_at(new) {
             return false;
@@ -354,7 +356,7 @@ impl Diff {
     }
 }
 
-/// Returns the schema node of a member, and whether the member is always present.
+/// Returns the schema node for the field `key`, and whether that field is always present.
 fn member<'a>(node: &'a SchemaNode, key: &str) -> (&'a SchemaNode, bool) {
     match node.definition().and_then(|d| d.field(key)) {
         Some(field) => (&field.node, field.required),
@@ -366,7 +368,7 @@ fn items_by_key<'a>(node: &SchemaNode, items: &'a [Value]) -> BTreeMap<String, &
     items.iter().map(|item| (item_key(node, item), item)).collect()
 }
 
-/// Returns the path element of an item of a set or keyed list.
+/// Returns the FieldsV1 path element for a list item: `k:...` in a keyed list, or `v:...` in a set.
 fn item_key(list: &SchemaNode, item: &Value) -> String {
     match &list.rules().list_type {
         ListType::Map(keys) => {
@@ -409,8 +411,8 @@ fn push_json(out: &mut String, value: &Value) {
     }
 }
 
-/// Adds the `.` key, which makes the element itself a member of the set. An element without children is already a
-/// member.
+/// Adds the `.` key, which in FieldsV1 means that the path itself is in the set, and not only its children. A path
+/// without children is in the set anyway.
 fn with_self(mut children: Map<String, Value>) -> Value {
     if !children.is_empty() {
         children.insert(".".to_owned(), Value::Object(Map::new()));
@@ -442,14 +444,14 @@ const SELF_KEY: &str = ".";
 struct FieldSet(Map<String, Value>);
 
 impl FieldSet {
-    /// Reads FieldsV1; returns None when the value is not FieldsV1.
+    /// Parses a value in the FieldsV1 format. Returns `None` if it is malformed.
     fn read(value: Value) -> Option<Self> {
         match value {
             Value::Object(map) if is_well_formed(&map) => Some(Self(map)),
             _ => None,
         }
     }
-    /// Writes FieldsV1.
+    /// Returns the set in the FieldsV1 format.
     fn into_value(self) -> Value {
         Value::Object(self.0)
     }
@@ -457,7 +459,7 @@ impl FieldSet {
     fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-    /// Creates a set from the elements of one level; an element with empty children is a member.
+    /// Creates a set from a map of top-level path elements. An element without children is a member of the set.
     fn from_map(map: Map<String, Value>) -> Self {
         Self(map)
     }
