@@ -374,8 +374,8 @@ async fn pods_services_and_nodes_are_proxied() {
     connect_node(&api_server).await;
     let api = admin(&api_server.test_server);
     let status = Target { subresource: "status".into(), ..pod_target("web") };
-    let pod_ip = json!({ "status": { "podIP": "10.42.0.7" } }).to_string();
-    api.write(&status, Write::Patch(MERGE_PATCH, pod_ip.into())).await.expect("an address");
+    let ip_patch = json!({ "status": { "podIP": "10.42.0.7" } }).to_string();
+    api.write(&status, Write::Patch(MERGE_PATCH, ip_patch.into())).await.expect("an address");
     let create = async |resource: Resource, object: serde_json::Value| {
         let target = Target { resource, ..pod_target("") };
         api.write(&target, Write::Create(object.to_string().into())).await.expect("created");

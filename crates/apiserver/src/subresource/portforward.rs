@@ -63,8 +63,8 @@ pub(crate) async fn run(
 /// Parses the query parameter `ports`. It may occur several times, and each value may be a comma-separated list.
 pub(super) fn requested_ports(query: &Query) -> Result<Vec<u16>, Status> {
     let parse_port = |text: &str| {
-        let parse_port = text.parse().ok().filter(|parse_port| *parse_port > 0);
-        parse_port.ok_or_else(|| Status::bad_request(format!("unable to parse \"{text}\" as a port")))
+        let port = text.parse().ok().filter(|port| *port > 0);
+        port.ok_or_else(|| Status::bad_request(format!("unable to parse \"{text}\" as a port")))
     };
     query.values("ports").flat_map(|value| value.split(',')).map(parse_port).collect()
 }

@@ -9,7 +9,7 @@ use kybern_testkit::{Builder, TestServer, objects};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-const DEFAULT_NAMESPACE: &str = "/api/v1/namespaces/default";
+const NAMESPACE_PATH: &str = "/api/v1/namespaces/default";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
 fn rules(group: &str, resource: &str) -> Value {
@@ -29,7 +29,7 @@ fn config_map(name: &str, value: &str) -> Value {
 async fn reinvoked_webhook_sees_plugin_defaults_on_a_container_added_by_a_webhook() {
     let server = TestServer::start().await;
     let limits = json!({"limits": [{"type": "Container", "default": {"cpu": "1"}}]});
-    create(&server, &format!("{DEFAULT_NAMESPACE}/limitranges"), &json!({"metadata": {"name": "l"}, "spec": limits}))
+    create(&server, &format!("{NAMESPACE_PATH}/limitranges"), &json!({"metadata": {"name": "l"}, "spec": limits}))
         .await;
     let reviewer = Reviewer::start(|path, _| match path {
         "/inject" => {
@@ -43,7 +43,7 @@ async fn reinvoked_webhook_sees_plugin_defaults_on_a_container_added_by_a_webhoo
     reinvoked_settings["reinvocationPolicy"] = "IfNeeded".into();
     let hooks = vec![reviewer.hook("inject", rules("", "pods")), reviewer.hook("again", reinvoked_settings)];
     configure(&server, "Mutating", hooks).await;
-    create(&server, &format!("{DEFAULT_NAMESPACE}/pods"), &objects::pod("a")).await;
+    create(&server, &format!("{NAMESPACE_PATH}/pods"), &objects::pod("a")).await;
     let limit = |request: &Value| request["object"]["spec"]["containers"][1]["resources"]["limits"]["cpu"].clone();
     let cpu_limits: Vec<Value> = reviewer.take("again").iter().map(limit).collect();
     assert_eq!(cpu_limits, [Value::Null, json!("1")]);
@@ -118,8 +118,8 @@ async fn server_with_tokens() -> TestServer {
     let issuer = Issuer::new(&config.issuer, &config.audiences, &[new_key_pem().expect("a key")]).expect("an issuer");
     let server = Builder::default().issuer(Arc::new(issuer)).start().await;
     create(&server, "/api/v1/nodes", &objects::node("n")).await;
-    create(&server, &format!("{DEFAULT_NAMESPACE}/serviceaccounts"), &json!({"metadata": {"name": "web"}})).await;
-    create(&server, &format!("{DEFAULT_NAMESPACE}/pods"), &objects::pod("a")).await;
+    create(&server, &format!("{NAMESPACE_PATH}/serviceaccounts"), &json!({"metadata": {"name": "web"}})).await;
+    create(&server, &format!("{NAMESPACE_PATH}/pods"), &objects::pod("a")).await;
     server
 }
 
@@ -148,7 +148,7 @@ async fn bindings_evictions_and_token_requests_are_reviewed_as_their_own_kind() 
         ("pods/a/eviction", json!({"metadata": {"name": "a"}}), "policy/v1", "Eviction"),
     ];
     for (path, body, api_version, kind) in cases {
-        create(&server, &format!("{DEFAULT_NAMESPACE}/{path}"), &body).await;
+        create(&server, &format!("{NAMESPACE_PATH}/{path}"), &body).await;
         let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
         for name in ["change", "check"] {
             let request = reviewer.take(name).remove(0);
@@ -166,13 +166,13 @@ async fn bindings_evictions_and_token_requests_are_reviewed_as_their_own_kind() 
 #[tokio::test]
 async fn a_webhook_can_make_an_eviction_a_dry_run() {
     let server = TestServer::start().await;
-    create(&server, &format!("{DEFAULT_NAMESPACE}/pods"), &objects::pod("a")).await;
+    create(&server, &format!("{NAMESPACE_PATH}/pods"), &objects::pod("a")).await;
     let change = json!([{"op": "add", "path": "/deleteOptions", "value": {"dryRun": ["All"]}}]);
     let reviewer = Reviewer::start(move |_, _| Reply::Patch(change.clone())).await;
     configure(&server, "Mutating", vec![reviewer.hook("try", rules("", "pods/eviction"))]).await;
-    create(&server, &format!("{DEFAULT_NAMESPACE}/pods/a/eviction"), &json!({"metadata": {"name": "a"}})).await;
+    create(&server, &format!("{NAMESPACE_PATH}/pods/a/eviction"), &json!({"metadata": {"name": "a"}})).await;
     assert_eq!(reviewer.take("try").len(), 1);
-    let pod = server.call("GET", &format!("{DEFAULT_NAMESPACE}/pods/a"), &no_body()).await;
+    let pod = server.call("GET", &format!("{NAMESPACE_PATH}/pods/a"), &no_body()).await;
     assert_eq!((pod.code, &pod.json()["metadata"]["deletionTimestamp"]), (200, &Value::Null), "{}", pod.text());
 }
 
@@ -182,7 +182,7 @@ async fn connect_requests_are_reviewed_with_their_options() {
     create(&server, "/api/v1/nodes", &objects::node("n")).await;
     let mut pod = objects::pod("a");
     pod["spec"]["nodeName"] = "n".into();
-    create(&server, &format!("{DEFAULT_NAMESPACE}/pods"), &pod).await;
+    create(&server, &format!("{NAMESPACE_PATH}/pods"), &pod).await;
     let reviewer = Reviewer::start(|path, request| match path {
         "/change" if request["subResource"] == "exec" => Reply::Patch(json!([{"op": "remove", "path": "/command"}])),
         "/change" if request["subResource"] == "proxy" => Reply::Patch(json!([{"op": "remove", "path": "/path"}])),
@@ -203,7 +203,7 @@ async fn connect_requests_are_reviewed_with_their_options() {
         ("proxy/x/y?z=1", json!({"kind": "PodProxyOptions", "path": "/x/y"})),
     ];
     for (path, mut options) in cases {
-        let response = server.call("GET", &format!("{DEFAULT_NAMESPACE}/pods/a/{path}"), &no_body()).await;
+        let response = server.call("GET", &format!("{NAMESPACE_PATH}/pods/a/{path}"), &no_body()).await;
         options["apiVersion"] = "v1".into();
         let request = reviewer.take("change").remove(0);
         assert_eq!((&request["object"], &request["operation"]), (&options, &json!("CONNECT")), "{path}");

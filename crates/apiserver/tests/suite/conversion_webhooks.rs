@@ -134,7 +134,10 @@ fn definition(versions: &[&str], storage_version: &str, client_config: &Value) -
 
 /// Returns the status that the CRD controller writes when it accepts a CRD's names.
 pub fn accepted_status() -> Value {
-    let condition = |condition_type: &str| json!({"type": condition_type, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    let condition = |condition_type: &str| {
+        json!({"type": condition_type, "status": "True", "reason": "Test", "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z"})
+    };
     let names = json!({"plural": "backends", "singular": "backend", "kind": "Backend", "listKind": "BackendList"});
     json!({"status": {"acceptedNames": names, "conditions": [condition("NamesAccepted"), condition("Established")]}})
 }
@@ -204,8 +207,8 @@ impl Fixture {
     async fn watch(&self, path: &str) -> Lines {
         let request = http::Request::get(format!("http://{}{path}", self.listener.address));
         let request = request.header("authorization", "Bearer admin").body(Empty::<Bytes>::new()).expect("a request");
-        let client_config = Client::builder(TokioExecutor::new()).build_http();
-        Lines::new(client_config.request(request).await.expect("a response").into_body())
+        let client = Client::builder(TokioExecutor::new()).build_http();
+        Lines::new(client.request(request).await.expect("a response").into_body())
     }
 
     /// Returns an object as it is stored.

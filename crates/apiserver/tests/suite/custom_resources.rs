@@ -44,7 +44,10 @@ pub async fn create_crd(server: &TestServer, definition: &Value) {
     let created = server.call("POST", DEFINITIONS, definition).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let name = definition["metadata"]["name"].as_str().expect("a name");
-    let condition = |condition_type: &str| json!({"type": condition_type, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    let condition = |condition_type: &str| {
+        json!({"type": condition_type, "status": "True", "reason": "Test", "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z"})
+    };
     let status = json!({"status": {"acceptedNames": created.json()["spec"]["names"],
         "conditions": [condition("NamesAccepted"), condition("Established")]}});
     let path = format!("{DEFINITIONS}/{name}/status");

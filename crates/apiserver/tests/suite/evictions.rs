@@ -34,7 +34,8 @@ async fn evict(server: &TestServer, pod: &str, options: Value) -> TestResponse {
 }
 
 fn observed_status(disruptions_allowed: i64, healthy: i64) -> Value {
-    json!({"observedGeneration": 1, "disruptionsAllowed": disruptions_allowed, "currentHealthy": healthy, "desiredHealthy": 2, "expectedPods": healthy})
+    json!({"observedGeneration": 1, "disruptionsAllowed": disruptions_allowed, "currentHealthy": healthy,
+        "desiredHealthy": 2, "expectedPods": healthy})
 }
 
 async fn budget_status(server: &TestServer) -> Value {

@@ -139,7 +139,7 @@ async fn a_deleted_level_has_no_metrics() {
 }
 
 #[tokio::test]
-async fn excess_requests_wait_until_the_queue_is_full() {
+async fn excess_requests_are_queued_unless_the_queue_is_full() {
     let test_server = Builder::default().configure(|c| c.max_requests = 6).start().await;
     create_level_for_jane(
         &test_server,

@@ -277,6 +277,7 @@ fn keys<'a>(a: &'a Map<String, Value>, b: &'a Map<String, Value>) -> impl Iterat
     b.keys().chain(only_a).map(String::as_str)
 }
 
+/// Returns the FieldsV1 path element for the field `name`.
 fn field(name: &str) -> String {
     ["f:", name].concat()
 }
