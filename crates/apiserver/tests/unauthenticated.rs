@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// An empty SETTINGS frame.
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
@@ -33,9 +33,9 @@ async fn idle_unauthenticated_connections_are_closed() {
     let (address, _stop) = serve(&server).await;
     let cases: [(&str, Vec<u8>); 4] = [
         ("silence", Vec::new()),
-        ("half a preface", PREFACE[..10].to_vec()),
-        ("a preface alone", PREFACE.to_vec()),
-        ("no response to the server's GOAWAY", [PREFACE, SETTINGS].concat()),
+        ("half a preface", HTTP2_PREFACE[..10].to_vec()),
+        ("a preface alone", HTTP2_PREFACE.to_vec()),
+        ("no response to the server's GOAWAY", [HTTP2_PREFACE, SETTINGS].concat()),
     ];
     for (description, client_bytes) in cases {
         let mut stream = TcpStream::connect(address).await.expect("connected");

@@ -38,7 +38,7 @@ mod tests {
     use crate::testing::NoObjects;
 
     #[test]
-    fn only_health_paths_pass() {
+    fn only_health_paths_allow_anonymous_requests() {
         for (path, allowed) in [
             ("/healthz", true),
             ("/livez/ping", true),

@@ -114,8 +114,8 @@ impl Authenticator for UnionAuthenticator {
 
     fn resolve_pending<'a>(&'a self, credentials: &'a Credentials<'a>, objects: &'a dyn Lister) -> ExternalCall<'a> {
         let mut members = self.members.iter().map(AsRef::as_ref);
-        let pending = |m: &&dyn Authenticator| m.authenticate(credentials, objects) == AuthOutcome::Pending;
-        match members.find(pending) {
+        let is_pending = |m: &&dyn Authenticator| m.authenticate(credentials, objects) == AuthOutcome::Pending;
+        match members.find(is_pending) {
             Some(member) => member.resolve_pending(credentials, objects),
             None => Box::pin(std::future::ready(())),
         }

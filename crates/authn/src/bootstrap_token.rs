@@ -31,7 +31,7 @@ impl Authenticator for BootstrapTokenAuthenticator {
         let Some((id, secret)) = token.and_then(split) else { return AuthOutcome::NoOpinion };
         let object = objects.get("", "secrets", NAMESPACE, &format!("{SECRET_PREFIX}{id}"));
         let Some(object) = object else { return AuthOutcome::NotFound(format!("bootstrap token {id}: no such token")) };
-        match check(&object, id, secret, credentials.now) {
+        match verify_against_secret(&object, id, secret, credentials.now) {
             Ok(user) => AuthOutcome::Authenticated(user),
             Err(reason) => AuthOutcome::Rejected(format!("bootstrap token {id}: {reason}")),
         }
@@ -64,34 +64,34 @@ struct SecretView {
 }
 
 impl SecretView {
-    fn text(&self, key: &str) -> Option<String> {
+    fn decoded_value(&self, key: &str) -> Option<String> {
         String::from_utf8(STANDARD.decode(self.data.get(key)?).ok()?).ok()
     }
 }
 
-fn check(object: &Object, id: &str, secret: &str, now: i64) -> Result<UserInfo, &'static str> {
+fn verify_against_secret(object: &Object, id: &str, secret: &str, now: i64) -> Result<UserInfo, &'static str> {
     if object.metadata.deletion_timestamp.is_some() {
         return Err("it is being deleted");
     }
     let view: SecretView = object.deserialize().map_err(|_| "its Secret is malformed")?;
-    if view.kind != SECRET_TYPE || view.text("token-id").as_deref() != Some(id) {
+    if view.kind != SECRET_TYPE || view.decoded_value("token-id").as_deref() != Some(id) {
         return Err("its Secret has the wrong type or token ID");
     }
-    let stored_secret = view.text("token-secret").unwrap_or_default();
+    let stored_secret = view.decoded_value("token-secret").unwrap_or_default();
     // Compares in constant time. The lengths are public.
     aws_lc_rs::constant_time::verify_slices_are_equal(stored_secret.as_bytes(), secret.as_bytes())
         .map_err(|_| "wrong secret")?;
-    if let Some(text) = view.text("expiration") {
+    if let Some(text) = view.decoded_value("expiration") {
         let expires: Timestamp = text.parse().map_err(|_| "its expiration is not a valid time")?;
         if now >= expires.as_second() {
             return Err("expired");
         }
     }
-    if view.text("usage-bootstrap-authentication").as_deref() != Some("true") {
+    if view.decoded_value("usage-bootstrap-authentication").as_deref() != Some("true") {
         return Err("not for authentication");
     }
     let mut groups = vec![BOOTSTRAP_GROUP.to_owned()];
-    groups.extend(extra_groups(&view.text("auth-extra-groups").unwrap_or_default())?);
+    groups.extend(extra_groups(&view.decoded_value("auth-extra-groups").unwrap_or_default())?);
     Ok(UserInfo { name: format!("system:bootstrap:{id}"), groups, ..UserInfo::default() })
 }
 

@@ -36,15 +36,15 @@ fn push_length(out: &mut Vec<u8>, length: usize) {
         return;
     }
     let bytes = length.to_be_bytes();
-    let skip = bytes.iter().take_while(|b| **b == 0).count();
-    out.push(0x80 | (bytes.len() - skip) as u8);
-    out.extend_from_slice(&bytes[skip..]);
+    let leading_zeros = bytes.iter().take_while(|b| **b == 0).count();
+    out.push(0x80 | (bytes.len() - leading_zeros) as u8);
+    out.extend_from_slice(&bytes[leading_zeros..]);
 }
 
 /// Returns a non-negative INTEGER from its big-endian bytes.
 pub(crate) fn integer(bytes: &[u8]) -> Vec<u8> {
-    let skip = bytes.iter().take_while(|b| **b == 0).count();
-    let digits = &bytes[skip..];
+    let leading_zeros = bytes.iter().take_while(|b| **b == 0).count();
+    let digits = &bytes[leading_zeros..];
     match digits.first() {
         None => tlv(INTEGER, &[&[0]]),
         Some(first) if *first >= 0x80 => tlv(INTEGER, &[&[0], digits]),
@@ -61,9 +61,9 @@ pub(crate) fn bit_string(bytes: &[u8]) -> Vec<u8> {
 /// as DER requires for named bit lists.
 pub(crate) fn named_bits(mask: u16) -> Vec<u8> {
     let bytes = mask.to_be_bytes();
-    let used = if bytes[1] != 0 { 2 } else { usize::from(bytes[0] != 0) };
-    let unused = bytes[..used].last().map_or(0, |last| last.trailing_zeros() as u8);
-    tlv(BIT_STRING, &[&[unused], &bytes[..used]])
+    let byte_count = if bytes[1] != 0 { 2 } else { usize::from(bytes[0] != 0) };
+    let unused_bits = bytes[..byte_count].last().map_or(0, |last| last.trailing_zeros() as u8);
+    tlv(BIT_STRING, &[&[unused_bits], &bytes[..byte_count]])
 }
 
 /// Returns a Time: UTCTime until 2049, GeneralizedTime afterwards (RFC 5280 §4.1.2.5).

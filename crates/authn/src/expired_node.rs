@@ -18,12 +18,12 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Lease {
-    spec: Spec,
+    spec: LeaseSpec,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Spec {
+struct LeaseSpec {
     renew_time: jiff::Timestamp,
 }
 

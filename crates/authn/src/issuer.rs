@@ -236,17 +236,17 @@ impl Issuer {
     }
 
     fn sign(&self, spec: &TokenSpec<'_>, ids: &dyn IdGenerator, now: Timestamp) -> Result<IssuedToken> {
-        let (seconds, lifetime) = (now.as_second(), spec.lifetime);
+        let (issued_at, lifetime) = (now.as_second(), spec.lifetime);
         let audiences = if spec.audiences.is_empty() { &self.audiences } else { spec.audiences };
         let claims = Claims {
             aud: Audiences::Many(audiences.to_vec()),
-            exp: seconds.saturating_add(lifetime.as_secs()),
-            iat: seconds,
+            exp: issued_at.saturating_add(lifetime.as_secs()),
+            iat: issued_at,
             iss: self.url.clone(),
             jti: ids.uid(),
             sub: format!("system:serviceaccount:{}:{}", spec.claim.namespace, spec.claim.serviceaccount.name),
             kubernetes: spec.claim.clone(),
-            nbf: seconds,
+            nbf: issued_at,
         };
         // `Issuer::new` rejects an empty list of keys.
         let key = &self.keys[0];

@@ -24,7 +24,7 @@ struct ParsedList {
 }
 
 #[derive(Deserialize)]
-struct View {
+struct ConfigMapView {
     #[serde(default)]
     data: BTreeMap<String, String>,
 }
@@ -37,7 +37,7 @@ impl RevocationList {
         if parsed.revision != list.revision {
             // A list that cannot be decoded revokes no further certificates. The previous revocations stay in
             // effect.
-            if let Ok(view) = serde_json::from_slice::<View>(&list.bytes) {
+            if let Ok(view) = serde_json::from_slice::<ConfigMapView>(&list.bytes) {
                 parsed = Arc::new(ParsedList { revision: list.revision, reasons: view.data });
                 self.0.store(parsed.clone());
             }

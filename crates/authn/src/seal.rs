@@ -11,7 +11,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// First byte of an encrypted value. A plain object starts with `{`.
-const FORMAT: u8 = 0x01;
+const FORMAT_BYTE: u8 = 0x01;
 const HEADER_LEN: usize = 1 + 4 + NONCE_LEN;
 
 /// A ring of keys. The first key encrypts; all keys can decrypt. `Debug` only prints their IDs.
@@ -98,7 +98,7 @@ impl KeyRing {
 
     /// Returns true for an encrypted value, false for plain JSON.
     pub fn is_sealed(value: &[u8]) -> bool {
-        value.first() == Some(&FORMAT)
+        value.first() == Some(&FORMAT_BYTE)
     }
 
     /// Encrypts `plain` and binds it to `context`.
@@ -112,7 +112,7 @@ impl KeyRing {
             .seal_in_place_append_tag(Aad::from(context), &mut body)
             .map_err(|_| Error::Crypto("sealing failed"))?;
         let mut sealed = Vec::with_capacity(HEADER_LEN + body.len());
-        sealed.push(FORMAT);
+        sealed.push(FORMAT_BYTE);
         sealed.extend_from_slice(&key.id.to_be_bytes());
         sealed.extend_from_slice(nonce.as_ref());
         sealed.append(&mut body);
@@ -176,7 +176,7 @@ pub fn random_key() -> Result<[u8; 32]> {
 }
 
 fn key_id(sealed: &[u8]) -> Option<u32> {
-    if sealed.len() < HEADER_LEN || sealed[0] != FORMAT {
+    if sealed.len() < HEADER_LEN || sealed[0] != FORMAT_BYTE {
         return None;
     }
     Some(u32::from_be_bytes([sealed[1], sealed[2], sealed[3], sealed[4]]))

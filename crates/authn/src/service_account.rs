@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// Maximum length of a token in bytes.
-const MAX_LENGTH: usize = 16 * 1024;
+const MAX_TOKEN_LENGTH: usize = 16 * 1024;
 /// Maximum number of cached tokens.
 const CACHE_LIMIT: usize = 32_768;
 /// Maximum difference between the clocks of this server and the one that issued a token, in seconds.
@@ -81,7 +81,7 @@ impl ServiceAccountAuthenticator {
     /// # Errors
     /// If a key cannot verify signatures.
     pub fn new(issuer: &Issuer) -> Result<Self> {
-        Ok(Self { keys: ArcSwap::from_pointee(keys(issuer, 0)?), verified: RwLock::default() })
+        Ok(Self { keys: ArcSwap::from_pointee(load_keys(issuer, 0)?), verified: RwLock::default() })
     }
 
     /// Replaces the issuer and clears the cache.
@@ -90,7 +90,7 @@ impl ServiceAccountAuthenticator {
     /// If a key cannot verify signatures. The previous issuer then stays in use.
     pub fn set_issuer(&self, issuer: &Issuer) -> Result<()> {
         let generation = self.keys.load().generation + 1;
-        self.keys.store(Arc::new(keys(issuer, generation)?));
+        self.keys.store(Arc::new(load_keys(issuer, generation)?));
         self.verified.write().clear();
         Ok(())
     }
@@ -107,7 +107,7 @@ impl ServiceAccountAuthenticator {
         objects: &dyn Lister,
     ) -> std::result::Result<TokenIdentity, TokenError> {
         let keys = self.keys.load();
-        let claims = self.claims(&keys, token, now)?;
+        let claims = self.verified_claims(&keys, token, now)?;
         if claims.iss == legacy_token::ISSUER && !legacy_token::is_in_its_secret(&claims, token, objects) {
             return Err(TokenError::NotFound("not in the Secret for which it was issued".into()));
         }
@@ -115,8 +115,8 @@ impl ServiceAccountAuthenticator {
         check_claims(&claims, accepted_audiences, now, objects)
     }
 
-    fn claims(&self, keys: &Keys, token: &str, now: i64) -> std::result::Result<Arc<Claims>, TokenError> {
-        if token.len() > MAX_LENGTH || token.matches('.').count() != 2 {
+    fn verified_claims(&self, keys: &Keys, token: &str, now: i64) -> std::result::Result<Arc<Claims>, TokenError> {
+        if token.len() > MAX_TOKEN_LENGTH || token.matches('.').count() != 2 {
             return Err(TokenError::OtherIssuer);
         }
         let mut hash = [0; 32];
@@ -162,7 +162,7 @@ impl Authenticator for ServiceAccountAuthenticator {
     }
 }
 
-fn keys(issuer: &Issuer, generation: u64) -> Result<Keys> {
+fn load_keys(issuer: &Issuer, generation: u64) -> Result<Keys> {
     Ok(Keys {
         generation,
         issuer: issuer.url().to_owned(),
@@ -227,11 +227,11 @@ fn check_claims(
     // The node in a pod's token is informational only. The token stays valid as long as the pod exists, even if the
     // Node object is recreated.
     let node = bound.node.as_ref().filter(|_| bound.pod.is_none());
-    for (resource, scope, reference) in
+    for (resource, object_namespace, reference) in
         [("pods", namespace, bound.pod.as_ref()), ("secrets", namespace, bound.secret.as_ref()), ("nodes", "", node)]
     {
         if let Some(reference) = reference {
-            check_bound_object(objects, resource, scope, reference, now)?;
+            check_bound_object(objects, resource, object_namespace, reference, now)?;
         }
     }
     Ok(TokenIdentity { user: user(claims), audiences })
@@ -248,8 +248,8 @@ fn check_bound_object(
     now: i64,
 ) -> std::result::Result<(), TokenError> {
     let message = || format!("bound to {resource} {namespace}/{}, which is gone", reference.name);
-    let is_same = |uid: &str| uid == reference.uid || (resource == "secrets" && reference.uid.is_empty());
-    let object = objects.get("", resource, namespace, &reference.name).filter(|o| is_same(&o.metadata.uid));
+    let uid_matches = |uid: &str| uid == reference.uid || (resource == "secrets" && reference.uid.is_empty());
+    let object = objects.get("", resource, namespace, &reference.name).filter(|o| uid_matches(&o.metadata.uid));
     let object = object.ok_or_else(|| TokenError::NotFound(message()))?;
     let is_deleted =
         object.metadata.deletion_timestamp.is_some_and(|deleted_at| deleted_at.saturating_add(DELETION_GRACE) < now);

@@ -102,8 +102,8 @@ async fn get_permission_is_enough_to_read_the_history() {
         let response = server.call("POST", &format!("{api}/{resource}"), &object).await;
         assert_eq!(response.code, 201, "{}", response.text());
     }
-    let code = async |name: &str| {
+    let status_code_for = async |name: &str| {
         server.call_as("jane", "GET", &format!("{CONFIG_MAPS}/{name}?history=true"), &no_body()).await.code
     };
-    assert_eq!((code("a").await, code("b").await), (200, 403));
+    assert_eq!((status_code_for("a").await, status_code_for("b").await), (200, 403));
 }

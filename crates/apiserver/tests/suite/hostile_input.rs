@@ -10,26 +10,26 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
-const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
+const CONTROLLER_REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
 const JSON: &str = "application/json";
 const YAML: &str = "application/yaml";
-const MERGE: &str = "application/merge-patch+json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
-const STRATEGIC: &str = "application/strategic-merge-patch+json";
-const APPLY: &str = "application/apply-patch+yaml";
+const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
 pub async fn send(
     listener: &TestListener,
     method: &str,
     path: &str,
-    media: &str,
+    content_type: &str,
     body: impl Into<Bytes>,
 ) -> TestResponse {
     let request = http::Request::builder()
         .method(method)
         .uri(path)
         .header("authorization", "Bearer admin")
-        .header("content-type", media);
+        .header("content-type", content_type);
     send_request(listener, request, body).await
 }
 
@@ -37,7 +37,7 @@ fn config_map_json(data: &str) -> String {
     format!(r#"{{"metadata":{{"name":"x"}},"data":{data}}}"#)
 }
 
-fn nested(levels: usize) -> String {
+fn nested_json(levels: usize) -> String {
     format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels))
 }
 
@@ -49,16 +49,16 @@ fn controller_revision(data: &str) -> String {
 fn alias_bomb() -> String {
     let mut text = "a0: &a0 [x]\n".to_owned();
     for level in 1..9 {
-        let names = vec![format!("*a{}", level - 1); 9].join(",");
-        text.push_str(&format!("a{level}: &a{level} [{names}]\n"));
+        let aliases = vec![format!("*a{}", level - 1); 9].join(",");
+        text.push_str(&format!("a{level}: &a{level} [{aliases}]\n"));
     }
     format!("metadata: {{name: x}}\ndata:\n  {}", text.replace('\n', "\n  "))
 }
 
-/// Returns 100,000 different items followed by `last`, which the server rejects.
-fn many_items(item: impl Fn(usize) -> String, last: &str) -> String {
+/// Returns 100,000 different items followed by `invalid_item`, which the server rejects.
+fn many_items(item: impl Fn(usize) -> String, invalid_item: &str) -> String {
     let mut items: Vec<String> = (0..100_000).map(item).collect();
-    items.push(last.to_owned());
+    items.push(invalid_item.to_owned());
     items.join(",")
 }
 
@@ -98,41 +98,41 @@ async fn hostile_bodies_are_rejected() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["here"]).await;
     let listener = serve(&server).await;
-    assert_eq!(send(&listener, "POST", REVISIONS, JSON, controller_revision("{}")).await.code, 201);
+    assert_eq!(send(&listener, "POST", CONTROLLER_REVISIONS, JSON, controller_revision("{}")).await.code, 201);
     assert_eq!(server.call("POST", DEPLOYMENTS, &objects::deployment("web", 1)).await.code, 201);
     let (map_path, revision_path, deployment_path) =
-        (format!("{CONFIG_MAPS}/here"), format!("{REVISIONS}/r"), format!("{DEPLOYMENTS}/web"));
+        (format!("{CONFIG_MAPS}/here"), format!("{CONTROLLER_REVISIONS}/r"), format!("{DEPLOYMENTS}/web"));
     let (map_apply_path, deployment_apply_path) =
         (format!("{map_path}?fieldManager=me"), format!("{deployment_path}?fieldManager=me"));
-    let keys = config_map_json(&format!("{{{}}}", many_items(|i| format!(r#""k{i}":"""#), r#""..":"""#)));
+    let many_keys = config_map_json(&format!("{{{}}}", many_items(|i| format!(r#""k{i}":"""#), r#""..":"""#)));
     let finalizers = many_items(|i| format!(r#""a.b/{i}""#), r#""-""#);
     let finalizers = format!(r#"{{"metadata":{{"finalizers":[{finalizers}]}}}}"#);
-    let annotated = json!({"metadata": {"name": "x", "annotations": {"a": "x".repeat(257 << 10)}}}).to_string();
+    let huge_annotation = json!({"metadata": {"name": "x", "annotations": {"a": "x".repeat(257 << 10)}}}).to_string();
     let yaml_deep = format!("metadata: {{name: x}}\ndata: {}{}", "[".repeat(10_000), "]".repeat(10_000));
     let yaml_flow_maps =
         format!("revision: 1\nmetadata: {{name: s}}\ndata: {}1{}", "{a: ".repeat(110), "}".repeat(110));
     let cases: &[(&str, &str, &str, &str, String, &str)] = &[
         ("aliases", "POST", CONFIG_MAPS, YAML, alias_bomb(), "400 BadRequest"),
-        ("aliases in an apply", "PATCH", &map_apply_path, APPLY, alias_bomb(), "400 BadRequest"),
-        ("10,000 levels", "POST", CONFIG_MAPS, JSON, config_map_json(&nested(10_000)), "400 BadRequest"),
+        ("aliases in an apply", "PATCH", &map_apply_path, APPLY_PATCH, alias_bomb(), "400 BadRequest"),
+        ("10,000 levels", "POST", CONFIG_MAPS, JSON, config_map_json(&nested_json(10_000)), "400 BadRequest"),
         ("10,000 levels of YAML", "POST", CONFIG_MAPS, YAML, yaml_deep, "400 BadRequest"),
         ("10,000 open brackets", "POST", CONFIG_MAPS, JSON, "[".repeat(10_000), "400 BadRequest"),
-        ("10,000 levels in a patch", "PATCH", &map_path, MERGE, nested(10_000), "400 BadRequest"),
+        ("10,000 levels in a patch", "PATCH", &map_path, MERGE_PATCH, nested_json(10_000), "400 BadRequest"),
         (
             "more levels than can be stored",
             "POST",
-            REVISIONS,
+            CONTROLLER_REVISIONS,
             JSON,
-            controller_revision(&nested(110)),
+            controller_revision(&nested_json(110)),
             "400 BadRequest",
         ),
-        ("the same in YAML", "POST", REVISIONS, YAML, yaml_flow_maps, "400 BadRequest"),
+        ("the same in YAML", "POST", CONTROLLER_REVISIONS, YAML, yaml_flow_maps, "400 BadRequest"),
         (
             "the same by a patch",
             "PATCH",
             &revision_path,
-            MERGE,
-            format!(r#"{{"data":{}}}"#, nested(110)),
+            MERGE_PATCH,
+            format!(r#"{{"data":{}}}"#, nested_json(110)),
             "422 Invalid",
         ),
         (
@@ -148,7 +148,7 @@ async fn hostile_bodies_are_rejected() {
         (
             "a huge number",
             "POST",
-            REVISIONS,
+            CONTROLLER_REVISIONS,
             JSON,
             r#"{"metadata":{"name":"x"},"revision":1e400}"#.into(),
             "400 BadRequest",
@@ -156,12 +156,19 @@ async fn hostile_bodies_are_rejected() {
         (
             "a large number",
             "POST",
-            REVISIONS,
+            CONTROLLER_REVISIONS,
             JSON,
             r#"{"metadata":{"name":"x"},"revision":9223372036854775808}"#.into(),
             "400 BadRequest",
         ),
-        ("a fraction", "POST", REVISIONS, JSON, r#"{"metadata":{"name":"x"},"revision":1.5}"#.into(), "400 BadRequest"),
+        (
+            "a fraction",
+            "POST",
+            CONTROLLER_REVISIONS,
+            JSON,
+            r#"{"metadata":{"name":"x"},"revision":1.5}"#.into(),
+            "400 BadRequest",
+        ),
         ("a number instead of a string", "POST", CONFIG_MAPS, JSON, config_map_json(r#"{"a":1}"#), "400 BadRequest"),
         ("a trailing NUL byte", "POST", CONFIG_MAPS, JSON, config_map_json("{}") + "\u{0}", "400 BadRequest"),
         ("two bodies", "POST", CONFIG_MAPS, JSON, config_map_json("{}") + &config_map_json("{}"), "400 BadRequest"),
@@ -175,21 +182,28 @@ async fn hostile_bodies_are_rejected() {
         ),
         ("no body", "POST", CONFIG_MAPS, JSON, String::new(), "400 BadRequest"),
         ("a list instead of an object", "POST", CONFIG_MAPS, JSON, "[]".into(), "400 BadRequest"),
-        ("annotations of 257 KiB", "POST", CONFIG_MAPS, JSON, annotated, "422 Invalid"),
-        ("many keys", "POST", CONFIG_MAPS, JSON, keys, "422 Invalid"),
-        ("many members of a set", "PATCH", &map_path, STRATEGIC, finalizers, "422 Invalid"),
-        ("many items of a list", "PATCH", &deployment_path, STRATEGIC, deployment_with_many_variables(), "422 Invalid"),
+        ("annotations of 257 KiB", "POST", CONFIG_MAPS, JSON, huge_annotation, "422 Invalid"),
+        ("many keys", "POST", CONFIG_MAPS, JSON, many_keys, "422 Invalid"),
+        ("many members of a set", "PATCH", &map_path, STRATEGIC_PATCH, finalizers, "422 Invalid"),
+        (
+            "many items of a list",
+            "PATCH",
+            &deployment_path,
+            STRATEGIC_PATCH,
+            deployment_with_many_variables(),
+            "422 Invalid",
+        ),
         (
             "the same in an apply",
             "PATCH",
             &deployment_apply_path,
-            APPLY,
+            APPLY_PATCH,
             deployment_with_many_variables(),
             "422 Invalid",
         ),
         ("10,001 operations", "PATCH", &map_path, JSON_PATCH, many_operations(10_001), "413 RequestEntityTooLarge"),
         ("copies of 4 MB", "PATCH", &map_path, JSON_PATCH, copying_patch(), "422 Invalid"),
-        ("a patch that is not an object", "PATCH", &map_path, MERGE, "[]".into(), "400 BadRequest"),
+        ("a patch that is not an object", "PATCH", &map_path, MERGE_PATCH, "[]".into(), "400 BadRequest"),
         ("a JSON patch that is not a list", "PATCH", &map_path, JSON_PATCH, "{}".into(), "400 BadRequest"),
         (
             "an unknown operation",
@@ -201,9 +215,9 @@ async fn hostile_bodies_are_rejected() {
         ),
     ];
     let mut failures = Vec::new();
-    for (description, method, path, media, body, expected) in cases {
+    for (description, method, path, content_type, body, expected) in cases {
         let start = Instant::now();
-        let response = send(&listener, method, path, media, body.clone()).await;
+        let response = send(&listener, method, path, content_type, body.clone()).await;
         if code_and_reason(&response) != *expected || response.json()["kind"] != "Status" {
             failures.push(format!(
                 "{description}: want {expected}, got {}: {:.300}",
@@ -227,13 +241,13 @@ async fn invalid_utf8_is_replaced_in_json_and_rejected_in_yaml() {
     let listener = serve(&server).await;
     let (path, apply_path) = (format!("{CONFIG_MAPS}/x"), format!("{CONFIG_MAPS}/x?fieldManager=me"));
     let yaml = b"apiVersion: v1\nkind: ConfigMap\nmetadata: {name: x}\ndata: {a: \xff}";
-    for (method, path, media) in [("POST", CONFIG_MAPS, YAML), ("PATCH", apply_path.as_str(), APPLY)] {
-        let response = send(&listener, method, path, media, yaml.to_vec()).await;
-        assert_eq!(code_and_reason(&response), "400 BadRequest", "{media}");
+    for (method, path, content_type) in [("POST", CONFIG_MAPS, YAML), ("PATCH", apply_path.as_str(), APPLY_PATCH)] {
+        let response = send(&listener, method, path, content_type, yaml.to_vec()).await;
+        assert_eq!(code_and_reason(&response), "400 BadRequest", "{content_type}");
     }
     send(&listener, "POST", CONFIG_MAPS, JSON, b"{\"metadata\":{\"name\":\"x\"},\"data\":{\"a\":\"1\xff\"}}".to_vec())
         .await;
-    send(&listener, "PATCH", &path, MERGE, b"{\"data\":{\"b\":\"2\xff\"}}".to_vec()).await;
+    send(&listener, "PATCH", &path, MERGE_PATCH, b"{\"data\":{\"b\":\"2\xff\"}}".to_vec()).await;
     let stored = server.call("GET", &path, &no_body()).await.json();
     assert_eq!(stored["data"], json!({"a": "1\u{fffd}", "b": "2\u{fffd}"}));
     listener.end().await;
@@ -248,8 +262,8 @@ async fn requests_with_invalid_parameters_are_rejected() {
         server.call("GET", &format!("{CONFIG_MAPS}?limit=1"), &no_body()).await.json()["metadata"]["continue"].clone()
     };
     let token = token.as_str().expect("a second page").to_owned();
-    let long = "a=b,".repeat(10_000);
-    let lists = [
+    let long_selector = "a=b,".repeat(10_000);
+    let reads = [
         (format!("{CONFIG_MAPS}?continue={token}&resourceVersion=7"), "400 BadRequest"),
         (format!("{CONFIG_MAPS}?continue={token}&resourceVersionMatch=Exact"), "422 Invalid"),
         (format!("/api/v1/namespaces/kube-system/configmaps?continue={token}"), "400 BadRequest"),
@@ -260,7 +274,7 @@ async fn requests_with_invalid_parameters_are_rejected() {
         (format!("{CONFIG_MAPS}?fieldSelector=metadata.name"), "400 BadRequest"),
         (format!("{CONFIG_MAPS}?labelSelector=a%20in%20(b"), "400 BadRequest"),
         (format!("{CONFIG_MAPS}?labelSelector=%2f%2f%3Db"), "400 BadRequest"),
-        (format!("{CONFIG_MAPS}?labelSelector={long}"), "400 BadRequest"),
+        (format!("{CONFIG_MAPS}?labelSelector={long_selector}"), "400 BadRequest"),
         (format!("{CONFIG_MAPS}?watch=true&resourceVersionMatch=NotOlderThan"), "422 Invalid"),
         (format!("{CONFIG_MAPS}?watch=true&timeoutSeconds=soon"), "400 BadRequest"),
         (format!("{CONFIG_MAPS}/here?resourceVersion=x"), "400 BadRequest"),
@@ -271,7 +285,7 @@ async fn requests_with_invalid_parameters_are_rejected() {
     ];
     let listener = serve(&server).await;
     let mut failures = Vec::new();
-    for (path, expected) in lists {
+    for (path, expected) in reads {
         let response = send(&listener, "GET", &path, JSON, "").await;
         if code_and_reason(&response) != expected {
             failures.push(format!(
@@ -293,9 +307,9 @@ async fn requests_with_invalid_parameters_are_rejected() {
         ("PATCH", format!("{CONFIG_MAPS}/here"), json!({"kind": "Secret"}), "400 BadRequest"),
     ];
     for (method, path, body, expected) in writes {
-        let media = if method == "PATCH" { MERGE } else { JSON };
+        let content_type = if method == "PATCH" { MERGE_PATCH } else { JSON };
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let response = send(&listener, method, &path, media, body).await;
+        let response = send(&listener, method, &path, content_type, body).await;
         if code_and_reason(&response) != expected {
             failures.push(format!(
                 "{method} {path:.120}: want {expected}, got {}: {:.300}",
@@ -311,7 +325,7 @@ async fn requests_with_invalid_parameters_are_rejected() {
 }
 
 #[tokio::test]
-async fn unsupported_media_types_are_not_acceptable() {
+async fn unsupported_accept_header_gets_406() {
     let server = TestServer::start().await;
     let request = http::Request::get(CONFIG_MAPS).header("authorization", "Bearer admin").header("accept", "text/html");
     assert_eq!(

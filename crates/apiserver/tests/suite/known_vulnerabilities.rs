@@ -28,8 +28,8 @@ async fn cluster_scoped_objects_are_not_reached_through_a_namespace() {
     let everything = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]);
     let server = server_with_rules_for_jane(everything).await;
     server.call("POST", "/api/v1/nodes", &objects::node("n1")).await;
-    let roles = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/clusterroles";
-    for path in ["/api/v1/namespaces/default/nodes", "/api/v1/namespaces/default/nodes/n1", roles] {
+    let cluster_roles = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/clusterroles";
+    for path in ["/api/v1/namespaces/default/nodes", "/api/v1/namespaces/default/nodes/n1", cluster_roles] {
         for method in ["GET", "DELETE"] {
             assert_eq!(server.call_as("jane", method, path, &no_body()).await.code, 404, "{method} {path}");
         }
@@ -218,14 +218,14 @@ async fn metric_labels_are_bounded() {
 async fn validation_errors_do_not_reveal_secret_data() {
     let server = TestServer::start().await;
     let secrets = "/api/v1/namespaces/default/secrets";
-    let plain = "not base64, and private";
+    let secret_value = "not base64, and private";
     for body in [
-        json!({"metadata": {"name": "s"}, "data": {"k": plain}}),
-        json!({"metadata": {"name": "s"}, "data": {"k/ey": "cHJpdmF0ZQ=="}, "stringData": {"k": [plain]}}),
-        json!({"metadata": {"name": "s"}, "type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": plain}}),
+        json!({"metadata": {"name": "s"}, "data": {"k": secret_value}}),
+        json!({"metadata": {"name": "s"}, "data": {"k/ey": "cHJpdmF0ZQ=="}, "stringData": {"k": [secret_value]}}),
+        json!({"metadata": {"name": "s"}, "type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": secret_value}}),
     ] {
         let response = server.call("POST", secrets, &body).await;
         assert!(matches!(response.code, 400 | 422), "{}", response.text());
-        assert!(!response.text().contains(plain), "{}", response.text());
+        assert!(!response.text().contains(secret_value), "{}", response.text());
     }
 }

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 const STALLED_CONNECTIONS: usize = 300;
 
 /// Returns a server with short timeouts for the handshake and the headers.
-async fn with_short_timeouts() -> TestServer {
+async fn server_with_short_timeouts() -> TestServer {
     let timeout = Duration::from_millis(300);
     Builder::default()
         .configure(|c| {
@@ -53,7 +53,7 @@ async fn get_healthz(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> String 
 
 #[tokio::test]
 async fn incomplete_headers_time_out_without_delaying_other_clients() {
-    let listener = serve(&with_short_timeouts().await).await;
+    let listener = serve(&server_with_short_timeouts().await).await;
     let mut stalled = Vec::new();
     for _ in 0..STALLED_CONNECTIONS {
         let mut stream = TcpStream::connect(listener.address).await.expect("connected");
@@ -73,9 +73,9 @@ async fn incomplete_headers_time_out_without_delaying_other_clients() {
 async fn oversized_headers_are_rejected() {
     let listener = serve(&TestServer::start().await).await;
     let mut stream = TcpStream::connect(listener.address).await.expect("connected");
-    let long = format!("GET /healthz HTTP/1.1\r\nhost: x\r\nx-long: {}\r\n\r\n", "a".repeat(2 << 20));
+    let oversized_request = format!("GET /healthz HTTP/1.1\r\nhost: x\r\nx-long: {}\r\n\r\n", "a".repeat(2 << 20));
     // The server may close the connection before it has read everything.
-    let _ = stream.write_all(long.as_bytes()).await;
+    let _ = stream.write_all(oversized_request.as_bytes()).await;
     let received = read_until_closed(&mut stream).await;
     assert!(received.is_empty() || received.starts_with("HTTP/1.1 431"), "{received}");
     listener.end().await;
@@ -120,7 +120,7 @@ async fn serve_tls() -> (SocketAddr, TlsConnector, CancellationToken) {
     let client = tls::client(TrustStore::new(keys.server_ca.trusted()).expect("trust"), None).expect("client");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let (address, stop) = (listener.local_addr().expect("an address"), CancellationToken::new());
-    let (server, shutdown) = (with_short_timeouts().await.server, stop.clone());
+    let (server, shutdown) = (server_with_short_timeouts().await.server, stop.clone());
     tokio::spawn(async move { server.serve(listener, Some(Arc::new(config)), shutdown).await });
     (address, TlsConnector::from(Arc::new(client)), stop)
 }

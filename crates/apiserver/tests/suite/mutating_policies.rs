@@ -36,11 +36,11 @@ fn json_patch(expression: &str) -> Value {
 }
 
 /// Creates a policy and the binding `NAME-binding`.
-async fn create_bound_policy(server: &TestServer, name: &str, spec: Value, binding: Value) {
+async fn create_bound_policy(server: &TestServer, name: &str, spec: Value, binding_fields: Value) {
     let created = post(server, "mutatingadmissionpolicies", name, spec).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let mut binding_spec = json!({"policyName": name});
-    for (key, value) in binding.as_object().into_iter().flatten() {
+    for (key, value) in binding_fields.as_object().into_iter().flatten() {
         binding_spec[key] = value.clone();
     }
     let created = post(server, "mutatingadmissionpolicybindings", &format!("{name}-binding"), binding_spec).await;
@@ -58,9 +58,9 @@ async fn apply_configuration_is_merged_by_the_schema_and_defaulted() {
                       template: Object.spec.template{spec: Object.spec.template.spec{initContainers: \
                       [Object.spec.template.spec.initContainers{name: 'first', image: 'first'}]}}}}";
     // The second mutation sees the defaults of the container that the first has added.
-    let second = "[JSONPatch{op: 'add', path: '/metadata/annotations/pull', \
+    let second_expression = "[JSONPatch{op: 'add', path: '/metadata/annotations/pull', \
                   value: object.spec.template.spec.initContainers[0].imagePullPolicy}]";
-    let mutations = json!([apply_configuration(expression), json_patch(second)]);
+    let mutations = json!([apply_configuration(expression), json_patch(second_expression)]);
     create_bound_policy(&server, "scale", policy(("apps", "deployments"), mutations, json!({})), json!({})).await;
     let created = server.call("POST", DEPLOYMENTS, &objects::deployment("d", 1)).await;
     assert_eq!(created.code, 201, "{}", created.text());
@@ -117,7 +117,9 @@ async fn mutation_errors_follow_the_failure_policy() {
     ];
     for (mutation, cause) in cases {
         let path = format!("{CONFIGURATIONS}/mutatingadmissionpolicies/p");
-        let spec = |failure: &str| policy(("", "configmaps"), json!([mutation]), json!({"failurePolicy": failure}));
+        let spec = |failure_policy: &str| {
+            policy(("", "configmaps"), json!([mutation]), json!({"failurePolicy": failure_policy}))
+        };
         create_bound_policy(&server, "p", spec("Fail"), json!({})).await;
         let rejected = server.call("POST", CONFIG_MAPS, &config_map("a")).await;
         let message = format!("policy 'p' with binding 'p-binding' denied request: {cause}");
@@ -136,8 +138,8 @@ async fn mutation_errors_follow_the_failure_policy() {
 #[tokio::test]
 async fn atomic_values_are_not_replaced() {
     let server = TestServer::start().await;
-    let selector = "Object{spec: Object.spec{selector: Object.spec.selector{matchLabels: {'a': 'b'}}}}";
-    let policy = policy(("apps", "deployments"), json!([apply_configuration(selector)]), json!({}));
+    let set_selector = "Object{spec: Object.spec{selector: Object.spec.selector{matchLabels: {'a': 'b'}}}}";
+    let policy = policy(("apps", "deployments"), json!([apply_configuration(set_selector)]), json!({}));
     create_bound_policy(&server, "p", policy, json!({})).await;
     let response = server.call("POST", DEPLOYMENTS, &objects::deployment("d", 1)).await;
     let message = "policy 'p' with binding 'p-binding' denied request: error applying patch: invalid \
@@ -168,14 +170,19 @@ async fn policies_are_reinvoked_if_needed() {
 #[tokio::test]
 async fn parameters_and_match_conditions_select_the_mutations() {
     let server = TestServer::start().await;
-    let label = "Object{metadata: Object.metadata{labels: {params.metadata.name: params.data.value}}}";
+    let add_label = "Object{metadata: Object.metadata{labels: {params.metadata.name: params.data.value}}}";
     let extra = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "matchConditions": [{"name": "c", "expression": "object.metadata.name != params.data.except"}]});
-    let reference = json!({"selector": {"matchLabels": {"parameter": "yes"}}, "parameterNotFoundAction": "Deny"});
+    let param_ref = json!({"selector": {"matchLabels": {"parameter": "yes"}}, "parameterNotFoundAction": "Deny"});
     let binding =
-        json!({"paramRef": reference, "matchResources": {"objectSelector": {"matchLabels": {"mutate": "yes"}}}});
-    create_bound_policy(&server, "p", policy(("", "configmaps"), json!([apply_configuration(label)]), extra), binding)
-        .await;
+        json!({"paramRef": param_ref, "matchResources": {"objectSelector": {"matchLabels": {"mutate": "yes"}}}});
+    create_bound_policy(
+        &server,
+        "p",
+        policy(("", "configmaps"), json!([apply_configuration(add_label)]), extra),
+        binding,
+    )
+    .await;
     let labelled = |name: &str| json!({"metadata": {"name": name, "labels": {"mutate": "yes"}}});
     let rejected = server.call("POST", CONFIG_MAPS, &labelled("a")).await;
     let message = "policy 'p' with binding 'p-binding' denied request: failed to configure binding: no params \
@@ -186,20 +193,20 @@ async fn parameters_and_match_conditions_select_the_mutations() {
             "data": {"value": name, "except": except}});
         assert_eq!(server.call("POST", CONFIG_MAPS, &parameter).await.code, 201);
     }
-    let labels = async |name: &str| {
+    let create_and_get_labels = async |name: &str| {
         let created = server.call("POST", CONFIG_MAPS, &labelled(name)).await;
         assert_eq!(created.code, 201, "{}", created.text());
         created.json()["metadata"]["labels"].clone()
     };
-    assert_eq!(labels("a").await, json!({"mutate": "yes", "one": "one", "two": "two"}));
-    assert_eq!(labels("b").await, json!({"mutate": "yes", "two": "two"}));
+    assert_eq!(create_and_get_labels("a").await, json!({"mutate": "yes", "one": "one", "two": "two"}));
+    assert_eq!(create_and_get_labels("b").await, json!({"mutate": "yes", "two": "two"}));
 }
 
 #[tokio::test]
 async fn custom_resources_are_mutated_using_their_schema() {
     let server = server_with_crontabs().await;
-    let image = "Object{spec: Object.spec{image: 'set'}}";
-    let policy = policy(("stable.example.com", "crontabs"), json!([apply_configuration(image)]), json!({}));
+    let set_image = "Object{spec: Object.spec{image: 'set'}}";
+    let policy = policy(("stable.example.com", "crontabs"), json!([apply_configuration(set_image)]), json!({}));
     create_bound_policy(&server, "p", policy, json!({})).await;
     let created = server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "*"}))).await;
     assert_eq!(created.json()["spec"], json!({"cronSpec": "*", "image": "set", "replicas": 1}), "{}", created.text());
@@ -240,10 +247,10 @@ async fn referring_to_parameters_requires_permission_to_read_them() {
     assert_eq!(server.call("POST", &format!("{RBAC}/clusterrolebindings"), &binding).await.code, 201);
     let param_kind = json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}});
     let spec = policy(("", "configmaps"), json!([apply_configuration("Object{}")]), param_kind);
-    let reference = json!({"name": "s", "namespace": "default", "parameterNotFoundAction": "Allow"});
+    let param_ref = json!({"name": "s", "namespace": "default", "parameterNotFoundAction": "Allow"});
     let cases = [
         ("mutatingadmissionpolicies", spec, "spec.paramKind"),
-        ("mutatingadmissionpolicybindings", json!({"policyName": "p", "paramRef": reference}), "spec.paramRef"),
+        ("mutatingadmissionpolicybindings", json!({"policyName": "p", "paramRef": param_ref}), "spec.paramRef"),
     ];
     for (resource, spec, field) in cases {
         let (path, object) = (format!("{CONFIGURATIONS}/{resource}"), json!({"metadata": {"name": "p"}, "spec": spec}));

@@ -84,7 +84,7 @@ impl Issuer {
         config
     }
 
-    async fn api_server(&self, ca: &str) -> TestServer {
+    async fn start_api_server(&self, ca: &str) -> TestServer {
         let oidc = OidcAuthenticator::new(self.authentication_config(ca), client_for_ca).expect("an authenticator");
         Builder::default()
             .authenticator(Arc::new(UnionAuthenticator::new(vec![Box::new(oidc)], Box::new(AnonymousAuthenticator))))
@@ -102,7 +102,7 @@ async fn status_for_token(server: &TestServer, token: &str) -> u16 {
 #[tokio::test]
 async fn oidc_token_authenticates_its_user() {
     let issuer = Issuer::start().await;
-    let server = issuer.api_server(&issuer.ca).await;
+    let server = issuer.start_api_server(&issuer.ca).await;
     let response = server.call_as(&issuer.token("jane"), "POST", SELF_SUBJECT_REVIEWS, &json!({})).await;
     assert_eq!(response.code, 201, "{}", response.text());
     let user = response.json()["status"]["userInfo"].clone();
@@ -122,21 +122,25 @@ async fn oidc_token_authenticates_its_user() {
 async fn issuer_needs_a_trusted_certificate_and_valid_keys() {
     let issuer = Issuer::start().await;
     let other_ca = ClusterKeys::create(machine_time()).expect("keys").server_ca.certificate_pem();
-    assert_eq!(status_for_token(&issuer.api_server(&other_ca).await, &issuer.token("jane")).await, 401, "another CA");
+    assert_eq!(
+        status_for_token(&issuer.start_api_server(&other_ca).await, &issuer.token("jane")).await,
+        401,
+        "another CA"
+    );
     // A redirect is never followed.
-    let server = issuer.api_server(&issuer.ca).await;
+    let server = issuer.start_api_server(&issuer.ca).await;
     let keys = issuer.pages.lock()["/keys"].1.clone();
     issuer.set_page("/elsewhere", 200, keys);
     issuer.set_page("/keys", 302, String::new());
     assert_eq!(status_for_token(&server, &issuer.token("jane")).await, 401, "a redirect");
     for (keys_status, text) in [(500, String::new()), (200, "rubbish".into()), (200, " ".repeat(3 << 20))] {
-        let server = issuer.api_server(&issuer.ca).await;
+        let server = issuer.start_api_server(&issuer.ca).await;
         issuer.set_page("/keys", keys_status, text);
         assert_eq!(status_for_token(&server, &issuer.token("jane")).await, 401);
     }
     issuer.publish();
     assert_eq!(
-        status_for_token(&issuer.api_server(&issuer.ca).await, &issuer.token("jane")).await,
+        status_for_token(&issuer.start_api_server(&issuer.ca).await, &issuer.token("jane")).await,
         201,
         "valid keys are accepted"
     );

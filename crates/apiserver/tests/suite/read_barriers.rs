@@ -92,7 +92,7 @@ async fn status_for_token(server: &TestServer, token: &str) -> u16 {
 #[tokio::test(start_paused = true)]
 async fn unauthenticated_clients_share_read_barriers() {
     let store = CountingStore::new(true);
-    let (local, foreign) = (new_authentication(), new_authentication());
+    let (this_cluster, other_cluster) = (new_authentication(), new_authentication());
     let claim = KubernetesClaim {
         namespace: "default".into(),
         serviceaccount: BoundRef { name: "default".into(), uid: "u".into() },
@@ -101,8 +101,9 @@ async fn unauthenticated_clients_share_read_barriers() {
         node: None,
     };
     let spec = TokenSpec { claim, audiences: &[], lifetime: jiff::SignedDuration::from_hours(1) };
-    let forged = foreign.issuer.mint(&spec, &SystemIdGenerator, START.parse().expect("a time")).expect("minted").token;
-    let server = Builder::default().store(store.clone()).authenticator(local.authenticator).start().await;
+    let forged =
+        other_cluster.issuer.mint(&spec, &SystemIdGenerator, START.parse().expect("a time")).expect("minted").token;
+    let server = Builder::default().store(store.clone()).authenticator(this_cluster.authenticator).start().await;
     let before = store.barriers.load(Ordering::Relaxed);
     for token in ["nonsense", &forged, "a.b.c", "abcdef.0123"] {
         assert_eq!(status_for_token(&server, token).await, 401, "{token}");
@@ -172,9 +173,9 @@ async fn patch_is_not_rejected_because_of_stale_state() {
 
     store.set_stale_view(Some(store.store.view()));
     assert_eq!(other_server.call("PATCH", &path, &json!({"data": {"key": "2"}})).await.code, 200);
-    let test = json!([{"op": "test", "path": "/data/key", "value": "2"}, {"op": "remove", "path": "/data/key"}]);
-    let tested = patch(&stale_server, JSON_PATCH, &path, test).await;
-    assert_eq!(tested.code, 200, "{}", tested.text());
+    let operations = json!([{"op": "test", "path": "/data/key", "value": "2"}, {"op": "remove", "path": "/data/key"}]);
+    let patched = patch(&stale_server, JSON_PATCH, &path, operations).await;
+    assert_eq!(patched.code, 200, "{}", patched.text());
 
     let apply = async |server: &TestServer, manager: &str, data: Value| {
         let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": data});
@@ -213,8 +214,8 @@ async fn policy_does_not_deny_because_of_stale_parameters() {
     let policy = json!({"matchConstraints": {"resourceRules": [rule]},
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "validations": [{"expression": "object.metadata.name == params.data.name"}]});
-    let parameters = json!({"name": "names", "namespace": "default", "parameterNotFoundAction": "Deny"});
-    let binding = json!({"policyName": "named", "validationActions": ["Deny"], "paramRef": parameters});
+    let param_ref = json!({"name": "names", "namespace": "default", "parameterNotFoundAction": "Deny"});
+    let binding = json!({"policyName": "named", "validationActions": ["Deny"], "paramRef": param_ref});
     for (resource, spec) in [("policies", policy), ("policybindings", binding)] {
         let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{resource}");
         let created = other_server.call("POST", &path, &json!({"metadata": {"name": "named"}, "spec": spec})).await;

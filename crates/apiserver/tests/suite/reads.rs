@@ -85,10 +85,10 @@ async fn label_and_field_selectors_filter_lists() {
 async fn list_honours_the_requested_resource_version() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
-    let old = server.call("GET", CONFIG_MAPS, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
-    let old = old.as_str().expect("a revision");
+    let old_revision = server.call("GET", CONFIG_MAPS, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
+    let old_revision = old_revision.as_str().expect("a revision");
     create_config_maps(&server, &["b"]).await;
-    let exact = format!("{CONFIG_MAPS}?resourceVersion={old}&resourceVersionMatch=Exact");
+    let exact = format!("{CONFIG_MAPS}?resourceVersion={old_revision}&resourceVersionMatch=Exact");
     assert_eq!(names(&server.call("GET", &exact, &no_body()).await.json()), ["a"]);
     let latest =
         server.call("GET", &format!("{CONFIG_MAPS}/b"), &no_body()).await.json()["metadata"]["resourceVersion"].clone();
@@ -130,14 +130,14 @@ async fn objects_are_returned_as_table_partial_metadata_and_yaml() {
     assert!(description.starts_with("Name must be unique within a namespace."), "{description}");
     assert_eq!(table["rows"][0]["cells"][0], "a");
     assert_eq!(table["rows"][0]["object"]["kind"], "PartialObjectMetadata");
-    let bare = get_accepting(
+    let without_objects = get_accepting(
         &server,
         &format!("{CONFIG_MAPS}?includeObject=None"),
         "application/json;as=Table;v=v1;g=meta.k8s.io",
     )
     .await
     .json();
-    assert!(bare["rows"][0].get("object").is_none());
+    assert!(without_objects["rows"][0].get("object").is_none());
 
     let partial =
         get_accepting(&server, CONFIG_MAPS, "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io")
@@ -218,10 +218,10 @@ async fn discovery_negotiates_the_media_type() {
         ("/version", "application/yaml", 406, "application/yaml"),
         ("/version", "*/*", 200, "application/json"),
     ];
-    for (path, accept, code, media) in cases {
+    for (path, accept, code, content_type) in cases {
         let response = get_accepting(&server, path, accept).await;
         let actual = (response.code, response.headers["content-type"].to_str().expect("text"));
-        assert_eq!(actual, (code, media), "{path} {accept}: {}", response.text());
+        assert_eq!(actual, (code, content_type), "{path} {accept}: {}", response.text());
     }
 }
 

@@ -11,20 +11,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const JSON: &str = "application/json";
-const MERGE: &str = "application/merge-patch+json";
-const APPLY: &str = "application/apply-patch+yaml";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 /// The time limit for a response, generous enough for a busy machine.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Description, method, path, media type, body, expected code and reason, and a part of the expected message.
-type Row<'a> = (&'a str, &'a str, String, &'a str, String, &'a str, &'a str);
+type Case<'a> = (&'a str, &'a str, String, &'a str, String, &'a str, &'a str);
 
-async fn assert_rejected(listener: &TestListener, rows: &[Row<'_>]) {
+async fn assert_rejected(listener: &TestListener, cases: &[Case<'_>]) {
     let mut failures = Vec::new();
-    for (description, method, path, media, body, expected, message_part) in rows {
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, send(listener, method, path, media, body.clone())).await;
+    for (description, method, path, content_type, body, expected, message_part) in cases {
+        let response =
+            tokio::time::timeout(RESPONSE_TIMEOUT, send(listener, method, path, content_type, body.clone())).await;
         let response = response.unwrap_or_else(|_| panic!("{description} hangs"));
         let status = response.json();
         let is_expected_status =
@@ -40,9 +41,9 @@ async fn assert_rejected(listener: &TestListener, rows: &[Row<'_>]) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-fn pod(change: impl Fn(&mut Value)) -> String {
-    let mut pod = objects::pod("p");
-    change(&mut pod["spec"]);
+fn pod_json(change_spec: impl Fn(&mut Value)) -> String {
+    let mut pod = objects::pod_json("p");
+    change_spec(&mut pod["spec"]);
     pod.to_string()
 }
 
@@ -50,16 +51,16 @@ fn pod(change: impl Fn(&mut Value)) -> String {
 async fn invalid_and_oversized_objects_are_rejected() {
     let server = TestServer::start().await;
     let listener = serve(&server).await;
-    let container = |key: &str, value: Value| pod(|spec| spec["containers"][0][key] = value.clone());
-    let many = |make: fn(usize) -> Value| (0..10_000).map(make).collect::<Value>();
+    let with_container_field = |key: &str, value: Value| pod_json(|spec| spec["containers"][0][key] = value.clone());
+    let many_items = |make: fn(usize) -> Value| (0..10_000).map(make).collect::<Value>();
     let pods_path = || PODS.to_owned();
-    let rows: [Row<'_>; 12] = [
+    let cases: [Case<'_>; 12] = [
         (
             "a negative CPU request",
             "POST",
             pods_path(),
             JSON,
-            container("resources", json!({"requests": {"cpu": "-1"}})),
+            with_container_field("resources", json!({"requests": {"cpu": "-1"}})),
             "422 Invalid",
             "spec.containers[0].resources.requests[cpu]: Invalid value: \"-1\"",
         ),
@@ -68,7 +69,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "POST",
             pods_path(),
             JSON,
-            container("resources", json!({"limits": {"cpu": "1e"}})),
+            with_container_field("resources", json!({"limits": {"cpu": "1e"}})),
             "400 BadRequest",
             "quantities must match",
         ),
@@ -77,7 +78,10 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "POST",
             pods_path(),
             JSON,
-            container("resources", json!({"limits": {"cpu": "1"}, "requests": {"cpu": "9223372036854775808"}})),
+            with_container_field(
+                "resources",
+                json!({"limits": {"cpu": "1"}, "requests": {"cpu": "9223372036854775808"}}),
+            ),
             "422 Invalid",
             "must be less than or equal to cpu limit",
         ),
@@ -86,7 +90,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "POST",
             pods_path(),
             JSON,
-            pod(|spec| spec["containers"] = many(|_| json!({"name": "c", "image": "x"}))),
+            pod_json(|spec| spec["containers"] = many_items(|_| json!({"name": "c", "image": "x"}))),
             "422 Invalid",
             "Duplicate value: \"c\"",
         ),
@@ -95,7 +99,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "POST",
             pods_path(),
             JSON,
-            container("env", many(|_| json!({"name": ""}))),
+            with_container_field("env", many_items(|_| json!({"name": ""}))),
             "422 Invalid",
             "spec.containers[0].env[999].name",
         ),
@@ -104,7 +108,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "POST",
             pods_path(),
             JSON,
-            pod(|spec| {
+            pod_json(|spec| {
                 spec["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
                 spec["containers"][0]["volumeMounts"] =
                     json!([{"name": "v", "mountPath": "/m", "subPath": "../../etc"}]);
@@ -117,7 +121,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "POST",
             pods_path(),
             JSON,
-            pod(|spec| spec["volumes"] = json!([{"name": "v", "hostPath": {"path": "/a/../etc"}}])),
+            pod_json(|spec| spec["volumes"] = json!([{"name": "v", "hostPath": {"path": "/a/../etc"}}])),
             "422 Invalid",
             "must not contain '..'",
         ),
@@ -126,7 +130,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "POST",
             pods_path(),
             JSON,
-            pod(|spec| {
+            pod_json(|spec| {
                 spec["securityContext"] = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "../x"}})
             }),
             "422 Invalid",
@@ -137,7 +141,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "POST",
             pods_path(),
             JSON,
-            pod(|spec| spec["securityContext"] = json!({"sysctls": [{"name": "../x", "value": "1"}]})),
+            pod_json(|spec| spec["securityContext"] = json!({"sysctls": [{"name": "../x", "value": "1"}]})),
             "422 Invalid",
             "sysctls[0].name",
         ),
@@ -146,7 +150,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "POST",
             pods_path(),
             JSON,
-            pod(|spec| spec["securityContext"] = json!({"runAsUser": -1})),
+            pod_json(|spec| spec["securityContext"] = json!({"runAsUser": -1})),
             "422 Invalid",
             "runAsUser",
         ),
@@ -155,7 +159,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "POST",
             pods_path(),
             JSON,
-            container("ports", json!([{"containerPort": 70_000}])),
+            with_container_field("ports", json!([{"containerPort": 70_000}])),
             "422 Invalid",
             "must be between 1 and 65535",
         ),
@@ -169,7 +173,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "Request entity too large",
         ),
     ];
-    assert_rejected(&listener, &rows).await;
+    assert_rejected(&listener, &cases).await;
     assert_eq!(server.call("GET", PODS, &no_body()).await.json()["items"], json!([]), "no pod was stored");
     listener.end().await;
 }
@@ -190,7 +194,7 @@ async fn each_rejection_has_its_specific_message() {
         &listener,
         "PATCH",
         &format!("{CONFIG_MAPS}/here?fieldManager=first&force=true"),
-        APPLY,
+        APPLY_PATCH,
         apply_body("mine"),
     )
     .await;
@@ -201,13 +205,13 @@ async fn each_rejection_has_its_specific_message() {
             "spec": {"request": "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0K", "signerName": "no-domain", "usages": ["client auth"]},
         })
     };
-    let rows: [Row<'_>; 7] = [
+    let cases: [Case<'_>; 7] = [
         (
             "a pod that violates Pod Security",
             "POST",
             "/api/v1/namespaces/strict/pods".into(),
             JSON,
-            objects::pod("p").to_string(),
+            objects::pod_json("p").to_string(),
             "403 Forbidden",
             "violates PodSecurity \"restricted:latest\"",
         ),
@@ -233,7 +237,7 @@ async fn each_rejection_has_its_specific_message() {
             "a field that another manager owns",
             "PATCH",
             format!("{CONFIG_MAPS}/here?fieldManager=second"),
-            APPLY,
+            APPLY_PATCH,
             apply_body("theirs"),
             "409 Conflict",
             "conflict with \"first\"",
@@ -260,13 +264,13 @@ async fn each_rejection_has_its_specific_message() {
             "managed fields in an apply",
             "PATCH",
             format!("{CONFIG_MAPS}/here?fieldManager=second"),
-            APPLY,
+            APPLY_PATCH,
             "{apiVersion: v1, kind: ConfigMap, metadata: {name: here, managedFields: [{}]}}".into(),
             "400 BadRequest",
             "metadata.managedFields must be nil",
         ),
     ];
-    assert_rejected(&listener, &rows).await;
+    assert_rejected(&listener, &cases).await;
     let terminating = send(
         &listener,
         "POST",
@@ -277,7 +281,8 @@ async fn each_rejection_has_its_specific_message() {
     .await;
     assert_eq!(terminating.json()["details"]["causes"][0]["reason"], "NamespaceTerminating");
     let conflict =
-        send(&listener, "PATCH", &format!("{CONFIG_MAPS}/here?fieldManager=second"), APPLY, apply_body("theirs")).await;
+        send(&listener, "PATCH", &format!("{CONFIG_MAPS}/here?fieldManager=second"), APPLY_PATCH, apply_body("theirs"))
+            .await;
     assert_eq!(
         conflict.json()["details"]["causes"][0],
         json!({
@@ -292,12 +297,12 @@ async fn forbidden_requests_reveal_nothing() {
     let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::default())).start().await;
     create_config_maps(&server, &["here"]).await;
     let listener = serve(&server).await;
-    let get = |user: &str, path: &str, extra: &[(&str, &str)]| {
+    let get = |user: &str, path: &str, headers: &[(&str, &str)]| {
         let mut request = http::Request::get(path);
         if !user.is_empty() {
             request = request.header("authorization", format!("Bearer {user}"));
         }
-        extra.iter().fold(request, |request, (name, value)| request.header(*name, *value))
+        headers.iter().fold(request, |request, (name, value)| request.header(*name, *value))
     };
     let cases = [
         (get("", CONFIG_MAPS, &[]), "401 Unauthorized", "Unauthorized"),
@@ -336,14 +341,14 @@ async fn forbidden_requests_reveal_nothing() {
 async fn patches_are_validated_like_other_writes() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["here"]).await;
-    assert_eq!(server.call("POST", PODS, &objects::pod("p")).await.code, 201);
+    assert_eq!(server.call("POST", PODS, &objects::pod_json("p")).await.code, 201);
     let listener = serve(&server).await;
-    let rows: [Row<'_>; 6] = [
+    let cases: [Case<'_>; 6] = [
         (
             "another name",
             "PATCH",
             format!("{CONFIG_MAPS}/here"),
-            MERGE,
+            MERGE_PATCH,
             json!({"metadata": {"name": "x"}}).to_string(),
             "400 BadRequest",
             "",
@@ -352,7 +357,7 @@ async fn patches_are_validated_like_other_writes() {
             "another namespace",
             "PATCH",
             format!("{CONFIG_MAPS}/here"),
-            MERGE,
+            MERGE_PATCH,
             json!({"metadata": {"namespace": "x"}}).to_string(),
             "400 BadRequest",
             "",
@@ -361,7 +366,7 @@ async fn patches_are_validated_like_other_writes() {
             "another uid",
             "PATCH",
             format!("{CONFIG_MAPS}/here"),
-            MERGE,
+            MERGE_PATCH,
             json!({"metadata": {"uid": "x"}}).to_string(),
             "409 Conflict",
             "UID in precondition",
@@ -394,6 +399,6 @@ async fn patches_are_validated_like_other_writes() {
             "",
         ),
     ];
-    assert_rejected(&listener, &rows).await;
+    assert_rejected(&listener, &cases).await;
     listener.end().await;
 }

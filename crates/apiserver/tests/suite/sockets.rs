@@ -66,8 +66,8 @@ pub async fn send_request(
 }
 
 /// Returns an HTTP client.
-pub fn client(h2: bool) -> Client<HttpConnector, Empty<Bytes>> {
-    Client::builder(TokioExecutor::new()).http2_only(h2).build_http()
+pub fn client(use_http2: bool) -> Client<HttpConnector, Empty<Bytes>> {
+    Client::builder(TokioExecutor::new()).http2_only(use_http2).build_http()
 }
 
 /// Returns a GET request with the administrator's token.
@@ -81,8 +81,8 @@ async fn lists_work_over_http1_and_http2() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a", "b"]).await;
     let listener = serve(&server).await;
-    for h2 in [false, true] {
-        let response = client(h2).request(get(&listener, CONFIG_MAPS)).await.expect("a response");
+    for use_http2 in [false, true] {
+        let response = client(use_http2).request(get(&listener, CONFIG_MAPS)).await.expect("a response");
         assert_eq!(response.status(), 200);
         assert!(response.headers().contains_key("audit-id"));
         assert_eq!(response.headers()["cache-control"], "no-cache, private");

@@ -8,9 +8,9 @@ use kybern_api::error::Status;
 use kybern_client::http::object_path;
 use kybern_client::transport::{Resource, Selection, Transport, WatchEvent};
 use kybern_testkit::{TestServer, objects};
-use kybern_wire::node::feed_event::Type;
-use kybern_wire::node::node_client::NodeClient;
-use kybern_wire::node::{CallRequest, FeedEvent, FeedRequest, Subscribe, feed_request};
+use kybern_wire::grpc::feed_event::Type;
+use kybern_wire::grpc::node_client::NodeClient;
+use kybern_wire::grpc::{CallRequest, FeedEvent, FeedRequest, Subscribe, feed_request};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tonic::Streaming;
@@ -22,8 +22,8 @@ const EVENTS: &str = "/api/v1/namespaces/default/events";
 struct Clients {
     test_server: TestServer,
     listener: TestListener,
-    node: NodeClient<Channel>,
-    local: Arc<dyn Transport>,
+    grpc: NodeClient<Channel>,
+    in_process: Arc<dyn Transport>,
 }
 
 fn config_maps() -> Resource {
@@ -44,7 +44,7 @@ fn component_statuses() -> Resource {
     Resource::new("", "v1", "componentstatuses")
 }
 
-fn authorized<T>(message: T) -> tonic::Request<T> {
+fn with_admin_token<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.metadata_mut().insert("authorization", "Bearer admin".parse().expect("a header"));
     request
@@ -55,18 +55,18 @@ fn in_namespace(namespace: &str) -> Selection {
 }
 
 /// Removes `kind` and `apiVersion`, which objects in feeds and in-process responses do not have.
-fn without_type(mut object: Value) -> Value {
+fn without_type_meta(mut object: Value) -> Value {
     let members = object.as_object_mut().expect("an object");
     members.remove("kind");
     members.remove("apiVersion");
     object
 }
 
-fn json_of(status: &Status) -> Value {
+fn status_to_json(status: &Status) -> Value {
     serde_json::from_slice(&status.to_json()).expect("JSON")
 }
 
-fn json_of_event(event: &FeedEvent) -> Value {
+fn event_object(event: &FeedEvent) -> Value {
     serde_json::from_slice(&event.object).expect("JSON")
 }
 
@@ -87,9 +87,9 @@ impl Clients {
         }
         let listener = serve(&server).await;
         let endpoint = Endpoint::from_shared(format!("http://{}", listener.address)).expect("an endpoint");
-        let node = NodeClient::new(endpoint.connect().await.expect("connected"));
-        let local = server.admin();
-        Self { test_server: server, listener, node, local }
+        let grpc = NodeClient::new(endpoint.connect().await.expect("connected"));
+        let in_process = server.admin();
+        Self { test_server: server, listener, grpc, in_process }
     }
 
     /// Sends a GET request over HTTP and over gRPC, and returns the response, which must be the same.
@@ -97,7 +97,7 @@ impl Clients {
         let request = http::Request::get(path).header("authorization", "Bearer admin");
         let http_response = send_request(&self.listener, request, "").await;
         let call = CallRequest { method: "GET".into(), path: path.into(), ..CallRequest::default() };
-        let grpc_response = self.node.clone().call(authorized(call)).await.expect("a response").into_inner();
+        let grpc_response = self.grpc.clone().call(with_admin_token(call)).await.expect("a response").into_inner();
         let normalized = |mut body: Value| {
             // The server itself writes objects, so two lists have different revisions.
             if body.get("items").is_some() {
@@ -124,7 +124,7 @@ impl Clients {
         };
         let request = FeedRequest { request: Some(feed_request::Request::Subscribe(subscribe)) };
         let requests = futures::stream::iter([request]).chain(futures::stream::pending());
-        self.node.clone().feed(authorized(requests)).await.expect("a feed").into_inner()
+        self.grpc.clone().feed(with_admin_token(requests)).await.expect("a feed").into_inner()
     }
 
     async fn subscribed_objects(&self, resource: &Resource, namespace: &str) -> Vec<Value> {
@@ -134,7 +134,7 @@ impl Clients {
             let event = feed.message().await.expect("open").expect("an event");
             match event.r#type() {
                 Type::Reset => {}
-                Type::Added => found.push(json_of_event(&event)),
+                Type::Added => found.push(event_object(&event)),
                 Type::Synced => return found,
                 other => panic!("{other:?} {}", String::from_utf8_lossy(&event.object)),
             }
@@ -153,11 +153,11 @@ async fn in_process_reads_match_http_and_grpc() {
     ];
     for (resource, namespace, name) in cases {
         let remote_body = clients.get(&object_path(&resource, namespace, name, "")).await;
-        let object = clients.local.get(&resource, namespace, name).await.expect("an object");
-        assert_eq!(object.tree().expect("JSON"), without_type(remote_body), "{resource:?}");
+        let object = clients.in_process.get(&resource, namespace, name).await.expect("an object");
+        assert_eq!(object.tree().expect("JSON"), without_type_meta(remote_body), "{resource:?}");
 
         let remote_body = clients.get(&resource.path(namespace)).await;
-        let list = clients.local.list(&resource, &in_namespace(namespace)).await.expect("a list");
+        let list = clients.in_process.list(&resource, &in_namespace(namespace)).await.expect("a list");
         let objects: Vec<Value> = list.items.iter().map(|object| object.tree().expect("JSON")).collect();
         assert!(objects.iter().any(|object| object["metadata"]["name"] == name), "{objects:?}");
         assert_eq!(json!(objects), remote_body["items"], "{resource:?}");
@@ -167,7 +167,7 @@ async fn in_process_reads_match_http_and_grpc() {
 }
 
 #[tokio::test]
-async fn in_process_reads_fail_as_over_http_and_grpc() {
+async fn in_process_read_errors_match_http_and_grpc() {
     let clients = Clients::start().await;
     let unknown = Resource::new("", "v1", "gadgets");
     let cases =
@@ -175,14 +175,15 @@ async fn in_process_reads_fail_as_over_http_and_grpc() {
     for (resource, namespace) in cases {
         let remote_body = clients.get(&object_path(&resource, namespace, "missing", "")).await;
         assert_eq!((&remote_body["kind"], &remote_body["code"]), (&json!("Status"), &json!(404)), "{remote_body}");
-        let status = clients.local.get(&resource, namespace, "missing").await.expect_err("there is no such object");
-        assert_eq!(json_of(&status), remote_body);
+        let status =
+            clients.in_process.get(&resource, namespace, "missing").await.expect_err("there is no such object");
+        assert_eq!(status_to_json(&status), remote_body);
     }
     let remote_body = clients.get(&unknown.path("")).await;
-    let status = clients.local.list(&unknown, &Selection::default()).await.expect_err("there is no such resource");
-    assert_eq!(json_of(&status), remote_body);
+    let status = clients.in_process.list(&unknown, &Selection::default()).await.expect_err("there is no such resource");
+    assert_eq!(status_to_json(&status), remote_body);
     let event = clients.subscribe(&unknown, "", 0).await.message().await.expect("open").expect("an event");
-    assert_eq!((event.r#type(), json_of_event(&event)), (Type::Error, remote_body));
+    assert_eq!((event.r#type(), event_object(&event)), (Type::Error, remote_body));
     clients.listener.end().await;
 }
 
@@ -191,27 +192,27 @@ async fn in_process_watches_match_http_and_grpc() {
     let clients = Clients::start().await;
     for (resource, collection) in [(config_maps(), CONFIG_MAPS), (crontabs(), CRONTABS), (events(), EVENTS)] {
         let selection = in_namespace("default");
-        let revision = clients.local.list(&resource, &selection).await.expect("a list").revision;
+        let revision = clients.in_process.list(&resource, &selection).await.expect("a list").revision;
         let path = format!("{}?watch=true&resourceVersion={revision}", resource.path("default"));
         let response = client(false).request(get(&clients.listener, &path)).await.expect("a response");
         let mut lines = Lines::new(response.into_body());
-        let mut watch = clients.local.watch(&resource, &selection, revision).await.expect("a watch");
+        let mut watch = clients.in_process.watch(&resource, &selection, revision).await.expect("a watch");
         let mut feed = clients.subscribe(&resource, "default", revision).await;
 
         let labels = json!({"metadata": {"labels": {"a": "b"}}});
         let patched = clients.test_server.call("PATCH", &format!("{collection}/a"), &labels).await;
         assert_eq!(patched.code, 200, "{}", patched.text());
         let line = lines.next().await.expect("an event");
-        let expected = without_type(line["object"].clone());
+        let expected = without_type_meta(line["object"].clone());
         assert_eq!((&line["type"], &expected["metadata"]["labels"]["a"]), (&json!("MODIFIED"), &json!("b")), "{line}");
         match watch.next().await {
-            Some(Ok(WatchEvent::Object(kind, object))) => {
-                assert_eq!((kind.as_str(), object.tree().expect("JSON")), ("MODIFIED", expected.clone()));
+            Some(Ok(WatchEvent::Object(event_type, object))) => {
+                assert_eq!((event_type.as_str(), object.tree().expect("JSON")), ("MODIFIED", expected.clone()));
             }
             other => panic!("expected a change, got {other:?}"),
         }
         let event = feed.message().await.expect("open").expect("an event");
-        assert_eq!((event.r#type(), json_of_event(&event)), (Type::Modified, expected));
+        assert_eq!((event.r#type(), event_object(&event)), (Type::Modified, expected));
     }
     clients.listener.end().await;
 }

@@ -15,7 +15,7 @@ fn config_maps() -> Resource {
 
 async fn next_event(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> String {
     match watch.next().await {
-        Some(Ok(WatchEvent::Object(kind, object))) => {
+        Some(Ok(WatchEvent::Object(event_type, object))) => {
             let tree = object.tree().expect("JSON");
             let resource_version = tree["metadata"]["resourceVersion"].as_str();
             assert_eq!(
@@ -23,7 +23,7 @@ async fn next_event(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) 
                 Some(object.revision.to_string().as_str()),
                 "the object's JSON has the revision of the event"
             );
-            format!("{} {}", kind.as_str(), object.metadata.name)
+            format!("{} {}", event_type.as_str(), object.metadata.name)
         }
         Some(Ok(WatchEvent::Bookmark(_))) => "BOOKMARK".into(),
         Some(Err(status)) => format!("{:?}", status.reason),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Returns a server that authorises with the Node authoriser, RBAC and then a webhook. Also returns the reviews that
 /// the webhook receives, and the clock of its cache.
-async fn with_webhook(
+async fn server_with_webhook(
     responder: impl Fn(&Value) -> Value + Send + Sync + 'static,
 ) -> (TestServer, ReceivedReviews, Arc<FixedClock>) {
     let (https_server, reviews) = HttpsServer::webhook(responder).await;
@@ -31,7 +31,7 @@ async fn with_webhook(
 
 #[tokio::test]
 async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
-    let (server, reviews, clock) = with_webhook(|spec| match spec["user"].as_str() {
+    let (server, reviews, clock) = server_with_webhook(|spec| match spec["user"].as_str() {
         Some("jane") => json!({"allowed": true, "reason": "she is jane"}),
         Some("eve") => json!({"allowed": false, "denied": true, "reason": "not on fridays"}),
         _ => json!({"allowed": false}),
@@ -74,7 +74,7 @@ async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
 
 #[tokio::test]
 async fn escalation_check_also_calls_the_webhook() {
-    let (server, _, _) = with_webhook(|spec| {
+    let (server, _, _) = server_with_webhook(|spec| {
         let verb = spec["resourceAttributes"]["verb"].as_str().unwrap_or_default();
         json!({"allowed": verb == "create" || (verb == "bind" && spec["user"] == "binder")})
     })
@@ -129,7 +129,7 @@ async fn failing_webhook_denies_or_defers_to_the_next_authoriser() {
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 /// Returns a server that sends the images of pods to this webhook for review.
-async fn with_image_policy(https_server: &HttpsServer, settings: Value) -> TestServer {
+async fn server_with_image_policy(https_server: &HttpsServer, settings: Value) -> TestServer {
     let mut config = json!({"kubeConfigFile": "unused"});
     config.as_object_mut().expect("an object").extend(settings.as_object().expect("an object").clone());
     let settings = parse_image_policy_settings(&json!({"imagePolicy": config})).expect("settings");
@@ -154,7 +154,7 @@ async fn image_policy_webhook_allows_and_denies_images() {
         if evil { json!({"allowed": false, "reason": "it is evil"}) } else { json!({"allowed": true}) }
     })
     .await;
-    let server = with_image_policy(&https_server, json!({})).await;
+    let server = server_with_image_policy(&https_server, json!({})).await;
     let mut good = pod("a", "good");
     good["spec"]["initContainers"] = json!([{"name": "i", "image": "first"}]);
     good["metadata"]["annotations"] = json!({"mycluster.image-policy.k8s.io/ticket": "1", "other": "2"});
@@ -186,7 +186,7 @@ async fn failing_image_policy_webhook_follows_the_default_allow_setting() {
     let (malformed, _) = HttpsServer::webhook(|_| json!({})).await;
     for https_server in [malformed, HttpsServer::silent().await] {
         let code = async |settings| {
-            with_image_policy(&https_server, settings).await.call("POST", PODS, &pod("a", "i")).await.code
+            server_with_image_policy(&https_server, settings).await.call("POST", PODS, &pod("a", "i")).await.code
         };
         assert_eq!(code(json!({})).await, 403, "{}", https_server.url);
         assert_eq!(code(json!({"defaultAllow": true})).await, 201, "{}", https_server.url);

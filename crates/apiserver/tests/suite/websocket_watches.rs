@@ -47,8 +47,8 @@ pub async fn open(
     (code, selected_protocol, Some(websocket::open(io, Role::Client).await))
 }
 
-fn token_protocol(text: &str) -> String {
-    format!("base64url.bearer.authorization.k8s.io.{}", URL_SAFE_NO_PAD.encode(text))
+fn token_protocol(token: &str) -> String {
+    format!("base64url.bearer.authorization.k8s.io.{}", URL_SAFE_NO_PAD.encode(token))
 }
 
 async fn next_event(socket: &mut WebSocketStream<TokioIo<Upgraded>>) -> (String, String) {
@@ -82,7 +82,7 @@ async fn a_watch_sends_each_event_as_a_message() {
 }
 
 #[tokio::test]
-async fn protobuf_events_are_binary_messages_without_a_length() {
+async fn protobuf_events_are_binary_messages_without_a_length_prefix() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
     let listener = serve(&server).await;

@@ -11,19 +11,19 @@ const SERVICES: &str = "/api/v1/namespaces/default/services";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 pub const JSON_PATCH: &str = "application/json-patch+json";
-const MERGE: &str = "application/merge-patch+json";
-const STRATEGIC: &str = "application/strategic-merge-patch+json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 pub const APPLY: &str = "application/apply-patch+yaml";
 
 /// Sends a patch of this media type.
-pub async fn patch(server: &TestServer, media: &str, path: &str, body: impl ToString) -> TestResponse {
-    patch_as(server, "admin", media, path, body).await
+pub async fn patch(server: &TestServer, media_type: &str, path: &str, body: impl ToString) -> TestResponse {
+    patch_as(server, "admin", media_type, path, body).await
 }
 
-async fn patch_as(server: &TestServer, user: &str, media: &str, path: &str, body: impl ToString) -> TestResponse {
+async fn patch_as(server: &TestServer, user: &str, media_type: &str, path: &str, body: impl ToString) -> TestResponse {
     let request = http::Request::patch(path)
         .header("authorization", format!("Bearer {user}"))
-        .header("content-type", media)
+        .header("content-type", media_type)
         .body(bytes::Bytes::from(body.to_string()));
     server.http(request.expect("a request")).await
 }
@@ -61,13 +61,13 @@ async fn apply_empties_lists_that_others_filled() {
             "/subjects",
         ),
     ];
-    for (kind, group, collection, mut filled, mut emptied, list_pointer) in cases {
+    for (kind, api_path, collection, mut filled, mut emptied, list_pointer) in cases {
         for body in [&mut filled, &mut emptied] {
             body["kind"] = kind.into();
-            body["apiVersion"] = group.trim_start_matches("/apis/").into();
+            body["apiVersion"] = api_path.trim_start_matches("/apis/").into();
             body["metadata"] = json!({"name": "c"});
         }
-        let collection = format!("{group}/{collection}");
+        let collection = format!("{api_path}/{collection}");
         let created = server.call("POST", &format!("{collection}?fieldManager=other"), &filled).await;
         assert_eq!(created.code, 201, "{kind}: {}", created.text());
         let path = format!("{collection}/c?fieldManager=me");
@@ -123,19 +123,19 @@ async fn request_body_must_name_the_object_that_it_changes() {
     create_config_maps(&server, &["m"]).await;
     server.call("POST", PODS, &objects::pod("p")).await;
     server.call("POST", DEPLOYMENTS, &objects::deployment("d", 3)).await;
-    let unnamed = "was undeterminable: name must be provided";
+    let missing_name_error = "was undeterminable: name must be provided";
     let cases = [
         ("POST", format!("{PODS}/p/eviction"), "name in URL does not match name in Eviction object"),
         ("POST", format!("{PODS}/p/binding"), "name in URL does not match name in Binding object"),
-        ("PUT", format!("{CONFIG_MAPS}/m"), unnamed),
-        ("PUT", format!("{PODS}/p"), unnamed),
-        ("PUT", format!("{PODS}/p/status"), unnamed),
-        ("PUT", format!("{PODS}/p/resize"), unnamed),
-        ("PUT", format!("{PODS}/p/ephemeralcontainers"), unnamed),
-        ("PUT", format!("{DEPLOYMENTS}/d/scale"), unnamed),
-        ("PUT", "/api/v1/namespaces/default/finalize".into(), unnamed),
-        ("PATCH", format!("{CONFIG_MAPS}/m"), unnamed),
-        ("PATCH", format!("{DEPLOYMENTS}/d/scale"), unnamed),
+        ("PUT", format!("{CONFIG_MAPS}/m"), missing_name_error),
+        ("PUT", format!("{PODS}/p"), missing_name_error),
+        ("PUT", format!("{PODS}/p/status"), missing_name_error),
+        ("PUT", format!("{PODS}/p/resize"), missing_name_error),
+        ("PUT", format!("{PODS}/p/ephemeralcontainers"), missing_name_error),
+        ("PUT", format!("{DEPLOYMENTS}/d/scale"), missing_name_error),
+        ("PUT", "/api/v1/namespaces/default/finalize".into(), missing_name_error),
+        ("PATCH", format!("{CONFIG_MAPS}/m"), missing_name_error),
+        ("PATCH", format!("{DEPLOYMENTS}/d/scale"), missing_name_error),
     ];
     let read_objects = async || {
         let objects = [format!("{CONFIG_MAPS}/m"), format!("{PODS}/p"), format!("{DEPLOYMENTS}/d")];
@@ -228,19 +228,23 @@ async fn duplicate_fields_in_a_patch_cause_a_warning_or_an_error() {
     let body = r#"{"data":{"a":"1","a":"2"}}"#;
     let operations = r#"[{"op":"add","path":"/data/a","value":"1","value":"2"}]"#;
     let cases = [
-        (MERGE, body, r#"duplicate field \"data.a\""#),
-        (STRATEGIC, body, r#"duplicate field \"data.a\""#),
+        (MERGE_PATCH, body, r#"duplicate field \"data.a\""#),
+        (STRATEGIC_PATCH, body, r#"duplicate field \"data.a\""#),
         (JSON_PATCH, operations, r#"json patch duplicate field \"[0].value\""#),
     ];
-    for (media, body, text) in cases {
-        let response = patch(&server, media, &format!("{CONFIG_MAPS}/m?fieldValidation=Strict"), body).await;
-        assert_eq!(code_and_reason(&response), "422 Invalid", "{media}: {}", response.text());
-        assert!(response.text().contains(&format!("strict decoding error: {text}")), "{media}: {}", response.text());
-        let warned = patch(&server, media, &format!("{CONFIG_MAPS}/m"), body).await;
-        assert_eq!((warned.code, &warned.json()["data"]["a"]), (200, &json!("2")), "{media}");
-        assert_eq!(warnings(&warned), [format!("299 - \"{text}\"")], "{media}");
-        let ignored = patch(&server, media, &format!("{CONFIG_MAPS}/m?fieldValidation=Ignore"), body).await;
-        assert_eq!((ignored.code, warnings(&ignored).len()), (200, 0), "{media}");
+    for (media_type, body, text) in cases {
+        let response = patch(&server, media_type, &format!("{CONFIG_MAPS}/m?fieldValidation=Strict"), body).await;
+        assert_eq!(code_and_reason(&response), "422 Invalid", "{media_type}: {}", response.text());
+        assert!(
+            response.text().contains(&format!("strict decoding error: {text}")),
+            "{media_type}: {}",
+            response.text()
+        );
+        let warned = patch(&server, media_type, &format!("{CONFIG_MAPS}/m"), body).await;
+        assert_eq!((warned.code, &warned.json()["data"]["a"]), (200, &json!("2")), "{media_type}");
+        assert_eq!(warnings(&warned), [format!("299 - \"{text}\"")], "{media_type}");
+        let ignored = patch(&server, media_type, &format!("{CONFIG_MAPS}/m?fieldValidation=Ignore"), body).await;
+        assert_eq!((ignored.code, warnings(&ignored).len()), (200, 0), "{media_type}");
     }
 }
 
@@ -254,9 +258,9 @@ async fn reviews_honour_field_validation() {
         let response = server.call("POST", &format!("{path}?fieldValidation={validation}"), &review).await;
         assert_eq!((response.code, warnings(&response).len()), expected, "{validation}: {}", response.text());
     }
-    let evict = json!({"metadata": {"name": "p"}, "bogus": 1});
+    let eviction = json!({"metadata": {"name": "p"}, "bogus": 1});
     server.call("POST", PODS, &objects::pod("p")).await;
-    assert_eq!(server.call("POST", &format!("{PODS}/p/eviction?fieldValidation=Strict"), &evict).await.code, 400);
+    assert_eq!(server.call("POST", &format!("{PODS}/p/eviction?fieldValidation=Strict"), &eviction).await.code, 400);
 }
 
 #[tokio::test]
@@ -320,9 +324,10 @@ async fn scale_body_is_validated_like_other_bodies() {
     let server = TestServer::start().await;
     server.call("POST", DEPLOYMENTS, &objects::deployment("d", 3)).await;
     let path = format!("{DEPLOYMENTS}/d/scale");
-    let wrong_type = patch(&server, MERGE, &path, r#"{"spec":{"replicas":"5"}}"#).await;
+    let wrong_type = patch(&server, MERGE_PATCH, &path, r#"{"spec":{"replicas":"5"}}"#).await;
     assert_eq!(code_and_reason(&wrong_type), "422 Invalid", "{}", wrong_type.text());
-    let unknown = patch(&server, MERGE, &format!("{path}?fieldValidation=Strict"), r#"{"spec":{"replica":5}}"#).await;
+    let unknown =
+        patch(&server, MERGE_PATCH, &format!("{path}?fieldValidation=Strict"), r#"{"spec":{"replica":5}}"#).await;
     assert_eq!(code_and_reason(&unknown), "422 Invalid", "{}", unknown.text());
     let wrong_uid = json!({"metadata": {"name": "d", "uid": "other"}, "spec": {"replicas": 1}});
     assert_eq!(code_and_reason(&server.call("PUT", &path, &wrong_uid).await), "409 Conflict");
@@ -332,7 +337,7 @@ async fn scale_body_is_validated_like_other_bodies() {
 }
 
 #[tokio::test]
-async fn json_patch_replaces_missing_labels() {
+async fn json_patch_can_replace_labels_that_do_not_exist() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["m"]).await;
     let operations = r#"[{"op":"replace","path":"/metadata/labels","value":{"x":"y"}}]"#;
@@ -357,7 +362,7 @@ async fn an_update_does_not_change_the_grace_period_of_a_deletion() {
 
 /// At most 100 field errors are reported, however many the patch contains.
 #[tokio::test]
-async fn field_errors_of_a_patch_are_limited() {
+async fn number_of_field_errors_for_a_patch_is_limited() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["m"]).await;
     let unknown: Vec<String> = (0..500).map(|i| format!("\"x{i}\":1")).collect();
@@ -372,18 +377,18 @@ async fn an_empty_list_of_managed_fields_ends_tracking() {
     let server = TestServer::start().await;
     let replacement = json!([{"op": "replace", "path": "/metadata/managedFields", "value": []}]);
     let cases = [
-        (MERGE, json!({"metadata": {"managedFields": []}})),
+        (MERGE_PATCH, json!({"metadata": {"managedFields": []}})),
         (JSON_PATCH, replacement),
         ("", json!({"metadata": {"name": "a", "managedFields": []}, "data": {"key": "x"}})),
     ];
     let path = format!("{CONFIG_MAPS}/a");
-    for (media, body) in cases {
+    for (media_type, body) in cases {
         create_config_maps(&server, &["a"]).await;
-        let response = match media {
+        let response = match media_type {
             "" => server.call("PUT", &path, &body).await,
-            _ => patch(&server, media, &path, &body).await,
+            _ => patch(&server, media_type, &path, &body).await,
         };
-        assert_eq!((response.code, response.json()["metadata"].get("managedFields")), (200, None), "{media}");
+        assert_eq!((response.code, response.json()["metadata"].get("managedFields")), (200, None), "{media_type}");
         assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
     }
 }
@@ -392,8 +397,8 @@ async fn an_empty_list_of_managed_fields_ends_tracking() {
 #[tokio::test]
 async fn an_object_that_is_too_large_loses_its_managed_fields() {
     let server = TestServer::start().await;
-    let map = |name: &str, keys: u32| {
-        let data: Value = (0..keys).map(|key| (format!("k{key:05}"), json!(""))).collect();
+    let map = |name: &str, key_count: u32| {
+        let data: Value = (0..key_count).map(|key| (format!("k{key:05}"), json!(""))).collect();
         json!({"metadata": {"name": name}, "data": data})
     };
     let small = server.call("POST", CONFIG_MAPS, &map("a", 10)).await.json();

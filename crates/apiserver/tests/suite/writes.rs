@@ -108,7 +108,7 @@ async fn a_generated_name_that_is_in_use_is_generated_again() {
 }
 
 #[tokio::test]
-async fn finalizers_hold_a_deletion_until_they_are_gone() {
+async fn finalizers_block_deletion_until_they_are_removed() {
     let server = TestServer::start().await;
     let mut body = objects::config_map("held", "1");
     body["metadata"]["finalizers"] = json!(["example.org/hold"]);
@@ -299,15 +299,15 @@ async fn collections_are_deleted_by_selector() {
 async fn services_allocate_and_release_addresses_and_ports() {
     let server = TestServer::start().await;
     let services = "/api/v1/namespaces/default/services";
-    let mut fixed = objects::service("fixed");
-    fixed["spec"]["clusterIP"] = json!("10.43.0.10");
-    let created = server.call("POST", services, &fixed).await;
+    let mut with_fixed_ip = objects::service("fixed");
+    with_fixed_ip["spec"]["clusterIP"] = json!("10.43.0.10");
+    let created = server.call("POST", services, &with_fixed_ip).await;
     assert_eq!(created.code, 201, "{}", created.text());
     assert_eq!(created.json()["spec"]["clusterIPs"], json!(["10.43.0.10"]));
-    fixed["metadata"]["name"] = json!("second");
-    assert_eq!(code_and_reason(&server.call("POST", services, &fixed).await), "422 Invalid");
+    with_fixed_ip["metadata"]["name"] = json!("second");
+    assert_eq!(code_and_reason(&server.call("POST", services, &with_fixed_ip).await), "422 Invalid");
     assert_eq!(server.call("DELETE", &format!("{services}/fixed"), &no_body()).await.code, 200);
-    assert_eq!(server.call("POST", services, &fixed).await.code, 201, "a deleted service releases its address");
+    assert_eq!(server.call("POST", services, &with_fixed_ip).await.code, 201, "a deleted service releases its address");
 
     let mut node_port = objects::service("open");
     node_port["spec"]["type"] = json!("NodePort");
@@ -315,9 +315,9 @@ async fn services_allocate_and_release_addresses_and_ports() {
     let port = node_port["spec"]["ports"][0]["nodePort"].as_i64().expect("a port");
     assert!((30_000..=32_767).contains(&port));
     assert!(node_port["spec"]["clusterIP"].as_str().is_some_and(|a| a.starts_with("10.43.")));
-    fixed["spec"]["clusterIP"] = json!("192.0.2.1");
-    fixed["metadata"]["name"] = json!("outside");
-    assert_eq!(code_and_reason(&server.call("POST", services, &fixed).await), "422 Invalid");
+    with_fixed_ip["spec"]["clusterIP"] = json!("192.0.2.1");
+    with_fixed_ip["metadata"]["name"] = json!("outside");
+    assert_eq!(code_and_reason(&server.call("POST", services, &with_fixed_ip).await), "422 Invalid");
 }
 
 #[tokio::test]
@@ -403,7 +403,7 @@ async fn apply_to_scale_takes_ownership_of_replicas() {
 }
 
 #[tokio::test]
-async fn a_put_creates_where_the_kind_allows_it() {
+async fn put_creates_an_object_if_the_kind_allows_it() {
     let server = TestServer::start().await;
     let path = "/apis/coordination.k8s.io/v1/namespaces/default/leases/l";
     let lease = json!({"metadata": {"name": "l"}, "spec": {"holderIdentity": "a"}});

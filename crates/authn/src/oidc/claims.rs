@@ -21,7 +21,7 @@ pub(super) fn check(
     if claims.get("iss").and_then(Value::as_str) != Some(issuer) {
         return Err("the token has the wrong issuer".into());
     }
-    let audiences = texts(claims.get("aud").unwrap_or(&Value::Null)).unwrap_or_default();
+    let audiences = as_string_list(claims.get("aud").unwrap_or(&Value::Null)).unwrap_or_default();
     if !audiences.iter().any(|a| accepted_audiences.contains(a)) {
         return Err(format!("the token has the wrong audience: {audiences:?}"));
     }
@@ -101,7 +101,7 @@ fn groups(
     }
     let groups = match claims.get(&mapping.claim) {
         None | Some(Value::Null) => Vec::new(),
-        Some(value) => texts(value).ok_or("the groups claim is neither a string nor a list of strings")?,
+        Some(value) => as_string_list(value).ok_or("the groups claim is neither a string nor a list of strings")?,
     };
     Ok(groups.into_iter().map(|group| format!("{}{group}", mapping.prefix())).collect())
 }
@@ -141,7 +141,7 @@ fn extra(
 }
 
 /// Returns a string or a list of strings as a list.
-fn texts(value: &Value) -> Option<Vec<String>> {
+fn as_string_list(value: &Value) -> Option<Vec<String>> {
     match value {
         Value::String(one) => Some(vec![one.clone()]),
         Value::Array(list) => list.iter().map(|v| v.as_str().map(str::to_owned)).collect(),

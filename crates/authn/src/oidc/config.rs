@@ -135,14 +135,14 @@ impl ClaimOrExpression {
         self.prefix.as_deref().unwrap_or_default()
     }
 
-    fn check(&self, field_path: &str, takes_prefix: bool) -> Result<(), String> {
+    fn check(&self, field_path: &str, requires_prefix: bool) -> Result<(), String> {
         match (self.claim.is_empty(), self.expression.is_empty(), &self.prefix) {
             (false, false, _) => Err(format!("{field_path}: claim and expression can't both be set")),
             (_, false, Some(_)) => Err(format!("{field_path}.prefix: may not be specified when expression is set")),
             (_, false, None) => {
                 check_expression(&compile_mapping(&self.expression), &format!("{field_path}.expression"))
             }
-            (false, _, None) if takes_prefix => Err(format!(
+            (false, _, None) if requires_prefix => Err(format!(
                 "{field_path}.prefix: is required when claim is set; \
                  it can be set to an empty string to disable prefixing"
             )),
@@ -226,7 +226,7 @@ impl JwtAuthenticator {
         let mut keys = BTreeSet::new();
         for (i, extra) in mappings.extra.iter().enumerate() {
             let field_path = format!("{field_path}.claimMappings.extra[{i}]");
-            check_key(&extra.key).map_err(|reason| format!("{field_path}.key: {reason}"))?;
+            check_extra_key(&extra.key).map_err(|reason| format!("{field_path}.key: {reason}"))?;
             if !keys.insert(extra.key.as_str()) {
                 return Err(format!("{field_path}.key: must be unique"));
             }
@@ -321,7 +321,7 @@ fn check_url(url: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn check_key(key: &str) -> Result<(), &'static str> {
+fn check_extra_key(key: &str) -> Result<(), &'static str> {
     let (domain, path) = key.split_once('/').ok_or("must be a domain-prefixed path such as example.com/key")?;
     let is_valid = |text: &str, punctuation: &str| {
         !text.is_empty()

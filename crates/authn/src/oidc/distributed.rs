@@ -71,8 +71,8 @@ impl DistributedClaims {
         if let Err(error) = &value {
             tracing::warn!(endpoint = source.endpoint, error, "cannot fetch the groups of a user");
         }
-        let seconds = if value.is_ok() { TTL } else { FAILURE_TTL };
-        self.values.insert(token.as_bytes(), value, now, seconds);
+        let ttl = if value.is_ok() { TTL } else { FAILURE_TTL };
+        self.values.insert(token.as_bytes(), value, now, ttl);
     }
 
     async fn resolve(&self, config: &JwtAuthenticator, source: &ClaimSource, now: i64) -> Result<Value, String> {

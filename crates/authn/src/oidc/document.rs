@@ -69,8 +69,9 @@ impl JsonObject for Fields {
         self.0.len()
     }
     fn field(&self, name: &str) -> Option<Json<'_>> {
-        let is_escaped = |field: &str| name.contains("__") && escape(field).is_some_and(|escaped| escaped == name);
-        let found = self.0.iter().find(|(field, _)| field == name || is_escaped(field));
+        let matches_when_escaped =
+            |field: &str| name.contains("__") && escape(field).is_some_and(|escaped| escaped == name);
+        let found = self.0.iter().find(|(field, _)| field == name || matches_when_escaped(field));
         found.map(|(_, value)| value.json())
     }
     fn fields(&self) -> Box<dyn Iterator<Item = (&str, Json<'_>)> + '_> {

@@ -99,7 +99,7 @@ impl Issuer {
     }
 
     async fn fetch_keys(&self) -> Result<Vec<Key>, String> {
-        let jwks = keys::jwks_uri(&self.client.get(&self.discovery_url).await?, &self.url)?;
-        keys::parse_jwks(&self.client.get(&jwks).await?)
+        let jwks_uri = keys::jwks_uri(&self.client.get(&self.discovery_url).await?, &self.url)?;
+        keys::parse_jwks(&self.client.get(&jwks_uri).await?)
     }
 }

@@ -137,7 +137,7 @@ fn parse_key(mut value: Value) -> Option<Key> {
     };
     let public = match &jwk.algorithm {
         AlgorithmParameters::EllipticCurve(ec) if ec.curve == EllipticCurve::P521 => {
-            PublicKey::P521([vec![4], coordinate(&ec.x)?, coordinate(&ec.y)?].concat())
+            PublicKey::P521([vec![4], decode_coordinate(&ec.x)?, decode_coordinate(&ec.y)?].concat())
         }
         _ => PublicKey::Supported(Box::new(DecodingKey::from_jwk(&jwk).ok()?)),
     };
@@ -146,7 +146,7 @@ fn parse_key(mut value: Value) -> Option<Key> {
 }
 
 /// Returns a coordinate, padded to its full length.
-fn coordinate(text: &str) -> Option<Vec<u8>> {
+fn decode_coordinate(text: &str) -> Option<Vec<u8>> {
     let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
     let missing = P521_COORDINATE_SIZE.checked_sub(bytes.len())?;
     Some([vec![0; missing], bytes].concat())

@@ -27,7 +27,7 @@ use serde_json::{Map, Value};
 use std::sync::Arc;
 
 /// Maximum length of a token in bytes.
-const MAX_LENGTH: usize = 16 * 1024;
+const MAX_TOKEN_LENGTH: usize = 16 * 1024;
 
 /// An issuer and the mapping of its tokens to users.
 struct Provider {
@@ -68,7 +68,7 @@ impl OidcAuthenticator {
     }
 
     fn provider<'s, 't>(&'s self, credentials: &Credentials<'t>) -> Option<(&'s Provider, &'t str)> {
-        let token = credentials.bearer.filter(|t| t.len() <= MAX_LENGTH && t.matches('.').count() == 2)?;
+        let token = credentials.bearer.filter(|t| t.len() <= MAX_TOKEN_LENGTH && t.matches('.').count() == 2)?;
         let issuer = unverified_issuer(token)?;
         Some((self.providers.iter().find(|p| p.issuer.url() == issuer)?, token))
     }
@@ -95,12 +95,12 @@ impl Provider {
 
     fn user(&self, token: &str, mut claims: Map<String, Value>, now: i64) -> Result<TokenOutcome, String> {
         claims::check(self.issuer.url(), &self.config.issuer.audiences, &claims, now)?;
-        let groups = &self.config.claim_mappings.groups.claim;
-        if let Some(source) = distributed::claim_source(&claims, groups)? {
+        let groups_claim = &self.config.claim_mappings.groups.claim;
+        if let Some(source) = distributed::claim_source(&claims, groups_claim)? {
             let Some(value) = self.distributed.value(token, now) else {
                 return Ok(TokenOutcome::MissingGroups(source));
             };
-            claims.insert(groups.to_owned(), value?);
+            claims.insert(groups_claim.to_owned(), value?);
         }
         claims::user(&self.config, &self.expressions, &claims).map(TokenOutcome::Authenticated)
     }

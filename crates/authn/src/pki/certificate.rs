@@ -43,7 +43,7 @@ pub(crate) fn sign(leaf: &Leaf<'_>, authority: &Authority, now: Timestamp) -> Re
     let requested_end = now.saturating_add(leaf.lifetime).map_err(|e| Error::malformed("lifetime", e))?;
     let not_after = requested_end.min(authority.not_after());
     let algorithm = signature_algorithm(authority)?;
-    let tbs = der::sequence(&[
+    let to_be_signed = der::sequence(&[
         &[0xa0, 3, der::INTEGER, 1, 2], // version 3
         &der::integer(&serial(leaf, now)),
         algorithm,
@@ -53,8 +53,8 @@ pub(crate) fn sign(leaf: &Leaf<'_>, authority: &Authority, now: Timestamp) -> Re
         leaf.public_key,
         &der::tlv(0xa3, &[&extensions(leaf, authority)]),
     ]);
-    let signature = authority.key().sign(&tbs).map_err(Error::key("signing a certificate"))?;
-    Ok(der::sequence(&[&tbs, algorithm, &der::bit_string(&signature)]))
+    let signature = authority.key().sign(&to_be_signed).map_err(Error::key("signing a certificate"))?;
+    Ok(der::sequence(&[&to_be_signed, algorithm, &der::bit_string(&signature)]))
 }
 
 /// Returns a serial number of 159 bits that differs for every key, subject and time.

@@ -16,7 +16,7 @@ pub(super) const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 3
 /// The lifetime of a server's own certificates. They are renewed at every start and after 80% of their lifetime.
 pub(super) const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 /// The file in a server's key directory that holds all keys.
-const FILE: &str = "keys.json";
+const KEYS_FILE: &str = "keys.json";
 
 /// The CAs (one for each purpose), the service account keys and the encryption keys.
 #[derive(Debug)]
@@ -146,7 +146,7 @@ impl ClusterKeys {
     pub fn save(&self, dir: &Path, envelope: Option<&Envelope>) -> Result<()> {
         let bundle = self.to_bundle()?;
         let text = envelope.map_or(Ok(bundle.clone()), |envelope| envelope.encrypt(&bundle))?;
-        write_private(&dir.join(FILE), text.as_bytes(), true)?;
+        write_private(&dir.join(KEYS_FILE), text.as_bytes(), true)?;
         for (name, ca) in self.authorities() {
             write_private(&dir.join(format!("{name}-ca.crt")), ca.certificate_pem().as_bytes(), true)?;
         }
@@ -158,7 +158,7 @@ impl ClusterKeys {
     /// # Errors
     /// If the file cannot be read or is malformed.
     pub fn load(dir: &Path) -> Result<Option<StoredKeys>> {
-        let file = dir.join(FILE);
+        let file = dir.join(KEYS_FILE);
         if !file.exists() {
             return Ok(None);
         }

@@ -125,9 +125,9 @@ fn check_node_subject(request: &CertificateRequest) -> Result<()> {
     }
 }
 
-fn check_usages(usages: &[String], needed: &str, allowed: &[&str]) -> Result<()> {
-    if !usages.iter().any(|u| u == needed) {
-        return reject(&format!("usages must include \"{needed}\""));
+fn check_usages(usages: &[String], required: &str, allowed: &[&str]) -> Result<()> {
+    if !usages.iter().any(|u| u == required) {
+        return reject(&format!("usages must include \"{required}\""));
     }
     match usages.iter().find(|u| !allowed.contains(&u.as_str())) {
         Some(other) => reject(&format!("usage \"{other}\" is not allowed by this signer")),

@@ -3,7 +3,7 @@
 use crate::error::{Error, Result};
 
 /// `1.3.6.1.5.5.7.3`, the parent of the standard key purposes.
-const KEY_PURPOSE: [u8; 7] = [0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03];
+const KEY_PURPOSE_PREFIX: [u8; 7] = [0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03];
 
 /// How a usage is encoded in a certificate: as a bit of keyUsage (counted from the most significant bit) or as an
 /// extended key usage.
@@ -72,7 +72,7 @@ impl Usages {
                 self.bits |= 0x8000 >> bit;
                 return;
             }
-            UsageEncoding::Purpose(number) => [&KEY_PURPOSE[..], &[number]].concat(),
+            UsageEncoding::Purpose(number) => [&KEY_PURPOSE_PREFIX[..], &[number]].concat(),
             UsageEncoding::Oid(oid) => oid.to_vec(),
         };
         if !self.purposes.contains(&purpose) {

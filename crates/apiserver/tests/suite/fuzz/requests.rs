@@ -18,7 +18,7 @@ const SHORT_RUN_REQUESTS: u64 = 1_500;
 const SHORT_RUN_CONNECTIONS: u64 = 60;
 
 const METHODS: &[&str] = &["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS", "BREW"];
-const MEDIA: &[&str] = &[
+const CONTENT_TYPES: &[&str] = &[
     "application/json",
     "application/yaml",
     "application/vnd.kubernetes.protobuf",
@@ -30,7 +30,7 @@ const MEDIA: &[&str] = &[
     "text/plain",
     "",
 ];
-const ACCEPT: &[&str] = &[
+const ACCEPT_HEADERS: &[&str] = &[
     "application/json",
     "application/yaml",
     "application/vnd.kubernetes.protobuf",
@@ -66,7 +66,7 @@ const PARAMETERS: &[(&str, &[&str])] = &[
 ];
 
 /// Returns the path of an object of this kind, or a variation of it.
-fn path(input: &Input, random: &mut Random) -> String {
+fn random_path(input: &Input, random: &mut Random) -> String {
     let (def, version) = (input.def, &random.choose(&input.def.served).version);
     let mut parts: Vec<String> = match def.group.as_str() {
         "" => vec!["api".into(), version.to_string()],
@@ -113,7 +113,7 @@ fn path(input: &Input, random: &mut Random) -> String {
 }
 
 /// Returns a body: an object, a patch of any type, options, or a fragment of one.
-fn payload(input: &Input, other: &Input, random: &mut Random) -> Vec<u8> {
+fn random_body(input: &Input, other: &Input, random: &mut Random) -> Vec<u8> {
     let mut tree = input.tree.clone();
     mutate::tree(&mut tree, &other.tree, random);
     let pointers = ["/metadata/labels", "/spec", "/data/key", "/metadata/name", "/-", "", "/spec/containers/0/image"];
@@ -191,14 +191,14 @@ async fn arbitrary_requests_get_a_valid_response() {
     while run.should_continue() {
         let (input, other) = (run.pick(), run.pick());
         let random = &mut run.random;
-        let (path, method) = (path(&input, random), *random.choose(METHODS));
-        let body = if matches!(method, "GET" | "HEAD") { Vec::new() } else { payload(&input, &other, random) };
+        let (path, method) = (random_path(&input, random), *random.choose(METHODS));
+        let body = if matches!(method, "GET" | "HEAD") { Vec::new() } else { random_body(&input, &other, random) };
         let request = http::Request::builder()
             .method(method)
             .uri(&path)
             .header("authorization", "Bearer admin")
-            .header("content-type", *random.choose(MEDIA))
-            .header("accept", *random.choose(ACCEPT))
+            .header("content-type", *random.choose(CONTENT_TYPES))
+            .header("accept", *random.choose(ACCEPT_HEADERS))
             .body(Full::new(Bytes::from(body.clone())));
         let Ok(request) = request else { continue };
         let description = format!("{method} {path} {:?}", request.headers());
@@ -229,7 +229,7 @@ async fn malformed_http_ends_only_its_connection() {
         let body = input.tree.to_string();
         let mut bytes = format!(
             "POST {} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer admin\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
-            path(&input, &mut run.random),
+            random_path(&input, &mut run.random),
             body.len()
         )
         .into_bytes();

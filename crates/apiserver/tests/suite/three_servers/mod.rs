@@ -116,19 +116,19 @@ impl TestCluster {
     }
 
     /// Sends a request with a body of this media type.
-    pub async fn request(&self, method: &str, path: &str, media: &str, body: impl Into<Bytes>) -> Reply {
-        self.exchange(method, path, &[("content-type", media)], body.into()).await
+    pub async fn request(&self, method: &str, path: &str, content_type: &str, body: impl Into<Bytes>) -> Reply {
+        self.send_and_read(method, path, &[("content-type", content_type)], body.into()).await
     }
 
-    async fn exchange(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Bytes) -> Reply {
-        let response = self.open(method, path, headers, body).await;
+    async fn send_and_read(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Bytes) -> Reply {
+        let response = self.send_to_next_server(method, path, headers, body).await;
         let (parts, body) = response.into_parts();
         let bytes = body.collect().await.expect("a body").to_bytes();
         let json = serde_json::from_slice(&bytes).unwrap_or_default();
         Reply { code: parts.status.as_u16(), headers: parts.headers, json }
     }
 
-    async fn open(
+    async fn send_to_next_server(
         &self,
         method: &str,
         path: &str,
@@ -151,12 +151,12 @@ impl TestCluster {
     }
     /// Sends a GET request with this Accept header.
     pub async fn get_as(&self, path: &str, accept: &str) -> Reply {
-        self.exchange("GET", path, &[("accept", accept)], Bytes::new()).await
+        self.send_and_read("GET", path, &[("accept", accept)], Bytes::new()).await
     }
     /// Sends a POST request with this Accept header.
     pub async fn post_as(&self, path: &str, accept: &str, body: &Value) -> Reply {
         let headers = [("accept", accept), ("content-type", "application/json")];
-        self.exchange("POST", path, &headers, body.to_string().into()).await
+        self.send_and_read("POST", path, &headers, body.to_string().into()).await
     }
     pub async fn post(&self, path: &str, body: &Value) -> Reply {
         self.request("POST", path, "application/json", body.to_string()).await
@@ -173,7 +173,7 @@ impl TestCluster {
     }
     /// Opens a watch.
     pub async fn watch(&self, path: &str) -> Lines {
-        let response = self.open("GET", path, &[], Bytes::new()).await;
+        let response = self.send_to_next_server("GET", path, &[], Bytes::new()).await;
         assert_eq!(response.status(), 200, "{path}");
         Lines::new(response.into_body())
     }
@@ -190,11 +190,11 @@ impl TestCluster {
     }
 
     /// Advances the clock, so that old revisions expire.
-    pub async fn advance_clock(&self, time: Duration) {
+    pub async fn advance_clock(&self, duration: Duration) {
         for server in &self.servers.test_servers {
             // A consistent list ensures that the caches contain all earlier writes.
             assert_eq!(server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200);
-            server.clock.advance(time);
+            server.clock.advance(duration);
         }
     }
 

@@ -35,12 +35,12 @@ async fn too_large_resource_version_is_reported_with_its_cause() {
     let newest = cluster.create_config_maps(&["a"]).await;
     let future_revision = newest + 1_000;
     // Each request waits three seconds, so they are sent concurrently, one to each server.
-    let (get, list) = (
+    let (get_path, list_path) = (
         format!("{CONFIG_MAPS}/a?resourceVersion={future_revision}"),
         format!("{CONFIG_MAPS}?resourceVersion={future_revision}"),
     );
-    let exact = format!("{list}&resourceVersionMatch=Exact");
-    let replies = tokio::join!(cluster.get(&get), cluster.get(&list), cluster.get(&exact));
+    let exact_list_path = format!("{list_path}&resourceVersionMatch=Exact");
+    let replies = tokio::join!(cluster.get(&get_path), cluster.get(&list_path), cluster.get(&exact_list_path));
     for reply in [replies.0, replies.1, replies.2] {
         assert_eq!(reply.code_and_reason(), "504 Timeout", "{}", reply.json);
         let text = format!("Timeout: Too large resource version: {future_revision}, current: ");
@@ -167,7 +167,7 @@ async fn pages_come_from_any_server_at_one_revision() {
 }
 
 #[tokio::test]
-async fn compacted_revision_is_expired_and_paging_continues_at_the_newest() {
+async fn continue_token_for_a_compacted_revision_expires_and_offers_a_new_token() {
     let cluster = TestCluster::start().await;
     let old = cluster.create_config_maps(&["a", "b", "c"]).await;
     let page = cluster.get(&format!("{CONFIG_MAPS}?limit=1")).await;

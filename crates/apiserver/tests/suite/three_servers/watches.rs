@@ -81,11 +81,11 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
         }
         for lines in &mut streams {
             let mut last = start_revision;
-            for (kind, revision) in &expected_events {
+            for (event_type, revision) in &expected_events {
                 let event = lines.next().await.expect("an event");
                 let event_revision: u64 =
                     event["object"]["metadata"]["resourceVersion"].as_str().expect("text").parse().expect("a number");
-                assert_eq!(event["type"], *kind);
+                assert_eq!(event["type"], *event_type);
                 assert!(event_revision > last && (*revision == 0 || event_revision == *revision), "{event}");
                 last = event_revision;
             }
@@ -113,8 +113,8 @@ async fn selector_turns_label_changes_into_added_and_deleted_events() {
         for _ in 0..5 {
             events.push(lines.next().await.expect("an event"));
         }
-        let kinds: Vec<&str> = events.iter().filter_map(|e| e["type"].as_str()).collect();
-        assert_eq!(kinds, ["ADDED", "MODIFIED", "DELETED", "ADDED", "DELETED"]);
+        let event_types: Vec<&str> = events.iter().filter_map(|e| e["type"].as_str()).collect();
+        assert_eq!(event_types, ["ADDED", "MODIFIED", "DELETED", "ADDED", "DELETED"]);
         assert_eq!(events[2]["object"]["metadata"]["labels"]["app"], "web", "the last matching state");
         assert_eq!(events[2]["object"]["metadata"]["resourceVersion"], unmatched_revision.to_string());
         cluster.end().await;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const PODS: &str = "/api/v1/namespaces/default/pods";
-const APPLY: &str = "application/apply-patch+yaml";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
 #[tokio::test]
 async fn writes_without_changes_are_skipped() {
@@ -16,9 +16,13 @@ async fn writes_without_changes_are_skipped() {
         let mut lines = cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={revision}")).await;
         let stored = cluster.get(&path).await.json;
         assert_eq!(cluster.put(&path, &stored).await.revision(), revision);
-        let mut bare = stored.clone();
-        bare["metadata"] = json!({"name": "a"});
-        assert_eq!(cluster.put(&path, &bare).await.revision(), revision, "system metadata need not be sent");
+        let mut without_system_metadata = stored.clone();
+        without_system_metadata["metadata"] = json!({"name": "a"});
+        assert_eq!(
+            cluster.put(&path, &without_system_metadata).await.revision(),
+            revision,
+            "system metadata need not be sent"
+        );
         assert_eq!(cluster.merge(&path, &json!({"data": {"key": "x"}})).await.revision(), revision);
         assert_eq!(cluster.merge(&path, &json!({})).await.revision(), revision);
         let patch = r#"[{"op":"replace","path":"/data/key","value":"x"}]"#;
@@ -27,9 +31,9 @@ async fn writes_without_changes_are_skipped() {
             cluster.request("PATCH", &path, "application/strategic-merge-patch+json", r#"{"data":{"key":"x"}}"#).await;
         assert_eq!(strategic.revision(), revision);
         let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {key: x}}";
-        let applied = cluster.request("PATCH", &format!("{path}?fieldManager=me"), APPLY, apply).await.revision();
+        let applied = cluster.request("PATCH", &format!("{path}?fieldManager=me"), APPLY_PATCH, apply).await.revision();
         assert!(applied > revision, "an apply adds a field manager");
-        let again = cluster.request("PATCH", &format!("{path}?fieldManager=me"), APPLY, apply).await;
+        let again = cluster.request("PATCH", &format!("{path}?fieldManager=me"), APPLY_PATCH, apply).await;
         assert_eq!(again.revision(), applied, "the same apply again is a no-op");
         let changed = cluster.merge(&path, &json!({"data": {"key": "y"}})).await.revision();
         for expected in [applied, changed] {
@@ -54,9 +58,9 @@ async fn stale_update_conflicts_and_unconditional_update_does_not() {
             assert_eq!(response.message(), text);
         }
         assert_eq!(cluster.put(&path, &objects::config_map("a", "4")).await.code, 200);
-        let mut other = objects::config_map("a", "5");
-        other["metadata"]["uid"] = "other".into();
-        let response = cluster.put(&path, &other).await;
+        let mut wrong_uid = objects::config_map("a", "5");
+        wrong_uid["metadata"]["uid"] = "other".into();
+        let response = cluster.put(&path, &wrong_uid).await;
         assert_eq!(response.code_and_reason(), "409 Conflict");
         assert!(response.message().contains("Precondition failed: UID in precondition: other, UID in object meta: "));
         let mut with_revision = objects::config_map("b", "1");
@@ -124,7 +128,10 @@ async fn dry_run_returns_the_result_and_stores_nothing() {
         assert_eq!(cluster.merge(&dry_run_path, &json!({"data": {"key": "3"}})).await.json["data"]["key"], "3");
         let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: new}, data: {key: x}}";
         assert_eq!(
-            cluster.request("PATCH", &format!("{CONFIG_MAPS}/new?dryRun=All&fieldManager=me"), APPLY, apply).await.code,
+            cluster
+                .request("PATCH", &format!("{CONFIG_MAPS}/new?dryRun=All&fieldManager=me"), APPLY_PATCH, apply)
+                .await
+                .code,
             201
         );
         assert_eq!(cluster.delete(&dry_run_path, &no_body()).await.code, 200);
@@ -186,11 +193,11 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
     assert_eq!(patch.code_and_reason(), "422 Invalid");
     assert_eq!(patch.json["details"]["causes"][0]["field"], "patch");
     let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: quiet}, dta: {}}";
-    let applied = cluster.request("PATCH", &format!("{path}&fieldManager=me"), APPLY, apply).await;
+    let applied = cluster.request("PATCH", &format!("{path}&fieldManager=me"), APPLY_PATCH, apply).await;
     assert_eq!(applied.code, 500);
     assert!(applied.message().ends_with(".dta: field not declared in schema"), "{}", applied.message());
     let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: quiet}, data: {a: one, a: two}}";
-    let applied = cluster.request("PATCH", &format!("{path}&fieldManager=me"), APPLY, apply).await;
+    let applied = cluster.request("PATCH", &format!("{path}&fieldManager=me"), APPLY_PATCH, apply).await;
     assert_eq!(applied.code_and_reason(), "400 BadRequest");
     assert!(applied.message().contains("error strict decoding"), "{}", applied.message());
     assert_eq!(
