@@ -1,4 +1,5 @@
-//! Tests that unauthenticated connections are closed, and that a token cannot authenticate a server.
+//! Tests that idle unauthenticated connections are closed, and that a bearer token is not enough to act as one of the
+//! cluster's servers.
 
 use kybern_api::attributes::UserInfo;
 use kybern_api::certificates::SERVERS;
@@ -41,13 +42,13 @@ async fn idle_unauthenticated_connections_are_closed() {
         let mut stream = TcpStream::connect(address).await.expect("connected");
         stream.write_all(&client_bytes).await.expect("sent");
         let mut received = Vec::new();
-        // A reset also ends the connection.
+        // Only a timeout is a failure: a read error means that the server reset the connection, which also ends it.
         let end = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut received)).await;
         assert!(end.is_ok(), "{description}: still open");
     }
 }
 
-/// Authenticates every request as a member of the servers' group, like an external issuer that can assign any group.
+/// Authenticates every request as a member of `kybern:servers`, as an external token issuer could.
 struct TrustingAuthenticator;
 
 impl Authenticator for TrustingAuthenticator {

@@ -35,7 +35,7 @@ pub struct Authentication {
     pub authenticator: Arc<UnionAuthenticator>,
     /// Authenticates client certificates. Its CAs can be replaced.
     pub x509: Arc<X509Authenticator>,
-    /// Authenticates service account tokens, also for TokenReview.
+    /// Authenticates service account tokens, both in requests and in TokenReviews.
     pub tokens: Arc<ServiceAccountAuthenticator>,
     /// Issues service account tokens and publishes their keys.
     pub issuer: Arc<Issuer>,
@@ -73,7 +73,7 @@ impl Authentication {
     }
 }
 
-/// An authenticator that is also used outside the union.
+/// Wraps an `Arc`, so that an authenticator can be a member of the union and also be used on its own.
 struct Shared<A>(Arc<A>);
 
 impl<A: Authenticator> Authenticator for Shared<A> {

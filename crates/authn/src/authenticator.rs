@@ -15,8 +15,8 @@ pub struct Credentials<'a> {
     pub chain: &'a [Vec<u8>],
     /// The bearer token.
     pub bearer: Option<&'a str>,
-    /// The audiences for which a token must be valid (TokenReview), or empty for this API server. Tokens
-    /// without audiences are only valid for the API server.
+    /// The audiences that a TokenReview asks for, or empty to require this API server's audiences. Tokens without
+    /// audiences are only valid for the API server.
     pub audiences: &'a [String],
     /// The URL path of the request, or an empty string. It is needed because anonymous requests are only allowed for
     /// health checks.
@@ -32,10 +32,10 @@ pub enum AuthOutcome {
     Authenticated(UserInfo),
     /// The request has no credentials for this authenticator.
     NoOpinion,
-    /// The credentials are invalid. The text is for the log, not for the client.
+    /// The credentials are invalid. The string gives the reason, which is for the log and not for the client.
     Rejected(String),
-    /// An object to which the credentials refer (a token's pod, service account or Secret) does not exist. It
-    /// may have been created on another server a moment ago, so the caller may retry with newer objects.
+    /// An object to which the credentials refer (a token's pod, service account or Secret) does not exist. It may have
+    /// been created on another server a moment ago, so the caller may retry once its caches are up to date.
     NotFound(String),
     /// The result needs an external call: run [`Authenticator::resolve_pending`], then call
     /// [`Authenticator::authenticate`] once more.
@@ -48,7 +48,7 @@ impl AuthOutcome {
     }
 }
 
-/// Authenticates requests. Synchronous: keys and objects are in memory.
+/// Authenticates requests. `authenticate` is synchronous, because the keys and objects that it needs are in memory.
 pub trait Authenticator: Send + Sync {
     /// Returns the result for these credentials.
     fn authenticate(&self, credentials: &Credentials<'_>, objects: &dyn Lister) -> AuthOutcome;
@@ -58,10 +58,12 @@ pub trait Authenticator: Send + Sync {
     }
 }
 
-/// Calls its members in order until one of them authenticates the user, and adds the user to [`AUTHENTICATED`].
+/// Tries a list of authenticators (its members) in order until one of them authenticates the user, and then adds the
+/// user to the group [`AUTHENTICATED`].
 ///
-/// Invalid credentials do not end the search, because a valid token may come with another cluster's certificate. If no
-/// member accepts the credentials, the request is rejected, even if an anonymous request would be allowed.
+/// A rejection by one member does not stop the others from being tried, because a client may send a valid token
+/// together with a certificate from another cluster. If no member accepts the credentials, the request is rejected,
+/// even if an anonymous request would be allowed.
 pub struct UnionAuthenticator {
     members: Vec<Box<dyn Authenticator>>,
     fallback: Box<dyn Authenticator>,

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 pub const NAMESPACE: &str = "kube-system";
 /// The type of these Secrets.
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// Prefix of the Secrets' names. The token's id follows.
+/// Prefix of the Secrets' names. It is followed by the token's ID.
 pub const SECRET_PREFIX: &str = "bootstrap-token-";
 pub(crate) const ID_LENGTH: usize = 6;
 pub(crate) const SECRET_LENGTH: usize = 16;
@@ -38,7 +38,7 @@ impl Authenticator for BootstrapTokenAuthenticator {
     }
 }
 
-/// Signs a text with a token. Returns a detached signature: a JWS (HS256) without its payload.
+/// Signs `text` with the bootstrap token `id.secret`. Returns a detached signature: a JWS (HS256) without its payload.
 pub fn detached_signature(id: &str, secret: &str, text: &str) -> String {
     let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     let header = encode(serde_json::json!({ "alg": "HS256", "kid": id }).to_string().as_bytes());
@@ -47,7 +47,7 @@ pub fn detached_signature(id: &str, secret: &str, text: &str) -> String {
     format!("{header}..{}", encode(tag.as_ref()))
 }
 
-/// Returns the id and the secret of a well-formed token.
+/// Returns the ID and the secret of a token, or `None` if the token is malformed.
 pub(crate) fn split(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.split_once('.')?;
     let is_alphanumeric = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
@@ -78,7 +78,7 @@ fn verify_against_secret(object: &Object, id: &str, secret: &str, now: i64) -> R
         return Err("its Secret has the wrong type or token ID");
     }
     let stored_secret = view.decoded_value("token-secret").unwrap_or_default();
-    // Compares in constant time. The lengths are public.
+    // Compares in constant time. Timing may reveal the lengths, but they are not secret.
     aws_lc_rs::constant_time::verify_slices_are_equal(stored_secret.as_bytes(), secret.as_bytes())
         .map_err(|_| "wrong secret")?;
     if let Some(text) = view.decoded_value("expiration") {

@@ -1,4 +1,4 @@
-//! Errors of operations on keys, certificates and tokens.
+//! Errors from operations on keys, certificates and tokens.
 
 use std::path::PathBuf;
 
@@ -44,7 +44,7 @@ pub enum Error {
         /// Description of the error.
         reason: String,
     },
-    /// The signer rejected the request.
+    /// A certificate request, a token request or a rotation step is not allowed.
     #[error("{0}")]
     Refused(String),
     /// A service account token cannot be signed.
@@ -53,7 +53,7 @@ pub enum Error {
     /// The TLS configuration is invalid.
     #[error("cannot set up TLS")]
     Tls(#[source] rustls::Error),
-    /// A sealed value cannot be decrypted with any key in the key ring.
+    /// An encrypted (sealed) value cannot be decrypted with any key in the key ring.
     #[error("cannot open a sealed value: {0}")]
     Unseal(&'static str),
 }

@@ -41,7 +41,7 @@ pub struct KubernetesClaim {
     /// The Secret to which the token is bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<BoundRef>,
-    /// The node of the pod, or the node to which the token is bound.
+    /// The node that the pod runs on, or the node to which the token is bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<BoundRef>,
 }
@@ -57,7 +57,7 @@ pub struct Claims {
     pub iat: i64,
     /// Issuer.
     pub iss: String,
-    /// The token's id.
+    /// The token's ID.
     #[serde(default)]
     pub jti: String,
     /// The objects to which the token is bound.
@@ -114,7 +114,7 @@ pub struct IssuedToken {
     pub token: String,
     /// The expiration time.
     pub expires: Timestamp,
-    /// The token's id for the audit log (`authentication.kubernetes.io/issued-credential-id: JTI=ID`).
+    /// The token's ID for the audit log (`authentication.kubernetes.io/issued-credential-id: JTI=ID`).
     pub id: String,
 }
 
@@ -133,7 +133,7 @@ struct TokenKey {
 }
 
 impl TokenKey {
-    /// Loads PKCS #8 PEM: ECDSA P-256 (ES256) or RSA (RS256).
+    /// Loads a private key from PKCS #8 PEM. It must be ECDSA P-256 (ES256) or RSA (RS256).
     fn load(pem: &str) -> Result<Self> {
         let pair = KeyPair::from_pem(pem).map_err(Error::key("service-account tokens"))?;
         let (algorithm, signing) = if pair.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256 {
@@ -201,7 +201,7 @@ impl Issuer {
     pub fn url(&self) -> &str {
         &self.url
     }
-    /// Returns the audiences of a token for the API server.
+    /// Returns the audiences that identify the API server.
     pub fn audiences(&self) -> &[String] {
         &self.audiences
     }
@@ -219,7 +219,7 @@ impl Issuer {
         self.sign(&TokenSpec { lifetime, ..spec.clone() }, ids, now)
     }
 
-    /// Returns a signed token for a Secret. It is valid until the Secret or the service account is deleted.
+    /// Returns a signed token to be stored in a Secret. It is valid until the Secret or the service account is deleted.
     ///
     /// # Errors
     /// If signing fails, or the claim is not bound to a Secret.
@@ -256,7 +256,7 @@ impl Issuer {
         Ok(IssuedToken { token, expires, id: claims.jti })
     }
 
-    /// Returns the JWKS document of `/openid/v1/jwks`.
+    /// Returns the JWKS document that is served at `/openid/v1/jwks`.
     ///
     /// # Errors
     /// If a key cannot be represented as a JWK.
@@ -265,7 +265,7 @@ impl Issuer {
         Ok(serde_json::json!({ "keys": keys }))
     }
 
-    /// Returns the discovery document of `/.well-known/openid-configuration`.
+    /// Returns the discovery document that is served at `/.well-known/openid-configuration`.
     pub fn discovery(&self, jwks_uri: &str) -> serde_json::Value {
         let mut algorithms: Vec<String> = self.keys.iter().map(|k| format!("{:?}", k.algorithm)).collect();
         algorithms.sort();

@@ -1,8 +1,8 @@
 //! Tokens for joining the cluster: `K10<hash of the server CA>::<id>.<secret>`.
 //!
-//! The part after `::` is a bootstrap token. Its Secret contains the role as a group, so that an agent's token cannot
-//! fetch the keys of a server. The joining machine uses the hash to verify the first server that it connects to (see
-//! [`crate::tls::pinned_client`]).
+//! The part after `::` is a bootstrap token. The token's Secret records the machine's role (server or agent) as a
+//! group, so that an agent's token cannot be used to fetch the cluster's keys. The joining machine uses the hash to
+//! verify the first server that it connects to (see [`crate::tls::pinned_client`]).
 
 use crate::bootstrap_token::{BOOTSTRAP_GROUP, ID_LENGTH, NAMESPACE, SECRET_LENGTH, SECRET_PREFIX, SECRET_TYPE, split};
 use crate::error::{Error, Result};
@@ -29,7 +29,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Returns the group of machines that join with this role.
+    /// Returns the user group for machines that join with this role.
     pub fn group(self) -> &'static str {
         match self {
             Self::Server => "system:bootstrappers:kybern:servers",
@@ -61,8 +61,8 @@ impl JoinToken {
         Ok(Self { ca_hash: hash(server_ca), id: random_text(ID_LENGTH)?, secret: random_text(SECRET_LENGTH)? })
     }
 
-    /// Parses a token for the cluster with this server CA (DER). Accepts a full token or just `ID.SECRET`, because the
-    /// hash of the CA is unknown before the cluster exists.
+    /// Parses a token for the cluster with this server CA (DER). Accepts a full token or just `ID.SECRET`, because a
+    /// token that is chosen before the cluster exists cannot contain the hash of the CA.
     ///
     /// # Errors
     /// If the text has neither form.
@@ -79,7 +79,7 @@ impl JoinToken {
         Ok(Self { ca_hash: hash(server_ca), id: id.to_owned(), secret: secret.to_owned() })
     }
 
-    /// Returns the token's public id.
+    /// Returns the token's public ID.
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -89,7 +89,7 @@ impl JoinToken {
         format!("{}.{}", self.id, self.secret)
     }
 
-    /// Returns the Secret that makes the token valid. It never expires if `expires` is `None`.
+    /// Returns the Secret that makes the token valid. The token never expires if `expires` is `None`.
     pub fn to_secret(&self, role: Role, expires: Option<Timestamp>, description: &str) -> serde_json::Value {
         let mut data = serde_json::Map::new();
         let mut put = |key: &str, value: &str| {

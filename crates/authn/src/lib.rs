@@ -6,7 +6,7 @@
 //!
 //! Entry points:
 //! - [`Authentication`]: the API server's authentication, created from [`pki::ClusterKeys`].
-//! - [`Authenticator`]: the trait of all authenticators.
+//! - [`Authenticator`]: the trait that all authenticators implement.
 //! - [`issuer::Issuer`]: issues service account tokens (TokenRequest, JWKS).
 //! - [`pki`]: CAs, certificates and certificate requests.
 //! - [`join`]: tokens for joining the cluster.
@@ -17,7 +17,7 @@
 //! - A cached result is never used after the certificate or token has expired, the trusted CAs or keys have changed, or
 //!   an object that the token is bound to is gone.
 //! - The `Debug` output of a type contains no secrets.
-//! - The caller provides the time.
+//! - The caller passes in the current time.
 
 mod anonymous;
 mod authentication;

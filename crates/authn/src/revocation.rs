@@ -1,5 +1,5 @@
-//! Revocation of client certificates. A leaked certificate is valid until it expires, so its fingerprint can be
-//! added to a ConfigMap that every server checks for every request.
+//! Revocation of client certificates. A leaked certificate would otherwise be valid until it expires. To revoke it, an
+//! administrator adds its fingerprint to a ConfigMap that every server checks for every request.
 
 use arc_swap::ArcSwap;
 use kybern_api::environment::Lister;
@@ -30,7 +30,7 @@ struct ConfigMapView {
 }
 
 impl RevocationList {
-    /// Returns the reason for the revocation of a certificate, if it was revoked.
+    /// Returns the reason why a certificate was revoked, or `None` if it was not.
     pub(crate) fn reason(&self, fingerprint: &str, objects: &dyn Lister) -> Option<String> {
         let list = objects.get("", "configmaps", NAMESPACE, CONFIG_MAP)?;
         let mut parsed = self.0.load_full();

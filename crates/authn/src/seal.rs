@@ -1,7 +1,7 @@
-//! Encryption of Secrets at rest: AES-256-GCM with a ring of keys.
+//! Encryption of Secrets at rest ("sealing"): AES-256-GCM with a ring of keys.
 //!
 //! Format of an encrypted value: format byte, key ID (4 bytes), nonce (12 bytes), ciphertext and tag. The context (the
-//! object's key in the store) is authenticated, so a value cannot be moved to another object.
+//! path under which the object is stored) is authenticated too, so a value cannot be moved to another object.
 
 use crate::error::{Error, Result};
 use crate::pki::RotationPhase;
@@ -10,7 +10,7 @@ use aws_lc_rs::rand;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// First byte of an encrypted value. A plain object starts with `{`.
+/// First byte of an encrypted value. An unencrypted object starts with `{`.
 const FORMAT_BYTE: u8 = 0x01;
 const HEADER_LEN: usize = 1 + 4 + NONCE_LEN;
 
@@ -68,7 +68,8 @@ impl KeyRing {
         }
     }
 
-    /// Adds a new key for decryption only. It must not be used for encryption until all servers have it.
+    /// Returns the ring with a new key added for decryption only. That key must not be used for encryption until all
+    /// servers have it.
     ///
     /// # Errors
     /// If the random number generator fails.
@@ -78,15 +79,15 @@ impl KeyRing {
         Ok(Self { keys: self.keys.iter().cloned().chain([new]).collect() })
     }
 
-    /// Switches encryption to the newest key. Values that were encrypted with older keys stay readable until those keys
-    /// are removed.
+    /// Returns the ring with encryption switched to the newest key. Values that were encrypted with older keys stay
+    /// readable until those keys are removed.
     pub fn switched(&self) -> Self {
         let mut keys = self.keys.clone();
         keys.sort_by_key(|k| std::cmp::Reverse(k.id));
         Self { keys }
     }
 
-    /// Removes all keys except the first. All values must have been re-encrypted with that key.
+    /// Returns the ring with only its first key. All values must have been re-encrypted with that key.
     pub fn without_old(&self) -> Self {
         Self { keys: self.keys.iter().take(1).cloned().collect() }
     }
@@ -136,7 +137,7 @@ impl KeyRing {
         Ok(body)
     }
 
-    /// Returns the ring as JSON. It is secret.
+    /// Returns the ring as JSON. The result contains the keys and must be kept secret.
     ///
     /// # Errors
     /// Never in practice, but the serialiser returns a result.

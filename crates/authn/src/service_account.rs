@@ -1,7 +1,7 @@
 //! Authentication with service account tokens: JWTs that are only valid while the objects that they are bound to exist.
 //!
-//! The signature of a token is verified once and cached. Its times, audiences and bound objects are checked for
-//! every request.
+//! A token's signature is verified once, and the result is cached. Its validity period, audiences and bound objects are
+//! checked for every request.
 
 use crate::authenticator::{AuthOutcome, Authenticator, Credentials};
 use crate::error::Result;
@@ -31,7 +31,8 @@ const EXTRA_PREFIX: &str = "authentication.kubernetes.io/";
 /// Authenticates tokens from [`Issuer`].
 pub struct ServiceAccountAuthenticator {
     keys: ArcSwap<Keys>,
-    /// Keyed by the token's SHA-256, so that the map contains no usable token.
+    /// The tokens whose signatures have been verified. Keyed by the token's SHA-256, so that the map contains no usable
+    /// token.
     verified: RwLock<HashMap<[u8; 32], VerifiedToken>>,
 }
 
@@ -53,7 +54,7 @@ struct VerifiedToken {
 pub struct TokenIdentity {
     /// The user.
     pub user: UserInfo,
-    /// The requested audiences that the token has.
+    /// The requested audiences for which the token is valid.
     pub audiences: Vec<String>,
 }
 
@@ -95,10 +96,10 @@ impl ServiceAccountAuthenticator {
         Ok(())
     }
 
-    /// Checks a token as for a TokenReview. If `audiences` is empty, the API server's audiences are used.
+    /// Checks a token, as a TokenReview does. If `audiences` is empty, the API server's audiences are used.
     ///
     /// # Errors
-    /// The reason why the token is rejected.
+    /// If the token is rejected. The error says why.
     pub fn review(
         &self,
         token: &str,
@@ -237,9 +238,9 @@ fn check_claims(
     Ok(TokenIdentity { user: user(claims), audiences })
 }
 
-/// Checks that the bound object exists, has the same UID, and was not deleted more than `DELETION_GRACE` ago. A
-/// different UID counts as not found, because a stale cache may still hold the previous object with that name. Legacy
-/// tokens lack the UID of their Secret.
+/// Checks that the bound object exists, has the UID in `reference`, and was not deleted more than `DELETION_GRACE` ago.
+/// A different UID counts as not found, because a stale cache may still hold the previous object with that name. Legacy
+/// tokens do not record the UID of their Secret, so they match any Secret with the right name.
 fn check_bound_object(
     objects: &dyn Lister,
     resource: &str,

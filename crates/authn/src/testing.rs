@@ -3,7 +3,7 @@
 use kybern_api::environment::Lister;
 use kybern_api::object::Object;
 
-/// A lister without objects.
+/// A lister that has no objects.
 pub(crate) struct NoObjects;
 
 impl Lister for NoObjects {

@@ -23,7 +23,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }
 
-/// A certificate and its key that can be replaced while connections are open.
+/// A certificate and its key. Both can be replaced while connections are open.
 #[derive(Debug)]
 pub struct Identity(ArcSwap<CertifiedKey>);
 
@@ -111,7 +111,7 @@ impl ClientCertVerifier for PossessionVerifier {
     }
 }
 
-/// Returns the configuration of the API port: HTTP/2 and HTTP/1.1, with optional client certificates.
+/// Returns the server configuration for the API port: HTTP/2 and HTTP/1.1, with optional client certificates.
 ///
 /// # Errors
 /// If the provider does not support a protocol version.
@@ -233,8 +233,8 @@ impl ClientCertVerifier for TrustStore {
     }
 }
 
-/// Returns the server configuration of the peer port, which requires certificates signed by the peer CA. Sessions are
-/// not resumed: a resumed session would rely on a CA that may no longer be trusted.
+/// Returns the server configuration for the port that Raft peers connect to, which requires certificates signed by the
+/// peer CA. Sessions are not resumed: a resumed session would rely on a CA that may no longer be trusted.
 ///
 /// # Errors
 /// If the provider does not support a protocol version.
@@ -251,7 +251,7 @@ pub fn peer_server(identity: Arc<Identity>, trust: Arc<TrustStore>) -> Result<Se
 }
 
 /// Returns a client configuration that trusts the CAs in `trust` and presents an optional `identity`. The caller sets
-/// ALPN for its protocol. Sessions are not resumed, as in [`peer_server`].
+/// ALPN for its protocol. Sessions are not resumed, for the reason given at [`peer_server`].
 ///
 /// # Errors
 /// If the provider does not support a protocol version.

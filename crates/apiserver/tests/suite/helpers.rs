@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 /// The collection that most tests use.
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Creates config maps with these names.
+/// Creates ConfigMaps with these names.
 pub async fn create_config_maps(server: &TestServer, names: &[&str]) {
     for name in names {
         let response = server.call("POST", CONFIG_MAPS, &kybern_testkit::objects::config_map(name, "x")).await;
@@ -35,7 +35,7 @@ pub fn no_body() -> Value {
     json!(null)
 }
 
-/// Repeats `check` until it returns `Ok`, and panics after about 30 seconds.
+/// Repeats `check` until it returns `Ok`. Panics if that takes more than about 30 seconds.
 pub async fn wait_until<T>(description: &str, mut check: impl AsyncFnMut() -> Result<T, Value>) -> T {
     let mut last = Value::Null;
     for _ in 0..1_500 {

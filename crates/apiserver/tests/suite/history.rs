@@ -17,7 +17,7 @@ async fn set_value(server: &TestServer, name: &str, value: &str) {
     assert_eq!(response.code, 200, "{}", response.text());
 }
 
-/// Returns the type and the value of each state.
+/// Returns the event type and the value of `data.key` for each state, such as `MODIFIED 2`.
 fn states(history: &Value) -> Vec<String> {
     let items = history["items"].as_array().expect("a list").iter();
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();

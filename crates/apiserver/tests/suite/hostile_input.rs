@@ -45,7 +45,7 @@ fn controller_revision(data: &str) -> String {
     format!(r#"{{"metadata":{{"name":"r"}},"revision":1,"data":{data}}}"#)
 }
 
-/// Returns YAML with nine anchors, each of which refers to the previous one nine times.
+/// Returns YAML with nine anchors. Each one after the first refers to the previous one nine times.
 fn alias_bomb() -> String {
     let mut text = "a0: &a0 [x]\n".to_owned();
     for level in 1..9 {
@@ -55,21 +55,21 @@ fn alias_bomb() -> String {
     format!("metadata: {{name: x}}\ndata:\n  {}", text.replace('\n', "\n  "))
 }
 
-/// Returns 100,000 different items followed by `invalid_item`, which the server rejects.
+/// Returns 100,000 different items followed by `invalid_item`, which makes the server reject the request.
 fn many_items(item: impl Fn(usize) -> String, invalid_item: &str) -> String {
     let mut items: Vec<String> = (0..100_000).map(item).collect();
     items.push(invalid_item.to_owned());
     items.join(",")
 }
 
-/// Returns an apply configuration of a deployment whose container has many variables.
+/// Returns an apply configuration for a Deployment whose container has many environment variables.
 fn deployment_with_many_variables() -> String {
     let env = many_items(|i| format!(r#"{{"name":"E{i}"}}"#), r#"{"name":"="}"#);
     let spec = format!(r#"{{"containers":[{{"name":"main","env":[{env}]}}]}}"#);
     format!(r#"{{"apiVersion":"apps/v1","kind":"Deployment","spec":{{"template":{{"spec":{spec}}}}}}}"#)
 }
 
-/// Returns a patch in which every operation increases the depth of an object.
+/// Returns a JSON patch that nests the value at `path` deeper and deeper.
 fn deepening_patch(path: &str) -> String {
     let mut ops = vec![json!({"op": "add", "path": format!("{path}/n"), "value": {}})];
     for _ in 0..3_000 {
@@ -84,7 +84,7 @@ fn many_operations(count: usize) -> String {
     Value::from(vec![json!({"op": "test", "path": "/data/key", "value": "x"}); count]).to_string()
 }
 
-/// Returns a patch that copies a value of 1 KiB 4,000 times.
+/// Returns a JSON patch that makes 4,000 copies of a 1 KiB value.
 fn copying_patch() -> String {
     let mut ops = vec![json!({"op": "add", "path": "/data/c0", "value": "x".repeat(1024)})];
     for i in 0..4_000 {

@@ -46,8 +46,8 @@ impl HttpsServer {
         Self::start(|_, _| (HANG_UP, String::new())).await
     }
 
-    /// Starts a webhook that responds to every review with the status that `responder` derives from its spec. Also
-    /// returns the specs that it receives.
+    /// Starts a webhook that responds to every review with the status that `responder` derives from the review's spec.
+    /// Also returns a record of the specs that the webhook receives.
     pub async fn webhook(responder: impl Fn(&Value) -> Value + Send + Sync + 'static) -> (Self, ReceivedReviews) {
         let reviews = ReceivedReviews::default();
         let recorder = reviews.clone();
@@ -66,12 +66,12 @@ impl HttpsServer {
     }
 }
 
-/// The reviews that a webhook has received.
+/// The specs of the reviews that a webhook has received.
 #[derive(Clone, Default)]
 pub struct ReceivedReviews(Arc<Mutex<Vec<Value>>>);
 
 impl ReceivedReviews {
-    /// Returns the reviews received since the last call.
+    /// Returns the specs received since the last call.
     pub fn take(&self) -> Vec<Value> {
         std::mem::take(&mut *self.0.lock())
     }

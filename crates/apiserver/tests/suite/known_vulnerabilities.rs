@@ -21,8 +21,8 @@ async fn server_with_rules_for_jane(rules: Value) -> TestServer {
     server
 }
 
-/// CVE-2019-11247: permissions in a namespace gave access to cluster-scoped objects, through a path that named
-/// both.
+/// CVE-2019-11247: permissions in a namespace gave access to cluster-scoped objects, through a path that named both the
+/// namespace and the object.
 #[tokio::test]
 async fn cluster_scoped_objects_are_not_reached_through_a_namespace() {
     let everything = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]);
@@ -121,7 +121,7 @@ async fn ephemeral_containers_are_admitted_like_the_pod() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(10), until_enforced).await.expect("the label is honoured");
+    tokio::time::timeout(std::time::Duration::from_secs(10), until_enforced).await.expect("the label is enforced");
     let debugger = |privileged: bool| {
         let context = json!({"privileged": privileged});
         let debugger =
@@ -165,7 +165,8 @@ async fn node_updates_are_compared_with_the_stored_object() {
     assert_eq!(server.call_as(node, "PATCH", path, &patch).await.code, 403);
 }
 
-/// CVE-2020-8554: a Service could intercept traffic to any address through `externalIPs`. They are denied by default.
+/// CVE-2020-8554: a Service could intercept traffic to any address through `externalIPs`. By default, Services that set
+/// this field are rejected.
 #[tokio::test]
 async fn services_cannot_take_external_addresses() {
     let server = TestServer::start().await;
@@ -178,8 +179,8 @@ async fn services_cannot_take_external_addresses() {
     assert_eq!(server.call("PATCH", &format!("{services}/s"), &patch).await.code, 403);
 }
 
-/// CVE-2021-25737: endpoints could contain a node's local addresses. The tests of the default roles cover who may write
-/// endpoints (CVE-2021-25740).
+/// CVE-2021-25737: endpoints could contain a node's local addresses. The tests for the default RBAC roles cover who may
+/// write endpoints (CVE-2021-25740).
 #[tokio::test]
 async fn endpoints_cannot_contain_node_local_addresses() {
     let server = TestServer::start().await;

@@ -1,4 +1,4 @@
-//! Connections that stall or send too much: each is closed, and none delays other clients.
+//! Tests connections that stall or send too much: each is closed, and none delays other clients.
 
 use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::sockets::{TestListener, serve};
@@ -83,7 +83,7 @@ async fn oversized_headers_are_rejected() {
 
 #[tokio::test]
 async fn unread_list_response_is_not_buffered_in_the_connection() {
-    // At 1 MB each, this is more data than the kernel buffers for a slow client.
+    // At 1 MB per ConfigMap, this is more data than the kernel buffers for a slow client.
     const CONFIG_MAP_COUNT: usize = 8;
     let test_server = TestServer::start().await;
     for i in 0..CONFIG_MAP_COUNT {
@@ -103,14 +103,14 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     let request = format!("GET {CONFIG_MAPS} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer admin\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sent");
     stream.read_exact(&mut [0; 1024]).await.expect("the start of the response");
-    // Waits long enough for the server to serialise the whole list, if it ignored backpressure.
+    // Waits as long as the server would need to serialise the whole list if it ignored backpressure.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(reference_count() > before, "the last object must not have been serialised yet");
     drop(stream);
     listener.end().await;
 }
 
-/// Starts a TLS server; returns its address and a connector for clients.
+/// Starts a TLS server. Returns its address, a connector for clients, and a token that stops the server.
 async fn serve_tls() -> (SocketAddr, TlsConnector, CancellationToken) {
     #[expect(clippy::disallowed_methods, reason = "rustls also checks certificates against the system clock")]
     let now = jiff::Timestamp::now();

@@ -1,4 +1,4 @@
-//! Tests mutations, reinvocation and failure policies of MutatingAdmissionPolicies.
+//! Tests MutatingAdmissionPolicies: their mutations, reinvocation and failure policies.
 
 use crate::custom_resources::{CRONTABS, crontab, server_with_crontabs};
 use crate::helpers::{CONFIG_MAPS, no_body};
@@ -16,7 +16,8 @@ async fn post(server: &TestServer, resource: &str, name: &str, spec: Value) -> T
         .await
 }
 
-/// Returns a policy that matches creates and updates of a resource. The fields of `extra` override the defaults.
+/// Returns the spec of a policy that matches requests to create or update a resource. The fields of `extra` override
+/// the defaults.
 fn policy((group, resource): (&str, &str), mutations: Value, extra: Value) -> Value {
     let rule = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": [group], "apiVersions": ["v1"], "resources": [resource]});
     let mut spec =
@@ -35,7 +36,7 @@ fn json_patch(expression: &str) -> Value {
     json!({"patchType": "JSONPatch", "jsonPatch": {"expression": expression}})
 }
 
-/// Creates a policy and the binding `NAME-binding`.
+/// Creates the policy `name` and a binding called `{name}-binding`. `binding_fields` are added to the binding's spec.
 async fn create_bound_policy(server: &TestServer, name: &str, spec: Value, binding_fields: Value) {
     let created = post(server, "mutatingadmissionpolicies", name, spec).await;
     assert_eq!(created.code, 201, "{}", created.text());
@@ -57,7 +58,7 @@ async fn apply_configuration_is_merged_by_the_schema_and_defaulted() {
     let expression = "Object{metadata: Object.metadata{annotations: {'scaled': 'yes'}}, spec: Object.spec{replicas: 1337, \
                       template: Object.spec.template{spec: Object.spec.template.spec{initContainers: \
                       [Object.spec.template.spec.initContainers{name: 'first', image: 'first'}]}}}}";
-    // The second mutation sees the defaults of the container that the first has added.
+    // The second mutation sees the defaults of the container that the first mutation added.
     let second_expression = "[JSONPatch{op: 'add', path: '/metadata/annotations/pull', \
                   value: object.spec.template.spec.initContainers[0].imagePullPolicy}]";
     let mutations = json!([apply_configuration(expression), json_patch(second_expression)]);

@@ -15,13 +15,13 @@ use std::sync::Arc;
 /// The issuer's responses, by path.
 pub type Pages = Arc<Mutex<BTreeMap<String, (u16, String)>>>;
 
-/// An issuer with its key.
+/// An OIDC issuer for tests, with its signing key.
 pub struct Issuer {
-    /// The issuer's address.
+    /// The issuer's URL.
     pub url: String,
     /// The documents that it publishes.
     pub pages: Pages,
-    pem: String,
+    key_pem: String,
     ca: String,
 }
 
@@ -33,7 +33,7 @@ impl Issuer {
         let server =
             HttpsServer::start(move |path, _| served_pages.lock().get(path).cloned().unwrap_or((404, String::new())));
         let HttpsServer { url, ca } = server.await;
-        let issuer = Self { url, pages, pem: new_key_pem().expect("a key"), ca };
+        let issuer = Self { url, pages, key_pem: new_key_pem().expect("a key"), ca };
         issuer.publish();
         issuer
     }
@@ -52,10 +52,10 @@ impl Issuer {
     }
 
     fn key(&self) -> EncodingKey {
-        EncodingKey::from_ec_pem(self.pem.as_bytes()).expect("a key")
+        EncodingKey::from_ec_pem(self.key_pem.as_bytes()).expect("a key")
     }
 
-    /// Returns the claims of a token that is valid for an hour of the test server's time.
+    /// Returns the claims of a token that expires one hour after the test server's start time.
     pub fn claims(&self, subject: &str) -> Value {
         let now = START.parse::<jiff::Timestamp>().expect("a time").as_second();
         json!({"iss": self.url, "aud": "kybern", "sub": subject, "groups": ["devs"], "exp": now + 3600})

@@ -1,4 +1,4 @@
-//! Request and response bodies in Kubernetes' protobuf encoding.
+//! Tests request and response bodies in Kubernetes' protobuf encoding.
 
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ fn request(method: &str, path: &str, header: (&str, &str), body: Vec<u8>) -> htt
     request.header(header.0, header.1).body(body.into()).expect("a request")
 }
 
-fn map(name: &str) -> Value {
+fn typed_config_map(name: &str) -> Value {
     let mut map = objects::config_map(name, "1");
     (map["kind"], map["apiVersion"]) = (json!("ConfigMap"), json!("v1"));
     map
@@ -30,7 +30,8 @@ fn decode(kind: &str, bytes: &[u8]) -> Value {
     decode_as(kind, ("v1", kind), bytes)
 }
 
-/// Decodes a message with the schema of a core definition, but expects the given version and kind in its envelope.
+/// Decodes a message with the schema of the core/v1 type `definition`, but expects the given API version and kind in
+/// the message's envelope.
 fn decode_as(definition: &str, (version, kind): (&str, &str), bytes: &[u8]) -> Value {
     let definition = format!("io.k8s.api.core.v1.{definition}");
     let expected = ExpectedType { definition: &definition, api_version: Some(version), kind };
@@ -43,7 +44,7 @@ async fn protobuf_bodies_are_read_like_json() {
     let send = async |method: &str, path: &str, body: Vec<u8>| {
         server.http(request(method, path, ("content-type", codec::PROTOBUF), body)).await
     };
-    let map = map("a");
+    let map = typed_config_map("a");
     let created = send("POST", CONFIG_MAPS, encode(&map)).await;
     assert_eq!((created.code, &created.json()["data"]), (201, &map["data"]), "{}", created.text());
     assert_eq!(
@@ -123,7 +124,7 @@ async fn watch_events_are_length_prefixed_frames() {
     assert!(frame.starts_with(b"\x0a\x05ADDED"));
 }
 
-/// The kubectl commands that use typed clients, all of which send protobuf.
+/// The kubectl commands that use typed clients, all of which send protobuf. `_` stands for a space within an argument.
 const TYPED_COMMANDS: &[&str] = &[
     "create namespace made",
     "create deployment web --image=x --replicas=2 --port=80",
@@ -158,7 +159,7 @@ impl Authenticator for Administrator {
     }
 }
 
-/// Tests real kubectl against a server.
+/// Runs the real kubectl binary against a server.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs kubectl on the machine"]
 async fn kubectl_commands_that_send_protobuf_succeed() {

@@ -112,7 +112,7 @@ async fn new_quota_counts_existing_objects_and_raised_quota_admits_more() {
 async fn status_write_corrects_counters_that_missed_objects() {
     let server = TestServer::start().await;
     create_quota(&server, "q", json!({"hard": {"pods": "2"}})).await;
-    // A server without the plugin writes without charging the quota.
+    // A server without the ResourceQuota plugin writes without charging the quota.
     let without_quota =
         Builder::default().store(server.store.clone()).without_plugins(&["ServiceAccount", "ResourceQuota"]);
     let without_quota = without_quota.empty().start().await;

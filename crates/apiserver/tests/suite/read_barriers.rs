@@ -1,4 +1,5 @@
-//! Tests which requests cause a read barrier, and how the server responds while it cannot complete one.
+//! Tests which requests cause a read barrier (a wait until the local store has caught up with the leader), and how the
+//! server responds while it cannot complete one.
 
 use crate::helpers::{CONFIG_MAPS, create_config_maps, no_body};
 use crate::write_rules::{APPLY, JSON_PATCH, patch};
@@ -25,7 +26,7 @@ struct CountingStore {
     store: Arc<dyn Store>,
     barriers: AtomicUsize,
     caught_up: watch::Sender<bool>,
-    /// A stale view that reads return until the next barrier or write.
+    /// A stale view. If set, reads use it until the next barrier or write.
     stale_view: Mutex<Option<Arc<dyn View>>>,
 }
 
@@ -110,8 +111,8 @@ async fn unauthenticated_clients_share_read_barriers() {
     }
     assert_eq!(store.barriers.load(Ordering::Relaxed), before, "invalid tokens cause no barrier");
 
-    // An unknown bootstrap token may have been created a moment ago, so it is looked up again, with a shared
-    // barrier.
+    // An unknown bootstrap token may have been created a moment ago, so the server looks it up again after a barrier.
+    // Concurrent requests share that barrier.
     let requests = (0..200).map(|i| {
         let server = server.clone();
         tokio::spawn(async move { status_for_token(&server, &format!("abcdef.{i:016}")).await })
@@ -243,8 +244,8 @@ async fn only_health_checks_are_answered_before_the_store_has_caught_up() {
     assert!(ready.text().contains("[-]etcd failed") && ready.text().contains("[-]informer-sync failed"));
     assert_eq!(server.call("GET", "/livez", &no_body()).await.code, 200);
     assert_eq!(start.elapsed(), Duration::ZERO, "health checks do not wait");
-    // Even requests that accept any resource version fail, because the state may be older than the one served before a
-    // restart.
+    // Even requests that accept any resource version fail, because the store's state may be older than what the server
+    // returned before it restarted.
     for path in ["/api/v1/configmaps?resourceVersion=0", "/api/v1/namespaces", "/version"] {
         assert_eq!(server.call("GET", path, &no_body()).await.code, 500, "{path}");
     }
@@ -294,7 +295,7 @@ async fn components_are_unhealthy_without_a_quorum() {
     assert_eq!(healthy_count().await, 0);
 }
 
-/// An error would make the client retry a write that has already been committed.
+/// Responding with an error would make the client retry a write that has already been committed.
 #[tokio::test(start_paused = true)]
 async fn committed_crd_is_reported_as_created_despite_lost_quorum() {
     let store = CountingStore::new(true);

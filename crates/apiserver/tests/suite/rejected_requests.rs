@@ -1,5 +1,5 @@
-//! Tests malformed and forbidden requests over real sockets. More cases are in `statuses` (requests), `hostile_input`
-//! (bodies), `limits` (connections) and `known_vulnerabilities` (names).
+//! Tests malformed and forbidden requests over real sockets. More cases are in `error_statuses` (requests),
+//! `hostile_input` (bodies), `limits` (connections) and `known_vulnerabilities` (names).
 
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use crate::hostile_input::send;
@@ -18,7 +18,8 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 /// The time limit for a response, generous enough for a busy machine.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Description, method, path, media type, body, expected code and reason, and a part of the expected message.
+/// A test case: description, method, path, content type, body, expected code and reason, and part of the expected
+/// message.
 type Case<'a> = (&'a str, &'a str, String, &'a str, String, &'a str, &'a str);
 
 async fn assert_rejected(listener: &TestListener, cases: &[Case<'_>]) {
@@ -95,7 +96,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "Duplicate value: \"c\"",
         ),
         (
-            "10,000 variables without names",
+            "10,000 environment variables without names",
             "POST",
             pods_path(),
             JSON,

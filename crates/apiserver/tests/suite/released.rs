@@ -11,7 +11,7 @@ const ROUTES: &str = include_str!("../../../kybern/src/released/routes.txt");
 const RESOURCES: &str = include_str!("../../../kybern/src/released/resources.txt");
 const METRICS: &str = include_str!("../../../kybern/src/released/metrics.txt");
 
-/// Returns the entries that `list` marks as served by a standalone API server.
+/// Returns the entries of `list` that are marked `served`, which means that an API server serves them on its own.
 fn served_entries(list: &str) -> impl Iterator<Item = &str> {
     list.lines().filter_map(|line| line.strip_suffix(" served"))
 }

@@ -28,7 +28,7 @@ async fn post(client: &Arc<dyn Transport>, resource: Resource, location: (&str, 
     serde_json::from_slice(&bytes).expect("JSON")
 }
 
-/// Returns a token of the service account `web` for `audiences`.
+/// Returns a token for the service account `web` that is valid for `audiences`.
 async fn token(client: &Arc<dyn Transport>, audiences: &Value) -> String {
     let resource = Resource::new("", "v1", "serviceaccounts");
     let body = json!({"spec": {"audiences": audiences}});

@@ -40,7 +40,7 @@ pub async fn serve(server: &TestServer) -> TestListener {
     serve_with(server, None).await
 }
 
-/// Serves a test server on its own port.
+/// Serves a test server on its own port, with TLS if `tls` is set.
 pub async fn serve_with(test_server: &TestServer, tls: Option<Arc<rustls::ServerConfig>>) -> TestListener {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -65,7 +65,7 @@ pub async fn send_request(
     TestResponse { code: parts.status.as_u16(), headers: parts.headers, bytes }
 }
 
-/// Returns an HTTP client.
+/// Returns an HTTP client. It uses HTTP/2 if `use_http2` is true, and HTTP/1.1 otherwise.
 pub fn client(use_http2: bool) -> Client<HttpConnector, Empty<Bytes>> {
     Client::builder(TokioExecutor::new()).http2_only(use_http2).build_http()
 }
@@ -103,7 +103,7 @@ impl Lines {
         Self(body, Vec::new())
     }
 
-    /// Returns the next line; None at the end of the stream.
+    /// Returns the next line as JSON, or `None` at the end of the stream.
     pub async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(at) = self.1.iter().position(|b| *b == b'\n') {
@@ -249,7 +249,7 @@ async fn deleted_system_objects_are_restored() {
     };
     for path in &paths {
         let first = wait_for_uid(path, "").await;
-        // System priority classes cannot be deleted. The other objects can, and must then be recreated.
+        // System priority classes cannot be deleted. The other objects can, and the server must then recreate them.
         if server.call("DELETE", path, &Value::Null).await.code == 200 {
             wait_for_uid(path, &first).await;
         }

@@ -55,8 +55,8 @@ async fn new_objects_have_a_status() {
     }
 }
 
-/// Go's types drop these zero values, so the server drops them too. Otherwise, an update by a Go client would count as
-/// a change.
+/// Go clients omit zero values such as `hostNetwork: false`, so the server drops them too. Otherwise, an update by a Go
+/// client would count as a change.
 #[tokio::test]
 async fn update_does_not_change_a_spec_created_with_zero_values() {
     let server = TestServer::start().await;

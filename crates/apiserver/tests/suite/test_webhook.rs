@@ -1,4 +1,5 @@
-//! Admission webhooks for tests, which use real TLS and record their reviews, and helpers to configure them.
+//! Admission webhooks for tests, and helpers to configure them. The webhooks use real TLS and record the reviews that
+//! they receive.
 
 use crate::https_server::{HANG_UP, HttpsServer};
 use base64::Engine as _;
@@ -11,8 +12,8 @@ use std::sync::Arc;
 /// The API path under which webhook configurations and admission policies are served.
 pub const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
 
-/// Returns a webhook `NAME.example.com` at the path `/NAME` that reviews writes of ConfigMaps. The fields of `extra`
-/// override the defaults.
+/// Returns the configuration of a webhook that reviews writes to ConfigMaps. It is called `{name}.example.com` and
+/// served at the path `/{name}`. The fields of `extra` override the defaults.
 pub fn hook(https_server: &HttpsServer, name: &str, extra: Value) -> Value {
     let mut hook = json!({
         "name": format!("{name}.example.com"), "sideEffects": "None", "admissionReviewVersions": ["v1"],
@@ -30,14 +31,15 @@ pub async fn configure(server: &TestServer, kind: &str, hooks: Vec<Value>) {
     configure_as(server, kind, "test", hooks).await;
 }
 
-/// Creates a configuration with this name.
+/// Creates a webhook configuration with this name. `kind` is `Mutating` or `Validating`.
 pub async fn configure_as(server: &TestServer, kind: &str, name: &str, hooks: Vec<Value>) {
     let (path, body) = configuration(kind, name, hooks);
     let created = server.call("POST", &path, &body).await;
     assert_eq!(created.code, 201, "{}", created.text());
 }
 
-/// Returns the collection path for configurations of `kind`, and a configuration with this name.
+/// Returns the collection path for webhook configurations of `kind` (`Mutating` or `Validating`), and a configuration
+/// with this name.
 pub fn configuration(kind: &str, name: &str, hooks: Vec<Value>) -> (String, Value) {
     let body = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": format!("{kind}WebhookConfiguration"),
         "metadata": {"name": name}, "webhooks": hooks});
@@ -50,7 +52,7 @@ pub enum Reply {
     Allow,
     /// Denies the request with a message.
     Deny(&'static str),
-    /// Changes the object by a JSON patch.
+    /// Changes the object with a JSON patch.
     Patch(Value),
     /// Responds with status 500.
     Fail,

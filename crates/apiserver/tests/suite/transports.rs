@@ -1,4 +1,5 @@
-//! Tests that HTTP requests, the gRPC calls and watches of node agents, and in-process requests give the same results.
+//! Tests that three transports give the same results: HTTP, gRPC (the calls and watch feeds that node agents use) and
+//! in-process requests.
 
 use crate::custom_resources::{CRONTABS, crontab, server_with_crontabs};
 use crate::helpers::CONFIG_MAPS;
@@ -18,7 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 
 const EVENTS: &str = "/api/v1/namespaces/default/events";
 
-/// A server and its three kinds of clients.
+/// A server, and the means to reach it over HTTP, over gRPC and in-process.
 struct Clients {
     test_server: TestServer,
     listener: TestListener,
@@ -54,7 +55,7 @@ fn in_namespace(namespace: &str) -> Selection {
     Selection { namespace: namespace.into(), ..Selection::default() }
 }
 
-/// Removes `kind` and `apiVersion`, which objects in feeds and in-process responses do not have.
+/// Removes `kind` and `apiVersion`, because gRPC watch feeds and in-process responses omit them.
 fn without_type_meta(mut object: Value) -> Value {
     let members = object.as_object_mut().expect("an object");
     members.remove("kind");
@@ -71,7 +72,7 @@ fn event_object(event: &FeedEvent) -> Value {
 }
 
 impl Clients {
-    /// Starts a server with an object `a` of each stored kind.
+    /// Starts a server that has a ConfigMap, a CronTab and an Event, each called `a`.
     async fn start() -> Self {
         let server = server_with_crontabs().await;
         let event = json!({"metadata": {"name": "a"}, "reason": "Test", "count": 1,
@@ -92,14 +93,14 @@ impl Clients {
         Self { test_server: server, listener, grpc, in_process }
     }
 
-    /// Sends a GET request over HTTP and over gRPC, and returns the response, which must be the same.
+    /// Sends a GET request over HTTP and over gRPC, checks that both responses are the same, and returns the body.
     async fn get(&self, path: &str) -> Value {
         let request = http::Request::get(path).header("authorization", "Bearer admin");
         let http_response = send_request(&self.listener, request, "").await;
         let call = CallRequest { method: "GET".into(), path: path.into(), ..CallRequest::default() };
         let grpc_response = self.grpc.clone().call(with_admin_token(call)).await.expect("a response").into_inner();
         let normalized = |mut body: Value| {
-            // The server itself writes objects, so two lists have different revisions.
+            // The server itself writes objects, so two lists may have different revisions.
             if body.get("items").is_some() {
                 body["metadata"].take();
             }
@@ -111,7 +112,7 @@ impl Clients {
         body
     }
 
-    /// Subscribes to a resource as node agents do. Revision 0 begins with the existing objects.
+    /// Subscribes to a resource as node agents do. If `revision` is 0, the feed begins with the existing objects.
     async fn subscribe(&self, resource: &Resource, namespace: &str, revision: u64) -> Streaming<FeedEvent> {
         let subscribe = Subscribe {
             id: 1,

@@ -86,7 +86,7 @@ async fn bookmarks_report_the_revision_of_an_idle_watch() {
     let client = server.admin();
     let list = client.list(&config_maps(), &Selection::default()).await.expect("a list");
     let mut watch = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
-    // A write of another kind increases the revision.
+    // A write to another kind increases the revision.
     let newer_revision =
         server.call("POST", "/api/v1/namespaces", &kybern_testkit::objects::namespace("elsewhere")).await.json();
     let newer_revision: u64 =

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Returns a server that authorises with the Node authoriser, RBAC and then a webhook. Also returns the reviews that
-/// the webhook receives, and the clock of its cache.
+/// the webhook receives, and the clock that controls when its cached decisions expire.
 async fn server_with_webhook(
     responder: impl Fn(&Value) -> Value + Send + Sync + 'static,
 ) -> (TestServer, ReceivedReviews, Arc<FixedClock>) {
@@ -53,7 +53,7 @@ async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
     assert_eq!(
         (get("bob", CONFIG_MAPS).await.code, reviews.take().len()),
         (403, 1),
-        "the repeated check uses the cache"
+        "a denied request is checked twice, but the second check uses the cache"
     );
 
     get("jane", &format!("{CONFIG_MAPS}?fieldSelector=metadata.name!%3Da&labelSelector=app+in+(x,y),!old")).await;

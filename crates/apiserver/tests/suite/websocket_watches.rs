@@ -1,4 +1,4 @@
-//! Tests watches for browsers: over WebSocket, with the token in a subprotocol.
+//! Tests watches as browsers use them: over WebSocket, with the token in a subprotocol.
 
 use crate::helpers::{CONFIG_MAPS, create_config_maps};
 use crate::sockets::{TestListener, serve};

@@ -175,7 +175,8 @@ async fn paths_below_a_subresource_are_refused() {
     );
 }
 
-/// Permission to update objects must not be enough to create them with a PUT or an apply to an unused name.
+/// Permission to update objects must not be enough to create one by sending a PUT or an apply for a name that does not
+/// exist yet.
 #[tokio::test]
 async fn create_by_put_or_apply_needs_create_permission() {
     let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
@@ -393,7 +394,7 @@ async fn an_empty_list_of_managed_fields_ends_tracking() {
     }
 }
 
-/// Kubernetes also stores such an object without its managed fields instead of rejecting it.
+/// Like Kubernetes, the server drops the managed fields if they make an object too large, instead of rejecting it.
 #[tokio::test]
 async fn an_object_that_is_too_large_loses_its_managed_fields() {
     let server = TestServer::start().await;

@@ -59,7 +59,7 @@ async fn generate_name_appends_five_characters() {
     assert!(name.starts_with("web-") && name.len() == 9, "{name}");
 }
 
-/// Returns the prepared name suffixes from last to first, and random ones when there are none.
+/// An ID generator that returns the prepared name suffixes from last to first, and random ones once they are used up.
 #[derive(Default)]
 struct PreparedSuffixes(Mutex<Vec<&'static str>>);
 
@@ -224,7 +224,7 @@ async fn status_and_spec_are_written_separately() {
         let metadata = server.call("PATCH", &path, &annotate).await.json()["metadata"].clone();
         assert_eq!(
             metadata["generation"], generation,
-            "annotations bump the generation, as ReplicaSets copy them: {path}"
+            "annotations increase the generation, because ReplicaSets copy them: {path}"
         );
     }
     let scaled = server.call("PATCH", &format!("{path}/scale"), &json!({"spec": {"replicas": 4}})).await.json();

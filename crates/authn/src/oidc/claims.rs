@@ -28,7 +28,7 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Returns the user of a checked token, if the token satisfies the configured validation rules.
+/// Maps the claims of a token that has passed `check` to a user, if they satisfy the configured validation rules.
 pub(super) fn user(
     config: &JwtAuthenticator,
     expressions: &Expressions,

@@ -38,7 +38,7 @@ pub struct JwtAuthenticator {
     pub user_validation_rules: Vec<UserValidationRule>,
 }
 
-/// An issuer of tokens and their audiences.
+/// An issuer of tokens, and the audiences that its tokens must have.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Issuer {
@@ -70,7 +70,7 @@ pub struct ClaimValidationRule {
     /// A CEL expression over `claims`, as an alternative to `claim`.
     #[serde(default)]
     pub expression: String,
-    /// Reported when the condition is false.
+    /// The message that is reported if `expression` is false.
     #[serde(default)]
     pub message: String,
 }
@@ -82,7 +82,7 @@ pub struct UserValidationRule {
     /// The condition, as a CEL expression over `user`.
     #[serde(default)]
     pub expression: String,
-    /// Reported when the condition is false.
+    /// The message that is reported if `expression` is false.
     #[serde(default)]
     pub message: String,
 }
@@ -96,7 +96,7 @@ pub struct ClaimMappings {
     /// The groups.
     #[serde(default)]
     pub groups: ClaimOrExpression,
-    /// The uid.
+    /// The UID.
     #[serde(default)]
     pub uid: ClaimOrExpression,
     /// Additional attributes.
@@ -108,7 +108,7 @@ pub struct ClaimMappings {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ClaimOrExpression {
-    /// The claim; empty if there is an expression.
+    /// The name of the claim; empty if there is an expression.
     #[serde(default)]
     pub claim: String,
     /// Prefix for the claim's value.
@@ -119,7 +119,7 @@ pub struct ClaimOrExpression {
     pub expression: String,
 }
 
-/// An entry of a user's `extra`.
+/// The mapping for one entry in a user's `extra` field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ExtraMapping {
@@ -151,13 +151,13 @@ impl ClaimOrExpression {
     }
 }
 
-/// Reports an expression that does not compile.
+/// Returns an error if the expression failed to compile.
 fn check_expression(expression: &Expression, field_path: &str) -> Result<(), String> {
     let error = expression.program.as_ref().err();
     error.map_or(Ok(()), |reason| Err(format!("{field_path}: Invalid value: {:?}: {reason}", expression.source)))
 }
 
-/// Checks a list of conditions, each with its path and text. Duplicates are invalid.
+/// Checks a list of conditions, each given as its field path and CEL source. Duplicates are invalid.
 fn check_conditions<'a>(
     conditions: impl Iterator<Item = (String, &'a str)>,
     compile: impl Fn(&str) -> Expression,
@@ -180,7 +180,7 @@ impl AuthenticationConfiguration {
     /// account tokens.
     ///
     /// # Errors
-    /// The path of the field and the reason.
+    /// If a field is invalid. The message has the field's path and the reason.
     pub fn check(&self, cluster_issuer: &str) -> Result<(), String> {
         if !VERSIONS.contains(&self.api_version.as_str()) || self.kind != "AuthenticationConfiguration" {
             return Err(format!("must be AuthenticationConfiguration of {}", VERSIONS[0]));
@@ -268,8 +268,8 @@ impl JwtAuthenticator {
         check_conditions(rules, compile_claim_rule)
     }
 
-    /// Checks that some expression uses `email_verified` if the username uses the email address. An unverified address
-    /// can be any text that the user has entered.
+    /// Checks that some expression uses `email_verified` if the username expression uses the email address. An
+    /// unverified address can be any text that the user has entered.
     fn check_email(&self, field_path: &str) -> Result<(), String> {
         let username = self.claim_mappings.username.expression.as_str();
         let extra = self.claim_mappings.extra.iter().map(|extra| extra.value_expression.as_str());

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
 
-/// How long a value is cached, in seconds, as in kube-apiserver.
+/// How long a fetched claim is cached, in seconds, as in kube-apiserver.
 const TTL: i64 = 10;
 /// How long a failure is cached for a token, in seconds.
 const FAILURE_TTL: i64 = 1;
@@ -21,7 +21,7 @@ const MAX_CONCURRENT: usize = 32;
 /// Maximum number of cached issuers of distributed claims.
 const MAX_ISSUERS: usize = 16;
 
-/// The source of a claim.
+/// The endpoint from which a distributed claim is fetched, and the access token for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(super) struct ClaimSource {
@@ -36,11 +36,11 @@ pub(super) fn claim_source(claims: &Map<String, Value>, claim: &str) -> Result<O
     let found = name.as_str().and_then(|name| claims.get("_claim_sources")?.get(name));
     let found = found.ok_or_else(|| format!("the source of claim {claim} is missing in _claim_sources"))?;
     let source = ClaimSource::deserialize(found).map_err(|e| format!("the source of claim {claim}: {e}"))?;
-    // A source without an endpoint contains the claim itself. Kubernetes does not support that.
+    // A source without an endpoint embeds the claim (an aggregated claim). Kubernetes does not support those.
     Ok(Some(source).filter(|source| !source.endpoint.is_empty()))
 }
 
-/// Fetches and caches the claim with a user's groups.
+/// Fetches and caches the distributed claim that lists a user's groups.
 pub(super) struct DistributedClaims {
     client: Arc<dyn HttpClient>,
     issuers: Mutex<BTreeMap<String, Arc<Issuer>>>,
@@ -60,9 +60,9 @@ impl DistributedClaims {
         self.values.get(token.as_bytes(), now)
     }
 
-    /// Fetches the claim of a token from its source.
+    /// Fetches the groups claim for a user's token from `source`, and caches the value or the error.
     pub(super) async fn fetch(&self, config: &JwtAuthenticator, token: &str, source: &ClaimSource, now: i64) {
-        // The semaphore is never closed. Another task may have fetched the value meanwhile.
+        // The semaphore is never closed, so this cannot fail. Another task may fetch the value while this one waits.
         let Ok(_permit) = self.permits.acquire().await else { return };
         if self.value(token, now).is_some() {
             return;
@@ -92,7 +92,8 @@ impl DistributedClaims {
         source_claims.remove(claim).ok_or_else(|| format!("the source's token has no claim {claim}"))
     }
 
-    /// Returns the issuer of the source's tokens. It is trusted because the user's verified token refers to the source.
+    /// Returns the issuer of the tokens that a claim source responds with. It is trusted because the user's verified
+    /// token refers to that source.
     fn issuer(&self, url: &str) -> Result<Arc<Issuer>, String> {
         if !url.starts_with("https://") {
             return Err(format!("the source's issuer must use https: {url}"));

@@ -1,4 +1,4 @@
-//! The CEL expressions of an issuer: their variables and the conversion of their results.
+//! The CEL expressions that are configured for an issuer: compiles and evaluates them, and converts their results.
 
 use super::config::JwtAuthenticator;
 use super::document::Document;
@@ -10,13 +10,14 @@ use kybern_cel::{Environment, Type};
 use serde_json::json;
 use std::sync::Arc;
 
-/// A condition, and the message if it is false.
+/// A condition, and the message to report if it is false.
 struct Rule {
     expression: Expression,
     message: String,
 }
 
-/// The compiled expressions of an issuer. A mapping that names a claim has no expression.
+/// The compiled expressions for an issuer. `username`, `groups` and `uid` are `None` unless they are mapped by an
+/// expression.
 pub(super) struct Expressions {
     claim_rules: Vec<Rule>,
     pub(super) username: Option<Expression>,
@@ -28,7 +29,7 @@ pub(super) struct Expressions {
 }
 
 impl Expressions {
-    /// Compiles the expressions of a checked configuration.
+    /// Compiles the expressions in a validated configuration.
     pub(super) fn compile(config: &JwtAuthenticator) -> Self {
         let mappings = &config.claim_mappings;
         let mapping = |source: &str| (!source.is_empty()).then(|| compile_mapping(source));

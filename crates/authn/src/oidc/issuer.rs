@@ -22,9 +22,9 @@ pub(super) struct Issuer {
     discovery_url: String,
     client: Arc<dyn HttpClient>,
     keys: ArcSwap<KeySet>,
-    /// Time of the last request, in seconds since the epoch.
+    /// Time of the last attempt to fetch the keys, in seconds since the epoch.
     last_refresh: AtomicI64,
-    /// Held during a request. Concurrent callers wait for the same response.
+    /// Held while the keys are being fetched, so that concurrent callers wait for the same response.
     refresh_lock: Mutex<()>,
 }
 

@@ -12,7 +12,8 @@ const MAX_KEYS: usize = 64;
 /// Size of a coordinate on the curve P-521 in bytes.
 const P521_COORDINATE_SIZE: usize = 66;
 
-/// Accepted signature algorithms. They are all asymmetric; algorithms with shared secrets are rejected.
+/// Accepted signature algorithms, for RSA and elliptic curve keys. They are all asymmetric; algorithms with shared
+/// secrets are rejected.
 const RSA: [&str; 6] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"];
 const EC: [(EllipticCurve, &str); 3] =
     [(EllipticCurve::P256, "ES256"), (EllipticCurve::P384, "ES384"), (EllipticCurve::P521, ES512)];
@@ -67,7 +68,7 @@ impl Header {
 }
 
 impl Key {
-    /// Returns the claims of a token that was signed with this key.
+    /// Verifies that a token was signed with this key, and returns its claims.
     pub(super) fn claims(&self, token: &str, header: &Header) -> Result<Map<String, Value>, String> {
         match &self.public {
             PublicKey::Supported(key) => {
@@ -111,7 +112,7 @@ pub(super) fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, String> 
     Ok(discovery.jwks_uri)
 }
 
-/// Returns the keys of a JWKS document that can verify accepted signatures. Other keys are ignored.
+/// Returns the keys in a JWKS document that are usable with an accepted signature algorithm. Other keys are ignored.
 pub(super) fn parse_jwks(document: &[u8]) -> Result<Vec<Key>, String> {
     #[derive(Deserialize)]
     struct Set {
@@ -145,7 +146,7 @@ fn parse_key(mut value: Value) -> Option<Key> {
     Some(Key { id: jwk.common.key_id, algorithms, public })
 }
 
-/// Returns a coordinate, padded to its full length.
+/// Decodes a P-521 coordinate from base64, and pads it with leading zeros to its full length.
 fn decode_coordinate(text: &str) -> Option<Vec<u8>> {
     let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
     let missing = P521_COORDINATE_SIZE.checked_sub(bytes.len())?;

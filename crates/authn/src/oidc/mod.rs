@@ -1,8 +1,8 @@
 //! Authentication with OpenID Connect tokens, configured by an `AuthenticationConfiguration`.
 //!
-//! An issuer's keys are fetched for its first token, for a token with an unknown key, and when they expire. They are
-//! fetched at most once every ten seconds, no matter which tokens clients send. `authenticate` only uses data in
-//! memory, and returns [`AuthOutcome::Pending`] if a fetch could help.
+//! An issuer's keys are fetched when its first token arrives, when a token has an unknown key, and when the keys are
+//! due for a refresh. They are fetched at most once every ten seconds, no matter which tokens clients send.
+//! `authenticate` only uses data in memory, and returns [`AuthOutcome::Pending`] if a fetch could change the result.
 
 mod claims;
 mod config;
@@ -67,7 +67,7 @@ impl OidcAuthenticator {
         Ok(Self { providers: config.jwt.into_iter().map(provider).collect::<Result<_, E>>()? })
     }
 
-    fn provider<'s, 't>(&'s self, credentials: &Credentials<'t>) -> Option<(&'s Provider, &'t str)> {
+    fn find_provider<'s, 't>(&'s self, credentials: &Credentials<'t>) -> Option<(&'s Provider, &'t str)> {
         let token = credentials.bearer.filter(|t| t.len() <= MAX_TOKEN_LENGTH && t.matches('.').count() == 2)?;
         let issuer = unverified_issuer(token)?;
         Some((self.providers.iter().find(|p| p.issuer.url() == issuer)?, token))
@@ -78,7 +78,7 @@ impl OidcAuthenticator {
 enum TokenOutcome {
     Authenticated(UserInfo),
     Invalid(String),
-    /// The token's key is not known.
+    /// The key that signed the token is not known.
     UnknownKey,
     /// The user's groups must be fetched from this source.
     MissingGroups(ClaimSource),
@@ -87,13 +87,13 @@ enum TokenOutcome {
 impl Provider {
     fn verify_token(&self, token: &str, now: i64) -> TokenOutcome {
         match self.issuer.verify(token) {
-            Ok(Some(claims)) => self.user(token, claims, now).unwrap_or_else(TokenOutcome::Invalid),
+            Ok(Some(claims)) => self.map_to_user(token, claims, now).unwrap_or_else(TokenOutcome::Invalid),
             Ok(None) => TokenOutcome::UnknownKey,
             Err(reason) => TokenOutcome::Invalid(reason),
         }
     }
 
-    fn user(&self, token: &str, mut claims: Map<String, Value>, now: i64) -> Result<TokenOutcome, String> {
+    fn map_to_user(&self, token: &str, mut claims: Map<String, Value>, now: i64) -> Result<TokenOutcome, String> {
         claims::check(self.issuer.url(), &self.config.issuer.audiences, &claims, now)?;
         let groups_claim = &self.config.claim_mappings.groups.claim;
         if let Some(source) = distributed::claim_source(&claims, groups_claim)? {
@@ -105,7 +105,7 @@ impl Provider {
         claims::user(&self.config, &self.expressions, &claims).map(TokenOutcome::Authenticated)
     }
 
-    /// Fetches the data that is missing for a token.
+    /// Fetches whatever is missing to authenticate a token: the issuer's keys, the user's groups, or both.
     async fn fetch_missing(&self, token: &str, now: i64) {
         if !self.issuer.is_fresh(now) || matches!(self.verify_token(token, now), TokenOutcome::UnknownKey) {
             self.issuer.refresh_keys(now).await;
@@ -118,7 +118,7 @@ impl Provider {
 
 impl Authenticator for OidcAuthenticator {
     fn authenticate(&self, credentials: &Credentials<'_>, _objects: &dyn Lister) -> AuthOutcome {
-        let Some((provider, token)) = self.provider(credentials) else { return AuthOutcome::NoOpinion };
+        let Some((provider, token)) = self.find_provider(credentials) else { return AuthOutcome::NoOpinion };
         // These tokens are only valid for this API server, not for other audiences.
         if !credentials.audiences.is_empty() {
             return AuthOutcome::NoOpinion;
@@ -140,7 +140,7 @@ impl Authenticator for OidcAuthenticator {
 
     fn resolve_pending<'a>(&'a self, credentials: &'a Credentials<'a>, _objects: &'a dyn Lister) -> ExternalCall<'a> {
         Box::pin(async move {
-            if let Some((provider, token)) = self.provider(credentials) {
+            if let Some((provider, token)) = self.find_provider(credentials) {
                 provider.fetch_missing(token, credentials.now).await;
             }
         })

@@ -14,7 +14,7 @@ use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// A CA: its certificate and key, and the certificates of its predecessors that are still trusted.
+/// A CA: its certificate and key, and the certificates of other CAs that are trusted alongside it during a rotation.
 ///
 /// `Debug` prints the certificate's fingerprint, but not the key.
 pub struct Authority {
@@ -93,7 +93,8 @@ impl Authority {
         Self::assemble(vec![certificate.der().clone()], key)
     }
 
-    /// Loads a CA. The first certificate is the issuing certificate; the others are only trusted.
+    /// Loads a CA. The first certificate in the PEM is the issuing certificate; the others are trusted, but not used
+    /// for signing.
     ///
     /// # Errors
     /// If the PEM is malformed, or the key does not belong to the first certificate.

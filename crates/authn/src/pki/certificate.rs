@@ -57,7 +57,7 @@ pub(crate) fn sign(leaf: &Leaf<'_>, authority: &Authority, now: Timestamp) -> Re
     Ok(der::sequence(&[&to_be_signed, algorithm, &der::bit_string(&signature)]))
 }
 
-/// Returns a serial number of 159 bits that differs for every key, subject and time.
+/// Returns a 159-bit serial number that differs for every key, subject and time.
 fn serial(leaf: &Leaf<'_>, now: Timestamp) -> Vec<u8> {
     let seed = [leaf.public_key, leaf.subject, &now.as_nanosecond().to_be_bytes()].concat();
     let mut serial = digest(&SHA256, &seed).as_ref()[..20].to_vec();
@@ -96,7 +96,7 @@ fn key_id(public_key: &[u8]) -> Vec<u8> {
     digest(&SHA256, public_key).as_ref()[..20].to_vec()
 }
 
-/// Returns the AlgorithmIdentifier of signatures with the authority's key.
+/// Returns the AlgorithmIdentifier for signatures made with the authority's key.
 fn signature_algorithm(authority: &Authority) -> Result<&'static [u8]> {
     const ECDSA_SHA256: &[u8] = &[0x30, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
     const ECDSA_SHA384: &[u8] = &[0x30, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 3];

@@ -1,5 +1,5 @@
-//! Envelope encryption of the cluster's keys on disk. They are encrypted with a data key, which is only stored after a
-//! key management service (KMS) has encrypted it.
+//! Envelope encryption of the cluster's keys on disk. They are encrypted with a data key, and the data key is only ever
+//! stored in a form that a key management service (KMS) has encrypted.
 
 use super::keys::ClusterKeys;
 use crate::error::{Error, Result};
@@ -66,7 +66,7 @@ impl Envelope {
 }
 
 impl EncryptedKeys {
-    /// Parses encrypted keys. Returns `None` if they are not encrypted.
+    /// Parses encrypted keys. Returns `None` if the text has another format, such as that of unencrypted keys.
     pub(super) fn read(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
     }

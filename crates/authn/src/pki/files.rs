@@ -1,4 +1,5 @@
-//! Private files with mode 600 in directories with mode 700. They are replaced atomically.
+//! Reads and writes private files, which have mode 600 and are in directories with mode 700. Files are replaced
+//! atomically.
 
 use crate::error::{Error, Result};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};

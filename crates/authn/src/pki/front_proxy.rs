@@ -13,9 +13,10 @@ use aws_lc_rs::signature::Ed25519KeyPair;
 use jiff::Timestamp;
 use rcgen::KeyPair;
 
-/// The common name of the front proxy's certificates.
+/// The common name in the client certificates that servers present to extension API servers.
 pub const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
-/// Distinguishes this key from other keys derived from the client CA's key. Changing it replaces the CA.
+/// Distinguishes the front-proxy CA's key from other keys derived from the client CA's key. Changing this value
+/// replaces the front-proxy CA.
 const KEY_INFO: &[u8] = b"kybern front-proxy CA";
 
 impl ClusterKeys {
@@ -65,7 +66,7 @@ mod tests {
         Timestamp::from_second(1_900_000_000 + seconds).unwrap()
     }
 
-    /// Returns true if one of the CAs has signed the server's certificate.
+    /// Returns true if one of the `authorities` (PEM) has signed the front-proxy client certificate that `keys` issues.
     fn is_trusted(keys: &ClusterKeys, authorities: &str) -> bool {
         let chain = certificates(&keys.front_proxy_certificate(at(20)).unwrap().chain).unwrap();
         let (_, leaf) = X509Certificate::from_der(&chain[0]).unwrap();

@@ -29,11 +29,11 @@ pub struct ClusterKeys {
     pub peer_ca: Authority,
     /// Private keys for service account tokens, in PEM. The first key signs tokens; all keys verify them.
     pub service_account: PrivatePems,
-    /// Keys for encryption at rest.
+    /// Keys for encryption at rest (also called sealing).
     pub sealing: KeyRing,
-    /// The progress of a CA rotation.
+    /// The state of the current or most recent rotation.
     pub rotation: Rotation,
-    /// CAs that are already trusted and will sign next.
+    /// During a rotation, the new CAs that are already trusted but do not sign yet.
     pub(super) successors: Option<Successors>,
 }
 
@@ -64,7 +64,7 @@ struct Bundle {
     successors: Option<Successors>,
 }
 
-/// A CA in PEM. It has no `Debug`, because it is secret.
+/// A CA's certificates and private key in PEM. It has no `Debug`, because the key is secret.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PemPair {
@@ -139,7 +139,7 @@ impl ClusterKeys {
 
     /// Writes all keys to `dir`, as files with mode 600 in a directory with mode 700. The keys are in one file, so a
     /// crash leaves either the old or the new set. That file is encrypted if there is an `envelope`. The CA
-    /// certificates are also written to separate files for users.
+    /// certificates are also written to separate files, for people and tools that need them.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -169,7 +169,7 @@ impl ClusterKeys {
         }))
     }
 
-    /// Returns each CA with the name of its purpose.
+    /// Returns each CA with its purpose: `client`, `server` or `peer`.
     pub fn authorities(&self) -> [(&'static str, &Authority); 3] {
         [("client", &self.client_ca), ("server", &self.server_ca), ("peer", &self.peer_ca)]
     }
@@ -199,7 +199,7 @@ impl ClusterKeys {
         self.server_ca.issue(&subject, now, LEAF_LIFETIME)
     }
 
-    /// Issues the certificate of a Raft peer, for both sides of a connection.
+    /// Issues the certificate of a Raft peer, which uses it both as a client and as a server.
     ///
     /// # Errors
     /// If the key cannot be created or used.

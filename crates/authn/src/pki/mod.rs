@@ -1,7 +1,7 @@
 //! Certificate authorities and certificates.
 //!
-//! [`Authority`] is one CA, and [`ClusterKeys`] holds all keys that the servers share. [`CertificateRequest`] and
-//! [`signer`] sign certificate requests.
+//! [`Authority`] is one CA, and [`ClusterKeys`] holds all keys that the servers share. [`CertificateRequest`] parses
+//! and signs certificate requests, and [`signer`] decides which requests are acceptable.
 
 mod authority;
 mod certificate;
@@ -35,7 +35,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
 
-/// Returns all certificates of a PEM text in order.
+/// Returns all certificates in a PEM string, in order.
 ///
 /// # Errors
 /// If the text is not PEM or contains no certificate.
@@ -74,7 +74,8 @@ pub fn validity(der: &[u8]) -> Result<(Timestamp, Timestamp)> {
     Ok((time(parsed.validity().not_before)?, time(parsed.validity().not_after)?))
 }
 
-/// Returns the lower-case hexadecimal SHA-256 of a certificate (DER). Join tokens contain it.
+/// Returns the SHA-256 of a certificate (DER) in lower-case hexadecimal. Join tokens identify the server CA by this
+/// hash.
 pub fn fingerprint(der: &[u8]) -> String {
     hex::encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, der))
 }

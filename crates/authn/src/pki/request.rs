@@ -17,9 +17,9 @@ use x509_parser::x509::X509Name;
 pub struct CertificateRequest {
     subject: Vec<u8>,
     public_key: Vec<u8>,
-    /// All common names of the subject.
+    /// All common names in the subject.
     pub common_names: Vec<String>,
-    /// All organizations of the subject, in order.
+    /// All organizations in the subject, in order.
     pub organizations: Vec<String>,
     /// The requested subject alternative names.
     pub sans: Vec<San>,
@@ -81,7 +81,7 @@ impl CertificateRequest {
     }
 }
 
-/// Returns all values of an attribute, including those in multi-valued RDNs.
+/// Returns all values of the attribute `oid` in an X.509 name, including those in multi-valued RDNs.
 pub(crate) fn subject_texts(name: &X509Name<'_>, oid: &x509_parser::der_parser::Oid<'_>) -> Result<Vec<String>> {
     name.iter_attributes()
         .filter(|a| a.attr_type() == oid)

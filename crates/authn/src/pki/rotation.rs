@@ -2,8 +2,8 @@
 //!
 //! A rotation has three steps: the new CAs become trusted, then they start signing, and finally the old CAs are no
 //! longer trusted. Likewise, a new encryption key is first used for decryption, then for encryption, and finally the
-//! old key is removed. This module computes the next set of keys. The caller decides when to take a step, which is safe
-//! once all servers and nodes have completed the previous step.
+//! old key is removed. This module computes the next set of keys. The caller decides when to take each step; it is safe
+//! to do so once all servers and nodes have completed the previous one.
 
 use super::authority::Authority;
 use super::keys::{ClusterKeys, LEAF_LIFETIME, PemPair, new_authority};
@@ -23,7 +23,8 @@ pub struct Rotation {
     pub generation: u64,
     /// The most recent generation that required new leaf certificates.
     pub leaves: u64,
-    /// The text of the request that started the current or most recent rotation.
+    /// The request that started the current or most recent rotation, as a string. It is kept so that a new request can
+    /// be told apart from one that has already been handled.
     pub request: String,
     /// The SHA-256 fingerprints of former server CAs. Join tokens may still contain them.
     pub retired: Vec<String>,
@@ -34,14 +35,15 @@ pub struct Rotation {
 pub enum RotationPhase {
     /// No rotation: each purpose has one CA, and there is one encryption key.
     Idle,
-    /// The new CAs are trusted and the old ones sign, or the new key decrypts and the old one encrypts.
+    /// In a CA rotation, the new CAs are trusted but the old ones still sign. In a rotation of the encryption key, the
+    /// new key can decrypt but the old one still encrypts.
     Announced,
-    /// The new CAs sign and the old ones are still trusted, or the new key encrypts and the old one still
-    /// decrypts.
+    /// In a CA rotation, the new CAs sign and the old ones are still trusted. In a rotation of the encryption key, the
+    /// new key encrypts and the old one can still decrypt.
     Switched,
 }
 
-/// The CAs that will sign next.
+/// The new CAs that will take over signing in the next step of a rotation.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Successors {
@@ -98,7 +100,7 @@ impl ClusterKeys {
         Ok(Self { sealing: self.sealing.announced()?, ..self.with_rotation(rotation)? })
     }
 
-    /// Second step: the new CAs sign, or the new key encrypts.
+    /// Second step of a rotation: the new CAs start signing, or the new encryption key starts encrypting.
     ///
     /// # Errors
     /// If no new CAs or key were announced.
@@ -113,7 +115,7 @@ impl ClusterKeys {
         Ok(self.with_authorities([client?, server?, peer?], None, self.next_rotation(true)))
     }
 
-    /// Third step: the old CAs are no longer trusted, or the old key is removed.
+    /// Third step of a rotation: the old CAs are no longer trusted, or the old encryption key is removed.
     ///
     /// # Errors
     /// If the switch to the new CAs or key has not happened yet.
@@ -132,7 +134,7 @@ impl ClusterKeys {
     /// Requests new leaf certificates without changing the CAs.
     ///
     /// # Errors
-    /// During a rotation, which renews the leaf certificates anyway.
+    /// If a rotation is in progress. A CA rotation renews the leaf certificates anyway.
     pub fn renew_leaves(&self, request: &str) -> Result<Self> {
         self.require_phase(RotationPhase::Idle)?;
         self.with_rotation(Rotation { request: request.to_owned(), ..self.next_rotation(true) })
@@ -149,7 +151,7 @@ impl ClusterKeys {
         Ok(self.with_authorities([client?, server?, peer?], None, rotation))
     }
 
-    /// Returns true if this is the SHA-256 of a current or former server CA of the cluster.
+    /// Returns true if `hash` is the SHA-256 fingerprint of a current or former server CA of the cluster.
     pub fn is_current_or_former_server_ca(&self, hash: &str) -> bool {
         let is_current = self.server_ca.trusted().iter().any(|ca| fingerprint(ca) == hash);
         is_current || self.rotation.retired.iter().any(|old| old == hash)

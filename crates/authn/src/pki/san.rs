@@ -19,7 +19,7 @@ pub enum San {
 }
 
 impl San {
-    /// Returns an IP address if the text is one, otherwise a DNS name.
+    /// Returns `Ip` if `text` is an IP address, and `Dns` otherwise.
     pub fn host(text: &str) -> Self {
         text.parse().map_or_else(|_| Self::Dns(text.to_owned()), Self::Ip)
     }
@@ -35,7 +35,7 @@ impl San {
         }
     }
 
-    /// Converts a parsed name.
+    /// Converts a GeneralName that `x509_parser` has parsed.
     ///
     /// # Errors
     /// If the type of the name is not supported, or an address has the wrong length.

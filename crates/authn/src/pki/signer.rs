@@ -32,11 +32,11 @@ const SIGNERS: [(&str, Signer); 4] = [
     ("kubernetes.io/legacy-unknown", Signer::LegacyUnknown),
 ];
 
-/// A type of node request that is approved automatically if the requester may create the corresponding subresource
-/// (`certificatesigningrequests/SUBRESOURCE`).
+/// A type of request for a node's client certificate. It is approved automatically if the requester may create the
+/// corresponding subresource (`certificatesigningrequests/SUBRESOURCE`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeApproval {
-    /// A joining machine requests the first certificate of a node: `nodeclient`.
+    /// A joining machine requests a node's first certificate: `nodeclient`.
     NodeClient,
     /// A node renews its own certificate: `selfnodeclient`.
     SelfNodeClient,
@@ -53,7 +53,7 @@ impl NodeApproval {
 }
 
 impl Signer {
-    /// Returns the signer with this name, or `None` for other signers.
+    /// Returns the built-in signer called `name`, or `None` if there is none.
     pub fn from_name(name: &str) -> Option<Self> {
         SIGNERS.iter().find(|(signer_name, _)| *signer_name == name).map(|(_, signer)| *signer)
     }
@@ -99,8 +99,7 @@ impl Signer {
         if request.common_name() == Some(requester.name.as_str()) {
             return Some(NodeApproval::SelfNodeClient);
         }
-        // A node may only request its own certificate. Users that are not nodes need the permission to
-        // bootstrap nodes.
+        // A node may only request its own certificate. Users that are not nodes need permission to bootstrap nodes.
         requester.node_name().is_none().then_some(NodeApproval::NodeClient)
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 
-/// `1.3.6.1.5.5.7.3`, the parent of the standard key purposes.
+/// `1.3.6.1.5.5.7.3`, the OID prefix of the standard extended key usages (also called key purposes).
 const KEY_PURPOSE_PREFIX: [u8; 7] = [0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03];
 
 /// How a usage is encoded in a certificate: as a bit of keyUsage (counted from the most significant bit) or as an
@@ -11,7 +11,8 @@ const KEY_PURPOSE_PREFIX: [u8; 7] = [0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03];
 enum UsageEncoding {
     Bit(u8),
     Purpose(u8),
-    /// anyExtendedKeyUsage, and Microsoft's and Netscape's server gated crypto.
+    /// An extended key usage with a different OID prefix: anyExtendedKeyUsage, or Microsoft's or Netscape's Server
+    /// Gated Cryptography.
     Oid(&'static [u8]),
 }
 
@@ -80,7 +81,7 @@ impl Usages {
         }
     }
 
-    /// Returns the keyUsage bits. Bit 0 of the standard is the most significant one.
+    /// Returns the keyUsage bits. What RFC 5280 calls bit 0 is the most significant bit.
     pub(crate) fn key_usage_bits(&self) -> u16 {
         self.bits
     }

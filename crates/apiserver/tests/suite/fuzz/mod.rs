@@ -1,7 +1,7 @@
 //! Structure-aware fuzzing of every decoder and of whole requests.
 //!
-//! The runs start from the objects of the kinds' golden files; [`kybern_fuzz`] describes how inputs are
-//! derived.
+//! Each fuzz run starts from the objects in the golden files of `kybern-api`; [`kybern_fuzz`] describes how further
+//! inputs are derived from them.
 
 mod credentials;
 mod decoders;
@@ -23,7 +23,7 @@ struct Input {
     bytes: Vec<u8>,
 }
 
-/// Creates a run that starts from the objects of the kinds' golden files.
+/// Creates a fuzz run that starts from the objects in the golden files.
 fn run(min_inputs: u64) -> Run<Input> {
     Run::new(min_inputs, seeds())
 }
@@ -44,13 +44,13 @@ struct DefaultingCase {
     to: Value,
 }
 
-/// Returns the objects of the kinds' golden files and cases.
+/// Returns the objects in the golden files and case files of `kybern-api`, for every kind that is served.
 fn seeds() -> Vec<Input> {
     let tests = Path::new("../api/tests");
     let mut inputs = Vec::new();
     for directory in ["golden", "cases"] {
         let mut paths: Vec<_> = std::fs::read_dir(tests.join(directory))
-            .expect("the files of the kinds")
+            .expect("a directory of test files")
             .map(|entry| entry.expect("an entry").path())
             .collect();
         paths.sort();

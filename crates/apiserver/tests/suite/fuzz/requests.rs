@@ -65,7 +65,7 @@ const PARAMETERS: &[(&str, &[&str])] = &[
     ("ports", &["80", "x"]),
 ];
 
-/// Returns the path of an object of this kind, or a variation of it.
+/// Returns a random request path for the input's kind. It may have query parameters and may be invalid.
 fn random_path(input: &Input, random: &mut Random) -> String {
     let (def, version) = (input.def, &random.choose(&input.def.served).version);
     let mut parts: Vec<String> = match def.group.as_str() {
@@ -112,7 +112,7 @@ fn random_path(input: &Input, random: &mut Random) -> String {
     path
 }
 
-/// Returns a body: an object, a patch of any type, options, or a fragment of one.
+/// Returns a random request body: a mutated object, a JSON patch, delete options, or corrupted JSON or protobuf.
 fn random_body(input: &Input, other: &Input, random: &mut Random) -> Vec<u8> {
     let mut tree = input.tree.clone();
     mutate::tree(&mut tree, &other.tree, random);
@@ -160,7 +160,8 @@ const EXPECTED_500_MESSAGES: [&str; 7] = [
     "merging lists cannot yet be specified in the patch",
 ];
 
-/// Checks that an error is a Status with the response's code.
+/// Checks that an error is a Status with the response's code, and that a 500 is an expected one. Returns the code and
+/// the error message, if any.
 fn check_response(code: u16, body: &[u8], method: &str, headers: &http::HeaderMap) -> String {
     if code < 400 || method == "HEAD" {
         return code.to_string();
@@ -242,7 +243,7 @@ async fn malformed_http_ends_only_its_connection() {
         let _ = stream.shutdown().await;
         let mut response = Vec::new();
         let read = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut response)).await;
-        // A reset also ends the connection.
+        // Only a timeout is a failure: a read error means that the server reset the connection, which also ends it.
         assert!(read.is_ok(), "the server did not close the connection");
         let status_line = String::from_utf8_lossy(&response).lines().next().unwrap_or("closed").to_owned();
         assert!(status_line == "closed" || status_line.starts_with("HTTP/1."), "{status_line}");

@@ -13,7 +13,7 @@ async fn every_server_converts_objects_written_through_the_others() {
         assert_eq!(cluster.merge(&format!("{DEFINITION}/status"), &accepted_status()).await.code, 200);
         let mut lines = cluster.watch(&format!("{V2}?watch=1")).await;
         let mut expected = Vec::new();
-        // Each request goes to the next server; the storage version changes in the middle.
+        // Requests go to the servers in turn. The storage version changes halfway through.
         for round in 0..12 {
             if round == 6 {
                 let changed = cluster.merge(DEFINITION, &json!({"spec": webhook.definition("v2")["spec"]})).await;

@@ -4,7 +4,7 @@
 mod conversion;
 /// The helpers that the store's tests use to start a replicated store.
 #[path = "../../../../raftstore/tests/suite/common.rs"]
-#[expect(dead_code, reason = "the store's own suite uses all of it")]
+#[expect(dead_code, reason = "some helpers are only used by the store's own tests")]
 mod members;
 mod reads;
 mod watches;
@@ -56,7 +56,7 @@ pub struct Servers {
     pub test_servers: Vec<TestServer>,
     listeners: Vec<TestListener>,
     pub certificates: Arc<ClusterCertificates>,
-    /// Dropped last, because the servers use its stores.
+    /// The members of the replicated store, if one is used. Dropped last, because the servers use their stores.
     _members: Option<members::Cluster>,
 }
 
@@ -178,7 +178,7 @@ impl TestCluster {
         Lines::new(response.into_body())
     }
 
-    /// Creates config maps, and returns the revision of the last one.
+    /// Creates ConfigMaps, and returns the revision of the last one.
     pub async fn create_config_maps(&self, names: &[&str]) -> u64 {
         let mut revision = 0;
         for name in names {

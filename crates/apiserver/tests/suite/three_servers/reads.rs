@@ -4,7 +4,7 @@ use super::{CONFIG_MAPS, TestCluster, names};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Longer than the caches keep changes.
+/// Longer than the time for which the watch caches keep past changes.
 const EXPIRY_TIME: Duration = Duration::from_secs(600);
 
 #[tokio::test]
@@ -84,7 +84,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
         let ok = |names: &str, revisions: &RangeInclusive<u64>| (200, names.to_owned(), revisions.clone());
         let error = |code: u16| (code, String::new(), 0..=0);
         let old_revision = old..=old;
-        // Columns: the query, the code, the names, and the revision.
+        // Columns: the query, then the expected code, names and range of revisions.
         let table = [
             (String::new(), ok("a b c", &latest)),
             (format!("resourceVersion={new}"), ok("a b c", &latest)),
@@ -119,7 +119,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
                 assert_eq!(reply.json["details"]["group"], "meta.k8s.io", "{query}");
             }
         }
-        // A cached state may lag, but must be a state that existed.
+        // A list from the cache may be out of date, but must show a state that once existed.
         let any = cluster.get(&format!("{CONFIG_MAPS}?resourceVersion=0")).await;
         assert!(["", "a", "a b", "a b c"].contains(&names(&any.json).join(" ").as_str()), "{}", any.json);
         cluster.end().await;

@@ -137,7 +137,7 @@ async fn initial_events_end_with_a_bookmark() {
             let event_revision: u64 = metadata["resourceVersion"].as_str().expect("text").parse().expect("a number");
             assert!(event_revision >= newest);
         }
-        // Receives only new events.
+        // With `sendInitialEvents=false`, a watch receives only new events.
         let mut lines = cluster
             .watch(&format!("{CONFIG_MAPS}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan"))
             .await;
@@ -166,7 +166,7 @@ async fn watch_ends_at_its_timeout_with_a_bookmark() {
         cluster.watch(&format!("{CONFIG_MAPS}?{query}")).await,
         cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={newest}&timeoutSeconds=3")).await,
     );
-    // After a write to another kind the bookmark is newer than every event of this stream.
+    // After a write to another kind, the bookmark's revision is newer than that of every ConfigMap event.
     let newer_revision = cluster.post("/api/v1/namespaces", &kybern_testkit::objects::namespace("n")).await.revision();
     let bookmark = with_bookmarks.next().await.expect("a bookmark");
     assert_eq!(bookmark["type"], "BOOKMARK");
@@ -195,7 +195,7 @@ async fn expired_revision_is_reported_as_an_error_event() {
         let status = &error["object"];
         assert_eq!((&error["type"], &status["kind"]), (&json!("ERROR"), &json!("Status")));
         assert_eq!((&status["code"], &status["reason"]), (&json!(410), &json!("Expired")));
-        let text = status["message"].as_str().expect("a text");
+        let text = status["message"].as_str().expect("a message");
         assert!(text.starts_with(&format!("too old resource version: {old} (")), "{text}");
         assert!(lines.next().await.is_none());
     }
