@@ -223,7 +223,8 @@ async fn validation_errors_do_not_reveal_secret_data() {
     for body in [
         json!({"metadata": {"name": "s"}, "data": {"k": secret_value}}),
         json!({"metadata": {"name": "s"}, "data": {"k/ey": "cHJpdmF0ZQ=="}, "stringData": {"k": [secret_value]}}),
-        json!({"metadata": {"name": "s"}, "type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": secret_value}}),
+        json!({"metadata": {"name": "s"}, "type": "kubernetes.io/dockerconfigjson",
+            "stringData": {".dockerconfigjson": secret_value}}),
     ] {
         let response = server.call("POST", secrets, &body).await;
         assert!(matches!(response.code, 400 | 422), "{}", response.text());

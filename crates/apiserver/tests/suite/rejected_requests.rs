@@ -43,7 +43,7 @@ async fn assert_rejected(listener: &TestListener, cases: &[Case<'_>]) {
 }
 
 fn pod_json(change_spec: impl Fn(&mut Value)) -> String {
-    let mut pod = objects::pod_json("p");
+    let mut pod = objects::pod("p");
     change_spec(&mut pod["spec"]);
     pod.to_string()
 }
@@ -212,7 +212,7 @@ async fn each_rejection_has_its_specific_message() {
             "POST",
             "/api/v1/namespaces/strict/pods".into(),
             JSON,
-            objects::pod_json("p").to_string(),
+            objects::pod("p").to_string(),
             "403 Forbidden",
             "violates PodSecurity \"restricted:latest\"",
         ),
@@ -342,7 +342,7 @@ async fn forbidden_requests_reveal_nothing() {
 async fn patches_are_validated_like_other_writes() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["here"]).await;
-    assert_eq!(server.call("POST", PODS, &objects::pod_json("p")).await.code, 201);
+    assert_eq!(server.call("POST", PODS, &objects::pod("p")).await.code, 201);
     let listener = serve(&server).await;
     let cases: [Case<'_>; 6] = [
         (
