@@ -11,9 +11,9 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// Maximum length of a token in bytes.
-const MAX_LENGTH: usize = 16 * 1024;
+const MAX_TOKEN_LENGTH: usize = 16 * 1024;
 /// Maximum number of concurrent webhook requests. Without a limit, unauthenticated clients could flood the webhook.
-const MAX_CONCURRENT: usize = 32;
+const MAX_CONCURRENT_REQUESTS: usize = 32;
 /// How long a failure is cached for a token, in seconds.
 const FAILURE_TTL: i64 = 1;
 
@@ -68,7 +68,7 @@ impl WebhookAuthenticator {
             ttl: i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX),
             client,
             responses: ExpiringCache::default(),
-            permits: Semaphore::new(MAX_CONCURRENT),
+            permits: Semaphore::new(MAX_CONCURRENT_REQUESTS),
         }
     }
 
@@ -100,7 +100,9 @@ impl WebhookAuthenticator {
 
 impl Authenticator for WebhookAuthenticator {
     fn authenticate(&self, credentials: &Credentials<'_>, _objects: &dyn Lister) -> AuthOutcome {
-        let Some(token) = credentials.bearer.filter(|t| t.len() <= MAX_LENGTH) else { return AuthOutcome::NoOpinion };
+        let Some(token) = credentials.bearer.filter(|t| t.len() <= MAX_TOKEN_LENGTH) else {
+            return AuthOutcome::NoOpinion;
+        };
         if !credentials.audiences.is_empty() {
             return AuthOutcome::NoOpinion;
         }

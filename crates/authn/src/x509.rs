@@ -26,12 +26,12 @@ use x509_parser::oid_registry::{OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The subject attribute in which Kubernetes stores a user's uid.
-const UID: Oid<'static> = oid!(1.3.6.1.4.1.57683.2);
+const UID_OID: Oid<'static> = oid!(1.3.6.1.4.1.57683.2);
 /// The key in a user's `extra` that identifies the certificate.
-const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
+const CREDENTIAL_ID_KEY: &str = "authentication.kubernetes.io/credential-id";
 const FINGERPRINT_PREFIX: &str = "X509SHA256=";
 /// Maximum number of cached certificates. It exceeds the number of clients in a large cluster.
-const CACHE_LIMIT: usize = 16_384;
+const MAX_CACHED_CERTIFICATES: usize = 16_384;
 /// Maximum size of a cached certificate in bytes. Ordinary ones are smaller than 1 KB.
 const MAX_CACHED_SIZE: usize = 4 << 10;
 
@@ -84,7 +84,7 @@ impl X509Authenticator {
     /// # Errors
     /// If a certificate is not a valid CA certificate.
     pub fn new(authorities: &[CertificateDer<'_>]) -> Result<Self> {
-        let trust = CaSet { generation: 0, anchors: anchors(authorities)? };
+        let trust = CaSet { generation: 0, anchors: parse_trust_anchors(authorities)? };
         Ok(Self {
             trust: ArcSwap::from_pointee(trust),
             verified: RwLock::default(),
@@ -97,7 +97,7 @@ impl X509Authenticator {
     /// # Errors
     /// If a certificate is not a valid CA certificate. The previous CAs then stay in use.
     pub fn set_authorities(&self, authorities: &[CertificateDer<'_>]) -> Result<()> {
-        let anchors = anchors(authorities)?;
+        let anchors = parse_trust_anchors(authorities)?;
         self.trust.rcu(|old| Arc::new(CaSet { generation: old.generation + 1, anchors: anchors.clone() }));
         self.verified.write().clear();
         Ok(())
@@ -111,7 +111,7 @@ impl X509Authenticator {
     }
 
     fn check_revocation(&self, user: UserInfo, objects: &dyn Lister) -> AuthOutcome {
-        let credential = user.extra.get(CREDENTIAL_ID).and_then(|ids| ids.first());
+        let credential = user.extra.get(CREDENTIAL_ID_KEY).and_then(|ids| ids.first());
         let fingerprint = credential.and_then(|id| id.strip_prefix(FINGERPRINT_PREFIX)).unwrap_or_default();
         match self.revoked.reason(fingerprint, objects) {
             Some(reason) => AuthOutcome::Rejected(format!("client certificate {fingerprint}: revoked: {reason}")),
@@ -124,9 +124,9 @@ impl X509Authenticator {
             return;
         }
         let mut cache = self.verified.write();
-        if cache.len() >= CACHE_LIMIT {
+        if cache.len() >= MAX_CACHED_CERTIFICATES {
             cache.retain(|_, cached| cached.generation == entry.generation && cached.period.contains(now));
-            if cache.len() >= CACHE_LIMIT {
+            if cache.len() >= MAX_CACHED_CERTIFICATES {
                 cache.clear();
             }
         }
@@ -148,17 +148,19 @@ impl Authenticator for X509Authenticator {
                 self.check_revocation(user, objects)
             }
             Err(reason) => match verify_expired(&trust, leaf, chain_rest, credentials.now) {
-                Some((user, end)) => match crate::expired_node::authenticate_expired_node(user, end, objects) {
-                    AuthOutcome::Authenticated(user) => self.check_revocation(user, objects),
-                    outcome => outcome,
-                },
+                Some((user, expired_at)) => {
+                    match crate::expired_node::authenticate_expired_node(user, expired_at, objects) {
+                        AuthOutcome::Authenticated(user) => self.check_revocation(user, objects),
+                        outcome => outcome,
+                    }
+                }
                 None => AuthOutcome::Rejected(format!("client certificate {}: {reason}", fingerprint(leaf))),
             },
         }
     }
 }
 
-fn anchors(authorities: &[CertificateDer<'_>]) -> Result<Vec<(TrustAnchor<'static>, ValidityPeriod)>> {
+fn parse_trust_anchors(authorities: &[CertificateDer<'_>]) -> Result<Vec<(TrustAnchor<'static>, ValidityPeriod)>> {
     authorities
         .iter()
         .map(|der| {
@@ -172,9 +174,9 @@ fn anchors(authorities: &[CertificateDer<'_>]) -> Result<Vec<(TrustAnchor<'stati
 /// Returns the user and the expiration time of a certificate that has expired but is otherwise valid.
 fn verify_expired(trust: &CaSet, leaf: &[u8], chain_rest: &[Vec<u8>], now: i64) -> Option<(UserInfo, i64)> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
-    let end = ValidityPeriod::of(&parsed).end;
-    let verified = (end < now).then(|| verify_chain(trust, leaf, chain_rest, end, now).ok()).flatten()?;
-    Some((verified.user, end))
+    let expired_at = ValidityPeriod::of(&parsed).end;
+    let verified = (expired_at < now).then(|| verify_chain(trust, leaf, chain_rest, expired_at, now).ok()).flatten()?;
+    Some((verified.user, expired_at))
 }
 
 /// Verifies a chain as of `verify_at`, using the CAs that are valid at `now`.
@@ -215,28 +217,28 @@ fn verify_chain(
     if let Some(validity) = anchor_validity {
         period = period.intersect(validity);
     }
-    Ok(VerifiedCertificate { generation: trust.generation, period, user: user(&parsed, leaf)? })
+    Ok(VerifiedCertificate { generation: trust.generation, period, user: user_from_subject(&parsed, leaf)? })
 }
 
 /// Returns the user: the common name is the username, and each organization is a group.
-fn user(certificate: &X509Certificate<'_>, der: &[u8]) -> std::result::Result<UserInfo, String> {
+fn user_from_subject(certificate: &X509Certificate<'_>, der: &[u8]) -> std::result::Result<UserInfo, String> {
     let subject = certificate.subject();
-    let texts = |oid: &Oid<'_>| crate::pki::subject_texts(subject, oid).map_err(|e| e.to_string());
+    let values_of = |oid: &Oid<'_>| crate::pki::subject_texts(subject, oid).map_err(|e| e.to_string());
     let at_most_one = |mut values: Vec<String>, attribute: &str| match values.len() {
         0 => Ok(String::new()),
         1 => Ok(values.remove(0)),
         n => Err(format!("{n} {attribute}s in the subject")),
     };
-    let name = at_most_one(texts(&OID_X509_COMMON_NAME)?, "common name")?;
+    let name = at_most_one(values_of(&OID_X509_COMMON_NAME)?, "common name")?;
     if name.is_empty() {
         return Err("no common name in the subject".into());
     }
     let credential = format!("{FINGERPRINT_PREFIX}{}", fingerprint(der));
     Ok(UserInfo {
         name,
-        uid: at_most_one(texts(&UID)?, "uid")?,
-        groups: texts(&OID_X509_ORGANIZATION_NAME)?,
-        extra: BTreeMap::from([(CREDENTIAL_ID.to_owned(), vec![credential])]),
+        uid: at_most_one(values_of(&UID_OID)?, "uid")?,
+        groups: values_of(&OID_X509_ORGANIZATION_NAME)?,
+        extra: BTreeMap::from([(CREDENTIAL_ID_KEY.to_owned(), vec![credential])]),
     })
 }
 

@@ -9,18 +9,18 @@ use std::fmt;
 use std::marker::PhantomData;
 
 /// The number of counters: one for each possible bit length of a value.
-const COUNTERS: usize = u64::BITS as usize + 1;
+const BUCKET_COUNT: usize = u64::BITS as usize + 1;
 
 /// Counts values by their magnitude.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
-    counts: [u64; COUNTERS],
+    counts: [u64; BUCKET_COUNT],
     slots: PhantomData<T>,
 }
 
 impl<T> Default for Histogram<T> {
     fn default() -> Self {
-        Self { counts: [0; COUNTERS], slots: PhantomData }
+        Self { counts: [0; BUCKET_COUNT], slots: PhantomData }
     }
 }
 

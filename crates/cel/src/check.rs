@@ -41,13 +41,13 @@ struct Checker<'e> {
     types: Vec<Type>,
     resolved: HashMap<ExprId, Resolved>,
     bindings: Bindings,
-    next_variable: u32,
+    next_type_variable: u32,
     locals: Vec<(Arc<str>, Type)>,
     issues: Vec<Issue>,
     /// For each list or map literal, the IDs of the items, keys or values that must all have the same type.
-    same_types: Vec<Vec<ExprId>>,
+    same_type_groups: Vec<Vec<ExprId>>,
     /// Greater than 0 inside the arguments of `format`, where lists may mix types.
-    mixed_allowed: u32,
+    format_call_depth: u32,
 }
 
 /// Type-checks an expression.
@@ -58,18 +58,18 @@ pub(crate) fn check(parsed: &Parsed, environment: &Environment) -> Result<Checke
         types: vec![Type::Error; parsed.offsets.len()],
         resolved: HashMap::new(),
         bindings: Bindings::default(),
-        next_variable: FIRST_FRESH_VARIABLE,
+        next_type_variable: FIRST_FRESH_VARIABLE,
         locals: Vec::new(),
         issues: Vec::new(),
-        same_types: Vec::new(),
-        mixed_allowed: 0,
+        same_type_groups: Vec::new(),
+        format_call_depth: 0,
     };
     checker.check(&parsed.root);
     for index in 0..checker.types.len() {
         checker.types[index] = checker.bindings.resolve(&checker.types[index], true);
     }
     if checker.issues.is_empty() {
-        checker.check_literals();
+        checker.check_literal_item_types();
     }
     if checker.issues.is_empty() {
         Ok(Checked { types: checker.types, resolved: checker.resolved })
@@ -84,9 +84,9 @@ impl Checker<'_> {
         self.issues.push(Issue { offset, message });
     }
 
-    fn fresh_variable(&mut self) -> Type {
-        self.next_variable += 1;
-        Type::Variable(self.next_variable - 1)
+    fn fresh_type_variable(&mut self) -> Type {
+        self.next_type_variable += 1;
+        Type::Variable(self.next_type_variable - 1)
     }
 
     fn ty(&self, id: ExprId) -> Type {
@@ -208,11 +208,11 @@ impl Checker<'_> {
         {
             return self.field(id, operand, field, true);
         }
-        self.mixed_allowed += u32::from(function == "format");
+        self.format_call_depth += u32::from(function == "format");
         for argument in arguments {
             self.check(argument);
         }
-        self.mixed_allowed -= u32::from(function == "format");
+        self.format_call_depth -= u32::from(function == "format");
         if matches!(function, "_&&_" | "_||_") {
             arguments.iter().for_each(|argument| self.expect_bool(argument));
             return Type::Bool;
@@ -264,10 +264,10 @@ impl Checker<'_> {
         let mut matching: Vec<&'static Overload> = Vec::new();
         let mut result: Option<Type> = None;
         for overload in candidates.iter().filter(|candidate| {
-            candidate.member == target.is_some() && candidate.parameters.len() == argument_types.len()
+            candidate.is_method == target.is_some() && candidate.parameters.len() == argument_types.len()
         }) {
-            let offset = self.next_variable;
-            self.next_variable += FIRST_FRESH_VARIABLE;
+            let offset = self.next_type_variable;
+            self.next_type_variable += FIRST_FRESH_VARIABLE;
             let parameter_types: Vec<Type> =
                 overload.parameters.iter().map(|parameter| parameter.instantiate(offset)).collect();
             let pairs: Vec<(&Type, &Type)> = argument_types.iter().zip(&parameter_types).collect();
@@ -289,11 +289,11 @@ impl Checker<'_> {
         result
     }
 
-    fn report_no_overload(&mut self, id: ExprId, function: &str, member: bool, argument_types: &[Type]) {
+    fn report_no_overload(&mut self, id: ExprId, function: &str, is_method: bool, argument_types: &[Type]) {
         let type_names: Vec<String> =
             argument_types.iter().map(|ty| self.bindings.resolve(ty, true).to_string()).collect();
         let signature = match &type_names[..] {
-            [target, arguments @ ..] if member => format!("{target}.({})", arguments.join(", ")),
+            [target, arguments @ ..] if is_method => format!("{target}.({})", arguments.join(", ")),
             arguments => format!("({})", arguments.join(", ")),
         };
         self.issue(id, format!("found no matching overload for '{function}' applied to '{signature}'"));
@@ -322,8 +322,8 @@ impl Checker<'_> {
 
     /// Records that expressions must have the same type.
     fn require_same_type(&mut self, ids: impl Iterator<Item = ExprId>) {
-        if self.mixed_allowed == 0 {
-            self.same_types.push(ids.collect());
+        if self.format_call_depth == 0 {
+            self.same_type_groups.push(ids.collect());
         }
     }
 
@@ -334,7 +334,7 @@ impl Checker<'_> {
             joined = Some(self.join(joined, ty));
         }
         self.require_same_type(items.iter().filter(|item| !item.optional).map(|item| item.value.id));
-        Type::list(joined.unwrap_or_else(|| self.fresh_variable()))
+        Type::list(joined.unwrap_or_else(|| self.fresh_type_variable()))
     }
 
     fn map(&mut self, entries: &[Entry]) -> Type {
@@ -347,19 +347,19 @@ impl Checker<'_> {
         }
         self.require_same_type(entries.iter().map(|entry| entry.key.id));
         self.require_same_type(entries.iter().filter(|entry| !entry.optional).map(|entry| entry.value.id));
-        let key = keys.unwrap_or_else(|| self.fresh_variable());
+        let key = keys.unwrap_or_else(|| self.fresh_type_variable());
         let key = match self.bindings.resolve(&key, false) {
             // These types cannot be map keys. Keeping them as key types would also double the size of the type at each
             // level of nested maps.
             Type::List(_) | Type::Map(..) | Type::Optional(_) => Type::Dyn,
             scalar => scalar,
         };
-        Type::map(key, values.unwrap_or_else(|| self.fresh_variable()))
+        Type::map(key, values.unwrap_or_else(|| self.fresh_type_variable()))
     }
 
     /// Reports literals whose items differ in type.
-    fn check_literals(&mut self) {
-        for ids in std::mem::take(&mut self.same_types) {
+    fn check_literal_item_types(&mut self) {
+        for ids in std::mem::take(&mut self.same_type_groups) {
             let types = ids.iter().map(|id| (*id, self.types[*id as usize].clone())).collect::<Vec<_>>();
             let Some(((_, first), rest)) = types.split_first() else { continue };
             if let Some((id, other)) = rest.iter().find(|(_, other)| other != first) {
@@ -391,10 +391,10 @@ impl Checker<'_> {
     }
 
     /// Returns the types of a loop's variables.
-    fn loop_variable_types(&mut self, inner: &Comprehension) -> (Type, Type) {
-        let range = self.check(&inner.range);
+    fn loop_variable_types(&mut self, comprehension: &Comprehension) -> (Type, Type) {
+        let range = self.check(&comprehension.range);
         match self.bindings.resolve(&range, false) {
-            Type::List(item) if inner.second.is_some() => (Type::Int, (*item).clone()),
+            Type::List(item) if comprehension.second.is_some() => (Type::Int, (*item).clone()),
             Type::List(item) => ((*item).clone(), Type::Error),
             Type::Map(key, value) => ((*key).clone(), (*value).clone()),
             ty @ (Type::Dyn | Type::Error | Type::Variable(_)) => {
@@ -403,36 +403,36 @@ impl Checker<'_> {
             }
             other => {
                 let message = "cannot be range of a comprehension (must be list, map, or dynamic)";
-                self.issue(inner.range.id, format!("expression of type '{other}' {message}"));
+                self.issue(comprehension.range.id, format!("expression of type '{other}' {message}"));
                 (Type::Error, Type::Error)
             }
         }
     }
 
-    fn comprehension(&mut self, id: ExprId, inner: &Comprehension) -> Type {
-        let (first, second) = self.loop_variable_types(inner);
+    fn comprehension(&mut self, id: ExprId, comprehension: &Comprehension) -> Type {
+        let (first, second) = self.loop_variable_types(comprehension);
         let item = first.clone();
-        let second_name = inner.second.clone().unwrap_or_else(|| "#unused".into());
-        let locals = [(Arc::clone(&inner.variable), first.clone()), (second_name, second)];
+        let second_name = comprehension.second.clone().unwrap_or_else(|| "#unused".into());
+        let locals = [(Arc::clone(&comprehension.variable), first.clone()), (second_name, second)];
         self.with_locals(locals, |checker| {
-            if let Some(condition) = &inner.condition {
+            if let Some(condition) = &comprehension.condition {
                 checker.check(condition);
             }
-            let transformed_type = inner.transform.as_ref().map_or(item, |transform| checker.check(transform));
-            let result = match inner.kind {
+            let transformed_type = comprehension.transform.as_ref().map_or(item, |transform| checker.check(transform));
+            let result = match comprehension.kind {
                 ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => Type::Bool,
                 ComprehensionKind::List => Type::list(transformed_type),
                 ComprehensionKind::MapValues => Type::map(first, transformed_type),
-                ComprehensionKind::MapEntries => checker.entries_type(id, transformed_type),
+                ComprehensionKind::MapEntries => checker.check_map_entries_type(id, transformed_type),
             };
-            if let Some(condition) = &inner.condition {
-                checker.check_loop_condition(id, inner.kind, condition, &result);
+            if let Some(condition) = &comprehension.condition {
+                checker.check_loop_condition(id, comprehension.kind, condition, &result);
             }
             result
         })
     }
 
-    fn entries_type(&mut self, id: ExprId, transformed_type: Type) -> Type {
+    fn check_map_entries_type(&mut self, id: ExprId, transformed_type: Type) -> Type {
         let resolved = self.bindings.resolve(&transformed_type, false);
         if !matches!(resolved, Type::Map(..)) && !resolved.is_unchecked() {
             let any = Type::map(Type::Dyn, Type::Dyn);
@@ -452,8 +452,8 @@ impl Checker<'_> {
         }
     }
 
-    fn optional_map(&mut self, id: ExprId, inner: &OptionalMap) -> Type {
-        let target = self.check(&inner.target);
+    fn optional_map(&mut self, id: ExprId, optional_map: &OptionalMap) -> Type {
+        let target = self.check(&optional_map.target);
         let value = match self.bindings.resolve(&target, false) {
             Type::Optional(value) => (*value).clone(),
             ty if ty.is_unchecked() => Type::Dyn,
@@ -462,8 +462,9 @@ impl Checker<'_> {
                 Type::Error
             }
         };
-        let body = self.with_locals([(Arc::clone(&inner.variable), value)], |checker| checker.check(&inner.body));
-        if !inner.flat {
+        let body = self
+            .with_locals([(Arc::clone(&optional_map.variable), value)], |checker| checker.check(&optional_map.body));
+        if !optional_map.flat {
             return Type::optional(body);
         }
         let body = self.bindings.resolve(&body, false);

@@ -57,9 +57,9 @@ pub(crate) enum Cost {
 }
 
 /// Cost of traversing one character of a string.
-const TRAVERSAL: f64 = 0.1;
+const TRAVERSAL_FACTOR: f64 = 0.1;
 /// Cost of one character of a pattern.
-const PATTERN: f64 = 0.25;
+const PATTERN_FACTOR: f64 = 0.25;
 /// Cost of creating a list.
 pub(crate) const LIST: u64 = 10;
 /// Cost of creating a map.
@@ -67,7 +67,7 @@ pub(crate) const MAP: u64 = 30;
 /// Cost of creating an object.
 pub(crate) const OBJECT: u64 = 40;
 /// Pattern length that estimates assume for a named format.
-const FORMAT_PATTERN: f64 = 128.0;
+const FORMAT_PATTERN_LENGTH: f64 = 128.0;
 
 impl Cost {
     /// Returns true if the cost depends on the result, not only on the arguments.
@@ -79,26 +79,26 @@ impl Cost {
 /// Returns the actual cost of a call.
 pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>) -> u64 {
     let size = |index: usize| arguments.get(index).map_or(1, Value::cost_size);
-    let scan = |index| scaled(size(index), TRAVERSAL);
-    let build = |items: u64, factor: f64| scaled(items, factor).saturating_add(1 + LIST);
+    let scan = |index| scaled(size(index), TRAVERSAL_FACTOR);
+    let list_creation_cost = |items: u64, factor: f64| scaled(items, factor).saturating_add(1 + LIST);
     match cost {
         Cost::Fixed(cost) => cost,
         Cost::Scan | Cost::Transform | Cost::TextToBytes | Cost::BytesToText => scan(0),
         Cost::Affix => scan(1),
         Cost::Quote | Cost::FormatText => scan(0),
-        Cost::ScanTwice | Cost::Replace | Cost::Split => scaled(size(0), 2.0 * TRAVERSAL),
-        Cost::Join => scaled(result.cost_size(), 2.0 * TRAVERSAL),
+        Cost::ScanTwice | Cost::Replace | Cost::Split => scaled(size(0), 2.0 * TRAVERSAL_FACTOR),
+        Cost::Join => scaled(result.cost_size(), 2.0 * TRAVERSAL_FACTOR),
         Cost::Contains => scan(0).saturating_mul(scan(1)),
-        Cost::Search => scaled(size(0) + 1, TRAVERSAL).saturating_mul(scaled(size(1), PATTERN)),
-        Cost::Traverse => arguments.first().map_or(0, traversal),
+        Cost::Search => scaled(size(0) + 1, TRAVERSAL_FACTOR).saturating_mul(scaled(size(1), PATTERN_FACTOR)),
+        Cost::Traverse => arguments.first().map_or(0, traversal_cost),
         Cost::Compare => match arguments.first() {
             Some(Value::Ip(_) | Value::Cidr(_)) => 1,
-            _ => scaled(size(0).min(size(1)), TRAVERSAL),
+            _ => scaled(size(0).min(size(1)), TRAVERSAL_FACTOR),
         },
         Cost::Membership => size(1),
-        Cost::AddText => scaled(size(0) + size(1), TRAVERSAL),
+        Cost::AddText => scaled(size(0) + size(1), TRAVERSAL_FACTOR),
         Cost::AddList | Cost::Logic | Cost::Conditional => 1,
-        Cost::Slice | Cost::Range | Cost::Reverse => build(result.cost_size(), 1.0),
+        Cost::Slice | Cost::Range | Cost::Reverse => list_creation_cost(result.cost_size(), 1.0),
         Cost::Flatten => {
             let depth =
                 if let Some(Value::Int(depth)) = arguments.get(1) { u64::try_from(*depth).unwrap_or(0) } else { 1 };
@@ -106,11 +106,11 @@ pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>)
         }
         Cost::SelfCompare => self_compare_cost(arguments.last()),
         Cost::Sets(factor) => scaled(size(0).saturating_mul(size(1)), factor).saturating_add(1),
-        Cost::ContainsIp => scaled(2 * size(0), TRAVERSAL) + parse_cost(arguments),
-        Cost::ContainsCidr => scaled(2 * size(0), TRAVERSAL) + scan(0) + 1 + parse_cost(arguments),
+        Cost::ContainsIp => scaled(2 * size(0), TRAVERSAL_FACTOR) + parse_cost(arguments),
+        Cost::ContainsCidr => scaled(2 * size(0), TRAVERSAL_FACTOR) + scan(0) + 1 + parse_cost(arguments),
         Cost::Validate => {
             let pattern = if let Some(Value::Format(format)) = arguments.first() { format.pattern_length } else { 0 };
-            scaled(size(1) + 1, TRAVERSAL).saturating_mul(scaled(pattern, PATTERN))
+            scaled(size(1) + 1, TRAVERSAL_FACTOR).saturating_mul(scaled(pattern, PATTERN_FACTOR))
         }
         Cost::Selector => selector_cost(Bounds::exactly(size(1))).max,
     }
@@ -119,7 +119,7 @@ pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>)
 /// Returns the cost of parsing the second argument, an IP address or CIDR, if it is a string.
 fn parse_cost(arguments: &[Value<'_>]) -> u64 {
     match arguments.get(1) {
-        Some(Value::String(text)) => scaled(text.chars().count() as u64, TRAVERSAL),
+        Some(Value::String(text)) => scaled(text.chars().count() as u64, TRAVERSAL_FACTOR),
         _ => 0,
     }
 }
@@ -130,14 +130,14 @@ fn parse_cost(arguments: &[Value<'_>]) -> u64 {
     clippy::cast_sign_loss,
     reason = "rounded down here, as Kubernetes does"
 )]
-fn traversal(value: &Value<'_>) -> u64 {
-    let text = |length: usize| (length as f64 * TRAVERSAL) as u64;
+fn traversal_cost(value: &Value<'_>) -> u64 {
+    let text_cost = |length: usize| (length as f64 * TRAVERSAL_FACTOR) as u64;
     match value {
-        Value::String(value) => text(value.len()),
-        Value::Bytes(bytes) => text(bytes.len()),
-        Value::List(list) => list.iter().map(|item| item.as_ref().map_or(1, traversal)).sum(),
+        Value::String(value) => text_cost(value.len()),
+        Value::Bytes(bytes) => text_cost(bytes.len()),
+        Value::List(list) => list.iter().map(|item| item.as_ref().map_or(1, traversal_cost)).sum(),
         Value::Map(map) => map.entries().map_or(1, |entries| {
-            entries.iter().map(|(key, value)| traversal(&key.clone().into_value()) + traversal(value)).sum()
+            entries.iter().map(|(key, value)| traversal_cost(&key.clone().into_value()) + traversal_cost(value)).sum()
         }),
         _ => 1,
     }
@@ -147,7 +147,7 @@ fn self_compare_cost(list: Option<&Value<'_>>) -> u64 {
     let Some(Value::List(list)) = list else { return 1 };
     let size = list.len() as u64;
     let factor = match list.get(0) {
-        Ok(Value::String(_) | Value::Bytes(_)) => 2.0 + TRAVERSAL,
+        Ok(Value::String(_) | Value::Bytes(_)) => 2.0 + TRAVERSAL_FACTOR,
         _ => 2.0,
     };
     scaled_floor(size.saturating_mul(size), factor).saturating_add(1 + LIST)
@@ -165,12 +165,12 @@ fn scaled_floor(size: u64, factor: f64) -> u64 {
 
 /// Returns the cost of parsing a selector: one pass over its text and one object for every two characters.
 fn selector_cost(length: Bounds) -> Bounds {
-    let requirement = |size: u64| {
+    let requirements_cost = |size: u64| {
         #[expect(clippy::cast_precision_loss, reason = "the sum of two small constants")]
         let per_item = (LIST + OBJECT) as f64;
         scaled(scaled(size, 0.5), per_item)
     };
-    Bounds::exactly(LIST) + length.scaled(TRAVERSAL) + length.map(requirement)
+    Bounds::exactly(LIST) + length.scaled(TRAVERSAL_FACTOR) + length.map(requirements_cost)
 }
 
 /// The estimate of a call: its cost, excluding the cost of its arguments, and the size of its result, if known.
@@ -179,35 +179,35 @@ pub(crate) type Estimate = (Bounds, Option<Bounds>);
 /// Estimates a call. `arguments` are in the order of the signature, with the receiver first.
 pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Estimate {
     let size = |index: usize| argument_size(arguments, index);
-    let scan = |index| size(index).scaled(TRAVERSAL);
+    let scan = |index| size(index).scaled(TRAVERSAL_FACTOR);
     match cost {
         Cost::Fixed(cost) => (Bounds::exactly(cost), None),
         Cost::Scan => (scan(0), None),
-        Cost::ScanTwice => (size(0).scaled(2.0 * TRAVERSAL), None),
+        Cost::ScanTwice => (size(0).scaled(2.0 * TRAVERSAL_FACTOR), None),
         Cost::Transform => (scan(0), Some(size(0))),
         Cost::Affix => (scan(1), None),
         Cost::Contains => (scan(0) * scan(1), None),
-        Cost::Replace => (size(0).scaled(2.0 * TRAVERSAL), Some(replace_length(size(0), size(1), size(2)))),
+        Cost::Replace => (size(0).scaled(2.0 * TRAVERSAL_FACTOR), Some(replace_length(size(0), size(1), size(2)))),
         Cost::Split => {
             let max_parts = arguments.get(2).and_then(Argument::literal).unwrap_or(size(0).max);
-            (size(0).scaled(2.0 * TRAVERSAL), Some(Bounds { min: 0, max: max_parts }))
+            (size(0).scaled(2.0 * TRAVERSAL_FACTOR), Some(Bounds { min: 0, max: max_parts }))
         }
         Cost::Join => {
             let length = join_length(arguments);
-            (length.scaled(TRAVERSAL), Some(length))
+            (length.scaled(TRAVERSAL_FACTOR), Some(length))
         }
         Cost::TextToBytes => (scan(0), Some(Bounds { max: size(0).max.saturating_mul(4), ..size(0) })),
         Cost::BytesToText => (scan(0), Some(Bounds { min: size(0).min / 4, ..size(0) })),
         Cost::Quote => (scan(0), Some(quote_length(size(0)))),
         Cost::FormatText => (scan(0), None),
         Cost::Search => {
-            let text = (size(0) + Bounds::exactly(1)).scaled(TRAVERSAL);
-            (text * size(1).scaled(PATTERN), Some(Bounds { min: 0, max: size(0).max }))
+            let text = (size(0) + Bounds::exactly(1)).scaled(TRAVERSAL_FACTOR);
+            (text * size(1).scaled(PATTERN_FACTOR), Some(Bounds { min: 0, max: size(0).max }))
         }
         Cost::Traverse => (estimate_traversal(arguments), None),
         Cost::Compare => (estimate_comparison(arguments), None),
         Cost::Membership => (size(1), None),
-        Cost::AddText => ((size(0) + size(1)).scaled(TRAVERSAL), Some(size(0) + size(1))),
+        Cost::AddText => ((size(0) + size(1)).scaled(TRAVERSAL_FACTOR), Some(size(0) + size(1))),
         Cost::AddList => (Bounds::exactly(1), Some(size(0) + size(1))),
         Cost::Slice => estimate_list_creation(slice_length(arguments), 1.0),
         Cost::Range => estimate_list_creation(
@@ -222,7 +222,7 @@ pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Esti
         Cost::SelfCompare => estimate_self_compare(arguments),
         Cost::Sets(factor) => ((size(0) * size(1)).scaled(factor) + Bounds::exactly(1), None),
         Cost::ContainsIp | Cost::ContainsCidr => (estimate_cidr_contains(cost, arguments), None),
-        Cost::Validate => (scan(1).scaled(FORMAT_PATTERN * PATTERN), None),
+        Cost::Validate => (scan(1).scaled(FORMAT_PATTERN_LENGTH * PATTERN_FACTOR), None),
         Cost::Selector => (selector_cost(size(1)), None),
         Cost::Logic | Cost::Conditional => (Bounds::exactly(0), None),
     }
@@ -242,7 +242,7 @@ fn estimate_self_compare(arguments: &[Argument<'_>]) -> Estimate {
     let last = arguments.len().saturating_sub(1);
     let size = argument_size(arguments, last);
     let has_strings = arguments.get(last).is_some_and(|list| matches!(list.element_type(), Type::String | Type::Bytes));
-    estimate_list_creation(size * size, if has_strings { 2.0 + TRAVERSAL } else { 2.0 })
+    estimate_list_creation(size * size, if has_strings { 2.0 + TRAVERSAL_FACTOR } else { 2.0 })
 }
 
 /// Returns the possible lengths after `join`.
@@ -270,12 +270,12 @@ fn slice_length(arguments: &[Argument<'_>]) -> Bounds {
 
 fn estimate_cidr_contains(cost: Cost, arguments: &[Argument<'_>]) -> Bounds {
     let address = Bounds { min: 4, max: 16 };
-    let mut sum = (address + address).scaled(TRAVERSAL);
+    let mut sum = (address + address).scaled(TRAVERSAL_FACTOR);
     if cost == Cost::ContainsCidr {
-        sum = sum + address.scaled(TRAVERSAL) + Bounds::exactly(1);
+        sum = sum + address.scaled(TRAVERSAL_FACTOR) + Bounds::exactly(1);
     }
     match arguments.get(1) {
-        Some(text) if *text.ty() == Type::String => sum + text.size().scaled(TRAVERSAL),
+        Some(text) if *text.ty() == Type::String => sum + text.size().scaled(TRAVERSAL_FACTOR),
         _ => sum,
     }
 }
@@ -283,11 +283,11 @@ fn estimate_cidr_contains(cost: Cost, arguments: &[Argument<'_>]) -> Bounds {
 fn estimate_traversal(arguments: &[Argument<'_>]) -> Bounds {
     let Some(first) = arguments.first() else { return Bounds::exactly(0) };
     if !matches!(first.ty(), Type::List(_)) {
-        return first.size().scaled(TRAVERSAL);
+        return first.size().scaled(TRAVERSAL_FACTOR);
     }
     let mut per_item = Bounds::exactly(1);
     if matches!(first.element_type(), Type::String | Type::Bytes) {
-        per_item = per_item + first.element().unwrap_or(Bounds::ANY).scaled(TRAVERSAL);
+        per_item = per_item + first.element().unwrap_or(Bounds::ANY).scaled(TRAVERSAL_FACTOR);
     }
     first.size() * per_item
 }
@@ -296,16 +296,16 @@ fn estimate_comparison(arguments: &[Argument<'_>]) -> Bounds {
     let [a, b] = arguments else { return Bounds::exactly(1) };
     if a.ty() == b.ty() {
         match a.ty() {
-            Type::Opaque("kubernetes.NamedFormat") => return Bounds { min: 1, max: 64 }.scaled(TRAVERSAL),
+            Type::Opaque("kubernetes.NamedFormat") => return Bounds { min: 1, max: 64 }.scaled(TRAVERSAL_FACTOR),
             Type::Opaque("kubernetes.URL") => {
-                return Bounds { min: 1, max: b.size.map_or(1, |length| length.max) }.scaled(TRAVERSAL);
+                return Bounds { min: 1, max: b.size.map_or(1, |length| length.max) }.scaled(TRAVERSAL_FACTOR);
             }
             Type::Opaque(_) => return Bounds::exactly(1),
             _ => {}
         }
     }
     let smaller = a.size().max.min(b.size().max);
-    Bounds { min: u64::from(smaller > 0), max: smaller }.scaled(TRAVERSAL)
+    Bounds { min: u64::from(smaller > 0), max: smaller }.scaled(TRAVERSAL_FACTOR)
 }
 
 /// Returns the possible lengths after `replace`.

@@ -138,7 +138,7 @@ impl ObjectType {
     /// Finds a field by its escaped name; reserved words are also found without escaping.
     pub fn field(&self, name: &str) -> Option<&DeclField> {
         let find = |name: &str| self.field_index(name).map(|index| &self.fields[index].1);
-        let reserved = || RESERVED.contains(&name).then(|| find(&format!("__{name}__")))?;
+        let reserved = || RESERVED_WORDS.contains(&name).then(|| find(&format!("__{name}__")))?;
         find(name).or_else(reserved).or(self.other_fields.as_ref())
     }
     /// Returns the index of a field, which lets [`Self::field_at`] find the field without a search.
@@ -159,7 +159,7 @@ impl ObjectType {
 }
 
 /// Words that are not identifiers in CEL.
-pub(crate) const RESERVED: [&str; 21] = [
+pub(crate) const RESERVED_WORDS: [&str; 21] = [
     "true",
     "false",
     "null",
@@ -185,8 +185,11 @@ pub(crate) const RESERVED: [&str; 21] = [
 
 /// Returns true if a name is an identifier in CEL.
 pub fn is_identifier(name: &str) -> bool {
-    let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    plain && !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit()) && !RESERVED.contains(&name)
+    let has_valid_characters = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    has_valid_characters
+        && !name.is_empty()
+        && !name.starts_with(|c: char| c.is_ascii_digit())
+        && !RESERVED_WORDS.contains(&name)
 }
 
 /// Returns the escaped name of a field for use in CEL expressions, or `None` if it cannot be escaped.
@@ -194,7 +197,7 @@ pub fn escape(name: &str) -> Option<String> {
     if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) {
         return None;
     }
-    if RESERVED.contains(&name) {
+    if RESERVED_WORDS.contains(&name) {
         return Some(format!("__{name}__"));
     }
     let mut escaped = String::with_capacity(name.len());

@@ -26,15 +26,15 @@ const MAX_ATTRIBUTE_LENGTH: u64 = 64;
 const MAX_ENTRIES: u64 = 32;
 
 static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
-    let grouped = |value: DeclType| {
+    let map_by_domain = |value: DeclType| {
         let group = DeclType::map(Arc::new(value), Some(MAX_ENTRIES));
         Arc::new(DeclType::map(Arc::new(group), Some(MAX_ENTRIES)))
     };
     let quantity = DeclType::simple(Type::Opaque("kubernetes.Quantity"), 8, 8);
     let fields = [
         ("driver", Arc::new(DeclType::simple(Type::String, MAX_DRIVER_LENGTH, 2))),
-        ("attributes", grouped(DeclType::simple(Type::Dyn, MAX_ATTRIBUTE_LENGTH, 1))),
-        ("capacity", grouped(quantity)),
+        ("attributes", map_by_domain(DeclType::simple(Type::Dyn, MAX_ATTRIBUTE_LENGTH, 1))),
+        ("capacity", map_by_domain(quantity)),
         ("allowMultipleAllocations", Arc::new(DeclType::simple(Type::Bool, 0, 4))),
     ];
     let device = ObjectType::new("kubernetes.DRADevice", fields.map(|(name, decl_type)| (name.to_owned(), decl_type)));

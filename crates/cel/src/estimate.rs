@@ -12,7 +12,8 @@ use crate::types::Type;
 use std::sync::Arc;
 
 /// A map's key. Kubernetes assumes that it is empty, so rules on keys are cheap.
-static KEY: DeclType = DeclType { ty: Type::String, max_elements: 0, min_serialized_size: 2, inner: Inner::None };
+static MAP_KEY_TYPE: DeclType =
+    DeclType { ty: Type::String, max_elements: 0, min_serialized_size: 2, inner: Inner::None };
 
 /// The position of a value in the schema.
 #[derive(Clone, Copy)]
@@ -65,11 +66,11 @@ impl<'s> Estimator<'s> {
     }
 
     /// Combines the computed size with the sizes from the schema and the type.
-    fn finish(
+    fn build_estimate(
         &self,
         expr: &Expr,
         cost: Bounds,
-        computed: Option<Bounds>,
+        computed_size: Option<Bounds>,
         position: SchemaPosition<'s>,
     ) -> NodeEstimate<'s> {
         let declared = match position {
@@ -77,7 +78,7 @@ impl<'s> Estimator<'s> {
             SchemaPosition::Computed | SchemaPosition::Unknown => None,
         };
         let scalar = || self.ty(expr).is_scalar().then(|| Bounds::exactly(1));
-        NodeEstimate { cost, size: computed.or(declared).or_else(scalar), entries: None, position }
+        NodeEstimate { cost, size: computed_size.or(declared).or_else(scalar), entries: None, position }
     }
 
     /// Returns the position of the items of a list or the values of a map, or of the map's keys if `key` is true.
@@ -87,14 +88,14 @@ impl<'s> Estimator<'s> {
             SchemaPosition::At(decl_type) if !key => {
                 decl_type.element().map_or(SchemaPosition::Unknown, |element| SchemaPosition::At(element))
             }
-            SchemaPosition::At(DeclType { inner: Inner::Values(_), .. }) => SchemaPosition::At(&KEY),
+            SchemaPosition::At(DeclType { inner: Inner::Values(_), .. }) => SchemaPosition::At(&MAP_KEY_TYPE),
             SchemaPosition::At(_) | SchemaPosition::Unknown => SchemaPosition::Unknown,
         }
     }
 
     fn estimate_node(&mut self, expr: &Expr) -> NodeEstimate<'s> {
         match &expr.kind {
-            ExprKind::Literal(literal) => self.finish(
+            ExprKind::Literal(literal) => self.build_estimate(
                 expr,
                 Bounds::exactly(0),
                 Some(Bounds::exactly(literal_size(literal))),
@@ -102,11 +103,11 @@ impl<'s> Estimator<'s> {
             ),
             ExprKind::Ident(name) => self.ident(expr, name),
             ExprKind::Select { .. } if self.checked.resolved.contains_key(&expr.id) => {
-                self.finish(expr, Bounds::exactly(1), None, SchemaPosition::At(self.root))
+                self.build_estimate(expr, Bounds::exactly(1), None, SchemaPosition::At(self.root))
             }
             ExprKind::Select { operand, test: true, .. } => {
                 let cost = self.estimate_node(operand).cost;
-                self.finish(expr, cost, None, SchemaPosition::Computed)
+                self.build_estimate(expr, cost, None, SchemaPosition::Computed)
             }
             ExprKind::Select { operand, field, .. } => self.select(expr, operand, field),
             ExprKind::Call { function, target, arguments } => self.call(expr, function, target.as_deref(), arguments),
@@ -115,7 +116,7 @@ impl<'s> Estimator<'s> {
             ExprKind::Object { fields, .. } => {
                 let parts = fields.iter().map(|field| self.estimate_node(&field.value).cost);
                 let cost = parts.fold(Bounds::exactly(cost::OBJECT), |sum, part| sum + part);
-                self.finish(expr, cost, None, SchemaPosition::Computed)
+                self.build_estimate(expr, cost, None, SchemaPosition::Computed)
             }
             ExprKind::Comprehension(inner) => self.comprehension(expr, inner),
             ExprKind::Bind { variable, value, body } => {
@@ -139,7 +140,7 @@ impl<'s> Estimator<'s> {
     fn ident(&self, expr: &Expr, name: &str) -> NodeEstimate<'s> {
         let local = self.locals.iter().rfind(|(local, _)| **local == *name);
         let position = local.map_or(SchemaPosition::At(self.root), |(_, value)| value.position);
-        let mut result = self.finish(expr, Bounds::exactly(1), None, position);
+        let mut result = self.build_estimate(expr, Bounds::exactly(1), None, position);
         if let Some((_, value)) = local {
             result.size = result.size.or(value.size);
             result.entries = value.entries;
@@ -157,7 +158,7 @@ impl<'s> Estimator<'s> {
             SchemaPosition::Unknown => SchemaPosition::Unknown,
         };
         let is_charged = matches!(self.ty(operand), Type::Map(..) | Type::Object(_));
-        self.finish(expr, operand_estimate.cost + Bounds::exactly(u64::from(is_charged)), None, position)
+        self.build_estimate(expr, operand_estimate.cost + Bounds::exactly(u64::from(is_charged)), None, position)
     }
 
     fn call(&mut self, expr: &Expr, function: &str, target: Option<&Expr>, arguments: &[Expr]) -> NodeEstimate<'s> {
@@ -178,20 +179,20 @@ impl<'s> Estimator<'s> {
             }
             "_&&_" | "_||_" => {
                 let cost = Bounds { min: estimates.first().map_or(0, |first| first.cost.min), max: sum.max };
-                return self.finish(expr, cost, None, SchemaPosition::Computed);
+                return self.build_estimate(expr, cost, None, SchemaPosition::Computed);
             }
             "_?_:_" => return self.conditional(expr, &estimates),
             "_[_]" => return self.index(expr, &estimates, sum),
-            "_?._" => return self.finish(expr, sum + Bounds::exactly(1), None, SchemaPosition::Computed),
+            "_?._" => return self.build_estimate(expr, sum + Bounds::exactly(1), None, SchemaPosition::Computed),
             _ => {}
         }
-        let sized: Vec<Argument<'_>> =
+        let sized_arguments: Vec<Argument<'_>> =
             exprs.iter().zip(&estimates).map(|(expr, node)| self.sized_argument(expr, node)).collect();
         let mut cost: Option<Bounds> = None;
         let mut size: Option<Bounds> = None;
         let mut is_concatenation = false;
         for overload in candidates {
-            let (overload_cost, overload_size) = estimate_call_cost(overload.cost, &sized);
+            let (overload_cost, overload_size) = estimate_call_cost(overload.cost, &sized_arguments);
             cost = Some(cost.map_or(overload_cost, |cost| cost.union(overload_cost)));
             size = match (size, overload_size) {
                 (Some(a), Some(b)) => Some(a.union(b)),
@@ -199,7 +200,8 @@ impl<'s> Estimator<'s> {
             };
             is_concatenation = is_concatenation || matches!(overload.cost, Cost::AddList | Cost::AddText);
         }
-        let mut result = self.finish(expr, sum + cost.unwrap_or(Bounds::exactly(0)), size, SchemaPosition::Computed);
+        let mut result =
+            self.build_estimate(expr, sum + cost.unwrap_or(Bounds::exactly(0)), size, SchemaPosition::Computed);
         if is_concatenation {
             result.entries = estimates[0].entries.zip(estimates[1].entries).map(|(a, b)| a.union(b));
         }
@@ -219,19 +221,21 @@ impl<'s> Estimator<'s> {
     }
 
     fn conditional(&self, expr: &Expr, estimates: &[NodeEstimate<'s>]) -> NodeEstimate<'s> {
-        let [condition, yes, no] = estimates else {
-            return self.finish(expr, Bounds::ANY, None, SchemaPosition::Computed);
+        let [condition, if_true, if_false] = estimates else {
+            return self.build_estimate(expr, Bounds::ANY, None, SchemaPosition::Computed);
         };
-        let size = yes.size.unwrap_or(Bounds::ANY).union(no.size.unwrap_or(Bounds::ANY));
-        let entries = yes.entries.zip(no.entries).map(|(a, b)| a.union(b));
-        let cost = condition.cost + yes.cost.union(no.cost);
+        let size = if_true.size.unwrap_or(Bounds::ANY).union(if_false.size.unwrap_or(Bounds::ANY));
+        let entries = if_true.entries.zip(if_false.entries).map(|(a, b)| a.union(b));
+        let cost = condition.cost + if_true.cost.union(if_false.cost);
         NodeEstimate { cost, size: Some(size), entries, position: SchemaPosition::Computed }
     }
 
     fn index(&self, expr: &Expr, estimates: &[NodeEstimate<'s>], sum: Bounds) -> NodeEstimate<'s> {
-        let Some(operand) = estimates.first() else { return self.finish(expr, sum, None, SchemaPosition::Computed) };
+        let Some(operand) = estimates.first() else {
+            return self.build_estimate(expr, sum, None, SchemaPosition::Computed);
+        };
         let size = operand.entries.map(|entries| entries.value);
-        self.finish(expr, sum + Bounds::exactly(1), size, self.element_position(operand.position, false))
+        self.build_estimate(expr, sum + Bounds::exactly(1), size, self.element_position(operand.position, false))
     }
 
     fn list(&mut self, expr: &Expr, items: &[Element]) -> NodeEstimate<'s> {
@@ -245,7 +249,7 @@ impl<'s> Estimator<'s> {
         }
         let entries = EntrySize { is_list: true, key: Bounds::exactly(1), value: value.unwrap_or(Bounds::exactly(0)) };
         let node_estimate =
-            self.finish(expr, cost, Some(Bounds::exactly(items.len() as u64)), SchemaPosition::Computed);
+            self.build_estimate(expr, cost, Some(Bounds::exactly(items.len() as u64)), SchemaPosition::Computed);
         NodeEstimate { entries: Some(entries), ..node_estimate }
     }
 
@@ -260,15 +264,19 @@ impl<'s> Estimator<'s> {
         }
         let (key, value) = sizes.unwrap_or((Bounds::exactly(0), Bounds::exactly(0)));
         let node_estimate =
-            self.finish(expr, cost, Some(Bounds::exactly(entries.len() as u64)), SchemaPosition::Computed);
+            self.build_estimate(expr, cost, Some(Bounds::exactly(entries.len() as u64)), SchemaPosition::Computed);
         NodeEstimate { entries: Some(EntrySize { is_list: false, key, value }), ..node_estimate }
     }
 
     /// Returns the estimates of a loop's variables.
-    fn loop_variable_estimates(&self, inner: &Comprehension, range: &NodeEstimate<'s>) -> [NodeEstimate<'s>; 2] {
+    fn loop_variable_estimates(
+        &self,
+        comprehension: &Comprehension,
+        range: &NodeEstimate<'s>,
+    ) -> [NodeEstimate<'s>; 2] {
         let is_list = match range.entries {
             Some(entries) => entries.is_list,
-            None => matches!(self.ty(&inner.range), Type::List(_)),
+            None => matches!(self.ty(&comprehension.range), Type::List(_)),
         };
         let variable = |key: bool| NodeEstimate {
             cost: Bounds::exactly(1),
@@ -276,40 +284,44 @@ impl<'s> Estimator<'s> {
             entries: None,
             position: self.element_position(range.position, key),
         };
-        [variable(inner.second.is_some() || !is_list), variable(false)]
+        [variable(comprehension.second.is_some() || !is_list), variable(false)]
     }
 
-    fn comprehension(&mut self, expr: &Expr, inner: &Comprehension) -> NodeEstimate<'s> {
-        let range = self.estimate_node(&inner.range);
-        let [first, second] = self.loop_variable_estimates(inner, &range);
+    fn comprehension(&mut self, expr: &Expr, comprehension: &Comprehension) -> NodeEstimate<'s> {
+        let range = self.estimate_node(&comprehension.range);
+        let [first, second] = self.loop_variable_estimates(comprehension, &range);
         let unused: Arc<str> = "#unused".into();
-        let second_name = inner.second.as_ref().unwrap_or(&unused);
-        let (condition, transformed) = self.with_local(&inner.variable, first, |estimator| {
+        let second_name = comprehension.second.as_ref().unwrap_or(&unused);
+        let (condition, transformed) = self.with_local(&comprehension.variable, first, |estimator| {
             estimator.with_local(second_name, second, |estimator| {
-                let condition = inner.condition.as_ref().map(|condition| estimator.estimate_node(condition).cost);
-                (condition, inner.transform.as_ref().map(|transform| estimator.estimate_node(transform)))
+                let condition =
+                    comprehension.condition.as_ref().map(|condition| estimator.estimate_node(condition).cost);
+                (condition, comprehension.transform.as_ref().map(|transform| estimator.estimate_node(transform)))
             })
         });
         let transformed = transformed.unwrap_or(first);
         let count = range.size.unwrap_or(Bounds::ANY);
-        let costs = loop_costs(inner.kind, condition, transformed.cost);
+        let costs = loop_costs(comprehension.kind, condition, transformed.cost);
         let cost = range.cost + costs.start + count * costs.step + costs.end;
-        let is_quantifier =
-            matches!(inner.kind, ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne);
+        let is_quantifier = matches!(
+            comprehension.kind,
+            ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne
+        );
         let size = if is_quantifier { Bounds::exactly(1) } else { count };
         let item = Bounds { min: 0, max: transformed.size.unwrap_or(Bounds::ANY).max };
         let entries = EntrySize { is_list: true, key: Bounds::exactly(1), value: item };
-        let node_estimate = self.finish(expr, cost, Some(size), SchemaPosition::Computed);
-        NodeEstimate { entries: (inner.kind == ComprehensionKind::List).then_some(entries), ..node_estimate }
+        let node_estimate = self.build_estimate(expr, cost, Some(size), SchemaPosition::Computed);
+        NodeEstimate { entries: (comprehension.kind == ComprehensionKind::List).then_some(entries), ..node_estimate }
     }
 
-    fn optional_map(&mut self, expr: &Expr, inner: &OptionalMap) -> NodeEstimate<'s> {
-        let target = self.estimate_node(&inner.target);
+    fn optional_map(&mut self, expr: &Expr, optional_map: &OptionalMap) -> NodeEstimate<'s> {
+        let target = self.estimate_node(&optional_map.target);
         let value = NodeEstimate { size: None, entries: None, position: SchemaPosition::Computed, ..target };
-        let body = self.with_local(&inner.variable, value, |estimator| estimator.estimate_node(&inner.body));
-        let present_cost = Bounds::exactly(cost::LIST + 1 + u64::from(!inner.flat)) + target.cost + body.cost;
+        let body =
+            self.with_local(&optional_map.variable, value, |estimator| estimator.estimate_node(&optional_map.body));
+        let present_cost = Bounds::exactly(cost::LIST + 1 + u64::from(!optional_map.flat)) + target.cost + body.cost;
         let cost = target.cost + Bounds::exactly(1) + present_cost.union(Bounds::exactly(1));
-        self.finish(expr, cost, None, SchemaPosition::Computed)
+        self.build_estimate(expr, cost, None, SchemaPosition::Computed)
     }
 }
 
@@ -322,7 +334,7 @@ struct LoopCosts {
 
 fn loop_costs(kind: ComprehensionKind, condition: Option<Bounds>, transform_cost: Bounds) -> LoopCosts {
     let exactly = Bounds::exactly;
-    let logic = |loop_condition_cost: u64| {
+    let all_or_exists_step = |loop_condition_cost: u64| {
         let condition = condition.unwrap_or(exactly(0));
         exactly(loop_condition_cost) + Bounds { min: 1, max: condition.max.saturating_add(1) }
     };
@@ -333,8 +345,8 @@ fn loop_costs(kind: ComprehensionKind, condition: Option<Bounds>, transform_cost
         None => step_cost,
     };
     let (start, step, end) = match kind {
-        ComprehensionKind::All => (0, logic(2), 1),
-        ComprehensionKind::Exists => (0, logic(3), 1),
+        ComprehensionKind::All => (0, all_or_exists_step(2), 1),
+        ComprehensionKind::Exists => (0, all_or_exists_step(3), 1),
         ComprehensionKind::ExistsOne => (0, step(exactly(2)), 2),
         ComprehensionKind::List => (cost::LIST, step(transform_cost + exactly(2 + cost::LIST)), 1),
         ComprehensionKind::MapValues => (cost::MAP, step(transform_cost + exactly(3)), 1),

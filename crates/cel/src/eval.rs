@@ -26,7 +26,7 @@ impl<'a, const N: usize> Variables<'a> for [Value<'a>; N] {
 }
 
 /// Loops check for an interruption after this many iterations.
-const CHECK_FREQUENCY: u32 = 100;
+const INTERRUPT_CHECK_INTERVAL: u32 = 100;
 
 /// The cost limit and the cancellation check of an evaluation.
 #[derive(Clone, Copy)]
@@ -61,20 +61,20 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             Node::Constant(value) => Ok(value.clone()),
             Node::Variable(_) | Node::Local(_) => {
                 self.charge(1)?;
-                self.attribute(node)
+                self.run_without_root_cost(node)
             }
             Node::Field { operand, .. } | Node::Index { operand, .. } => {
-                self.charge(base_cost(operand))?;
-                self.attribute(node)
+                self.charge(chain_root_cost(operand))?;
+                self.run_without_root_cost(node)
             }
             Node::Has { operand, name } => self.has(operand, name),
-            Node::And(terms) => self.logic(terms, false),
-            Node::Or(terms) => self.logic(terms, true),
+            Node::And(terms) => self.run_and_or(terms, false),
+            Node::Or(terms) => self.run_and_or(terms, true),
             Node::Conditional(parts) => {
-                let [condition, yes, no] = &**parts;
+                let [condition, if_true, if_false] = &**parts;
                 match self.run(condition)? {
-                    Value::Bool(true) => self.attribute(yes),
-                    Value::Bool(false) => self.attribute(no),
+                    Value::Bool(true) => self.run_without_root_cost(if_true),
+                    Value::Bool(false) => self.run_without_root_cost(if_false),
                     _ => Err(EvalError::NoSuchOverload),
                 }
             }
@@ -85,11 +85,11 @@ impl<'a, 'v> Evaluation<'a, 'v> {
                 _ => Err(EvalError::NoSuchOverload),
             },
             Node::Call { overloads, arguments } => self.call(overloads, arguments),
-            Node::Member { item, constants } => Ok(Value::Bool(constants.contains(&self.run(item)?))),
+            Node::InConstantList { item, constants } => Ok(Value::Bool(constants.contains(&self.run(item)?))),
             Node::List(items) => self.list(items),
             Node::Map(entries) => self.map(entries),
             Node::Object(name, fields) => self.object(name, fields),
-            Node::Comprehension(inner) => self.comprehension(inner),
+            Node::Comprehension(comprehension) => self.comprehension(comprehension),
             Node::Bind { value, body } => {
                 let value = self.run(value)?;
                 self.with_local(value, |evaluation| evaluation.run(body))
@@ -100,12 +100,12 @@ impl<'a, 'v> Evaluation<'a, 'v> {
 
     /// Like `run`, but does not charge for reading a variable or the first operand of a chain of selections. The
     /// branches of `?:` and index expressions are evaluated this way.
-    fn attribute(&mut self, node: &'a Node) -> Result<Value<'a>> {
+    fn run_without_root_cost(&mut self, node: &'a Node) -> Result<Value<'a>> {
         match node {
             Node::Variable(index) => self.variables.value(*index),
             Node::Local(index) => self.locals.get(*index).cloned().ok_or(EvalError::NoSuchOverload),
             Node::Field { operand, name, field_index, optional } => {
-                let operand = self.attribute(operand)?;
+                let operand = self.run_without_root_cost(operand)?;
                 // Fast path for the most common case: the field's index avoids a lookup by name in the type.
                 if !optional
                     && let Value::Map(map) = &operand
@@ -118,8 +118,8 @@ impl<'a, 'v> Evaluation<'a, 'v> {
                 self.select(operand, key, *optional)
             }
             Node::Index { operand, index, optional } => {
-                let operand = self.attribute(operand)?;
-                let index = self.attribute(index)?;
+                let operand = self.run_without_root_cost(operand)?;
+                let index = self.run_without_root_cost(index)?;
                 self.index(operand, index, *optional)
             }
             other => self.run(other),
@@ -204,7 +204,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
     }
 
     /// Evaluates `&&` or `||`. A term that decides the result takes precedence over errors in other terms.
-    fn logic(&mut self, terms: &'a [Node], deciding_value: bool) -> Result<Value<'a>> {
+    fn run_and_or(&mut self, terms: &'a [Node], deciding_value: bool) -> Result<Value<'a>> {
         let mut error = None;
         for term in terms {
             match self.run(term) {
@@ -321,35 +321,36 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         Ok(Value::some(mapped))
     }
 
-    fn comprehension(&mut self, inner: &'a ComprehensionNode) -> Result<Value<'a>> {
-        let range = match self.run(&inner.range)? {
+    fn comprehension(&mut self, comprehension: &'a ComprehensionNode) -> Result<Value<'a>> {
+        let range = match self.run(&comprehension.range)? {
             Value::List(list) => IterRange::List(list),
             Value::Map(map) => IterRange::Map(map.entries()?),
             _ => return Err(EvalError::NoSuchOverload),
         };
-        let mut state = ComprehensionState { inner, error: None, count: 0, items: Vec::new(), entries: Vec::new() };
+        let mut state =
+            ComprehensionState { comprehension, error: None, count: 0, items: Vec::new(), entries: Vec::new() };
         let mut early_result = None;
         for index in 0..range.len() {
             if early_result.is_some() {
-                self.charge(condition_cost(inner.kind))?;
+                self.charge(continuation_check_cost(comprehension.kind))?;
                 break;
             }
             self.check_interrupt()?;
-            let (first, second) = range.get(index, inner.pairs)?;
+            let (first, second) = range.get(index, comprehension.has_two_variables)?;
             self.locals.push(first);
             self.locals.push(second);
             let step = state.step(self);
             self.locals.truncate(self.locals.len() - 2);
             early_result = step?;
         }
-        self.charge(if inner.kind == ComprehensionKind::ExistsOne { 2 } else { 1 })?;
+        self.charge(if comprehension.kind == ComprehensionKind::ExistsOne { 2 } else { 1 })?;
         state.finish(early_result)
     }
 
     fn check_interrupt(&mut self) -> Result<()> {
         self.iterations = self.iterations.wrapping_add(1);
         match self.limits.interrupted {
-            Some(interrupted) if self.iterations.is_multiple_of(CHECK_FREQUENCY) && interrupted() => {
+            Some(interrupted) if self.iterations.is_multiple_of(INTERRUPT_CHECK_INTERVAL) && interrupted() => {
                 Err(EvalError::Interrupted)
             }
             _ => Ok(()),
@@ -358,9 +359,9 @@ impl<'a, 'v> Evaluation<'a, 'v> {
 }
 
 /// Returns the cost of the first operand of a chain of selections. It is charged only once for the whole chain.
-fn base_cost(operand: &Node) -> u64 {
+fn chain_root_cost(operand: &Node) -> u64 {
     match operand {
-        Node::Field { operand, .. } | Node::Index { operand, .. } => base_cost(operand),
+        Node::Field { operand, .. } | Node::Index { operand, .. } => chain_root_cost(operand),
         Node::Conditional(_) => 0,
         _ => 1,
     }
@@ -419,11 +420,13 @@ impl<'a> IterRange<'a> {
             Self::Map(entries) => entries.len(),
         }
     }
-    /// Returns the values of the loop variables. If `pairs` is true, they are the index and item, or the key and value.
+    /// Returns the values of the loop variables. If `has_two_variables` is true, they are the index and item, or the key and value.
     /// Otherwise, only the first is used: the item or key.
-    fn get(&self, index: usize, pairs: bool) -> Result<(Value<'a>, Value<'a>)> {
+    fn get(&self, index: usize, has_two_variables: bool) -> Result<(Value<'a>, Value<'a>)> {
         Ok(match self {
-            Self::List(list) if pairs => (Value::Int(i64::try_from(index).unwrap_or(i64::MAX)), list.get(index)?),
+            Self::List(list) if has_two_variables => {
+                (Value::Int(i64::try_from(index).unwrap_or(i64::MAX)), list.get(index)?)
+            }
             Self::List(list) => (list.get(index)?, Value::Null),
             Self::Map(entries) => {
                 let (key, value) = &entries[index];
@@ -434,7 +437,7 @@ impl<'a> IterRange<'a> {
 }
 
 /// Returns the cost of checking whether a loop continues.
-fn condition_cost(kind: ComprehensionKind) -> u64 {
+fn continuation_check_cost(kind: ComprehensionKind) -> u64 {
     match kind {
         ComprehensionKind::All => 2,
         ComprehensionKind::Exists => 3,
@@ -444,7 +447,7 @@ fn condition_cost(kind: ComprehensionKind) -> u64 {
 
 /// The intermediate result of a loop.
 struct ComprehensionState<'a> {
-    inner: &'a ComprehensionNode,
+    comprehension: &'a ComprehensionNode,
     error: Option<EvalError>,
     count: u64,
     items: Vec<Value<'a>>,
@@ -454,12 +457,12 @@ struct ComprehensionState<'a> {
 impl<'a> ComprehensionState<'a> {
     /// Evaluates one item. Returns the result of the loop if this item decides it.
     fn step(&mut self, evaluation: &mut Evaluation<'a, '_>) -> Result<Option<bool>> {
-        let kind = self.inner.kind;
+        let kind = self.comprehension.kind;
         if matches!(kind, ComprehensionKind::All | ComprehensionKind::Exists) {
-            evaluation.charge(condition_cost(kind) + 1)?;
-            return self.quantify(evaluation, kind == ComprehensionKind::Exists);
+            evaluation.charge(continuation_check_cost(kind) + 1)?;
+            return self.step_all_or_exists(evaluation, kind == ComprehensionKind::Exists);
         }
-        if let Some(condition) = &self.inner.condition {
+        if let Some(condition) = &self.comprehension.condition {
             match evaluation.run(condition)? {
                 Value::Bool(true) => {}
                 Value::Bool(false) => return Ok(None),
@@ -471,20 +474,24 @@ impl<'a> ComprehensionState<'a> {
             evaluation.charge(2)?;
             return Ok(None);
         }
-        let transformed = match &self.inner.transform {
+        let transformed = match &self.comprehension.transform {
             Some(transform) => evaluation.run(transform)?,
             None => {
                 evaluation.charge(1)?;
                 evaluation.locals[evaluation.locals.len() - 2].clone()
             }
         };
-        self.collect(evaluation, transformed)
+        self.add_to_result(evaluation, transformed)
     }
 
     /// Evaluates one item of `all` or `exists`. These continue after an error, because another item may determine
     /// the result.
-    fn quantify(&mut self, evaluation: &mut Evaluation<'a, '_>, deciding_value: bool) -> Result<Option<bool>> {
-        let Some(condition) = &self.inner.condition else { return Ok(None) };
+    fn step_all_or_exists(
+        &mut self,
+        evaluation: &mut Evaluation<'a, '_>,
+        deciding_value: bool,
+    ) -> Result<Option<bool>> {
+        let Some(condition) = &self.comprehension.condition else { return Ok(None) };
         match evaluation.run(condition) {
             Ok(Value::Bool(value)) if value == deciding_value => return Ok(Some(deciding_value)),
             Ok(Value::Bool(_)) => {}
@@ -495,8 +502,8 @@ impl<'a> ComprehensionState<'a> {
         Ok(None)
     }
 
-    fn collect(&mut self, evaluation: &mut Evaluation<'a, '_>, transformed: Value<'a>) -> Result<Option<bool>> {
-        match self.inner.kind {
+    fn add_to_result(&mut self, evaluation: &mut Evaluation<'a, '_>, transformed: Value<'a>) -> Result<Option<bool>> {
+        match self.comprehension.kind {
             ComprehensionKind::MapValues => {
                 evaluation.charge(3)?;
                 let key = evaluation.locals[evaluation.locals.len() - 2].clone();
@@ -516,11 +523,11 @@ impl<'a> ComprehensionState<'a> {
     }
 
     fn finish(self, early_result: Option<bool>) -> Result<Value<'a>> {
-        match self.inner.kind {
+        match self.comprehension.kind {
             ComprehensionKind::All | ComprehensionKind::Exists => match (early_result, self.error) {
                 (Some(result), _) => Ok(Value::Bool(result)),
                 (None, Some(error)) => Err(error),
-                (None, None) => Ok(Value::Bool(self.inner.kind == ComprehensionKind::All)),
+                (None, None) => Ok(Value::Bool(self.comprehension.kind == ComprehensionKind::All)),
             },
             ComprehensionKind::ExistsOne => Ok(Value::Bool(self.count == 1)),
             ComprehensionKind::List => Ok(Value::list(self.items)),

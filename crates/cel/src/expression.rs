@@ -33,11 +33,11 @@ pub struct Expression {
 
 impl Expression {
     /// Compiles an expression.
-    pub fn compile(source: &str, environment: &Environment, (types, name): ResultTypes) -> Self {
+    pub fn compile(source: &str, environment: &Environment, (types, description): ResultTypes) -> Self {
         let program = Program::compile(source, environment).map_err(|error| format!("compilation failed: {error}"));
         let program = program.and_then(|program| match program.output() {
             output if types.is_empty() || types.contains(&&*output.to_string()) => Ok(program),
-            output => Err(format!("must evaluate to {name} but got {output}")),
+            output => Err(format!("must evaluate to {description} but got {output}")),
         });
         Self { source: source.to_owned(), program }
     }
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_expression() {
+    fn compilation_type_and_evaluation_errors_are_reported() {
         let environment = Environment::new().with_type("a", Type::Dyn);
         let evaluate = |source: &str, types: ResultTypes| {
             let expression = Expression::compile(source, &environment, types);

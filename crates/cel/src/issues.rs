@@ -65,9 +65,9 @@ fn format_issue(source: &str, issue: &Issue) -> String {
         return text;
     }
     let line = line.replace('\t', " ");
-    let wide = |c: char| c.len_utf8() > 1;
-    let dots: String = line.chars().take(column).map(|c| if wide(c) { '．' } else { '.' }).collect();
-    let mark = if line.chars().nth(column).is_some_and(wide) { '＾' } else { '^' };
+    let is_multibyte = |c: char| c.len_utf8() > 1;
+    let dots: String = line.chars().take(column).map(|c| if is_multibyte(c) { '．' } else { '.' }).collect();
+    let mark = if line.chars().nth(column).is_some_and(is_multibyte) { '＾' } else { '^' };
     format!("{text}\n | {line}\n | {dots}{mark}")
 }
 

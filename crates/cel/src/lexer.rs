@@ -149,7 +149,7 @@ impl Lexer<'_> {
     fn string(&mut self, prefix: Prefix) -> Result<Token, Issue> {
         let start = prefix.length;
         let body = &self.rest[start + prefix.quote.len()..];
-        let Some(end) = closing_quote(body, prefix) else {
+        let Some(end) = find_closing_quote(body, prefix) else {
             let excerpt: String = self.rest.chars().take(20).collect();
             return Err(self.issue(format!("Syntax error: token recognition error at: '{}'", excerpt.escape_debug())));
         };
@@ -188,7 +188,7 @@ fn string_prefix(text: &str) -> Option<Prefix> {
 }
 
 /// Finds the end of a string's content.
-fn closing_quote(body: &str, prefix: Prefix) -> Option<usize> {
+fn find_closing_quote(body: &str, prefix: Prefix) -> Option<usize> {
     let is_triple_quoted = prefix.quote.len() == 3;
     let mut escaped = false;
     for (position, c) in body.char_indices() {
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_in_all_forms() {
+    fn quoted_raw_multiline_and_bytes_literals_are_tokenized() {
         let text = |s: &str| Token::String(s.into());
         assert_eq!(first_token(r#"'a\n\x41\u00e9\101'"#), text("a\nA\u{e9}A"));
         assert_eq!(first_token(r"r'\d+'"), text(r"\d+"));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_names() {
+    fn numbers_and_names_are_tokenized_and_comments_are_skipped() {
         assert_eq!(first_token("0x1Fu"), Token::Uint("0x1F".into()));
         assert_eq!(first_token(".5e-3"), Token::Double(".5e-3".into()));
         assert_eq!(first_token("12.a"), Token::Int("12".into()));

@@ -6,7 +6,7 @@ use crate::parser::Parser;
 use std::sync::Arc;
 
 /// Names of variables that macros use internally.
-const ACCUMULATORS: [&str; 2] = ["__result__", "@result"];
+const ACCUMULATOR_NAMES: [&str; 2] = ["__result__", "@result"];
 
 /// Expands the macro with this name, or creates an ordinary call if there is no such macro.
 pub(crate) fn expand(
@@ -59,17 +59,17 @@ struct LoopForm {
     transform: bool,
 }
 
-fn loop_form(name: &str, arguments: usize) -> Option<LoopForm> {
+fn loop_form(name: &str, argument_count: usize) -> Option<LoopForm> {
     let form = |kind, variables, condition, transform| Some(LoopForm { kind, variables, condition, transform });
-    match (name, arguments) {
-        ("all", 2 | 3) => form(ComprehensionKind::All, arguments - 1, true, false),
-        ("exists", 2 | 3) => form(ComprehensionKind::Exists, arguments - 1, true, false),
-        ("exists_one" | "existsOne", 2 | 3) => form(ComprehensionKind::ExistsOne, arguments - 1, true, false),
+    match (name, argument_count) {
+        ("all", 2 | 3) => form(ComprehensionKind::All, argument_count - 1, true, false),
+        ("exists", 2 | 3) => form(ComprehensionKind::Exists, argument_count - 1, true, false),
+        ("exists_one" | "existsOne", 2 | 3) => form(ComprehensionKind::ExistsOne, argument_count - 1, true, false),
         ("filter", 2) => form(ComprehensionKind::List, 1, true, false),
-        ("map", 2 | 3) => form(ComprehensionKind::List, 1, arguments == 3, true),
-        ("transformList", 3 | 4) => form(ComprehensionKind::List, 2, arguments == 4, true),
-        ("transformMap", 3 | 4) => form(ComprehensionKind::MapValues, 2, arguments == 4, true),
-        ("transformMapEntry", 3 | 4) => form(ComprehensionKind::MapEntries, 2, arguments == 4, true),
+        ("map", 2 | 3) => form(ComprehensionKind::List, 1, argument_count == 3, true),
+        ("transformList", 3 | 4) => form(ComprehensionKind::List, 2, argument_count == 4, true),
+        ("transformMap", 3 | 4) => form(ComprehensionKind::MapValues, 2, argument_count == 4, true),
+        ("transformMapEntry", 3 | 4) => form(ComprehensionKind::MapEntries, 2, argument_count == 4, true),
         _ => None,
     }
 }
@@ -89,7 +89,7 @@ fn make_loop(
     let mut variable = || -> Result<(Arc<str>, ExprId), Issue> {
         let argument = arguments.next();
         match argument {
-            Some(Expr { kind: ExprKind::Ident(name), id }) if ACCUMULATORS.contains(&&*name) => {
+            Some(Expr { kind: ExprKind::Ident(name), id }) if ACCUMULATOR_NAMES.contains(&&*name) => {
                 Err(issue(parser, Some(id), "iteration variable overwrites accumulator variable"))
             }
             Some(Expr { kind: ExprKind::Ident(name), id }) => Ok((name, id)),

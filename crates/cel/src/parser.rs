@@ -1,14 +1,14 @@
 //! Parses an expression by precedence climbing.
 
 use crate::ast::{Element, Entry, Expr, ExprId, ExprKind, Literal, ObjectField};
-use crate::decl_type::RESERVED;
+use crate::decl_type::RESERVED_WORDS;
 use crate::issues::{CompileError, Issue};
 use crate::lexer::{PositionedToken, Token, tokenize};
 use crate::macros;
 use std::sync::Arc;
 
 /// Maximum length of an expression, in characters.
-const MAX_LENGTH: usize = 100_000;
+const MAX_EXPRESSION_LENGTH: usize = 100_000;
 /// Maximum nesting depth. Chains of operators and of selections count as nesting too.
 const MAX_DEPTH: usize = 250;
 /// Maximum height of the tree. Operator chains nested in parentheses can stay within `MAX_DEPTH` and still form a much
@@ -40,7 +40,7 @@ pub(crate) struct Parser {
     pub has_bind: bool,
 }
 
-type Parse<T> = Result<T, Issue>;
+type ParseResult<T> = Result<T, Issue>;
 
 /// Selects the nesting counter of a rule.
 #[derive(Clone, Copy)]
@@ -54,8 +54,8 @@ enum Rule {
 /// Parses an expression.
 pub(crate) fn parse(source: &str, has_bind: bool) -> Result<Parsed, CompileError> {
     let size = source.chars().count();
-    let parsed = if size > MAX_LENGTH {
-        let message = format!("expression code point size exceeds limit: size: {size}, limit {MAX_LENGTH}");
+    let parsed = if size > MAX_EXPRESSION_LENGTH {
+        let message = format!("expression code point size exceeds limit: size: {size}, limit {MAX_EXPRESSION_LENGTH}");
         Err(Issue { offset: 0, message })
     } else {
         tokenize(source).and_then(|tokens| {
@@ -74,7 +74,7 @@ fn too_deep(offset: usize) -> Issue {
 }
 
 /// Rejects a tree that is too high for a recursive evaluation.
-pub(crate) fn check_height(height: u32, offset: usize) -> Parse<()> {
+pub(crate) fn check_height(height: u32, offset: usize) -> ParseResult<()> {
     if height > MAX_HEIGHT { Err(too_deep(offset)) } else { Ok(()) }
 }
 
@@ -96,7 +96,7 @@ impl Parser {
         self.heights.get(expr.id as usize).copied().unwrap_or_default()
     }
     /// Rejects a tree before it grows so high that dropping it would overflow the stack.
-    fn check_height(&self, expr: &Expr) -> Parse<()> {
+    fn check_height(&self, expr: &Expr) -> ParseResult<()> {
         check_height(self.height(expr), self.offset(expr.id))
     }
     fn peek(&self) -> &PositionedToken {
@@ -115,10 +115,10 @@ impl Parser {
             offset
         })
     }
-    fn expect(&mut self, expected: &str) -> Parse<usize> {
+    fn expect(&mut self, expected: &str) -> ParseResult<usize> {
         self.take_symbol(expected).ok_or_else(|| self.unexpected(&format!("'{expected}'")))
     }
-    fn end(&self) -> Parse<()> {
+    fn end(&self) -> ParseResult<()> {
         if self.peek().token == Token::End { Ok(()) } else { Err(self.unexpected("<EOF>")) }
     }
     fn unexpected(&self, expecting: &str) -> Issue {
@@ -136,7 +136,7 @@ impl Parser {
             message: format!("Syntax error: mismatched input '{token_text}' expecting {expecting}"),
         }
     }
-    fn enter(&mut self, rule: Rule) -> Parse<()> {
+    fn enter(&mut self, rule: Rule) -> ParseResult<()> {
         self.depth[rule as usize] += 1;
         if self.depth[rule as usize] > MAX_DEPTH {
             return Err(too_deep(self.peek().offset));
@@ -144,18 +144,18 @@ impl Parser {
         Ok(())
     }
 
-    fn expression(&mut self) -> Parse<Expr> {
+    fn expression(&mut self) -> ParseResult<Expr> {
         self.enter(Rule::Expression)?;
         let condition = self.binary(0)?;
         let Some(offset) = self.take_symbol("?") else {
             self.depth[Rule::Expression as usize] -= 1;
             return Ok(condition);
         };
-        let yes = self.binary(0)?;
+        let if_true = self.binary(0)?;
         self.expect(":")?;
-        let no = self.expression()?;
+        let if_false = self.expression()?;
         self.depth[Rule::Expression as usize] -= 1;
-        Ok(self.call(offset, "_?_:_", vec![condition, yes, no]))
+        Ok(self.call(offset, "_?_:_", vec![condition, if_true, if_false]))
     }
 
     fn call(&mut self, offset: usize, function: &str, arguments: Vec<Expr>) -> Expr {
@@ -163,7 +163,7 @@ impl Parser {
     }
 
     /// Parses operators of at least the given precedence, from left to right.
-    fn binary(&mut self, min_precedence: usize) -> Parse<Expr> {
+    fn binary(&mut self, min_precedence: usize) -> ParseResult<Expr> {
         let mut left = self.unary()?;
         let depth = self.depth;
         while let Some((precedence, function)) = self.operator().filter(|(precedence, _)| *precedence >= min_precedence)
@@ -219,7 +219,7 @@ impl Parser {
         })
     }
 
-    fn unary(&mut self) -> Parse<Expr> {
+    fn unary(&mut self) -> ParseResult<Expr> {
         for (symbol, function) in [("!", "!_"), ("-", "-_")] {
             let Some(offset) = self.take_symbol(symbol) else { continue };
             if symbol == "-" && matches!(self.peek().token, Token::Int(_) | Token::Double(_)) {
@@ -236,12 +236,12 @@ impl Parser {
         self.member()
     }
 
-    fn member(&mut self) -> Parse<Expr> {
+    fn member(&mut self) -> ParseResult<Expr> {
         let primary = self.primary()?;
         self.members(primary)
     }
 
-    fn members(&mut self, mut operand: Expr) -> Parse<Expr> {
+    fn members(&mut self, mut operand: Expr) -> ParseResult<Expr> {
         let depth = self.depth;
         loop {
             if let Some(offset) = self.take_symbol(".") {
@@ -261,7 +261,7 @@ impl Parser {
         }
     }
 
-    fn selection(&mut self, operand: Expr, offset: usize) -> Parse<Expr> {
+    fn selection(&mut self, operand: Expr, offset: usize) -> ParseResult<Expr> {
         let optional = self.take_symbol("?").is_some();
         let field = self.field_name()?;
         if optional {
@@ -275,7 +275,7 @@ impl Parser {
         macros::expand(self, paren_offset, &field, Some(operand), arguments)
     }
 
-    fn field_name(&mut self) -> Parse<Arc<str>> {
+    fn field_name(&mut self) -> ParseResult<Arc<str>> {
         match &self.peek().token {
             Token::Ident(name) if !matches!(&**name, "in" | "true" | "false" | "null") => {
                 let name = Arc::clone(name);
@@ -288,7 +288,7 @@ impl Parser {
     }
 
     /// Parses the arguments of a call and the bracket that ends them.
-    fn arguments(&mut self) -> Parse<Vec<Expr>> {
+    fn arguments(&mut self) -> ParseResult<Vec<Expr>> {
         let mut arguments = Vec::new();
         if self.take_symbol(")").is_some() {
             return Ok(arguments);
@@ -302,7 +302,7 @@ impl Parser {
         }
     }
 
-    fn primary(&mut self) -> Parse<Expr> {
+    fn primary(&mut self) -> ParseResult<Expr> {
         let PositionedToken { token, offset } = self.peek().clone();
         let literal = match token {
             Token::Int(_) | Token::Uint(_) | Token::Double(_) => return self.number("", offset),
@@ -325,8 +325,8 @@ impl Parser {
         Ok(self.new_expr(offset, ExprKind::Literal(literal)))
     }
 
-    fn number(&mut self, sign: &str, offset: usize) -> Parse<Expr> {
-        let invalid = |kind: &str| Issue { offset, message: format!("invalid {kind} literal") };
+    fn number(&mut self, sign: &str, offset: usize) -> ParseResult<Expr> {
+        let invalid = |type_name: &str| Issue { offset, message: format!("invalid {type_name} literal") };
         let digits = |text: &str| match text.strip_prefix("0x") {
             Some(hex) => (format!("{sign}{hex}"), 16),
             None => (format!("{sign}{text}"), 10),
@@ -353,17 +353,17 @@ impl Parser {
     }
 
     /// Parses a variable, a call, or an object literal, whose name may have several parts.
-    fn name(&mut self, offset: usize) -> Parse<Expr> {
-        let dot = if self.take_symbol(".").is_some() { "." } else { "" };
+    fn name(&mut self, offset: usize) -> ParseResult<Expr> {
+        let leading_dot = if self.take_symbol(".").is_some() { "." } else { "" };
         if let Some(end) = self.object_name_end() {
-            return self.object(dot, end);
+            return self.object(leading_dot, end);
         }
         let name_offset = self.peek().offset;
         let name = self.field_name()?;
-        if RESERVED.contains(&&*name) {
+        if RESERVED_WORDS.contains(&&*name) {
             return Err(Issue { offset, message: format!("reserved identifier: {name}") });
         }
-        let name: Arc<str> = if dot.is_empty() { name } else { format!(".{name}").into() };
+        let name: Arc<str> = if leading_dot.is_empty() { name } else { format!(".{name}").into() };
         match self.take_symbol("(") {
             None => Ok(self.new_expr(name_offset, ExprKind::Ident(name))),
             Some(paren_offset) => {
@@ -386,12 +386,12 @@ impl Parser {
         }
     }
 
-    fn object(&mut self, dot: &str, end: usize) -> Parse<Expr> {
+    fn object(&mut self, leading_dot: &str, end: usize) -> ParseResult<Expr> {
         let parts = self.tokens[self.next..end].iter().filter_map(|positioned| match &positioned.token {
             Token::Ident(name) => Some(&**name),
             _ => None,
         });
-        let name = format!("{dot}{}", parts.collect::<Vec<_>>().join("."));
+        let name = format!("{leading_dot}{}", parts.collect::<Vec<_>>().join("."));
         self.next = end;
         let offset = self.expect("{")?;
         let mut fields = Vec::new();
@@ -408,14 +408,14 @@ impl Parser {
     }
 
     /// Consumes the comma between items, which is optional before the closing bracket.
-    fn separator(&mut self, closing: &'static str) -> Parse<()> {
+    fn separator(&mut self, closing: &'static str) -> ParseResult<()> {
         if self.take_symbol(",").is_none() && self.peek().token != Token::Symbol(closing) {
             return Err(self.unexpected(&format!("{{',', '{closing}'}}")));
         }
         Ok(())
     }
 
-    fn list(&mut self) -> Parse<Expr> {
+    fn list(&mut self) -> ParseResult<Expr> {
         let offset = self.expect("[")?;
         let mut items = Vec::new();
         while self.take_symbol("]").is_none() {
@@ -426,7 +426,7 @@ impl Parser {
         Ok(self.new_expr(offset, ExprKind::List(items)))
     }
 
-    fn map(&mut self) -> Parse<Expr> {
+    fn map(&mut self) -> ParseResult<Expr> {
         let offset = self.expect("{")?;
         let mut entries = Vec::new();
         while self.take_symbol("}").is_none() {

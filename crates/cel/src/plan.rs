@@ -6,7 +6,7 @@ use crate::ast::{
 use crate::check::{Checked, Resolved};
 use crate::error::EvalError;
 use crate::eval::accepts_arguments;
-use crate::functions::convert::FOLDED;
+use crate::functions::convert::CONVERSION_FUNCTIONS;
 use crate::functions::regex::{PATTERN_FUNCTIONS, literal as pattern};
 use crate::functions::{Overload, overloads};
 use crate::types::Type;
@@ -51,7 +51,7 @@ pub(crate) enum Node {
         arguments: Vec<Node>,
     },
     /// `item in [...]` with constant items. Kubernetes charges nothing for it.
-    Member {
+    InConstantList {
         item: Box<Node>,
         constants: Constants,
     },
@@ -76,7 +76,7 @@ pub(crate) struct ComprehensionNode {
     pub kind: ComprehensionKind,
     pub range: Node,
     /// True if the loop has two variables: index and item, or key and value.
-    pub pairs: bool,
+    pub has_two_variables: bool,
     pub condition: Option<Node>,
     pub transform: Option<Node>,
 }
@@ -204,7 +204,7 @@ fn plan_special_form(function: &str, mut nodes: Vec<Node>) -> std::result::Resul
                 if let [_, Node::Constant(Value::List(list))] = &nodes[..] { Constants::new(list) } else { None };
             let Some(constants) = constants else { return Err(nodes) };
             let item = Box::new(nodes.swap_remove(0));
-            Ok(Node::Member { item, constants })
+            Ok(Node::InConstantList { item, constants })
         }
         _ => Err(nodes),
     }
@@ -231,7 +231,7 @@ fn fold_constants(
     exprs: &[Expr],
 ) -> PlanResult<Node> {
     let value = match &arguments[..] {
-        [Node::Constant(value)] if FOLDED.contains(&function) => std::slice::from_ref(value),
+        [Node::Constant(value)] if CONVERSION_FUNCTIONS.contains(&function) => std::slice::from_ref(value),
         _ => return Ok(Node::Call { overloads, arguments }),
     };
     let overload = overloads.iter().find(|overload| overloads.len() == 1 || accepts_arguments(overload, value));
@@ -273,13 +273,13 @@ fn object(checked: &Checked, name: &Arc<str>, fields: &[ObjectField]) -> PlanRes
     Ok(Node::Object(Arc::clone(name), fields.iter().map(plan_field).collect::<PlanResult<_>>()?))
 }
 
-fn comprehension(checked: &Checked, inner: &Comprehension) -> PlanResult<Node> {
-    let optional = |expr: &Option<Expr>| expr.as_ref().map(|expr| plan(checked, expr)).transpose();
+fn comprehension(checked: &Checked, comprehension: &Comprehension) -> PlanResult<Node> {
+    let plan_if_present = |expr: &Option<Expr>| expr.as_ref().map(|expr| plan(checked, expr)).transpose();
     Ok(Node::Comprehension(Box::new(ComprehensionNode {
-        kind: inner.kind,
-        range: plan(checked, &inner.range)?,
-        pairs: inner.second.is_some(),
-        condition: optional(&inner.condition)?,
-        transform: optional(&inner.transform)?,
+        kind: comprehension.kind,
+        range: plan(checked, &comprehension.range)?,
+        has_two_variables: comprehension.second.is_some(),
+        condition: plan_if_present(&comprehension.condition)?,
+        transform: plan_if_present(&comprehension.transform)?,
     })))
 }

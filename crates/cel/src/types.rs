@@ -145,15 +145,15 @@ pub(crate) struct Bindings {
 }
 
 impl Bindings {
-    /// Replaces bound variables with their types. With `free_to_dyn`, unbound variables become `dyn`.
-    pub fn resolve(&self, ty: &Type, free_to_dyn: bool) -> Type {
+    /// Replaces bound variables with their types. With `unbound_to_dyn`, unbound variables become `dyn`.
+    pub fn resolve(&self, ty: &Type, unbound_to_dyn: bool) -> Type {
         match ty {
             Type::Variable(number) => match self.bound.get(number) {
-                Some(bound) => self.resolve(bound, free_to_dyn),
-                None if free_to_dyn => Type::Dyn,
+                Some(bound) => self.resolve(bound, unbound_to_dyn),
+                None if unbound_to_dyn => Type::Dyn,
                 None => ty.clone(),
             },
-            other => other.with_parameters(|parameter| self.resolve(parameter, free_to_dyn)),
+            other => other.with_parameters(|parameter| self.resolve(parameter, unbound_to_dyn)),
         }
     }
 
@@ -212,7 +212,7 @@ impl Bindings {
             return Substitution::Compatible;
         }
         let Some(bound) = self.bound.get(&variable).cloned() else {
-            if self.mentions(replacement, variable) {
+            if self.contains_variable(replacement, variable) {
                 return Substitution::Circular;
             }
             self.bind(variable, replacement.clone());
@@ -225,17 +225,21 @@ impl Bindings {
             return Substitution::Incompatible;
         }
         let general = more_general(replacement, &bound).clone();
-        if !self.mentions(&general, variable) {
+        if !self.contains_variable(&general, variable) {
             self.bind(variable, general);
         }
         Substitution::Compatible
     }
 
-    fn mentions(&self, ty: &Type, variable: u32) -> bool {
+    fn contains_variable(&self, ty: &Type, variable: u32) -> bool {
         match ty {
             Type::Variable(number) if *number == variable => true,
-            Type::Variable(number) => self.bound.get(number).is_some_and(|bound| self.mentions(bound, variable)),
-            other => other.parameters().into_iter().flatten().any(|parameter| self.mentions(parameter, variable)),
+            Type::Variable(number) => {
+                self.bound.get(number).is_some_and(|bound| self.contains_variable(bound, variable))
+            }
+            other => {
+                other.parameters().into_iter().flatten().any(|parameter| self.contains_variable(parameter, variable))
+            }
         }
     }
 }
@@ -271,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_take_one_type_for_all_arguments() {
+    fn type_variable_is_bound_to_the_same_type_for_all_arguments() {
         let variable = Type::Variable(0);
         let mut bindings = Bindings::default();
         assert!(bindings.unify_all(&[(&Type::Int, &variable), (&Type::Int, &variable)]));
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_never_contains_itself() {
+    fn type_variable_cannot_be_bound_to_a_type_that_contains_it() {
         let mut bindings = Bindings::default();
         let variable = Type::Variable(0);
         assert!(!bindings.unify(&Type::list(variable.clone()), &variable));

@@ -223,7 +223,7 @@ impl<'a> Value<'a> {
             (Self::Bytes(a), Self::Bytes(b)) => a == b,
             (Self::Duration(a), Self::Duration(b)) => a == b,
             (Self::Timestamp(a, _), Self::Timestamp(b, _)) => a == b,
-            (Self::Type(a), Self::Type(b)) => same_kind(a, b),
+            (Self::Type(a), Self::Type(b)) => same_base_type(a, b),
             (Self::List(a), Self::List(b)) => a.equals(b)?,
             (Self::Map(a), Self::Map(b)) => a.equals(b)?,
             (Self::Optional(None), Self::Optional(None)) => true,
@@ -276,30 +276,30 @@ impl<'a> Value<'a> {
 
     /// Writes a canonical encoding, which is the same for equal values, so that sets can be compared in one pass.
     fn write_canonical(&self, out: &mut Vec<u8>) -> Result<()> {
-        let mut tagged = |tag: u8, bytes: &[u8]| {
+        let mut write_tagged = |tag: u8, bytes: &[u8]| {
             out.push(tag);
             out.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
             out.extend_from_slice(bytes);
         };
         match self {
-            Self::Null => tagged(0, &[]),
-            Self::Bool(flag) => tagged(1, &[u8::from(*flag)]),
+            Self::Null => write_tagged(0, &[]),
+            Self::Bool(flag) => write_tagged(1, &[u8::from(*flag)]),
             Self::Double(double) if double.fract() != 0.0 || double.abs() >= 1e18 => {
-                tagged(3, &double.to_bits().to_le_bytes());
+                write_tagged(3, &double.to_bits().to_le_bytes());
             }
             #[expect(clippy::cast_possible_truncation, reason = "the previous arm handles fractions and large values")]
-            Self::Double(double) => tagged(2, &(*double as i128).to_le_bytes()),
-            Self::Int(_) | Self::Uint(_) => tagged(2, &self.as_integer().unwrap_or_default().to_le_bytes()),
-            Self::String(text) => tagged(4, text.as_bytes()),
-            Self::Bytes(bytes) => tagged(5, bytes),
-            Self::Duration(nanoseconds) => tagged(6, &nanoseconds.to_le_bytes()),
-            Self::Timestamp(time, _) => tagged(7, &time.as_nanosecond().to_le_bytes()),
+            Self::Double(double) => write_tagged(2, &(*double as i128).to_le_bytes()),
+            Self::Int(_) | Self::Uint(_) => write_tagged(2, &self.as_integer().unwrap_or_default().to_le_bytes()),
+            Self::String(text) => write_tagged(4, text.as_bytes()),
+            Self::Bytes(bytes) => write_tagged(5, bytes),
+            Self::Duration(nanoseconds) => write_tagged(6, &nanoseconds.to_le_bytes()),
+            Self::Timestamp(time, _) => write_tagged(7, &time.as_nanosecond().to_le_bytes()),
             Self::List(list) => {
-                tagged(8, &(list.len() as u64).to_le_bytes());
+                write_tagged(8, &(list.len() as u64).to_le_bytes());
                 list.iter().try_for_each(|item| item?.write_canonical(out))?;
             }
             Self::Map(map) => {
-                tagged(9, &[]);
+                write_tagged(9, &[]);
                 let mut entries = map.entries()?;
                 entries.sort_by(|a, b| a.0.cmp(&b.0));
                 for (key, value) in entries {
@@ -327,7 +327,7 @@ fn compare_double(double: f64, integer: i128) -> Option<Ordering> {
 }
 
 /// Compares two results of `type()`, without the types' parameters.
-fn same_kind(a: &Type, b: &Type) -> bool {
+fn same_base_type(a: &Type, b: &Type) -> bool {
     match (a, b) {
         (Type::Object(a), Type::Object(b)) => a == b,
         (Type::Opaque(a), Type::Opaque(b)) => a == b,

@@ -9,7 +9,7 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// Number of expressions in a short run.
-const SHORT_RUN_LENGTH: u64 = 3_000;
+const MIN_EXECUTIONS: u64 = 3_000;
 /// Cost limit of an evaluation.
 const COST_LIMIT: u64 = 100_000;
 
@@ -35,19 +35,19 @@ fn any_expression_is_rejected_or_terminates() {
     let document = json!({"a": 1, "b": "x", "c": [1, 2], "list": ["aa", "b"], "map": {"k": "v"}});
     let dyn_type = Arc::new(DeclType::simple(Type::Dyn, 0, 1));
     let environment = Environment::new().with_variable("self", dyn_type);
-    let mut run = Run::new(SHORT_RUN_LENGTH, SEEDS.iter().map(|&seed| seed.to_owned()).collect());
+    let mut run = Run::new(MIN_EXECUTIONS, SEEDS.iter().map(|&seed| seed.to_owned()).collect());
     while run.should_continue() {
         let original = run.pick();
-        let text = if run.random.one_in(2) {
+        let source = if run.random.one_in(2) {
             mutate::text(&original, &mut run.random)
         } else {
             splice(&original, &run.pick())
         };
         let outcome = {
-            let _guard = ExecutionGuard::new("expression", text.as_bytes());
-            describe_outcome(&text, &environment, Json::from(&document))
+            let _guard = ExecutionGuard::new("expression", source.as_bytes());
+            describe_outcome(&source, &environment, Json::from(&document))
         };
-        run.learn(text, &outcome);
+        run.learn(source, &outcome);
     }
     run.report("expressions", 30);
 }
@@ -58,8 +58,8 @@ fn splice(first: &str, second: &str) -> String {
     format!("{}{}", &first[..half(first)], &second[half(second)..])
 }
 
-fn describe_outcome(text: &str, environment: &Environment, document: Json<'_>) -> String {
-    let program = match Program::compile(text, environment) {
+fn describe_outcome(source: &str, environment: &Environment, document: Json<'_>) -> String {
+    let program = match Program::compile(source, environment) {
         Ok(program) => program,
         Err(error) => return error.to_string(),
     };
@@ -74,8 +74,8 @@ fn describe_outcome(text: &str, environment: &Environment, document: Json<'_>) -
 #[test]
 fn deep_and_long_expressions_are_rejected() {
     let environment = Environment::new();
-    for text in ["(".repeat(100_000), "[".repeat(100_000), "!".repeat(100_000)] {
-        assert!(Program::compile(&text, &environment).is_err(), "{}", &text[..10]);
+    for source in ["(".repeat(100_000), "[".repeat(100_000), "!".repeat(100_000)] {
+        assert!(Program::compile(&source, &environment).is_err(), "{}", &source[..10]);
     }
     let nested = format!("[1]{}", ".map(a, {a: a})".repeat(60));
     assert!(Program::compile(&nested, &environment).is_ok(), "types must not double in size with each map");

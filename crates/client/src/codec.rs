@@ -181,7 +181,7 @@ pub fn parse_watch_event(line: &[u8]) -> Result<Result<WatchEvent, Status>, Erro
     }
     let frame: Frame<'_> = serde_json::from_slice(line)?;
     let body = frame.object.get().as_bytes();
-    let kind = match frame.kind {
+    let event_type = match frame.kind {
         "ADDED" => EventType::Added,
         "MODIFIED" => EventType::Modified,
         "DELETED" => EventType::Deleted,
@@ -189,7 +189,7 @@ pub fn parse_watch_event(line: &[u8]) -> Result<Result<WatchEvent, Status>, Erro
         "ERROR" => return Ok(Err(Status::from_json(500, body).unwrap_or_else(|| Status::internal("watch failed")))),
         other => return Err(Error::EventType(other.to_owned())),
     };
-    Ok(Ok(WatchEvent::Object(kind, parse_object(body)?)))
+    Ok(Ok(WatchEvent::Object(event_type, parse_object(body)?)))
 }
 
 #[cfg(test)]
@@ -200,11 +200,11 @@ mod tests {
     #[test]
     fn parsed_object_has_no_type_meta_and_begins_with_metadata() {
         let json = br#"{"kind":"ConfigMap","apiVersion":"v1","data":{"a":"1"},"metadata":{"name":"c","namespace":"n","resourceVersion":"7","labels":{"b":"2","a":"1"},"managedFields":[{"manager":"m"}]}}"#;
-        let o = parse_object(json).expect("object");
-        assert_eq!(o.revision, 7);
-        assert!(o.bytes.starts_with(b"{\"metadata\":{"));
-        assert_eq!(o.metadata.labels[0].0, "a");
-        let tree = o.tree().expect("tree");
+        let object = parse_object(json).expect("object");
+        assert_eq!(object.revision, 7);
+        assert!(object.bytes.starts_with(b"{\"metadata\":{"));
+        assert_eq!(object.metadata.labels[0].0, "a");
+        let tree = object.tree().expect("tree");
         assert_eq!(tree["data"]["a"], "1");
         assert!(tree.get("kind").is_none());
         assert!(tree["metadata"].get("managedFields").is_none());
@@ -212,16 +212,16 @@ mod tests {
 
     #[test]
     fn null_lists_and_missing_metadata_are_empty() {
-        let p = parse_page(br#"{"kind":"PodList","metadata":{"resourceVersion":"9","continue":"x"},"items":null}"#)
+        let page = parse_page(br#"{"kind":"PodList","metadata":{"resourceVersion":"9","continue":"x"},"items":null}"#)
             .expect("page");
-        assert_eq!((p.revision, p.next.as_str(), p.items.len()), (9, "x", 0));
+        assert_eq!((page.revision, page.next.as_str(), page.items.len()), (9, "x", 0));
         assert_eq!(parse_object(b"{}").expect("object").revision, 0);
     }
 
     #[test]
     fn watch_lines_are_parsed_as_events_bookmarks_or_errors() {
         let added = parse_watch_event(br#"{"type":"ADDED","object":{"metadata":{"name":"x","resourceVersion":"3"}}}"#);
-        assert!(matches!(added, Ok(Ok(WatchEvent::Object(EventType::Added, o))) if o.metadata.name == "x"));
+        assert!(matches!(added, Ok(Ok(WatchEvent::Object(EventType::Added, object))) if object.metadata.name == "x"));
         let bookmark =
             parse_watch_event(br#"{"type":"BOOKMARK","object":{"kind":"Pod","metadata":{"resourceVersion":"12"}}}"#);
         assert!(matches!(bookmark, Ok(Ok(WatchEvent::Bookmark(12)))));

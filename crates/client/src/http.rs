@@ -159,8 +159,8 @@ impl HttpTransport {
             let body = response.into_body().collect().await.map_err(|e| connection_lost(&e))?.to_bytes();
             if code.is_success() { Ok(body) } else { Err(status_error(code, &body)) }
         };
-        let first = self.current.load(Ordering::Relaxed);
-        tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(self.handle_timeout(first)))
+        let first_server = self.current.load(Ordering::Relaxed);
+        tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(self.handle_timeout(first_server)))
     }
 
     /// Sends the request and returns the response body as a stream. The timeout stops applying once a successful
@@ -175,18 +175,18 @@ impl HttpTransport {
             let body = response.into_body().collect().await.map_err(|e| connection_lost(&e))?.to_bytes();
             Err(status_error(code, &body))
         };
-        let first = self.current.load(Ordering::Relaxed);
-        tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(self.handle_timeout(first)))
+        let first_server = self.current.load(Ordering::Relaxed);
+        tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(self.handle_timeout(first_server)))
     }
 
     /// Tries the servers in turn. A write is only retried on the next server if it certainly did not reach the previous
     /// one. A read is also retried after a lost connection or a 503 response.
     async fn send(&self, call: &Call<'_>) -> Result<Response<Incoming>, Status> {
-        let first = self.current.load(Ordering::Relaxed);
+        let first_server = self.current.load(Ordering::Relaxed);
         let is_read = call.method == Method::GET;
         let (mut last_error, mut unavailable_response) = (None, None);
-        for step in 0..self.servers.len() {
-            let index = (first + step) % self.servers.len();
+        for attempt in 0..self.servers.len() {
+            let index = (first_server + attempt) % self.servers.len();
             let result = self.client.request(self.request(&self.servers[index], call)?).await;
             if !result.as_ref().is_ok_and(|response| response.status() != http::StatusCode::SERVICE_UNAVAILABLE) {
                 self.fail_over(index);
@@ -277,19 +277,19 @@ fn watch_events(body: Incoming) -> BoxStream<'static, Result<WatchEvent, Status>
     struct State {
         body: BodyStream<Incoming>,
         buffer: BytesMut,
-        scanned: usize,
+        scanned_length: usize,
     }
-    let state = State { body: BodyStream::new(body), buffer: BytesMut::new(), scanned: 0 };
+    let state = State { body: BodyStream::new(body), buffer: BytesMut::new(), scanned_length: 0 };
     futures::stream::try_unfold(state, |mut s| async move {
         loop {
-            if let Some(newline) = s.buffer[s.scanned..].iter().position(|b| *b == b'\n') {
-                let line = s.buffer.split_to(s.scanned + newline + 1);
-                s.scanned = 0;
+            if let Some(newline) = s.buffer[s.scanned_length..].iter().position(|b| *b == b'\n') {
+                let line = s.buffer.split_to(s.scanned_length + newline + 1);
+                s.scanned_length = 0;
                 let event = codec::parse_watch_event(&line)??;
                 return Ok(Some((event, s)));
             }
-            s.scanned = s.buffer.len();
-            if s.scanned > MAX_EVENT_SIZE {
+            s.scanned_length = s.buffer.len();
+            if s.scanned_length > MAX_EVENT_SIZE {
                 return Err(Status::internal("a watch event is too large"));
             }
             match s.body.next().await {
@@ -416,9 +416,9 @@ mod tests {
             "/apis/rbac.authorization.k8s.io/v1/clusterroles/a%2Fb:c%25/status"
         );
         let pods = Resource::new("", "v1", "pods");
-        let s = Selection { namespace: "n".into(), labels: "a in (b,c)".into(), fields: String::new() };
+        let selection = Selection { namespace: "n".into(), labels: "a in (b,c)".into(), fields: String::new() };
         assert_eq!(
-            collection_path(&pods, &s, &[("limit", "5"), ("continue", "")]),
+            collection_path(&pods, &selection, &[("limit", "5"), ("continue", "")]),
             "/api/v1/namespaces/n/pods?labelSelector=a+in+%28b%2Cc%29&limit=5"
         );
     }

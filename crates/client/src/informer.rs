@@ -163,7 +163,7 @@ impl Informer {
         _ = handlers.send(Message::AddHandler(handler, store));
     }
 
-    fn item(&self, object: Object) -> Item {
+    fn build_item(&self, object: Object) -> Item {
         let extract = self.extract.as_ref().map(|extract_fn| extract_fn(&object));
         Item { object, extract }
     }
@@ -179,11 +179,11 @@ impl Informer {
             let name = NamespacedName::of(&object);
             deleted.remove(&name);
             if shared.store.get(&name).is_none_or(|i| i.object.revision != object.revision) {
-                changed.push(self.item(object));
+                changed.push(self.build_item(object));
             }
         }
         for item in changed {
-            shared.put(item);
+            shared.insert_and_publish(item);
         }
         for name in deleted {
             shared.take(&name);
@@ -203,8 +203,8 @@ impl Informer {
                 shared.store.advance(object.revision);
             }
             WatchEvent::Object(EventType::Added | EventType::Modified, object) => {
-                let new = self.item(object);
-                shared.put(new);
+                let new = self.build_item(object);
+                shared.insert_and_publish(new);
             }
         }
         drop(shared);
@@ -213,7 +213,7 @@ impl Informer {
 }
 
 impl Shared {
-    fn put(&mut self, new: Item) {
+    fn insert_and_publish(&mut self, new: Item) {
         let old = self.store.insert(new.clone());
         self.publish(Delta { old, new: Some(new) });
     }
@@ -266,18 +266,18 @@ impl Reflector {
         let mut failures = 0;
         // Number of consecutive watches that expired without making progress.
         let mut expirations = 0;
-        let mut listed = false;
+        let mut is_listed = false;
         loop {
-            if !listed {
+            if !is_listed {
                 match self.transport.list(&self.informer.resource, &self.selection).await {
                     Ok(list) => self.informer.replace(list),
                     Err(status) => {
                         failures += 1;
-                        self.wait(failures, "list", &status).await;
+                        self.back_off(failures, "list", &status).await;
                         continue;
                     }
                 }
-                listed = true;
+                is_listed = true;
             }
             let revision = self.informer.shared.lock().store.revision();
             let end = self.watch(revision).await;
@@ -288,12 +288,12 @@ impl Reflector {
             match end {
                 WatchEnd::Resume => {}
                 WatchEnd::Relist(status) => {
-                    listed = false;
-                    self.wait(expirations, "watch", &status).await;
+                    is_listed = false;
+                    self.back_off(expirations, "watch", &status).await;
                 }
                 WatchEnd::Failed(status) => {
                     failures += 1;
-                    self.wait(failures, "watch", &status).await;
+                    self.back_off(failures, "watch", &status).await;
                 }
             }
         }
@@ -304,24 +304,24 @@ impl Reflector {
             Ok(stream) => stream,
             Err(status) => return WatchEnd::from_status(status),
         };
-        let mut delivered = false;
+        let mut has_received_event = false;
         while let Some(item) = stream.next().await {
             match item {
                 Ok(event) => self.informer.apply(event),
                 Err(status) => return WatchEnd::from_status(status),
             }
-            delivered = true;
+            has_received_event = true;
         }
         // Servers end watches regularly. A watch that ends without any event must not be restarted in a tight
         // loop.
-        if delivered {
+        if has_received_event {
             WatchEnd::Resume
         } else {
             WatchEnd::Failed(Status::new(Reason::ServiceUnavailable, "the watch ended without any event"))
         }
     }
 
-    async fn wait(&self, failures: u32, step: &str, status: &Status) {
+    async fn back_off(&self, failures: u32, step: &str, status: &Status) {
         let delay = backoff(failures, &self.informer.resource);
         let plural = &self.informer.resource.plural;
         tracing::debug!(step, resource = %plural, error = %status, ?delay, "the informer's request failed; retrying");
@@ -369,10 +369,10 @@ mod tests {
 
     #[test]
     fn backoff_doubles_up_to_its_limit() {
-        let r = Resource::new("", "v1", "pods");
-        assert!(backoff(1, &r) >= MIN_BACKOFF && backoff(1, &r) < MIN_BACKOFF * 2);
-        assert!(backoff(3, &r) >= MIN_BACKOFF * 4);
-        assert!(backoff(60, &r) <= MAX_BACKOFF.mul_f64(1.25));
+        let resource = Resource::new("", "v1", "pods");
+        assert!(backoff(1, &resource) >= MIN_BACKOFF && backoff(1, &resource) < MIN_BACKOFF * 2);
+        assert!(backoff(3, &resource) >= MIN_BACKOFF * 4);
+        assert!(backoff(60, &resource) <= MAX_BACKOFF.mul_f64(1.25));
     }
 
     struct Fixture {
@@ -415,27 +415,31 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn subscribers_get_existing_objects_and_then_every_change() {
-        let f = Fixture::new();
-        f.create("a").await;
-        f.wait_for_count(1).await;
-        let mut deltas = f.informer.subscribe();
-        f.create("b").await;
-        f.writer.delete(f.path("a"), &DeleteOptions::default()).await.expect("delete");
-        f.informer.wait_until(|s| s.revision() == 3).await;
+        let fixture = Fixture::new();
+        fixture.create("a").await;
+        fixture.wait_for_count(1).await;
+        let mut deltas = fixture.informer.subscribe();
+        fixture.create("b").await;
+        fixture.writer.delete(fixture.path("a"), &DeleteOptions::default()).await.expect("delete");
+        fixture.informer.wait_until(|s| s.revision() == 3).await;
         assert_eq!(received_deltas(&mut deltas), ["->a", "->b", "a>-"]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn handlers_get_existing_objects_and_then_every_change() {
-        let f = Fixture::new();
-        f.create("a").await;
-        f.wait_for_count(1).await;
+        let fixture = Fixture::new();
+        fixture.create("a").await;
+        fixture.wait_for_count(1).await;
         let (all_sender, mut all_receiver) = mpsc::unbounded_channel();
         let (first_sender, mut first_receiver) = mpsc::unbounded_channel();
-        f.informer.handle(Box::new(move |delta| delta.is_none_or(|delta| first_sender.send(delta.clone()).is_err())));
-        f.informer.handle(Box::new(move |delta| delta.is_none_or(|delta| all_sender.send(delta.clone()).is_ok())));
-        f.create("b").await;
-        f.writer.delete(f.path("a"), &DeleteOptions::default()).await.expect("delete");
+        fixture
+            .informer
+            .handle(Box::new(move |delta| delta.is_none_or(|delta| first_sender.send(delta.clone()).is_err())));
+        fixture
+            .informer
+            .handle(Box::new(move |delta| delta.is_none_or(|delta| all_sender.send(delta.clone()).is_ok())));
+        fixture.create("b").await;
+        fixture.writer.delete(fixture.path("a"), &DeleteOptions::default()).await.expect("delete");
         let mut changes = Vec::new();
         while changes.len() < 3 {
             tokio::task::yield_now().await;
@@ -447,24 +451,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_panicking_handler_does_not_stop_the_other_handlers() {
-        let f = Fixture::new();
-        f.informer.wait_for_sync().await;
+        let fixture = Fixture::new();
+        fixture.informer.wait_for_sync().await;
         let (sender, mut receiver) = mpsc::unbounded_channel();
-        f.informer.handle(Box::new(|_| panic!("injected")));
-        f.informer.handle(Box::new(move |delta| delta.is_none_or(|delta| sender.send(delta.clone()).is_ok())));
-        f.create("a").await;
+        fixture.informer.handle(Box::new(|_| panic!("injected")));
+        fixture.informer.handle(Box::new(move |delta| delta.is_none_or(|delta| sender.send(delta.clone()).is_ok())));
+        fixture.create("a").await;
         assert!(receiver.recv().await.is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn handlers_of_stopped_components_are_removed_even_without_changes() {
-        let f = Fixture::new();
-        f.informer.wait_for_sync().await;
+        let fixture = Fixture::new();
+        fixture.informer.wait_for_sync().await;
         let (component, handler_state) = (Arc::new(()), Arc::new(()));
         let (owner, captured_state) = (Arc::downgrade(&component), Arc::clone(&handler_state));
-        f.informer.handle(Box::new(move |_| Arc::strong_count(&captured_state) > 0 && owner.upgrade().is_some()));
+        fixture.informer.handle(Box::new(move |_| Arc::strong_count(&captured_state) > 0 && owner.upgrade().is_some()));
         drop(component);
-        f.informer.handle(Box::new(|_| true));
+        fixture.informer.handle(Box::new(|_| true));
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }
@@ -473,37 +477,37 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn closed_subscribers_are_removed_even_without_changes() {
-        let f = Fixture::new();
+        let fixture = Fixture::new();
         for _ in 0..100 {
-            f.informer.subscribe();
+            fixture.informer.subscribe();
         }
-        assert_eq!(f.informer.shared.lock().subscribers.len(), 1);
+        assert_eq!(fixture.informer.shared.lock().subscribers.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
     async fn disconnected_watch_resumes_without_gaps() {
-        let f = Fixture::new();
-        f.create("a").await;
-        f.wait_for_count(1).await;
-        let mut deltas = f.informer.subscribe();
-        f.api.disconnect_watches();
-        f.create("b").await;
-        f.wait_for_count(2).await;
+        let fixture = Fixture::new();
+        fixture.create("a").await;
+        fixture.wait_for_count(1).await;
+        let mut deltas = fixture.informer.subscribe();
+        fixture.api.disconnect_watches();
+        fixture.create("b").await;
+        fixture.wait_for_count(2).await;
         assert_eq!(received_deltas(&mut deltas), ["->a", "->b"]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn expired_watch_relists_and_publishes_only_the_differences() {
-        let f = Fixture::new();
-        f.create("a").await;
-        f.create("b").await;
-        f.wait_for_count(2).await;
-        let mut deltas = f.informer.subscribe();
-        f.api.disconnect_watches();
-        f.writer.delete(f.path("a"), &DeleteOptions::default()).await.expect("delete");
-        f.create("c").await;
-        f.api.compact();
-        f.informer.wait_until(|s| s.revision() == 4).await;
+        let fixture = Fixture::new();
+        fixture.create("a").await;
+        fixture.create("b").await;
+        fixture.wait_for_count(2).await;
+        let mut deltas = fixture.informer.subscribe();
+        fixture.api.disconnect_watches();
+        fixture.writer.delete(fixture.path("a"), &DeleteOptions::default()).await.expect("delete");
+        fixture.create("c").await;
+        fixture.api.compact();
+        fixture.informer.wait_until(|s| s.revision() == 4).await;
         assert_eq!(received_deltas(&mut deltas), ["->a", "->b", "->c", "a>-"]);
     }
 
@@ -517,17 +521,17 @@ mod tests {
             }
             Arc::new(())
         });
-        let f = Fixture::with_extract(Some(extract));
-        f.create("a").await;
-        f.wait_for_count(1).await;
-        let mut deltas = f.informer.subscribe();
+        let fixture = Fixture::with_extract(Some(extract));
+        fixture.create("a").await;
+        fixture.wait_for_count(1).await;
+        let mut deltas = fixture.informer.subscribe();
         // The watch panics on "c", and every list panics after it has read "b".
-        f.create("c").await;
-        f.create("b").await;
+        fixture.create("c").await;
+        fixture.create("b").await;
         tokio::time::sleep(MAX_BACKOFF).await;
         assert_eq!(received_deltas(&mut deltas), ["->a"]);
         is_broken.store(false, Ordering::Relaxed);
-        tokio::time::timeout(MAX_BACKOFF * 2, f.wait_for_count(3)).await.expect("the informer restarts");
+        tokio::time::timeout(MAX_BACKOFF * 2, fixture.wait_for_count(3)).await.expect("the informer restarts");
         let mut additions = received_deltas(&mut deltas);
         additions.sort();
         assert_eq!(additions, ["->b", "->c"]);

@@ -56,7 +56,7 @@ fn revoked_certificate_is_rejected_even_if_it_is_cached() {
 }
 
 #[test]
-fn certificates_of_an_expired_ca_are_rejected() {
+fn certificates_from_an_expired_ca_are_rejected() {
     let cluster = Cluster::new();
     let hours = 11 * 365 * 24;
     let issued =
@@ -65,13 +65,13 @@ fn certificates_of_an_expired_ca_are_rejected() {
 }
 
 #[test]
-fn foreign_and_misused_certificates_are_refused() {
+fn certificates_from_other_cas_or_with_an_invalid_usage_or_name_are_rejected() {
     let cluster = Cluster::new();
-    let foreign = ClusterKeys::create(at(0)).expect("keys");
+    let other_cluster = ClusterKeys::create(at(0)).expect("keys");
     let sans = [San::host("10.0.0.1")];
     let server = Subject { common_name: "system:admin", sans: &sans, server: true, ..Subject::default() };
     let cases = [
-        ("another cluster's client CA", foreign.admin_certificate(at(0)).expect("issued").chain),
+        ("another cluster's client CA", other_cluster.admin_certificate(at(0)).expect("issued").chain),
         ("our server CA", cluster.keys.serving_certificate("s1", &sans, "cluster.local", at(0)).expect("issued").chain),
         ("our peer CA", cluster.keys.peer_certificate("s1", &sans, at(0)).expect("issued").chain),
         ("serverAuth from the client CA", cluster.keys.client_ca.issue(&server, at(0), HOUR).expect("issued").chain),
@@ -90,7 +90,7 @@ fn foreign_and_misused_certificates_are_refused() {
 }
 
 #[test]
-fn broken_certificates_are_refused() {
+fn corrupted_certificates_are_rejected() {
     let cluster = Cluster::new();
     let issued = cluster.keys.client_certificate("jane", &["g"], at(0), HOUR).expect("issued");
     let der = certificates(&issued.chain).expect("PEM")[0].to_vec();
@@ -121,7 +121,7 @@ fn replacing_the_cas_takes_effect_for_cached_certificates() {
 }
 
 #[test]
-fn keys_round_trip_through_private_files_and_the_bundle() {
+fn keys_round_trip_through_owner_only_files_and_through_a_json_bundle() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().expect("dir");
     let key_dir = dir.path().join("keys");
@@ -143,7 +143,7 @@ fn keys_round_trip_through_private_files_and_the_bundle() {
 }
 
 #[test]
-fn keys_in_an_envelope_need_its_data_key() {
+fn envelope_encrypted_keys_can_only_be_decrypted_with_their_data_key() {
     let dir = tempfile::tempdir().expect("dir");
     let keys = ClusterKeys::create(at(0)).expect("keys");
     let wrapped = WrappedKey { endpoint: "unix:///kms".into(), key_id: "k1".into(), ..WrappedKey::default() };
@@ -170,7 +170,7 @@ fn openssl(dir: &Path, args: &[&str]) -> String {
 }
 
 /// Each case has a name, the key options for `openssl req`, the subject, and additional arguments.
-const REQUESTS: &[(&str, &[&str], &str, &[&str])] = &[
+const REQUEST_CASES: &[(&str, &[&str], &str, &[&str])] = &[
     ("p256", &["ec", "-pkeyopt", "ec_paramgen_curve:P-256"], "/O=g1/O=g2/O=g3/CN=jane", &[]),
     ("p384", &["ec", "-pkeyopt", "ec_paramgen_curve:P-384"], "/CN=jane/O=g1", &["-sha384"]),
     ("p384-sha256", &["ec", "-pkeyopt", "ec_paramgen_curve:P-384"], "/CN=jane/O=g1", &["-sha256"]),
@@ -194,7 +194,7 @@ fn openssl_requests_are_signed_with_their_subject_key_and_sans() {
     std::fs::write(dir.path().join("ca.pem"), keys.client_ca.certificate_pem()).expect("written");
     let usages = [&["client auth"][..], &["digital signature", "key encipherment", "client auth"]];
     cluster.authentication.x509.set_authorities(keys.client_ca.trusted()).expect("set");
-    for (case_name, key, subject, extra) in REQUESTS {
+    for (case_name, key, subject, extra) in REQUEST_CASES {
         let mut args =
             vec!["req", "-new", "-nodes", "-keyout", "key.pem", "-out", "csr.pem", "-subj", subject, "-newkey"];
         args.extend_from_slice(key);
@@ -269,13 +269,13 @@ fn tampered_requests_are_refused() {
         ["req", "-new", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-keyout", "k", "-subj"];
     openssl(dir.path(), &[&args[..], &["/O=dev/CN=jane", "-out", "c.der", "-outform", "DER"]].concat());
     let der = std::fs::read(dir.path().join("c.der")).expect("request");
-    let good = CertificateRequest::from_der(&der).expect("good");
+    let original = CertificateRequest::from_der(&der).expect("good");
     for index in 0..der.len() {
         let mut changed = der.clone();
         changed[index] ^= 0x01;
         // Flipping a bit in the signature's encoding may have no effect, but a flipped bit in the signed data must be
         // detected.
-        assert!(CertificateRequest::from_der(&changed).map_or(true, |r| r == good), "byte {index}");
+        assert!(CertificateRequest::from_der(&changed).map_or(true, |r| r == original), "byte {index}");
         assert!(CertificateRequest::from_der(&der[..index]).is_err(), "truncated at {index}");
     }
     assert!(CertificateRequest::from_der(&[&der[..], &[0]].concat()).is_err(), "trailing byte");
@@ -288,12 +288,12 @@ fn tampered_requests_are_refused() {
 type SignerCase =
     (&'static str, &'static str, &'static str, &'static [&'static str], &'static str, bool, Option<NodeApproval>);
 
-const SIGNERS: &[SignerCase] = &[
+const SIGNER_CASES: &[SignerCase] = &[
     (
         "/O=system:nodes/CN=system:node:n1",
         "",
         "kube-apiserver-client-kubelet",
-        CLIENT,
+        CLIENT_USAGES,
         "system:bootstrap:abcdef",
         true,
         Some(NodeApproval::NodeClient),
@@ -302,18 +302,26 @@ const SIGNERS: &[SignerCase] = &[
         "/O=system:nodes/CN=system:node:n1",
         "",
         "kube-apiserver-client-kubelet",
-        CLIENT,
+        CLIENT_USAGES,
         "system:node:n1",
         true,
         Some(NodeApproval::SelfNodeClient),
     ),
     // A node requests the identity of another node.
-    ("/O=system:nodes/CN=system:node:n2", "", "kube-apiserver-client-kubelet", CLIENT, "system:node:n1", true, None),
+    (
+        "/O=system:nodes/CN=system:node:n2",
+        "",
+        "kube-apiserver-client-kubelet",
+        CLIENT_USAGES,
+        "system:node:n1",
+        true,
+        None,
+    ),
     (
         "/O=system:masters/CN=system:node:n1",
         "",
         "kube-apiserver-client-kubelet",
-        CLIENT,
+        CLIENT_USAGES,
         "system:bootstrap:abcdef",
         false,
         None,
@@ -322,7 +330,7 @@ const SIGNERS: &[SignerCase] = &[
         "/O=system:nodes/O=system:masters/CN=system:node:n1",
         "",
         "kube-apiserver-client-kubelet",
-        CLIENT,
+        CLIENT_USAGES,
         "x",
         false,
         None,
@@ -331,53 +339,61 @@ const SIGNERS: &[SignerCase] = &[
         "/O=system:nodes+O=system:masters/CN=system:node:n1",
         "",
         "kube-apiserver-client-kubelet",
-        CLIENT,
+        CLIENT_USAGES,
         "x",
         false,
         None,
     ),
-    ("/O=system:nodes/CN=system:node:", "", "kube-apiserver-client-kubelet", CLIENT, "x", false, None),
+    ("/O=system:nodes/CN=system:node:", "", "kube-apiserver-client-kubelet", CLIENT_USAGES, "x", false, None),
     (
         "/O=system:nodes/CN=system:node:n1/CN=system:node:n2",
         "",
         "kube-apiserver-client-kubelet",
-        CLIENT,
+        CLIENT_USAGES,
         "x",
         false,
         None,
     ),
-    ("/O=system:nodes/CN=jane", "", "kube-apiserver-client-kubelet", CLIENT, "x", false, None),
-    ("/O=system:nodes/CN=system:node:n1", "DNS:kubernetes", "kube-apiserver-client-kubelet", CLIENT, "x", false, None),
-    ("/O=system:nodes/CN=system:node:n1", "", "kube-apiserver-client-kubelet", SERVER, "x", false, None),
+    ("/O=system:nodes/CN=jane", "", "kube-apiserver-client-kubelet", CLIENT_USAGES, "x", false, None),
+    (
+        "/O=system:nodes/CN=system:node:n1",
+        "DNS:kubernetes",
+        "kube-apiserver-client-kubelet",
+        CLIENT_USAGES,
+        "x",
+        false,
+        None,
+    ),
+    ("/O=system:nodes/CN=system:node:n1", "", "kube-apiserver-client-kubelet", SERVER_USAGES, "x", false, None),
     (
         "/O=system:nodes/CN=system:node:n1",
         "DNS:n1,IP:10.0.0.1",
         "kubelet-serving",
-        SERVER,
+        SERVER_USAGES,
         "system:node:n1",
         true,
         None,
     ),
-    ("/O=system:nodes/CN=system:node:n1", "", "kubelet-serving", SERVER, "system:node:n1", false, None),
-    ("/O=system:nodes/CN=system:node:n1", "DNS:n1,URI:spiffe://a", "kubelet-serving", SERVER, "x", false, None),
-    ("/O=system:nodes/CN=system:node:n1", "DNS:n1", "kubelet-serving", CLIENT, "x", false, None),
-    ("/O=dev/CN=jane", "", "kube-apiserver-client", CLIENT, "x", true, None),
-    ("/O=dev/CN=jane", "", "kube-apiserver-client", SERVER, "x", false, None),
+    ("/O=system:nodes/CN=system:node:n1", "", "kubelet-serving", SERVER_USAGES, "system:node:n1", false, None),
+    ("/O=system:nodes/CN=system:node:n1", "DNS:n1,URI:spiffe://a", "kubelet-serving", SERVER_USAGES, "x", false, None),
+    ("/O=system:nodes/CN=system:node:n1", "DNS:n1", "kubelet-serving", CLIENT_USAGES, "x", false, None),
+    ("/O=dev/CN=jane", "", "kube-apiserver-client", CLIENT_USAGES, "x", true, None),
+    ("/O=dev/CN=jane", "", "kube-apiserver-client", SERVER_USAGES, "x", false, None),
     ("/O=dev/CN=jane", "", "kube-apiserver-client", &["client auth", "cert sign"], "x", false, None),
-    ("/O=dev/CN=jane", "DNS:a", "legacy-unknown", SERVER, "x", true, None),
+    ("/O=dev/CN=jane", "DNS:a", "legacy-unknown", SERVER_USAGES, "x", true, None),
 ];
-const CLIENT: &[&str] = &["digital signature", "client auth"];
-const SERVER: &[&str] = &["digital signature", "key encipherment", "server auth"];
+const CLIENT_USAGES: &[&str] = &["digital signature", "client auth"];
+const SERVER_USAGES: &[&str] = &["digital signature", "key encipherment", "server auth"];
 
 #[test]
 fn each_signer_signs_and_approves_only_requests_that_meet_its_rules() {
     let dir = tempfile::tempdir().expect("dir");
-    for case @ (subject, sans, signer, usages, requester, signs, approval) in SIGNERS {
-        let names = format!("subjectAltName={sans}");
+    for case @ (subject, sans, signer, usages, requester, is_accepted, approval) in SIGNER_CASES {
+        let san_extension = format!("subjectAltName={sans}");
         let mut args = vec!["req", "-new", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"];
         args.extend(["-keyout", "k", "-out", "c", "-multivalue-rdn", "-subj", subject]);
         if !sans.is_empty() {
-            args.extend(["-addext", &names]);
+            args.extend(["-addext", &san_extension]);
         }
         openssl(dir.path(), &args);
         let request = CertificateRequest::from_pem(&std::fs::read(dir.path().join("c")).expect("file")).expect("good");
@@ -385,7 +401,7 @@ fn each_signer_signs_and_approves_only_requests_that_meet_its_rules() {
         let usages: Vec<String> = usages.iter().map(|u| (*u).to_owned()).collect();
         let groups = if requester.starts_with("system:node:") { vec!["system:nodes".to_owned()] } else { Vec::new() };
         let requester = UserInfo { name: (*requester).to_owned(), groups, ..UserInfo::default() };
-        assert_eq!(signer.check(&request, &usages).is_ok(), *signs, "{case:?}");
+        assert_eq!(signer.check(&request, &usages).is_ok(), *is_accepted, "{case:?}");
         assert_eq!(signer.approval(&request, &usages, &requester), *approval, "{case:?}");
     }
     assert_eq!(Signer::from_name("example.com/custom"), None);

@@ -32,12 +32,12 @@ async fn connect(client: ClientConfig, server: ServerConfig, name: &str) -> Resu
 
 /// Creates keys at the real time, because rustls uses the system clock.
 #[expect(clippy::disallowed_methods, reason = "rustls also uses the system clock")]
-fn keys() -> (ClusterKeys, jiff::Timestamp) {
+fn create_keys() -> (ClusterKeys, jiff::Timestamp) {
     let now = jiff::Timestamp::now();
     (ClusterKeys::create(now).expect("keys"), now)
 }
 
-fn trust(ca: &Authority) -> Arc<TrustStore> {
+fn trust_store(ca: &Authority) -> Arc<TrustStore> {
     TrustStore::new(ca.trusted()).expect("trust")
 }
 
@@ -47,27 +47,27 @@ fn identity(issued: &kybern_authn::pki::IssuedCertificate) -> Arc<Identity> {
 
 #[tokio::test]
 async fn api_port_accepts_any_client_certificate_whose_key_the_client_holds() {
-    let (cluster, now) = keys();
-    let (foreign, _) = keys();
+    let (cluster, now) = create_keys();
+    let (other_cluster, _) = create_keys();
     let serving_identity = identity(&cluster.serving_certificate("s1", &[], "cluster.local", now).expect("issued"));
     let server = || tls::api_server(serving_identity.clone()).expect("server");
     let client = |client_identity: Option<Arc<Identity>>| {
-        tls::client(trust(&cluster.server_ca), client_identity).expect("client")
+        tls::client(trust_store(&cluster.server_ca), client_identity).expect("client")
     };
     assert_eq!(connect(client(None), server(), "localhost").await, Ok(0));
     let admin = identity(&cluster.admin_certificate(now).expect("issued"));
     assert_eq!(connect(client(Some(admin)), server(), "localhost").await, Ok(2));
     // A certificate from an unknown CA causes no TLS alert: the request receives a 401.
-    let untrusted = identity(&foreign.admin_certificate(now).expect("issued"));
+    let untrusted = identity(&other_cluster.admin_certificate(now).expect("issued"));
     assert_eq!(connect(client(Some(untrusted)), server(), "localhost").await, Ok(2));
     assert!(connect(client(None), server(), "example.com").await.is_err(), "the server's name is checked");
-    let wrong_ca = tls::client(trust(&foreign.server_ca), None).expect("client");
+    let wrong_ca = tls::client(trust_store(&other_cluster.server_ca), None).expect("client");
     assert!(connect(wrong_ca, server(), "localhost").await.is_err(), "the server's CA is checked");
 }
 
 #[tokio::test]
 async fn certificate_cannot_be_used_without_its_key() {
-    let (cluster, now) = keys();
+    let (cluster, now) = create_keys();
     let mut stolen = cluster.admin_certificate(now).expect("issued");
     stolen.key = cluster.admin_certificate(now).expect("issued").key;
     assert!(Identity::new(&stolen).is_err());
@@ -75,25 +75,25 @@ async fn certificate_cannot_be_used_without_its_key() {
 
 #[tokio::test]
 async fn a_serving_certificate_is_replaced_without_a_restart() {
-    let (cluster, now) = keys();
-    let (next, _) = keys();
+    let (cluster, now) = create_keys();
+    let (next_keys, _) = create_keys();
     let serving_identity = identity(&cluster.serving_certificate("s1", &[], "cluster.local", now).expect("issued"));
-    let client = |keys: &ClusterKeys| tls::client(trust(&keys.server_ca), None).expect("client");
+    let client = |keys: &ClusterKeys| tls::client(trust_store(&keys.server_ca), None).expect("client");
     let server = || tls::api_server(serving_identity.clone()).expect("server");
-    assert!(connect(client(&next), server(), "localhost").await.is_err());
+    assert!(connect(client(&next_keys), server(), "localhost").await.is_err());
     serving_identity
-        .replace(&next.serving_certificate("s1", &[], "cluster.local", now).expect("issued"))
+        .replace(&next_keys.serving_certificate("s1", &[], "cluster.local", now).expect("issued"))
         .expect("replaced");
-    assert_eq!(connect(client(&next), server(), "localhost").await, Ok(0));
+    assert_eq!(connect(client(&next_keys), server(), "localhost").await, Ok(0));
 }
 
 #[tokio::test]
 async fn peer_port_only_accepts_peer_certificates() {
-    let (cluster, now) = keys();
+    let (cluster, now) = create_keys();
     let names = [San::host("127.0.0.1")];
     let peer = identity(&cluster.peer_certificate("s1", &names, now).expect("issued"));
-    let server = || tls::peer_server(peer.clone(), trust(&cluster.peer_ca)).expect("server");
-    let client = |client_identity| tls::client(trust(&cluster.peer_ca), client_identity).expect("client");
+    let server = || tls::peer_server(peer.clone(), trust_store(&cluster.peer_ca)).expect("server");
+    let client = |client_identity| tls::client(trust_store(&cluster.peer_ca), client_identity).expect("client");
     assert_eq!(connect(client(Some(peer.clone())), server(), "127.0.0.1").await, Ok(2));
     assert!(connect(client(None), server(), "127.0.0.1").await.is_err(), "no certificate");
     let admin = identity(&cluster.admin_certificate(now).expect("issued"));
@@ -103,11 +103,11 @@ async fn peer_port_only_accepts_peer_certificates() {
 
 #[tokio::test]
 async fn peers_can_connect_at_every_step_of_a_rotation() {
-    let (old, now) = keys();
+    let (old, now) = create_keys();
     let names = [San::host("127.0.0.1")];
     let issue = |keys: &ClusterKeys| keys.peer_certificate("s1", &names, now).expect("issued");
-    let member = |keys: &ClusterKeys| (identity(&issue(keys)), trust(&keys.peer_ca));
-    let (local, remote) = (member(&old), member(&old));
+    let new_peer = |keys: &ClusterKeys| (identity(&issue(keys)), trust_store(&keys.peer_ca));
+    let (local, remote) = (new_peer(&old), new_peer(&old));
     let handshake = || {
         let client = tls::client(local.1.clone(), Some(local.0.clone())).expect("client");
         let server = tls::peer_server(remote.0.clone(), remote.1.clone()).expect("server");
@@ -137,9 +137,9 @@ async fn peers_can_connect_at_every_step_of_a_rotation() {
 }
 
 #[tokio::test]
-async fn pinned_client_only_trusts_the_ca_with_its_hash() {
-    let (cluster, now) = keys();
-    let (foreign, _) = keys();
+async fn pinned_client_only_trusts_the_ca_whose_hash_is_in_the_join_token() {
+    let (cluster, now) = create_keys();
+    let (other_cluster, _) = create_keys();
     let pinned_client = |keys: &ClusterKeys| {
         let token = kybern_authn::join::JoinToken::generate(keys.server_ca.der()).expect("token");
         tls::pinned_client(token.ca_hash).expect("client")
@@ -149,10 +149,10 @@ async fn pinned_client_only_trusts_the_ca_with_its_hash() {
         tls::api_server(identity(&issued)).expect("server")
     };
     assert_eq!(connect(pinned_client(&cluster), server(&cluster), "localhost").await, Ok(0));
-    assert!(connect(pinned_client(&cluster), server(&foreign), "localhost").await.is_err());
+    assert!(connect(pinned_client(&cluster), server(&other_cluster), "localhost").await.is_err());
     assert!(connect(pinned_client(&cluster), server(&cluster), "example.com").await.is_err(), "the name is checked");
     // A man in the middle sends the real CA's certificate with its own leaf.
-    let mut forged = foreign.serving_certificate("s1", &[], "cluster.local", now).expect("issued");
+    let mut forged = other_cluster.serving_certificate("s1", &[], "cluster.local", now).expect("issued");
     forged.chain.push_str(&cluster.server_ca.certificate_pem());
     let impostor = tls::api_server(identity(&forged)).expect("server");
     assert!(connect(pinned_client(&cluster), impostor, "localhost").await.is_err());
@@ -165,7 +165,7 @@ async fn pinned_client_only_trusts_the_ca_with_its_hash() {
 }
 
 #[test]
-fn ca_expires_ten_years_after_the_injected_time() {
+fn ca_expires_ten_years_after_the_given_creation_time() {
     // Certificates use the injected time, not the system's clock.
     let keys = ClusterKeys::create(at(0)).expect("keys");
     assert_eq!(keys.client_ca.not_after().as_second(), at(10 * 365 * 86_400).as_second());

@@ -59,11 +59,11 @@ impl Key {
     fn new(id: &'static str) -> Self {
         Self { id, pem: new_key_pem().expect("a key") }
     }
-    fn signing(&self) -> EncodingKey {
+    fn signing_key(&self) -> EncodingKey {
         EncodingKey::from_ec_pem(self.pem.as_bytes()).expect("a key")
     }
     fn jwk(&self) -> Value {
-        let jwk = Jwk::from_encoding_key(&self.signing(), Algorithm::ES256).expect("a JWK");
+        let jwk = Jwk::from_encoding_key(&self.signing_key(), Algorithm::ES256).expect("a JWK");
         let mut jwk = serde_json::to_value(jwk).expect("JSON");
         jwk["kid"] = self.id.into();
         jwk["use"] = "sig".into();
@@ -71,11 +71,11 @@ impl Key {
     }
     fn sign(&self, claims: &Value) -> String {
         let header = Header { kid: Some(self.id.into()), ..Header::new(Algorithm::ES256) };
-        jsonwebtoken::encode(&header, claims, &self.signing()).expect("signed")
+        jsonwebtoken::encode(&header, claims, &self.signing_key()).expect("signed")
     }
 }
 
-fn publish(web: &FakeWeb, keys: &[&Key]) {
+fn publish_keys(web: &FakeWeb, keys: &[&Key]) {
     let discovery = json!({"issuer": ISSUER, "jwks_uri": format!("{ISSUER}/keys")});
     web.put(&format!("{ISSUER}/.well-known/openid-configuration"), Ok(discovery));
     let keys: Vec<Value> = keys.iter().map(|k| k.jwk()).collect();
@@ -137,7 +137,7 @@ fn claims(extra: Value) -> Value {
 }
 
 #[tokio::test]
-async fn claims_become_a_user() {
+async fn claims_are_mapped_to_a_user() {
     let mappings = "    groups: { claim: roles, prefix: 'g:' }
     uid: { claim: oid }
     extra:
@@ -146,7 +146,7 @@ async fn claims_become_a_user() {
   claimValidationRules:
   - { claim: hd, requiredValue: example.com }";
     let (fixture, key) = (Fixture::new(config(mappings)), Key::new("k1"));
-    publish(&fixture.web, &[&key]);
+    publish_keys(&fixture.web, &[&key]);
     let valid = json!({"roles": ["a", "b"], "oid": "u-1", "org": {"team": "red"}, "hd": "example.com", "jti": "t1"});
     let user = expect_user(fixture.authenticate(&key.sign(&claims(valid.clone())), 0).await);
     assert_eq!((user.name.as_str(), user.uid.as_str()), ("oidc:jane", "u-1"));
@@ -188,8 +188,8 @@ async fn claims_become_a_user() {
 
 #[tokio::test]
 async fn unverified_email_address_is_rejected_as_username() {
-    let verified = "claims.?email_verified.orValue(true) == true ? claims.email : ''";
-    for username in [json!({"claim": "email", "prefix": ""}), json!({"expression": verified})] {
+    let verified_email_expression = "claims.?email_verified.orValue(true) == true ? claims.email : ''";
+    for username in [json!({"claim": "email", "prefix": ""}), json!({"expression": verified_email_expression})] {
         let text = json!({
             "apiVersion": "apiserver.config.k8s.io/v1beta1", "kind": "AuthenticationConfiguration",
             "jwt": [{"issuer": {"url": ISSUER, "audiences": ["kybern"]}, "claimMappings": {"username": username}}],
@@ -197,7 +197,7 @@ async fn unverified_email_address_is_rejected_as_username() {
         let config: AuthenticationConfiguration = serde_json::from_value(text).expect("a configuration");
         config.check(CLUSTER_ISSUER).expect("a good configuration");
         let (fixture, key) = (Fixture::new(config), Key::new("k1"));
-        publish(&fixture.web, &[&key]);
+        publish_keys(&fixture.web, &[&key]);
         let token_with = |extra: Value| {
             let mut claims = claims(json!({"email": "j@example.com"}));
             claims.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
@@ -239,9 +239,9 @@ jwt:
 }
 
 #[tokio::test]
-async fn expressions_map_claims_and_check_claims_and_user() {
+async fn expressions_map_claims_and_validate_the_claims_and_the_user() {
     let (fixture, key) = (Fixture::new(expression_config()), Key::new("k1"));
-    publish(&fixture.web, &[&key]);
+    publish_keys(&fixture.web, &[&key]);
     let token_with = |extra: Value| {
         let good = json!({"nbf": START, "roles": "a,,b", "kubernetes.io": {"name": "jane"}, "teams": ["blue", ""]});
         let mut claims = claims(good);
@@ -272,7 +272,7 @@ async fn expressions_map_claims_and_check_claims_and_user() {
 }
 
 /// Returns a token with an ES512 signature, and the JWK that verifies it.
-fn es512(claims: &Value) -> (String, Value) {
+fn es512_token_and_jwk(claims: &Value) -> (String, Value) {
     use aws_lc_rs::rand::SystemRandom;
     use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
     use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -288,39 +288,39 @@ fn es512(claims: &Value) -> (String, Value) {
 #[tokio::test]
 async fn es512_signatures_are_verified() {
     let fixture = Fixture::new(config(""));
-    publish(&fixture.web, &[]);
-    let (token, jwk) = es512(&claims(json!({})));
+    publish_keys(&fixture.web, &[]);
+    let (token, jwk) = es512_token_and_jwk(&claims(json!({})));
     fixture.web.put(&format!("{ISSUER}/keys"), Ok(json!({"keys": [jwk]})));
     assert_eq!(expect_user(fixture.authenticate(&token, 0).await).name, "oidc:jane");
-    let (untrusted, _) = es512(&claims(json!({})));
+    let (untrusted, _) = es512_token_and_jwk(&claims(json!({})));
     expect_rejection(fixture.authenticate(&untrusted, 0).await);
-    let (other, _) = es512(&claims(json!({"sub": "root"})));
+    let (other, _) = es512_token_and_jwk(&claims(json!({"sub": "root"})));
     let (parts, other_parts): (Vec<&str>, Vec<&str>) = (token.split('.').collect(), other.split('.').collect());
     expect_rejection(fixture.authenticate(&[parts[0], other_parts[1], parts[2]].join("."), 0).await);
 }
 
 #[tokio::test]
 async fn distributed_groups_claim_is_fetched_from_its_source() {
-    const GRAPH: &str = "https://graph.example";
+    const CLAIM_SOURCE: &str = "https://graph.example";
     let (fixture, key, source_key) =
         (Fixture::new(config("    groups: { claim: groups, prefix: 'g:' }")), Key::new("k1"), Key::new("g"));
-    publish(&fixture.web, &[&key]);
-    let discovery = json!({"issuer": GRAPH, "jwks_uri": format!("{GRAPH}/keys")});
-    fixture.web.put(&format!("{GRAPH}/.well-known/openid-configuration"), Ok(discovery));
-    fixture.web.put(&format!("{GRAPH}/keys"), Ok(json!({"keys": [source_key.jwk()]})));
-    let source = json!({"s": {"endpoint": format!("{GRAPH}/jane"), "access_token": "ticket"}});
+    publish_keys(&fixture.web, &[&key]);
+    let discovery = json!({"issuer": CLAIM_SOURCE, "jwks_uri": format!("{CLAIM_SOURCE}/keys")});
+    fixture.web.put(&format!("{CLAIM_SOURCE}/.well-known/openid-configuration"), Ok(discovery));
+    fixture.web.put(&format!("{CLAIM_SOURCE}/keys"), Ok(json!({"keys": [source_key.jwk()]})));
+    let source = json!({"s": {"endpoint": format!("{CLAIM_SOURCE}/jane"), "access_token": "ticket"}});
     let token = key.sign(&claims(json!({"_claim_names": {"groups": "s"}, "_claim_sources": source})));
     let source_claims = |extra: Value| {
-        let mut source_claims = claims(json!({"iss": GRAPH}));
+        let mut source_claims = claims(json!({"iss": CLAIM_SOURCE}));
         source_claims.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
         source_claims
     };
-    let serve = |token: String| fixture.web.put(&format!("{GRAPH}/jane"), Ok(token.into()));
+    let serve = |token: String| fixture.web.put(&format!("{CLAIM_SOURCE}/jane"), Ok(token.into()));
 
     expect_rejection(fixture.authenticate(&token, 0).await);
     serve(source_key.sign(&source_claims(json!({"groups": ["a", "b"]}))));
     assert_eq!(expect_user(fixture.authenticate(&token, 1).await).groups, ["g:a", "g:b", "system:authenticated"]);
-    assert!(fixture.web.requests.lock().expect("lock").contains(&format!("{GRAPH}/jane as ticket")));
+    assert!(fixture.web.requests.lock().expect("lock").contains(&format!("{CLAIM_SOURCE}/jane as ticket")));
     fixture.web.take_request_count();
     expect_user(fixture.authenticate(&token, 10).await);
     assert_eq!(fixture.web.take_request_count(), 0, "the groups are cached for ten seconds");
@@ -350,28 +350,28 @@ async fn distributed_groups_claim_is_fetched_from_its_source() {
 }
 
 /// Returns the token with a different header, so that its original signature no longer matches.
-fn forged(token: &str, header: Value) -> String {
+fn with_forged_header(token: &str, header: Value) -> String {
     use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
     let parts: Vec<&str> = token.split('.').collect();
     format!("{}.{}.{}", URL_SAFE_NO_PAD.encode(header.to_string()), parts[1], parts[2])
 }
 
 #[tokio::test]
-async fn forged_and_foreign_tokens_are_refused() {
+async fn forged_tokens_and_tokens_from_unknown_issuers_are_rejected() {
     let (fixture, key, untrusted) = (Fixture::new(config("")), Key::new("k1"), Key::new("k1"));
-    publish(&fixture.web, &[&key]);
+    publish_keys(&fixture.web, &[&key]);
     let good = key.sign(&claims(json!({})));
     expect_user(fixture.authenticate(&good, 0).await);
     expect_rejection(fixture.authenticate(&untrusted.sign(&claims(json!({}))), 0).await);
     // No signature, the public key as a shared secret, and an algorithm that the key does not support.
-    let shared = jsonwebtoken::encode(
+    let hmac_token = jsonwebtoken::encode(
         &Header { kid: Some("k1".into()), ..Header::new(Algorithm::HS256) },
         &claims(json!({})),
         &EncodingKey::from_secret(key.jwk().to_string().as_bytes()),
     );
-    expect_rejection(fixture.authenticate(&shared.expect("signed"), 0).await);
+    expect_rejection(fixture.authenticate(&hmac_token.expect("signed"), 0).await);
     for alg in ["none", "HS256", "RS256", "ES384", "EdDSA", "nonsense"] {
-        let outcome = fixture.authenticate(&forged(&good, json!({"alg": alg, "kid": "k1"})), 0).await;
+        let outcome = fixture.authenticate(&with_forged_header(&good, json!({"alg": alg, "kid": "k1"})), 0).await;
         assert!(matches!(outcome, AuthOutcome::Rejected(_)), "{alg}: {outcome:?}");
     }
     let unsigned = format!("{}.", good.rsplit_once('.').expect("three parts").0);
@@ -387,7 +387,7 @@ async fn forged_and_foreign_tokens_are_refused() {
 #[tokio::test]
 async fn keys_are_only_fetched_when_needed_and_at_a_limited_rate() {
     let (fixture, first, second) = (Fixture::new(config("")), Key::new("k1"), Key::new("k2"));
-    publish(&fixture.web, &[&first]);
+    publish_keys(&fixture.web, &[&first]);
     let (old, new) = (first.sign(&claims(json!({}))), second.sign(&claims(json!({}))));
     assert_eq!(fixture.web.take_request_count(), 0, "nothing is fetched before the first token");
     expect_user(fixture.authenticate(&old, 0).await);
@@ -397,11 +397,11 @@ async fn keys_are_only_fetched_when_needed_and_at_a_limited_rate() {
         expect_rejection(fixture.authenticate(&new, seconds).await);
     }
     assert_eq!(fixture.web.take_request_count(), 0, "unknown keys cause at most one request every ten seconds");
-    publish(&fixture.web, &[&first, &second]);
+    publish_keys(&fixture.web, &[&first, &second]);
     expect_user(fixture.authenticate(&new, 10).await);
     assert_eq!(fixture.web.take_request_count(), 2);
     // A key that the issuer has removed is rejected after ten minutes.
-    publish(&fixture.web, &[&second]);
+    publish_keys(&fixture.web, &[&second]);
     expect_user(fixture.authenticate(&old, 30).await);
     expect_rejection(fixture.authenticate(&old, 620).await);
     expect_user(fixture.authenticate(&new, 620).await);
@@ -415,13 +415,13 @@ async fn cached_keys_stay_valid_for_a_day_while_the_issuer_is_down() {
     fixture.web.take_request_count();
     expect_rejection(fixture.authenticate(&token, 5).await);
     assert_eq!(fixture.web.take_request_count(), 0, "the request is not repeated immediately");
-    publish(&fixture.web, &[&key]);
+    publish_keys(&fixture.web, &[&key]);
     expect_user(fixture.authenticate(&token, 10).await);
     fixture.web.put(&format!("{ISSUER}/keys"), Err("connection refused".into()));
     expect_user(fixture.authenticate(&token, 3600).await);
     expect_user(fixture.authenticate(&token, 86_400).await);
     expect_rejection(fixture.authenticate(&token, 86_400 + 11).await);
-    publish(&fixture.web, &[&key]);
+    publish_keys(&fixture.web, &[&key]);
     expect_user(fixture.authenticate(&token, 86_400 + 30).await);
 }
 
@@ -448,7 +448,7 @@ async fn invalid_discovery_documents_and_keys_are_rejected() {
     ];
     for (url, document) in cases {
         let fixture = Fixture::new(config(""));
-        publish(&fixture.web, &[&key]);
+        publish_keys(&fixture.web, &[&key]);
         fixture.web.put(url, Ok(document.clone()));
         let outcome = fixture.authenticate(&token, 0).await;
         assert!(matches!(outcome, AuthOutcome::Rejected(_)), "{document}: {outcome:?}");

@@ -8,25 +8,25 @@ use kybern_authn::pki::{ClusterKeys, RotationPhase, certificates, fingerprint};
 const DAY: i64 = 86_400;
 
 /// The keys after each step of a rotation.
-struct Steps {
+struct RotationSteps {
     initial: ClusterKeys,
     announced: ClusterKeys,
     switched: ClusterKeys,
     dropped: ClusterKeys,
 }
 
-fn steps() -> Steps {
+fn rotation_steps() -> RotationSteps {
     let initial = ClusterKeys::create(at(0)).expect("keys");
     let announced = initial.announce("ca:1", at(10)).expect("announced");
     let switched = announced.switch().expect("switched");
     let dropped = switched.drop_old().expect("dropped");
-    Steps { initial, announced, switched, dropped }
+    RotationSteps { initial, announced, switched, dropped }
 }
 
 #[test]
 fn each_ca_is_replaced_and_the_old_ca_is_dropped_in_the_last_step() {
-    let s = steps();
-    let all = [&s.initial, &s.announced, &s.switched, &s.dropped];
+    let steps = rotation_steps();
+    let all = [&steps.initial, &steps.announced, &steps.switched, &steps.dropped];
     assert_eq!(
         all.map(|k| k.phase()),
         [RotationPhase::Idle, RotationPhase::Announced, RotationPhase::Switched, RotationPhase::Idle]
@@ -35,61 +35,64 @@ fn each_ca_is_replaced_and_the_old_ca_is_dropped_in_the_last_step() {
     assert_eq!(all.map(|k| k.rotation.leaves), [0, 0, 2, 2], "the new CA issues new leaf certificates");
     for purpose in 0..3 {
         let ca = |keys: &ClusterKeys| keys.authorities()[purpose].1.trusted().to_vec();
-        let (old, new) = (ca(&s.initial)[0].clone(), ca(&s.dropped)[0].clone());
+        let (old, new) = (ca(&steps.initial)[0].clone(), ca(&steps.dropped)[0].clone());
         assert_ne!(old, new);
-        assert_eq!(ca(&s.announced), [old.clone(), new.clone()], "the old one signs, both are trusted");
-        assert_eq!(ca(&s.switched), [new.clone(), old.clone()], "the new one signs, both are trusted");
-        assert_eq!(ca(&s.dropped), [new]);
+        assert_eq!(ca(&steps.announced), [old.clone(), new.clone()], "the old one signs, both are trusted");
+        assert_eq!(ca(&steps.switched), [new.clone(), old.clone()], "the new one signs, both are trusted");
+        assert_eq!(ca(&steps.dropped), [new]);
     }
-    assert_eq!(s.dropped.rotation.retired, [s.initial.server_ca.fingerprint()]);
+    assert_eq!(steps.dropped.rotation.retired, [steps.initial.server_ca.fingerprint()]);
     assert!(
-        s.dropped.is_current_or_former_server_ca(&s.initial.server_ca.fingerprint()),
+        steps.dropped.is_current_or_former_server_ca(&steps.initial.server_ca.fingerprint()),
         "join tokens may still contain its hash"
     );
-    assert!(!s.dropped.is_current_or_former_server_ca(&s.initial.client_ca.fingerprint()));
+    assert!(!steps.dropped.is_current_or_former_server_ca(&steps.initial.client_ca.fingerprint()));
 }
 
 #[test]
 fn steps_out_of_order_are_refused() {
-    let s = steps();
-    assert!(s.initial.switch().is_err() && s.initial.drop_old().is_err());
-    assert!(s.announced.announce("ca:2", at(11)).is_err() && s.announced.drop_old().is_err());
-    assert!(s.announced.renew_leaves("leaves:2").is_err());
-    assert!(s.switched.announce("ca:2", at(11)).is_err() && s.switched.switch().is_err());
-    let second_rotation = s.dropped.announce("ca:2", at(DAY)).expect("a second rotation").switch().expect("switched");
+    let steps = rotation_steps();
+    assert!(steps.initial.switch().is_err() && steps.initial.drop_old().is_err());
+    assert!(steps.announced.announce("ca:2", at(11)).is_err() && steps.announced.drop_old().is_err());
+    assert!(steps.announced.renew_leaves("leaves:2").is_err());
+    assert!(steps.switched.announce("ca:2", at(11)).is_err() && steps.switched.switch().is_err());
+    let second_rotation =
+        steps.dropped.announce("ca:2", at(DAY)).expect("a second rotation").switch().expect("switched");
     assert_eq!(second_rotation.drop_old().expect("dropped").rotation.retired.len(), 2);
 }
 
 #[test]
 fn encryption_key_is_rotated_in_the_same_three_steps() {
-    let s = steps();
-    let announced = s.initial.announce_sealing_key("sealing/a/0").expect("announced");
-    assert!(announced.announce("ca:1", at(10)).is_err() && s.announced.announce_sealing_key("sealing/a/0").is_err());
+    let steps = rotation_steps();
+    let announced = steps.initial.announce_sealing_key("sealing/a/0").expect("announced");
+    assert!(
+        announced.announce("ca:1", at(10)).is_err() && steps.announced.announce_sealing_key("sealing/a/0").is_err()
+    );
     let switched = announced.switch().expect("switched");
     let dropped = switched.drop_old().expect("dropped");
     let all = [&announced, &switched, &dropped];
     assert_eq!(all.map(|k| k.phase()), [RotationPhase::Announced, RotationPhase::Switched, RotationPhase::Idle]);
     assert_eq!(all.map(|k| (k.rotation.generation, k.rotation.leaves)), [(1, 0), (2, 0), (3, 0)], "no new leaves");
-    assert_eq!(dropped.client_ca.fingerprint(), s.initial.client_ca.fingerprint(), "the CAs are unchanged");
-    let sealed = s.initial.sealing.seal(b"x", b"").expect("sealed");
+    assert_eq!(dropped.client_ca.fingerprint(), steps.initial.client_ca.fingerprint(), "the CAs are unchanged");
+    let sealed = steps.initial.sealing.seal(b"x", b"").expect("sealed");
     assert!(switched.sealing.open(&sealed, b"").is_ok() && dropped.sealing.open(&sealed, b"").is_err());
 }
 
 #[test]
-fn keys_of_every_step_round_trip_through_disk_and_the_bundle() {
-    let s = steps();
+fn keys_round_trip_through_disk_and_a_json_bundle_after_every_step() {
+    let steps = rotation_steps();
     let dir = tempfile::tempdir().expect("dir");
-    for keys in [&s.initial, &s.announced, &s.switched, &s.dropped] {
+    for keys in [&steps.initial, &steps.announced, &steps.switched, &steps.dropped] {
         keys.save(dir.path(), None).expect("saved");
         let loaded = load_keys(dir.path());
         assert_eq!(loaded.to_bundle().expect("bundle"), keys.to_bundle().expect("bundle"));
         assert_eq!((loaded.phase(), &loaded.rotation), (keys.phase(), &keys.rotation));
     }
     // Another server that takes over during the rotation continues with the same new CAs.
-    s.announced.save(dir.path(), None).expect("saved");
+    steps.announced.save(dir.path(), None).expect("saved");
     let other = load_keys(dir.path()).switch().expect("switched");
-    assert_eq!(other.to_bundle().expect("bundle"), s.switched.to_bundle().expect("bundle"));
-    assert!(!format!("{:?}", s.announced).contains("PRIVATE"), "debug output contains no key");
+    assert_eq!(other.to_bundle().expect("bundle"), steps.switched.to_bundle().expect("bundle"));
+    assert!(!format!("{:?}", steps.announced).contains("PRIVATE"), "debug output contains no key");
 }
 
 #[test]
@@ -102,10 +105,10 @@ fn bundle_without_a_rotation_field_is_accepted() {
 
 #[test]
 fn old_certificates_work_until_the_last_step_and_reissued_ones_afterwards() {
-    let (s, cluster) = (steps(), Cluster::new());
+    let (steps, cluster) = (rotation_steps(), Cluster::new());
     let old =
-        s.initial.client_certificate("jane", &["devs", "ops"], at(0), SignedDuration::from_hours(48)).expect("old");
-    for keys in [&s.initial, &s.announced, &s.switched] {
+        steps.initial.client_certificate("jane", &["devs", "ops"], at(0), SignedDuration::from_hours(48)).expect("old");
+    for keys in [&steps.initial, &steps.announced, &steps.switched] {
         cluster.authentication.x509.set_authorities(keys.client_ca.trusted()).expect("set");
         let renewed = keys.reissue(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
         for chain in [&old.chain, &renewed.chain] {
@@ -115,23 +118,23 @@ fn old_certificates_work_until_the_last_step_and_reissued_ones_afterwards() {
         expect_user(cluster.authenticate_certificate(&renewed.chain, 20 + 2 * DAY));
         expect_rejection(cluster.authenticate_certificate(&renewed.chain, 21 + 2 * DAY));
     }
-    let renewed = s.switched.reissue(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
-    cluster.authentication.x509.set_authorities(s.dropped.client_ca.trusted()).expect("set");
+    let renewed = steps.switched.reissue(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
+    cluster.authentication.x509.set_authorities(steps.dropped.client_ca.trusted()).expect("set");
     expect_user(cluster.authenticate_certificate(&renewed.chain, 21));
     expect_rejection(cluster.authenticate_certificate(&old.chain, 21));
     assert!(
-        s.dropped.reissue(&old.chain, at(30)).expect("the chain can be read").is_none(),
+        steps.dropped.reissue(&old.chain, at(30)).expect("the chain can be read").is_none(),
         "certificates of the old CA are not renewed"
     );
     let untrusted = ClusterKeys::create(at(0)).expect("keys").admin_certificate(at(0)).expect("issued");
     assert!(
-        s.initial.reissue(&untrusted.chain, at(1)).expect("the chain can be read").is_none(),
+        steps.initial.reissue(&untrusted.chain, at(1)).expect("the chain can be read").is_none(),
         "certificates of another cluster are not renewed"
     );
 }
 
 #[test]
-fn certificate_of_a_retired_ca_is_rejected_even_if_the_new_ca_has_the_same_name() {
+fn certificate_from_a_retired_ca_is_rejected_even_if_the_new_ca_has_the_same_name() {
     // The old and new CAs were created in the same second and have the same name: only the key distinguishes
     // them.
     let initial = ClusterKeys::create(at(0)).expect("keys");
@@ -207,7 +210,7 @@ fn expired_certificate_is_rejected_if_it_is_revoked_or_its_ca_is_no_longer_trust
 }
 
 #[test]
-fn expired_certificates_of_users_are_always_rejected() {
+fn expired_certificates_are_always_rejected_for_users_that_are_not_nodes() {
     let (cluster, _) = cluster_with_node(Some(0));
     let lifetime = SignedDuration::from_hours(1);
     for (user, groups) in

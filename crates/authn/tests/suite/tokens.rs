@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 const HOUR: SignedDuration = SignedDuration::from_hours(1);
 
-fn claim() -> KubernetesClaim {
+fn bound_claim() -> KubernetesClaim {
     let bound = |name: &str| Some(BoundRef { name: name.into(), uid: format!("{name}-uid") });
     KubernetesClaim {
         namespace: "ns".into(),
@@ -25,24 +25,24 @@ fn claim() -> KubernetesClaim {
     }
 }
 
-/// A cluster with all objects to which [`claim`] is bound.
-fn cluster() -> Cluster {
+/// A cluster with all objects to which [`bound_claim`] is bound.
+fn cluster_with_bound_objects() -> Cluster {
     let cluster = Cluster::new();
-    populate(&cluster.lister);
+    add_bound_objects(&cluster.lister);
     cluster
 }
 
-fn populate(lister: &FakeLister) {
+fn add_bound_objects(lister: &FakeLister) {
     lister.put("serviceaccounts", "ns", "web", "web-uid", None, "{}");
     lister.put("pods", "ns", "pod", "pod-uid", None, "{}");
     lister.put("nodes", "", "node", "node-uid", None, "{}");
 }
 
 fn mint(issuer: &Issuer, audiences: &[String], lifetime: SignedDuration) -> String {
-    mint_for(claim(), issuer, audiences, lifetime)
+    mint_with_claim(bound_claim(), issuer, audiences, lifetime)
 }
 
-fn mint_for(claim: KubernetesClaim, issuer: &Issuer, audiences: &[String], lifetime: SignedDuration) -> String {
+fn mint_with_claim(claim: KubernetesClaim, issuer: &Issuer, audiences: &[String], lifetime: SignedDuration) -> String {
     let spec = TokenSpec { claim, audiences, lifetime };
     issuer.mint(&spec, &SystemIdGenerator, at(0)).expect("minted").token
 }
@@ -56,7 +56,7 @@ fn expect_not_found(outcome: AuthOutcome) -> String {
 
 #[test]
 fn token_is_only_valid_for_its_audiences() {
-    let cluster = cluster();
+    let cluster = cluster_with_bound_objects();
     let vault = vec!["vault".to_owned()];
     let token = mint(&cluster.authentication.issuer, &vault, HOUR);
     assert!(expect_rejection(cluster.bearer(&token, 1)).contains("another audience"));
@@ -67,7 +67,7 @@ fn token_is_only_valid_for_its_audiences() {
     };
     assert_eq!(expect_user(authenticate(&token, &vault)).name, "system:serviceaccount:ns:web");
     expect_rejection(authenticate(&token, &["other".to_owned()]));
-    bootstrap_secret(
+    put_bootstrap_secret(
         &cluster.lister,
         "bootstrap.kubernetes.io/token",
         &[("token-id", "abcdef"), ("token-secret", "0123456789abcdef"), ("usage-bootstrap-authentication", "true")],
@@ -77,8 +77,8 @@ fn token_is_only_valid_for_its_audiences() {
 }
 
 #[test]
-fn a_bound_token_names_its_account_pod_and_node() {
-    let cluster = cluster();
+fn bound_token_identifies_its_service_account_pod_and_node() {
+    let cluster = cluster_with_bound_objects();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
     let user = expect_user(cluster.bearer(&token, 1));
     assert_eq!(user.name, "system:serviceaccount:ns:web");
@@ -93,7 +93,7 @@ fn a_bound_token_names_its_account_pod_and_node() {
 
 #[test]
 fn lifetime_is_clamped_and_enforced_for_cached_tokens() {
-    let cluster = cluster();
+    let cluster = cluster_with_bound_objects();
     for (requested, lifetime) in [(1, 600), (600, 600), (3607, 3607), (10 * 365 * 86_400, 365 * 86_400)] {
         let token = mint(&cluster.authentication.issuer, &[], SignedDuration::from_secs(requested));
         expect_user(cluster.bearer(&token, lifetime - 1));
@@ -107,9 +107,10 @@ fn lifetime_is_clamped_and_enforced_for_cached_tokens() {
 fn token_is_rejected_once_its_bound_object_is_gone() {
     for (resource, namespace, name) in [("serviceaccounts", "ns", "web"), ("pods", "ns", "pod"), ("nodes", "", "node")]
     {
-        let cluster = cluster();
-        let pod = claim().pod.filter(|_| resource != "nodes");
-        let token = mint_for(KubernetesClaim { pod, ..claim() }, &cluster.authentication.issuer, &[], HOUR);
+        let cluster = cluster_with_bound_objects();
+        let pod = bound_claim().pod.filter(|_| resource != "nodes");
+        let token =
+            mint_with_claim(KubernetesClaim { pod, ..bound_claim() }, &cluster.authentication.issuer, &[], HOUR);
         expect_user(cluster.bearer(&token, 1));
         cluster.lister.put(resource, namespace, name, "another-uid", None, "{}");
         assert!(expect_not_found(cluster.bearer(&token, 1)).contains("gone"), "{resource} replaced");
@@ -122,8 +123,8 @@ fn token_is_rejected_once_its_bound_object_is_gone() {
 }
 
 #[test]
-fn a_pods_token_outlives_its_node_object() {
-    let cluster = cluster();
+fn pod_token_stays_valid_after_its_node_is_deleted() {
+    let cluster = cluster_with_bound_objects();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
     cluster.lister.remove("nodes", "", "node");
     expect_user(cluster.bearer(&token, 1));
@@ -133,7 +134,7 @@ fn a_pods_token_outlives_its_node_object() {
 
 #[test]
 fn review_returns_only_the_matching_audiences() {
-    let cluster = cluster();
+    let cluster = cluster_with_bound_objects();
     let tokens = &cluster.authentication.tokens;
     let vault = ["vault".to_owned()];
     let token = mint(&cluster.authentication.issuer, &vault, HOUR);
@@ -158,26 +159,27 @@ fn forge(token: &str, change: impl Fn(&mut Value, &mut Value)) -> String {
 
 #[test]
 fn forged_tokens_are_refused() {
-    let cluster = cluster();
+    let cluster = cluster_with_bound_objects();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
-    let foreign_keys = ClusterKeys::create(at(0)).expect("keys");
-    let foreign = Authentication::new(&foreign_keys, &TokenConfig::for_domain("cluster.local")).expect("valid keys");
+    let other_cluster_keys = ClusterKeys::create(at(0)).expect("keys");
+    let other_cluster =
+        Authentication::new(&other_cluster_keys, &TokenConfig::for_domain("cluster.local")).expect("valid keys");
     let other_issuer = Authentication::new(&cluster.keys, &TokenConfig::for_domain("other.local")).expect("valid keys");
     let signature = token.rsplit('.').next().expect("parts").to_owned();
     let public_key = cluster.authentication.issuer.jwks().expect("jwks")["keys"][0].to_string();
     // HMAC with the public key as the shared secret (algorithm confusion).
-    let confused = {
+    let hmac_token = {
         let body = forge(&token, |header, _| header["alg"] = "HS256".into());
         let signed = body.rsplit_once('.').expect("parts").0.to_owned();
         let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, public_key.as_bytes());
         format!("{signed}.{}", URL_SAFE_NO_PAD.encode(aws_lc_rs::hmac::sign(&key, signed.as_bytes())))
     };
     let cases = [
-        ("another cluster's key", mint(&foreign.issuer, &[], HOUR)),
+        ("another cluster's key", mint(&other_cluster.issuer, &[], HOUR)),
         ("our key under another issuer", mint(&other_issuer.issuer, &[], HOUR)),
         ("alg none", forge(&token, |header, _| header["alg"] = "none".into())),
         ("alg none without a signature", forge(&token, |h, _| h["alg"] = "none".into()).replace(&signature, "")),
-        ("algorithm confusion", confused),
+        ("algorithm confusion", hmac_token),
         ("RS256 on an EC key", forge(&token, |header, _| header["alg"] = "RS256".into())),
         ("unknown kid", forge(&token, |header, _| header["kid"] = "x".into())),
         (
@@ -203,7 +205,7 @@ fn forged_tokens_are_refused() {
 
 #[test]
 fn changing_any_character_invalidates_a_token() {
-    let cluster = cluster();
+    let cluster = cluster_with_bound_objects();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
     for index in 0..token.len() {
         let mut bytes = token.clone().into_bytes();
@@ -219,7 +221,7 @@ fn changing_any_character_invalidates_a_token() {
 
 #[test]
 fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
-    let cluster = cluster();
+    let cluster = cluster_with_bound_objects();
     let old = mint(&cluster.authentication.issuer, &[], HOUR);
     expect_user(cluster.bearer(&old, 1));
     let config = TokenConfig::for_domain("cluster.local");
@@ -235,8 +237,9 @@ fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
     expect_user(cluster.bearer(&old, 1));
     expect_user(cluster.bearer(&new, 1));
     let keys = next.jwks().expect("jwks");
-    let kinds: Vec<&str> = keys["keys"].as_array().expect("keys").iter().filter_map(|k| k["kty"].as_str()).collect();
-    assert_eq!(kinds, ["RSA", "EC"]);
+    let key_types: Vec<&str> =
+        keys["keys"].as_array().expect("keys").iter().filter_map(|k| k["kty"].as_str()).collect();
+    assert_eq!(key_types, ["RSA", "EC"]);
     let last = Issuer::new(&config.issuer, &config.audiences, &[rsa]).expect("issuer");
     cluster.authentication.tokens.set_issuer(&last).expect("set");
     expect_rejection(cluster.bearer(&old, 1));
@@ -245,7 +248,7 @@ fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
 
 #[test]
 fn published_keys_verify_issued_tokens() {
-    let cluster = cluster();
+    let cluster = cluster_with_bound_objects();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
     let document: jsonwebtoken::jwk::JwkSet =
         serde_json::from_value(cluster.authentication.issuer.jwks().expect("jwks")).expect("a JWK set");
@@ -263,17 +266,17 @@ fn published_keys_verify_issued_tokens() {
 }
 
 /// Creates the Secret of a bootstrap token with these plain values.
-fn bootstrap_secret(lister: &FakeLister, kind: &str, values: &[(&str, &str)]) {
+fn put_bootstrap_secret(lister: &FakeLister, secret_type: &str, values: &[(&str, &str)]) {
     let data: serde_json::Map<String, Value> =
         values.iter().map(|(k, v)| ((*k).to_owned(), STANDARD.encode(v).into())).collect();
-    let body = json!({ "type": kind, "data": data }).to_string();
+    let body = json!({ "type": secret_type, "data": data }).to_string();
     lister.put("secrets", "kube-system", "bootstrap-token-abcdef", "u", None, &body);
 }
 
 #[test]
 fn bootstrap_token_is_validated_against_its_secret() {
     const TOKEN: &str = "abcdef.0123456789abcdef";
-    const KIND: &str = "bootstrap.kubernetes.io/token";
+    const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
     let valid = [
         ("token-id", "abcdef"),
         ("token-secret", "0123456789abcdef"),
@@ -287,29 +290,34 @@ fn bootstrap_token_is_validated_against_its_secret() {
         list
     };
     let cases = [
-        ("valid", KIND, valid.to_vec(), true),
-        ("without expiration", KIND, values_with("expiration", None), true),
-        ("without groups", KIND, values_with("auth-extra-groups", None), true),
-        ("expired", KIND, values_with("expiration", Some("2027-01-15T08:00:00Z")), false),
-        ("invalid expiration", KIND, values_with("expiration", Some("tomorrow")), false),
-        ("another secret", KIND, values_with("token-secret", Some("0123456789abcdeg")), false),
-        ("empty secret", KIND, values_with("token-secret", None), false),
-        ("another id", KIND, values_with("token-id", Some("abcdeg")), false),
-        ("not for authentication", KIND, values_with("usage-bootstrap-authentication", None), false),
-        ("usage is not true", KIND, values_with("usage-bootstrap-authentication", Some("yes")), false),
-        ("a group without the prefix", KIND, values_with("auth-extra-groups", Some("system:masters")), false),
-        ("a prefix without the colon", KIND, values_with("auth-extra-groups", Some("system:bootstrappersx")), false),
+        ("valid", SECRET_TYPE, valid.to_vec(), true),
+        ("without expiration", SECRET_TYPE, values_with("expiration", None), true),
+        ("without groups", SECRET_TYPE, values_with("auth-extra-groups", None), true),
+        ("expired", SECRET_TYPE, values_with("expiration", Some("2027-01-15T08:00:00Z")), false),
+        ("invalid expiration", SECRET_TYPE, values_with("expiration", Some("tomorrow")), false),
+        ("another secret", SECRET_TYPE, values_with("token-secret", Some("0123456789abcdeg")), false),
+        ("empty secret", SECRET_TYPE, values_with("token-secret", None), false),
+        ("another id", SECRET_TYPE, values_with("token-id", Some("abcdeg")), false),
+        ("not for authentication", SECRET_TYPE, values_with("usage-bootstrap-authentication", None), false),
+        ("usage is not true", SECRET_TYPE, values_with("usage-bootstrap-authentication", Some("yes")), false),
+        ("a group without the prefix", SECRET_TYPE, values_with("auth-extra-groups", Some("system:masters")), false),
+        (
+            "a prefix without the colon",
+            SECRET_TYPE,
+            values_with("auth-extra-groups", Some("system:bootstrappersx")),
+            false,
+        ),
         (
             "one good and one bad group",
-            KIND,
+            SECRET_TYPE,
             values_with("auth-extra-groups", Some("system:bootstrappers:a,system:nodes")),
             false,
         ),
         ("another type of Secret", "Opaque", valid.to_vec(), false),
     ];
-    for (case, kind, values, accepted) in cases {
+    for (case, secret_type, values, accepted) in cases {
         let cluster = Cluster::new();
-        bootstrap_secret(&cluster.lister, kind, &values);
+        put_bootstrap_secret(&cluster.lister, secret_type, &values);
         let outcome = cluster.bearer(TOKEN, 10);
         assert_eq!(matches!(outcome, AuthOutcome::Authenticated(_)), accepted, "{case}: {outcome:?}");
         if accepted {
@@ -322,7 +330,7 @@ fn bootstrap_token_is_validated_against_its_secret() {
     }
     let cluster = Cluster::new();
     expect_not_found(cluster.bearer(TOKEN, 10));
-    bootstrap_secret(&cluster.lister, KIND, &valid);
+    put_bootstrap_secret(&cluster.lister, SECRET_TYPE, &valid);
     for malformed in
         ["abcdef.0123456789abcde", "ABCDEF.0123456789abcdef", "abcdef0123456789abcdef", "../../.0123456789abcdef"]
     {
@@ -382,8 +390,8 @@ fn invalid_token_is_rejected_even_where_anonymous_requests_are_allowed() {
 }
 
 #[test]
-fn tokens_in_the_secrets_of_imported_clusters_are_valid() {
-    let cluster = cluster();
+fn legacy_secret_based_tokens_from_imported_clusters_are_accepted() {
+    let cluster = cluster_with_bound_objects();
     let claims = |uid: &str| {
         json!({
             "iss": "kubernetes/serviceaccount",

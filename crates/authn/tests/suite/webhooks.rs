@@ -45,8 +45,8 @@ impl Fixture {
     fn new() -> Self {
         let hook = Arc::new(FakeWebhook::default());
         let url = "https://hook.example/authenticate";
-        let tokens = WebhookAuthenticator::new(url, &["api".to_owned()], Duration::from_secs(120), hook.clone());
-        Self { hook, union: UnionAuthenticator::new(vec![Box::new(tokens)], Box::new(AnonymousAuthenticator)) }
+        let authenticator = WebhookAuthenticator::new(url, &["api".to_owned()], Duration::from_secs(120), hook.clone());
+        Self { hook, union: UnionAuthenticator::new(vec![Box::new(authenticator)], Box::new(AnonymousAuthenticator)) }
     }
 
     async fn authenticate(&self, token: &str, seconds: i64) -> AuthOutcome {

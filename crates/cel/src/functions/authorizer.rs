@@ -121,19 +121,19 @@ pub(super) const TABLE: &[Row] = &[
 /// The cost of a check. The cost limit of an expression leaves room for two checks.
 const CHECK_COST: u64 = 350_000;
 
-fn value<'a>(check: AuthorizerValue<'a>) -> Result<Value<'a>> {
+fn to_cel_value<'a>(check: AuthorizerValue<'a>) -> Result<Value<'a>> {
     Ok(Value::Check(Arc::new(check)))
 }
 
-fn unpack<'v, 'a>(value: &'v Value<'a>) -> Result<&'v AuthorizerValue<'a>> {
+fn as_authorizer_value<'v, 'a>(value: &'v Value<'a>) -> Result<&'v AuthorizerValue<'a>> {
     if let Value::Check(check) = value { Ok(check) } else { Err(EvalError::NoSuchOverload) }
 }
 
 fn path<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    arguments!(arguments, check, Value::String(path) => match unpack(check)? {
+    arguments!(arguments, check, Value::String(path) => match as_authorizer_value(check)? {
         AuthorizerValue::Start(authorizer, attributes) if !path.is_empty() => {
             let attributes = AccessAttributes { path: Some(path.to_string()), ..attributes.clone() };
-            value(AuthorizerValue::Path(*authorizer, attributes))
+            to_cel_value(AuthorizerValue::Path(*authorizer, attributes))
         }
         AuthorizerValue::Start(..) => Err(EvalError::new("path must not be empty")),
         _ => Err(EvalError::NoSuchOverload),
@@ -141,10 +141,10 @@ fn path<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn group<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    arguments!(arguments, check, Value::String(group) => match unpack(check)? {
+    arguments!(arguments, check, Value::String(group) => match as_authorizer_value(check)? {
         AuthorizerValue::Start(authorizer, attributes) => {
             let attributes = AccessAttributes { group: group.to_string(), ..attributes.clone() };
-            value(AuthorizerValue::Group(*authorizer, attributes))
+            to_cel_value(AuthorizerValue::Group(*authorizer, attributes))
         }
         _ => Err(EvalError::NoSuchOverload),
     })
@@ -154,48 +154,50 @@ fn service_account<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let [check, Value::String(namespace), Value::String(name)] = arguments else {
         return Err(EvalError::NoSuchOverload);
     };
-    let AuthorizerValue::Start(authorizer, attributes) = unpack(check)? else { return Err(EvalError::NoSuchOverload) };
+    let AuthorizerValue::Start(authorizer, attributes) = as_authorizer_value(check)? else {
+        return Err(EvalError::NoSuchOverload);
+    };
     for (field, text) in [("namespace", namespace), ("name", name)] {
         if !kybern_api::meta::names::subdomain(text).is_empty() {
             return Err(EvalError::new(format!("Invalid service account {field}")));
         }
     }
     let service_account = Some((namespace.to_string(), name.to_string()));
-    value(AuthorizerValue::Start(*authorizer, AccessAttributes { service_account, ..attributes.clone() }))
+    to_cel_value(AuthorizerValue::Start(*authorizer, AccessAttributes { service_account, ..attributes.clone() }))
 }
 
 fn resource<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    arguments!(arguments, check, Value::String(resource) => match unpack(check)? {
+    arguments!(arguments, check, Value::String(resource) => match as_authorizer_value(check)? {
         AuthorizerValue::Group(authorizer, attributes) => {
             let attributes = AccessAttributes { resource: resource.to_string(), ..attributes.clone() };
-            value(AuthorizerValue::Resource(*authorizer, attributes))
+            to_cel_value(AuthorizerValue::Resource(*authorizer, attributes))
         }
         _ => Err(EvalError::NoSuchOverload),
     })
 }
 
 fn set_attribute<'a>(arguments: &[Value<'a>], set: fn(&mut AccessAttributes, String)) -> Result<Value<'a>> {
-    arguments!(arguments, check, Value::String(text) => match unpack(check)? {
+    arguments!(arguments, check, Value::String(text) => match as_authorizer_value(check)? {
         AuthorizerValue::Resource(authorizer, attributes) => {
             let mut attributes = attributes.clone();
             set(&mut attributes, text.to_string());
-            value(AuthorizerValue::Resource(*authorizer, attributes))
+            to_cel_value(AuthorizerValue::Resource(*authorizer, attributes))
         }
         _ => Err(EvalError::NoSuchOverload),
     })
 }
 
 fn check<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    arguments!(arguments, check, Value::String(verb) => match unpack(check)? {
+    arguments!(arguments, check, Value::String(verb) => match as_authorizer_value(check)? {
         AuthorizerValue::Path(authorizer, attributes) | AuthorizerValue::Resource(authorizer, attributes) => {
-            value(AuthorizerValue::Decision(authorizer.check(attributes, verb)))
+            to_cel_value(AuthorizerValue::Decision(authorizer.check(attributes, verb)))
         }
         _ => Err(EvalError::NoSuchOverload),
     })
 }
 
 fn decision<'v>(arguments: &'v [Value<'_>]) -> Result<&'v Decision> {
-    arguments!(arguments, check => match unpack(check)? {
+    arguments!(arguments, check => match as_authorizer_value(check)? {
         AuthorizerValue::Decision(decision) => Ok(decision),
         _ => Err(EvalError::NoSuchOverload),
     })

@@ -54,7 +54,7 @@ pub(super) const TABLE: &[Row] = &[
 ];
 
 /// Conversions of constants are computed once, when the program is compiled, and cost nothing.
-pub(crate) const FOLDED: [&str; 10] =
+pub(crate) const CONVERSION_FUNCTIONS: [&str; 10] =
     ["bool", "bytes", "double", "duration", "dyn", "int", "string", "timestamp", "type", "uint"];
 
 fn size<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {

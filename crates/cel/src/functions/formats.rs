@@ -73,12 +73,12 @@ static FORMATS: [Format; 13] = [
     },
 ];
 
-fn named<'a>(name: &str) -> Option<Value<'a>> {
+fn find_format<'a>(name: &str) -> Option<Value<'a>> {
     FORMATS.iter().find(|format| format.name == name).map(Value::Format)
 }
 
 fn builtin_format<'a>(name: &str) -> Result<Value<'a>> {
-    named(name).ok_or(crate::error::EvalError::NoSuchOverload)
+    find_format(name).ok_or(crate::error::EvalError::NoSuchOverload)
 }
 
 pub(super) const TABLE: &[Row] = &[
@@ -91,7 +91,7 @@ pub(super) const TABLE: &[Row] = &[
     (
         "format.named(string) -> optional(NamedFormat)",
         Cost::Fixed(1),
-        |a| arguments!(a, Value::String(name) => Ok(named(name).map_or(Value::Optional(None), Value::some))),
+        |a| arguments!(a, Value::String(name) => Ok(find_format(name).map_or(Value::Optional(None), Value::some))),
     ),
     ("format.dns1123Label() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("dns1123Label")),
     ("format.dns1123Subdomain() -> NamedFormat", Cost::Fixed(1), |_| builtin_format("dns1123Subdomain")),

@@ -8,7 +8,7 @@ use crate::value::{List, Value};
 use std::cmp::Ordering;
 
 /// Generates a table entry for each type whose values are ordered.
-macro_rules! ordered_types {
+macro_rules! rows_for_ordered_types {
     ($before:literal, $after:literal, $cost:expr, $run:expr) => {
         &[
             (concat!($before, "int", $after), $cost, $run),
@@ -23,7 +23,8 @@ macro_rules! ordered_types {
     };
 }
 
-pub(super) const IS_SORTED: &[Row] = ordered_types!(".isSorted(list(", ")) -> bool", Cost::Traverse, is_sorted);
+pub(super) const IS_SORTED: &[Row] =
+    rows_for_ordered_types!(".isSorted(list(", ")) -> bool", Cost::Traverse, is_sorted);
 pub(super) const SORT: &[Row] = &[
     (".sort(list(int)) -> list(int)", Cost::SelfCompare, sort),
     (".sort(list(uint)) -> list(uint)", Cost::SelfCompare, sort),
@@ -35,7 +36,7 @@ pub(super) const SORT: &[Row] = &[
     (".sort(list(bytes)) -> list(bytes)", Cost::SelfCompare, sort),
 ];
 pub(super) const SORT_BY: &[Row] =
-    ordered_types!(".@sortByAssociatedKeys(list(T), list(", ")) -> list(T)", Cost::SelfCompare, sort_by);
+    rows_for_ordered_types!(".@sortByAssociatedKeys(list(T), list(", ")) -> list(T)", Cost::SelfCompare, sort_by);
 
 pub(super) const TABLE: &[Row] = &[
     (".sum(list(int)) -> int", Cost::Traverse, |a| sum(a, Value::Int(0))),
@@ -113,11 +114,11 @@ fn min<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     min_or_max(arguments, "min", Ordering::Greater)
 }
 
-fn min_or_max<'a>(arguments: &[Value<'a>], name: &str, replaced_if: Ordering) -> Result<Value<'a>> {
+fn min_or_max<'a>(arguments: &[Value<'a>], name: &str, replace_best_if: Ordering) -> Result<Value<'a>> {
     let mut items = items(arguments)?.into_iter();
     let mut best = items.next().ok_or_else(|| EvalError::new(format!("{name} called on empty list")))?;
     for item in items {
-        if best.compare(&item)? == Some(replaced_if) {
+        if best.compare(&item)? == Some(replace_best_if) {
             best = item;
         }
     }
@@ -184,19 +185,19 @@ fn flatten_into<'a>(list: &List<'a>, depth: u64, out: &mut Vec<Value<'a>>) -> Re
 
 fn sort<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let items = items(arguments)?;
-    sorted(items.clone(), items)
+    sorted_by_keys(items.clone(), items)
 }
 
 fn sort_by<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     match arguments {
-        [Value::List(_), keys] => sorted(items(arguments)?, items(std::slice::from_ref(keys))?),
+        [Value::List(_), keys] => sorted_by_keys(items(arguments)?, items(std::slice::from_ref(keys))?),
         _ => Err(EvalError::NoSuchOverload),
     }
 }
 
-fn sorted<'a>(items: Vec<Value<'a>>, keys: Vec<Value<'a>>) -> Result<Value<'a>> {
-    let same_kind = |pair: &[Value<'a>]| std::mem::discriminant(&pair[0]) == std::mem::discriminant(&pair[1]);
-    if !keys.windows(2).all(same_kind) {
+fn sorted_by_keys<'a>(items: Vec<Value<'a>>, keys: Vec<Value<'a>>) -> Result<Value<'a>> {
+    let same_type = |pair: &[Value<'a>]| std::mem::discriminant(&pair[0]) == std::mem::discriminant(&pair[1]);
+    if !keys.windows(2).all(same_type) {
         return Err(EvalError::new("list elements must have the same type"));
     }
     if let [first, ..] = &*keys {
@@ -271,6 +272,6 @@ mod tests {
         let keys = Vec::from([3.0, f64::NAN, 1.0, f64::NAN, 2.0].map(Value::Double));
         let positions: Vec<Value<'_>> = (0..5).map(Value::Int).collect();
         let expected = Value::list(Vec::from([2, 4, 0, 1, 3].map(Value::Int)));
-        assert!(matches!(sorted(positions, keys).and_then(|list| list.equals(&expected)), Ok(true)));
+        assert!(matches!(sorted_by_keys(positions, keys).and_then(|list| list.equals(&expected)), Ok(true)));
     }
 }

@@ -24,26 +24,26 @@ use std::sync::LazyLock;
 
 /// The implementation of an overload. It returns [`crate::EvalError::NoSuchOverload`] for a wrong number or type of
 /// arguments.
-pub(crate) type Run = for<'a> fn(&[Value<'a>]) -> Result<Value<'a>>;
+pub(crate) type Implementation = for<'a> fn(&[Value<'a>]) -> Result<Value<'a>>;
 
 /// The signature, cost and implementation of an overload. A signature that begins with a dot is a method of its first
 /// parameter. A single capital letter is a type variable.
-pub(crate) type Row = (&'static str, Cost, Run);
+pub(crate) type Row = (&'static str, Cost, Implementation);
 
 /// A `Row` with its signature parsed.
 #[derive(Debug)]
 pub(crate) struct Overload {
     pub function: &'static str,
-    pub member: bool,
+    pub is_method: bool,
     pub parameters: Vec<Type>,
     pub result: Type,
     pub cost: Cost,
-    pub run: Run,
+    pub run: Implementation,
 }
 
 static TABLE: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new(|| {
     let mut table: HashMap<_, Vec<_>> = HashMap::new();
-    let modules = [
+    let row_lists = [
         operators::TABLE,
         operators::LESS,
         operators::LESS_OR_EQUAL,
@@ -65,8 +65,8 @@ static TABLE: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new(|| 
         semver::TABLE,
         authorizer::TABLE,
     ];
-    for row in modules.into_iter().flatten() {
-        let overload = parse(row);
+    for row in row_lists.into_iter().flatten() {
+        let overload = parse_row(row);
         table.entry(overload.function).or_default().push(overload);
     }
     table
@@ -77,15 +77,15 @@ pub(crate) fn overloads(name: &str) -> &'static [Overload] {
     TABLE.get(name).map_or(&[], Vec::as_slice)
 }
 
-fn parse(row: &'static Row) -> Overload {
+fn parse_row(row: &'static Row) -> Overload {
     let (signature, cost, run) = *row;
     let mut parts = signature.splitn(2, " -> ");
     let (call, result) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let (name, parameters) = call.split_once('(').unwrap_or((call, ")"));
     let parameters = parse_types(parameters.strip_suffix(')').unwrap_or_default());
     let result = parse_type(result);
-    let (function, member) = name.strip_prefix('.').map_or((name, false), |function| (function, true));
-    Overload { function, member, parameters, result, cost, run }
+    let (function, is_method) = name.strip_prefix('.').map_or((name, false), |function| (function, true));
+    Overload { function, is_method, parameters, result, cost, run }
 }
 
 fn parse_types(text: &'static str) -> Vec<Type> {
@@ -133,12 +133,12 @@ fn parse_type(text: &'static str) -> Type {
         "duration" => Type::Duration,
         "timestamp" => Type::Timestamp,
         variable if variable.len() == 1 => Type::Variable(u32::from(variable.as_bytes()[0] - b'A')),
-        other => Type::Opaque(OPAQUE.into_iter().find(|name| name.ends_with(other)).unwrap_or(other)),
+        other => Type::Opaque(OPAQUE_TYPE_NAMES.into_iter().find(|name| name.ends_with(other)).unwrap_or(other)),
     }
 }
 
 /// Full names of the types that signatures abbreviate to their last part.
-const OPAQUE: [&str; 11] = [
+const OPAQUE_TYPE_NAMES: [&str; 11] = [
     "net.IP",
     "net.CIDR",
     "kubernetes.Quantity",
@@ -176,17 +176,17 @@ pub(crate) fn type_named(name: &str) -> Option<Type> {
 
 /// Maximum size of a string (in bytes) and of a list (in items) that a function may create. The cost limit does not
 /// bound the results of every function.
-const MAX_TEXT: usize = 32 << 20;
-const MAX_ITEMS: usize = 2_000_000;
+const MAX_STRING_BYTES: usize = 32 << 20;
+const MAX_LIST_ITEMS: usize = 2_000_000;
 
 /// Rejects a string that would be too long.
 pub(crate) fn check_text(length: usize) -> Result<()> {
-    if length > MAX_TEXT { Err(crate::EvalError::CostLimit) } else { Ok(()) }
+    if length > MAX_STRING_BYTES { Err(crate::EvalError::CostLimit) } else { Ok(()) }
 }
 
 /// Rejects a list that would be too long.
 pub(crate) fn check_items(count: usize) -> Result<()> {
-    if count > MAX_ITEMS { Err(crate::EvalError::CostLimit) } else { Ok(()) }
+    if count > MAX_LIST_ITEMS { Err(crate::EvalError::CostLimit) } else { Ok(()) }
 }
 
 /// Matches the arguments against the patterns and evaluates the result. If they do not match, the enclosing function
@@ -208,18 +208,18 @@ mod tests {
     #[test]
     fn signatures_are_parsed() {
         let sort = overloads("@sortByAssociatedKeys");
-        assert!(sort.iter().all(|overload| overload.member && overload.parameters.len() == 2));
+        assert!(sort.iter().all(|overload| overload.is_method && overload.parameters.len() == 2));
         let optional_of = &overloads("optional.of")[0];
-        assert!(!optional_of.member);
+        assert!(!optional_of.is_method);
         assert_eq!(optional_of.result, Type::optional(Type::Variable(0)));
         assert_eq!(overloads(".").len(), 0);
     }
 
     #[test]
-    fn overloads_of_a_function_differ() {
+    fn no_function_has_duplicate_overloads() {
         for rows in TABLE.values() {
             for (i, a) in rows.iter().enumerate() {
-                let same = |b: &&Overload| a.member == b.member && a.parameters == b.parameters;
+                let same = |b: &&Overload| a.is_method == b.is_method && a.parameters == b.parameters;
                 assert!(!rows[i + 1..].iter().any(|b| same(&b)), "{}: {:?}", a.function, a.parameters);
             }
         }

@@ -10,17 +10,17 @@ use jiff::tz::Offset;
 use std::cmp::Ordering;
 
 pub(super) const TABLE: &[Row] = &[
-    ("_?_:_(bool, A, A) -> A", Cost::Conditional, interpreted),
-    ("_&&_(bool, bool) -> bool", Cost::Logic, interpreted),
-    ("_||_(bool, bool) -> bool", Cost::Logic, interpreted),
-    ("_[_](list(A), int) -> A", Cost::Fixed(1), interpreted),
-    ("_[_](map(A, B), A) -> B", Cost::Fixed(1), interpreted),
-    ("_[_](optional(list(A)), int) -> optional(A)", Cost::Fixed(1), interpreted),
-    ("_[_](optional(map(A, B)), A) -> optional(B)", Cost::Fixed(1), interpreted),
-    ("_[?_](list(A), int) -> optional(A)", Cost::Fixed(1), interpreted),
-    ("_[?_](optional(list(A)), int) -> optional(A)", Cost::Fixed(1), interpreted),
-    ("_[?_](map(A, B), A) -> optional(B)", Cost::Fixed(1), interpreted),
-    ("_[?_](optional(map(A, B)), A) -> optional(B)", Cost::Fixed(1), interpreted),
+    ("_?_:_(bool, A, A) -> A", Cost::Conditional, handled_in_eval),
+    ("_&&_(bool, bool) -> bool", Cost::Logic, handled_in_eval),
+    ("_||_(bool, bool) -> bool", Cost::Logic, handled_in_eval),
+    ("_[_](list(A), int) -> A", Cost::Fixed(1), handled_in_eval),
+    ("_[_](map(A, B), A) -> B", Cost::Fixed(1), handled_in_eval),
+    ("_[_](optional(list(A)), int) -> optional(A)", Cost::Fixed(1), handled_in_eval),
+    ("_[_](optional(map(A, B)), A) -> optional(B)", Cost::Fixed(1), handled_in_eval),
+    ("_[?_](list(A), int) -> optional(A)", Cost::Fixed(1), handled_in_eval),
+    ("_[?_](optional(list(A)), int) -> optional(A)", Cost::Fixed(1), handled_in_eval),
+    ("_[?_](map(A, B), A) -> optional(B)", Cost::Fixed(1), handled_in_eval),
+    ("_[?_](optional(map(A, B)), A) -> optional(B)", Cost::Fixed(1), handled_in_eval),
     ("!_(bool) -> bool", Cost::Fixed(1), |a| arguments!(a, Value::Bool(a) => Ok(Value::Bool(!a)))),
     ("_==_(A, A) -> bool", Cost::Compare, |a| arguments!(a, a, b => a.equals(b).map(Value::Bool))),
     ("_!=_(A, A) -> bool", Cost::Compare, |a| arguments!(a, a, b => a.equals(b).map(|same| Value::Bool(!same)))),
@@ -80,16 +80,16 @@ pub(super) const LESS_OR_EQUAL: &[Row] = comparison!("_<=_", Ordering::is_le);
 pub(super) const GREATER: &[Row] = comparison!("_>_", Ordering::is_gt);
 pub(super) const GREATER_OR_EQUAL: &[Row] = comparison!("_>=_", Ordering::is_ge);
 
-fn interpreted<'a>(_: &[Value<'a>]) -> Result<Value<'a>> {
+fn handled_in_eval<'a>(_: &[Value<'a>]) -> Result<Value<'a>> {
     Err(EvalError::NoSuchOverload)
 }
 
-fn overflow(kind: &str) -> EvalError {
-    EvalError::new(format!("{kind} overflow"))
+fn overflow(type_name: &str) -> EvalError {
+    EvalError::new(format!("{type_name} overflow"))
 }
 
-fn compare_with<'a>(arguments: &[Value<'a>], test: fn(Ordering) -> bool) -> Result<Value<'a>> {
-    arguments!(arguments, a, b => Ok(Value::Bool(a.compare(b)?.is_some_and(test))))
+fn compare_with<'a>(arguments: &[Value<'a>], predicate: fn(Ordering) -> bool) -> Result<Value<'a>> {
+    arguments!(arguments, a, b => Ok(Value::Bool(a.compare(b)?.is_some_and(predicate))))
 }
 
 fn is_in<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Maximum size of a compiled regular expression, in bytes.
-const MAX_COMPILED: usize = 10 << 20;
+const MAX_COMPILED_SIZE: usize = 10 << 20;
 
 pub(super) const TABLE: &[Row] = &[
     // Kubernetes charges a pass over the string only for the method form.
@@ -49,7 +49,7 @@ impl Pattern {
 /// # Errors
 /// When the text is not a valid regular expression.
 pub fn compile(source: &str) -> std::result::Result<Regex, String> {
-    let compiled = regex::RegexBuilder::new(&from_re2(source)).size_limit(MAX_COMPILED).build();
+    let compiled = regex::RegexBuilder::new(&from_re2(source)).size_limit(MAX_COMPILED_SIZE).build();
     compiled.map_err(|e| match e {
         regex::Error::CompiledTooBig(_) => "expression too large".to_owned(),
         other => other.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned(),
@@ -59,8 +59,8 @@ pub fn compile(source: &str) -> std::result::Result<Regex, String> {
 /// Rewrites RE2 syntax that means something else in the `regex` crate. In RE2, classes such as `\d` match only ASCII,
 /// and some metacharacters of the crate are literals.
 fn from_re2(source: &str) -> Cow<'_, str> {
-    let plain = |c: char| !matches!(c, '\\' | '{' | '[' | '&' | '~' | '-');
-    if source.chars().all(plain) {
+    let is_plain = |c: char| !matches!(c, '\\' | '{' | '[' | '&' | '~' | '-');
+    if source.chars().all(is_plain) {
         return Cow::Borrowed(source);
     }
     let mut out = String::with_capacity(source.len() + 16);
@@ -72,7 +72,7 @@ fn from_re2(source: &str) -> Cow<'_, str> {
             '\\' => translate_escape(after, in_class, &mut out),
             '[' if !in_class => {
                 in_class = true;
-                open_class(after, &mut out)
+                copy_class_start(after, &mut out)
             }
             '[' if after.starts_with(':') => {
                 let end = after.find(":]").map_or(0, |end| end + 2);
@@ -108,7 +108,7 @@ fn from_re2(source: &str) -> Cow<'_, str> {
 }
 
 /// Copies the start of a character class, where `]` is a literal, and returns the remaining text.
-fn open_class<'s>(mut rest: &'s str, out: &mut String) -> &'s str {
+fn copy_class_start<'s>(mut rest: &'s str, out: &mut String) -> &'s str {
     out.push('[');
     if let Some(after) = rest.strip_prefix('^') {
         out.push('^');
@@ -135,7 +135,7 @@ fn translate_escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s 
         return rest;
     };
     let after = &rest[c.len_utf8()..];
-    let ascii = match (c, in_class) {
+    let ascii_class = match (c, in_class) {
         ('d', _) => "0-9",
         ('w', _) => "0-9A-Za-z_",
         ('s', _) => "\\t\\n\\x0C\\r ",
@@ -167,10 +167,10 @@ fn translate_escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s 
         }
     };
     if in_class {
-        out.push_str(ascii);
+        out.push_str(ascii_class);
     } else {
         out.push('[');
-        out.push_str(ascii);
+        out.push_str(ascii_class);
         out.push(']');
     }
     after

@@ -36,9 +36,11 @@ enum Identifier {
 
 impl Ord for Version {
     fn cmp(&self, other: &Self) -> Ordering {
-        let released = |version: &Self| version.prerelease.is_empty();
+        let is_release = |version: &Self| version.prerelease.is_empty();
         let numbers = self.numbers.cmp(&other.numbers);
-        numbers.then_with(|| released(self).cmp(&released(other))).then_with(|| self.prerelease.cmp(&other.prerelease))
+        numbers
+            .then_with(|| is_release(self).cmp(&is_release(other)))
+            .then_with(|| self.prerelease.cmp(&other.prerelease))
     }
 }
 impl PartialOrd for Version {

@@ -46,7 +46,7 @@ fn out_of_range(index: i64) -> EvalError {
 }
 
 /// Returns the byte offset of the character at this index. The end of the string is a valid index too.
-fn byte_at(text: &str, index: i64) -> Result<usize> {
+fn byte_offset(text: &str, index: i64) -> Result<usize> {
     let offset = usize::try_from(index)
         .ok()
         .and_then(|index| text.char_indices().map(|(byte, _)| byte).chain([text.len()]).nth(index));
@@ -59,7 +59,7 @@ fn index<'a>(characters: usize) -> Value<'a> {
 
 fn char_at<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     super::arguments!(arguments, Value::String(text), Value::Int(position) => {
-        let character = text[byte_at(text, *position)?..].chars().next();
+        let character = text[byte_offset(text, *position)?..].chars().next();
         Ok(Value::text(character.map_or_else(String::new, String::from)))
     })
 }
@@ -73,7 +73,7 @@ fn index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     if from < 0 {
         return Err(out_of_range(from));
     }
-    let Ok(start) = byte_at(text, from) else {
+    let Ok(start) = byte_offset(text, from) else {
         return Ok(if part.is_empty() { index(text.chars().count()) } else { Value::Int(-1) });
     };
     let found = text[start..].find(&**part).map(|position| text[..start + position].chars().count());
@@ -91,7 +91,7 @@ fn last_index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         if from < 0 {
             return Err(out_of_range(from));
         }
-        match byte_at(text, from) {
+        match byte_offset(text, from) {
             // The substring may begin at the position itself.
             Ok(start) if start < text.len() => end = text.len().min(start + part.len()),
             Ok(_) if part.is_empty() => {}
@@ -107,12 +107,12 @@ fn last_index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 
 fn substring<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     match arguments {
-        [Value::String(text), Value::Int(start)] => Ok(Value::text(&text[byte_at(text, *start)?..])),
+        [Value::String(text), Value::Int(start)] => Ok(Value::text(&text[byte_offset(text, *start)?..])),
         [Value::String(_), Value::Int(start), Value::Int(end)] if start > end => {
             Err(EvalError::new(format!("invalid substring range. start: {start}, end: {end}")))
         }
         [Value::String(text), Value::Int(start), Value::Int(end)] => {
-            Ok(Value::text(&text[byte_at(text, *start)?..byte_at(text, *end)?]))
+            Ok(Value::text(&text[byte_offset(text, *start)?..byte_offset(text, *end)?]))
         }
         _ => Err(EvalError::NoSuchOverload),
     }

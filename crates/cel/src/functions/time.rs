@@ -9,29 +9,29 @@ use jiff::{SignedDuration, Timestamp, Zoned};
 use kybern_api::meta::time;
 
 pub(super) const TABLE: &[Row] = &[
-    (".getFullYear(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| t.year().into())),
-    (".getFullYear(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| t.year().into())),
-    (".getMonth(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| i64::from(t.month()) - 1)),
-    (".getMonth(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| i64::from(t.month()) - 1)),
-    (".getDayOfYear(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| i64::from(t.day_of_year()) - 1)),
-    (".getDayOfYear(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| i64::from(t.day_of_year()) - 1)),
-    (".getDayOfMonth(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| i64::from(t.day()) - 1)),
-    (".getDayOfMonth(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| i64::from(t.day()) - 1)),
-    (".getDate(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| t.day().into())),
-    (".getDate(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| t.day().into())),
-    (".getDayOfWeek(timestamp) -> int", Cost::Fixed(1), |a| part(a, day_of_week)),
-    (".getDayOfWeek(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, day_of_week)),
-    (".getHours(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| t.hour().into())),
-    (".getHours(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| t.hour().into())),
+    (".getFullYear(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.year().into())),
+    (".getFullYear(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.year().into())),
+    (".getMonth(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| i64::from(t.month()) - 1)),
+    (".getMonth(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, |t| i64::from(t.month()) - 1)),
+    (".getDayOfYear(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| i64::from(t.day_of_year()) - 1)),
+    (".getDayOfYear(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, |t| i64::from(t.day_of_year()) - 1)),
+    (".getDayOfMonth(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| i64::from(t.day()) - 1)),
+    (".getDayOfMonth(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, |t| i64::from(t.day()) - 1)),
+    (".getDate(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.day().into())),
+    (".getDate(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.day().into())),
+    (".getDayOfWeek(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, day_of_week)),
+    (".getDayOfWeek(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, day_of_week)),
+    (".getHours(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.hour().into())),
+    (".getHours(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.hour().into())),
     (".getHours(duration) -> int", Cost::Fixed(1), |a| whole_units(a, 3_600_000_000_000)),
-    (".getMinutes(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| t.minute().into())),
-    (".getMinutes(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| t.minute().into())),
+    (".getMinutes(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.minute().into())),
+    (".getMinutes(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.minute().into())),
     (".getMinutes(duration) -> int", Cost::Fixed(1), |a| whole_units(a, 60_000_000_000)),
-    (".getSeconds(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| t.second().into())),
-    (".getSeconds(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| t.second().into())),
+    (".getSeconds(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.second().into())),
+    (".getSeconds(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.second().into())),
     (".getSeconds(duration) -> int", Cost::Fixed(1), |a| whole_units(a, 1_000_000_000)),
-    (".getMilliseconds(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| t.millisecond().into())),
-    (".getMilliseconds(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| t.millisecond().into())),
+    (".getMilliseconds(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.millisecond().into())),
+    (".getMilliseconds(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.millisecond().into())),
     (".getMilliseconds(duration) -> int", Cost::Fixed(1), |a| whole_units(a, 1_000_000)),
 ];
 
@@ -39,13 +39,13 @@ fn day_of_week(timestamp: &Zoned) -> i64 {
     timestamp.weekday().to_sunday_zero_offset().into()
 }
 
-fn part<'a>(arguments: &[Value<'a>], part: fn(&Zoned) -> i64) -> Result<Value<'a>> {
+fn date_part<'a>(arguments: &[Value<'a>], extract: fn(&Zoned) -> i64) -> Result<Value<'a>> {
     let (timestamp, zone) = match arguments {
         [Value::Timestamp(timestamp, _)] => (timestamp, TimeZone::UTC),
         [Value::Timestamp(timestamp, _), Value::String(zone)] => (timestamp, time_zone(zone)?),
         _ => return Err(EvalError::NoSuchOverload),
     };
-    Ok(Value::Int(part(&timestamp.to_zoned(zone))))
+    Ok(Value::Int(extract(&timestamp.to_zoned(zone))))
 }
 
 /// Returns a time zone by its name, or by an offset such as `-08:00`.
@@ -125,7 +125,7 @@ pub fn go_duration(text: &str) -> Option<i64> {
 
 /// Parses a field of format `duration`: Go's form, or a number and a word, such as `3 days`.
 pub(crate) fn schema_duration<'a>(text: &str) -> Result<Value<'a>> {
-    let words = || {
+    let parse_with_unit_name = || {
         let (number, unit) = text.trim().split_once(' ')?;
         let seconds = match unit.trim().trim_end_matches('s') {
             "second" | "sec" => 1,
@@ -138,7 +138,7 @@ pub(crate) fn schema_duration<'a>(text: &str) -> Result<Value<'a>> {
         number.parse::<i64>().ok()?.checked_mul(seconds)?.checked_mul(1_000_000_000)
     };
     go_duration(text)
-        .or_else(words)
+        .or_else(parse_with_unit_name)
         .map(Value::Duration)
         .ok_or_else(|| EvalError::new(format!("Invalid duration {text}: unable to parse")))
 }

@@ -19,11 +19,11 @@ pub(super) const TABLE: &[Row] = &[
         Cost::Fixed(1),
         |a| arguments!(a, Value::String(text) => Ok(Value::Bool(Url::parse(text).is_ok()))),
     ),
-    (".getScheme(URL) -> string", Cost::Fixed(1), |a| part(a, |url| &url.scheme)),
-    (".getHost(URL) -> string", Cost::Fixed(1), |a| part(a, |url| &url.host)),
-    (".getHostname(URL) -> string", Cost::Fixed(1), |a| part(a, Url::hostname)),
-    (".getPort(URL) -> string", Cost::Fixed(1), |a| part(a, Url::port)),
-    (".getEscapedPath(URL) -> string", Cost::Fixed(1), |a| part(a, |url| &url.path)),
+    (".getScheme(URL) -> string", Cost::Fixed(1), |a| url_part(a, |url| &url.scheme)),
+    (".getHost(URL) -> string", Cost::Fixed(1), |a| url_part(a, |url| &url.host)),
+    (".getHostname(URL) -> string", Cost::Fixed(1), |a| url_part(a, Url::hostname)),
+    (".getPort(URL) -> string", Cost::Fixed(1), |a| url_part(a, Url::port)),
+    (".getEscapedPath(URL) -> string", Cost::Fixed(1), |a| url_part(a, |url| &url.path)),
     (".getQuery(URL) -> map(string, list(string))", Cost::Fixed(1), query),
 ];
 
@@ -38,8 +38,8 @@ pub struct Url {
     query: String,
 }
 
-fn part<'a>(arguments: &[Value<'a>], part: fn(&Url) -> &str) -> Result<Value<'a>> {
-    arguments!(arguments, Value::Url(url) => Ok(Value::text(part(url))))
+fn url_part<'a>(arguments: &[Value<'a>], extract: fn(&Url) -> &str) -> Result<Value<'a>> {
+    arguments!(arguments, Value::Url(url) => Ok(Value::text(extract(url))))
 }
 
 impl Url {
@@ -134,10 +134,10 @@ fn validate_host(host: &str) -> std::result::Result<String, String> {
 /// Returns the first invalid escape sequence: a `%` that is not followed by two hexadecimal digits.
 fn find_invalid_escape(text: &str) -> Option<String> {
     let bytes = text.as_bytes();
-    let bad = |position: usize| {
+    let lacks_hex_digits = |position: usize| {
         bytes.get(position + 1..position + 3).is_none_or(|two| !two.iter().all(u8::is_ascii_hexdigit))
     };
-    let position = (0..bytes.len()).find(|&position| bytes[position] == b'%' && bad(position))?;
+    let position = (0..bytes.len()).find(|&position| bytes[position] == b'%' && lacks_hex_digits(position))?;
     Some(text[position..].chars().take(3).collect())
 }
 

@@ -215,7 +215,7 @@ impl<'a> Key<'a> {
             Self::Bool(_) | Self::String(_) => 0,
         }
     }
-    fn rank(&self) -> u8 {
+    fn type_rank(&self) -> u8 {
         match self {
             Self::Bool(_) => 0,
             Self::Int(_) | Self::Uint(_) => 1,
@@ -229,7 +229,7 @@ impl Ord for Key<'_> {
         match (self, other) {
             (Self::String(a), Self::String(b)) => a.cmp(b),
             (Self::Bool(a), Self::Bool(b)) => a.cmp(b),
-            (a, b) => a.rank().cmp(&b.rank()).then_with(|| a.as_integer().cmp(&b.as_integer())),
+            (a, b) => a.type_rank().cmp(&b.type_rank()).then_with(|| a.as_integer().cmp(&b.as_integer())),
         }
     }
 }

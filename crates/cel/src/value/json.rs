@@ -26,13 +26,13 @@ impl Value<'_> {
                 _ => return Err(unsupported(self)),
             },
             Self::List(list) => list.iter().map(|item| item?.to_json()).collect::<Result<Vec<_>>>()?.into(),
-            Self::Map(map) => JsonValue::Object(object(map)?),
+            Self::Map(map) => JsonValue::Object(to_json_object(map)?),
             _ => return Err(unsupported(self)),
         })
     }
 }
 
-fn object(map: &Map<'_>) -> Result<serde_json::Map<String, JsonValue>> {
+fn to_json_object(map: &Map<'_>) -> Result<serde_json::Map<String, JsonValue>> {
     let entry = |(key, value): (Key<'_>, Value<'_>)| match key {
         Key::String(name) => Ok((name.to_string(), value.to_json()?)),
         other => Err(EvalError::new(format!("map key is of type {}, not string", other.into_value().type_of()))),

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Default timeout of a request, including reading the response.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of attempts with retries enabled.
 const MAX_ATTEMPTS: u32 = 5;
 /// Maximum size of a response in bytes.
-const MAX_BODY: usize = 1 << 20;
+const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
 /// An HTTP client for servers with a trusted certificate.
 pub struct Fetcher {
@@ -45,7 +45,7 @@ impl Fetcher {
         Self {
             client: Client::builder(TokioExecutor::new()).build(Connector::new(tls)),
             token,
-            timeout: TIMEOUT,
+            timeout: DEFAULT_TIMEOUT,
             retry_delay: None,
         }
     }
@@ -94,8 +94,10 @@ impl Fetcher {
                 let retryable = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
                 return Err(Failure { retryable, ..permanent(format!("HTTP {status}")) });
             }
-            let body =
-                Limited::new(response.into_body(), MAX_BODY).collect().await.map_err(|e| permanent(e.to_string()))?;
+            let body = Limited::new(response.into_body(), MAX_RESPONSE_SIZE)
+                .collect()
+                .await
+                .map_err(|e| permanent(e.to_string()))?;
             Ok(body.to_bytes())
         };
         let result = tokio::time::timeout(self.timeout, exchange).await;
