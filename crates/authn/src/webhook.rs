@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 const MAX_TOKEN_LENGTH: usize = 16 * 1024;
 /// Maximum number of concurrent webhook requests. Without a limit, unauthenticated clients could flood the webhook.
 const MAX_CONCURRENT_REQUESTS: usize = 32;
-/// How long a failure is cached for a token, in seconds.
+/// How long a failed webhook call is cached for its token, in seconds.
 const FAILURE_TTL: i64 = 1;
 
 /// Authenticates tokens with a webhook.
@@ -116,7 +116,8 @@ impl Authenticator for WebhookAuthenticator {
     fn resolve_pending<'a>(&'a self, credentials: &'a Credentials<'a>, _objects: &'a dyn Lister) -> ExternalCall<'a> {
         Box::pin(async move {
             let Some(token) = credentials.bearer else { return };
-            // The semaphore is never closed. Another task may have called the webhook in the meantime.
+            // Acquiring cannot fail, because the semaphore is never closed. The cache is then checked again, since
+            // another task may have called the webhook for this token during the wait.
             let Ok(_permit) = self.permits.acquire().await else { return };
             let now = credentials.now;
             if self.responses.get(token.as_bytes(), now).is_some() {

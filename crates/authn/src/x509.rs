@@ -1,12 +1,12 @@
 //! Authentication with client certificates. Their chain, validity, key usage and CA are checked for every
 //! request.
 //!
-//! TLS (see [`crate::tls`]) only verifies that the client holds the leaf's key. As a result, an unknown CA causes a
-//! 401, the trusted CAs can change while connections are open, and an expired certificate also stops working on open
-//! connections.
+//! The TLS handshake (see [`crate::tls`]) only verifies that the client holds the leaf certificate's key. As a result,
+//! an unknown CA causes a 401 rather than a failed handshake, the trusted CAs can change while connections are open,
+//! and an expired certificate also stops working on open connections.
 //!
-//! There is one exception for expired certificates: a node that has sent no heartbeat since the expiry, for
-//! example after a long power-off, may request its next certificate (see `expired_node`).
+//! An expired certificate is accepted in one case: a node that has sent no heartbeat since the expiry, for example
+//! because it was powered off for a long time, may use it to request a new certificate (see `expired_node`).
 
 use crate::authenticator::{AuthOutcome, Authenticator, Credentials};
 use crate::error::{Error, Result};
@@ -30,7 +30,7 @@ const UID_OID: Oid<'static> = oid!(1.3.6.1.4.1.57683.2);
 /// The key in a user's `extra` that identifies the certificate.
 const CREDENTIAL_ID_KEY: &str = "authentication.kubernetes.io/credential-id";
 const FINGERPRINT_PREFIX: &str = "X509SHA256=";
-/// Maximum number of cached certificates. It exceeds the number of clients in a large cluster.
+/// Maximum number of cached certificates. This is more than the number of clients in a large cluster.
 const MAX_CACHED_CERTIFICATES: usize = 16_384;
 /// Maximum size of a cached certificate in bytes. Ordinary ones are smaller than 1 KB.
 const MAX_CACHED_SIZE: usize = 4 << 10;
@@ -70,7 +70,7 @@ impl ValidityPeriod {
     }
 }
 
-/// The user of a verified certificate, and the period during which this result is valid.
+/// The user that a verified certificate identifies, and the period during which the verification stays valid.
 #[derive(Debug)]
 struct VerifiedCertificate {
     generation: u64,
@@ -193,7 +193,8 @@ fn verify_chain(
         chain_rest.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
     for der in &intermediates {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|e| e.to_string())?;
-        // The client may send the CA's certificate too. It need not be part of the path.
+        // Every certificate that the client sends narrows the period, even if it is not part of the verified path. For
+        // example, the client may also send the CA's own certificate.
         period = period.intersect(ValidityPeriod::of(&parsed));
     }
     let valid_anchors: Vec<TrustAnchor<'_>> =
@@ -220,7 +221,7 @@ fn verify_chain(
     Ok(VerifiedCertificate { generation: trust.generation, period, user: user_from_subject(&parsed, leaf)? })
 }
 
-/// Returns the user: the common name is the username, and each organization is a group.
+/// Returns the user that a certificate identifies: the common name is the username, and each organization is a group.
 fn user_from_subject(certificate: &X509Certificate<'_>, der: &[u8]) -> std::result::Result<UserInfo, String> {
     let subject = certificate.subject();
     let values_of = |oid: &Oid<'_>| crate::pki::subject_texts(subject, oid).map_err(|e| e.to_string());

@@ -1,14 +1,14 @@
 //! Histograms with power-of-two buckets. Replaces the crate of the same name, which openraft uses to count batch sizes.
 //!
 //! The original crate builds tables for all sixteen resolutions on first use (24 MB) and never frees them. openraft
-//! needs only a coarse resolution, and never reads the counts without its `runtime-stats` feature. Here a histogram is
-//! an array of counters. This crate implements only the part of the interface that openraft uses; check it when you
-//! update openraft.
+//! needs only a coarse resolution, and reads the counts only if its `runtime-stats` feature is enabled. Here a
+//! histogram is an array of counters. This crate implements only the part of the interface that openraft uses, so check
+//! whether that is still enough when you update openraft.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// The number of counters: one for each possible bit length of a value.
+/// The number of buckets: one for each possible bit length of a value.
 const BUCKET_COUNT: usize = u64::BITS as usize + 1;
 
 /// Counts values by their magnitude.
@@ -71,7 +71,7 @@ impl<T> Histogram<T> {
     }
 }
 
-/// Percentiles of a histogram: the lower bounds of their buckets.
+/// Percentiles of a histogram. Each is rounded down to the lower bound of its bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PercentileStats {
     /// Number of values.

@@ -1,5 +1,5 @@
-//! The syntax tree of an expression. Macros are already expanded, but comprehensions keep their kind (`all`, `map`,
-//! ...) so that each kind can be evaluated directly.
+//! The syntax tree of an expression. Macros are already expanded, but comprehensions (the loop macros `all`, `map`,
+//! ...) keep their kind so that each kind can be evaluated directly.
 
 use std::sync::Arc;
 
@@ -108,7 +108,7 @@ pub(crate) struct OptionalMap {
     pub flat: bool,
 }
 
-/// A macro over the items of a list or the keys of a map.
+/// A macro that loops over the items of a list or the keys of a map. `range` is that list or map.
 #[derive(Debug, Clone)]
 pub(crate) struct Comprehension {
     pub kind: ComprehensionKind,
@@ -133,6 +133,6 @@ pub(crate) enum ComprehensionKind {
     List,
     /// `transformMap`: the result has the same keys.
     MapValues,
-    /// `transformMapEntry`: each item becomes entries of the result.
+    /// `transformMapEntry`: each item is transformed into a map, whose entries are added to the result.
     MapEntries,
 }

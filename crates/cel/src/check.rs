@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// The declaration that a name or a call resolves to.
 #[derive(Debug, Clone)]
 pub(crate) enum Resolved {
-    /// A variable of the environment, by its index.
+    /// A variable declared in the environment, by its index.
     Variable(usize),
     /// A loop variable, by its index on the stack of locals.
     Local(usize),
@@ -23,7 +23,8 @@ pub(crate) enum Resolved {
     /// The matching overloads. There are several if the argument types are only known at run time.
     Call {
         overloads: Vec<&'static Overload>,
-        /// True if the target is part of the function's name, as in `optional.of(x)`.
+        /// True if the part before the dot belongs to the function's name, as in `optional.of(x)`, and is not a
+        /// receiver.
         namespaced: bool,
     },
 }
@@ -46,7 +47,7 @@ struct Checker<'e> {
     issues: Vec<Issue>,
     /// For each list or map literal, the IDs of the items, keys or values that must all have the same type.
     same_type_groups: Vec<Vec<ExprId>>,
-    /// Greater than 0 inside the arguments of `format`, where lists may mix types.
+    /// The number of enclosing `format` calls. Inside their arguments, lists may mix types.
     format_call_depth: u32,
 }
 
@@ -228,7 +229,8 @@ impl Checker<'_> {
         self.resolve(id, function, Some(target), arguments, false)
     }
 
-    /// Like [`Checker::qualified_name`], but a function's name takes precedence over a loop variable.
+    /// Like [`Checker::qualified_name`], but also accepts a chain that starts with a loop variable, because a
+    /// function's qualified name takes precedence over the variable.
     fn qualified_prefix(&self, expr: &Expr) -> Option<String> {
         match &expr.kind {
             ExprKind::Ident(name) => Some(name.to_string()),
@@ -299,7 +301,8 @@ impl Checker<'_> {
         self.issue(id, format!("found no matching overload for '{function}' applied to '{signature}'"));
     }
 
-    /// Checks an item of a literal and returns its type. For an optional item, that is the type inside the optional.
+    /// Checks an item in a list, map or object literal and returns its type. For an optional item, that is the type
+    /// inside the optional.
     fn item_type(&mut self, value: &Expr, optional: bool) -> Type {
         let ty = self.check(value);
         match self.bindings.resolve(&ty, false) {
@@ -349,15 +352,15 @@ impl Checker<'_> {
         self.require_same_type(entries.iter().filter(|entry| !entry.optional).map(|entry| entry.value.id));
         let key = keys.unwrap_or_else(|| self.fresh_type_variable());
         let key = match self.bindings.resolve(&key, false) {
-            // These types cannot be map keys. Keeping them as key types would also double the size of the type at each
-            // level of nested maps.
+            // These types cannot be map keys, so they are replaced with `dyn`. Keeping them would also double the size
+            // of the type at each level of nested maps.
             Type::List(_) | Type::Map(..) | Type::Optional(_) => Type::Dyn,
             scalar => scalar,
         };
         Type::map(key, values.unwrap_or_else(|| self.fresh_type_variable()))
     }
 
-    /// Reports literals whose items differ in type.
+    /// Reports list and map literals whose items differ in type.
     fn check_literal_item_types(&mut self) {
         for ids in std::mem::take(&mut self.same_type_groups) {
             let types = ids.iter().map(|id| (*id, self.types[*id as usize].clone())).collect::<Vec<_>>();

@@ -1,5 +1,5 @@
-//! The cost of function calls, computed as in Kubernetes. Each formula exists twice: for actual values and for
-//! estimates.
+//! The cost of function calls, computed as in Kubernetes. Each formula exists twice: once for the actual cost at run
+//! time, and once for the estimate at compile time.
 //!
 //! Both must match Kubernetes exactly, since the estimate decides whether a CustomResourceDefinition is accepted.
 
@@ -32,7 +32,7 @@ pub(crate) enum Cost {
     Search,
     /// One pass over a list and the strings in it, or over a string.
     Traverse,
-    /// `==`, and `<` for strings.
+    /// `==` and `!=` for all types, and `<`, `<=`, `>` and `>=` for strings and bytes.
     Compare,
     Membership,
     AddText,
@@ -44,21 +44,21 @@ pub(crate) enum Cost {
     Reverse,
     /// `sort`, `distinct`: compares every pair of items.
     SelfCompare,
-    /// Compares every item of one list with every item of the other. The cost is multiplied by this factor.
+    /// Compares every item of one list with every item of the other. The value is the cost of each comparison.
     Sets(f64),
     ContainsIp,
     ContainsCidr,
     Validate,
     Selector,
-    /// `&&`, `||`: at most both sides.
+    /// `&&`, `||`: costs at most as much as both operands.
     Logic,
-    /// `?:`: the condition and the more expensive branch.
+    /// `?:`: costs at most as much as the condition plus the more expensive branch.
     Conditional,
 }
 
 /// Cost of traversing one character of a string.
 const TRAVERSAL_FACTOR: f64 = 0.1;
-/// Cost of one character of a pattern.
+/// Cost of one character in a regular expression.
 const PATTERN_FACTOR: f64 = 0.25;
 /// Cost of creating a list.
 pub(crate) const LIST: u64 = 10;
@@ -66,7 +66,7 @@ pub(crate) const LIST: u64 = 10;
 pub(crate) const MAP: u64 = 30;
 /// Cost of creating an object.
 pub(crate) const OBJECT: u64 = 40;
-/// Pattern length that estimates assume for a named format.
+/// The regular expression length that estimates assume for a named format, such as `format.uuid()`.
 const FORMAT_PATTERN_LENGTH: f64 = 128.0;
 
 impl Cost {
@@ -163,7 +163,8 @@ fn scaled_floor(size: u64, factor: f64) -> u64 {
     (size as f64 * factor) as u64
 }
 
-/// Returns the cost of parsing a selector: one pass over its text and one object for every two characters.
+/// Returns the cost of parsing a label or field selector: one pass over its text, plus the creation of its
+/// requirements. It assumes one requirement for every two characters.
 fn selector_cost(length: Bounds) -> Bounds {
     let requirements_cost = |size: u64| {
         #[expect(clippy::cast_precision_loss, reason = "the sum of two small constants")]
@@ -245,7 +246,7 @@ fn estimate_self_compare(arguments: &[Argument<'_>]) -> Estimate {
     estimate_list_creation(size * size, if has_strings { 2.0 + TRAVERSAL_FACTOR } else { 2.0 })
 }
 
-/// Returns the possible lengths after `join`.
+/// Returns the bounds on the length of the result of `join`.
 fn join_length(arguments: &[Argument<'_>]) -> Bounds {
     let items = argument_size(arguments, 0);
     let length = arguments.first().and_then(Argument::element).map_or(Bounds::exactly(0), |item| items * item);
@@ -256,12 +257,12 @@ fn join_length(arguments: &[Argument<'_>]) -> Bounds {
     }
 }
 
-/// Returns the possible lengths of a string after `strings.quote`.
+/// Returns the bounds on the length of the result of `strings.quote`.
 fn quote_length(text: Bounds) -> Bounds {
     Bounds { min: text.min + 2, max: text.max.saturating_mul(2).saturating_add(2) }
 }
 
-/// Returns the possible lengths after `slice`.
+/// Returns the bounds on the length of the result of `slice`.
 fn slice_length(arguments: &[Argument<'_>]) -> Bounds {
     let literal = |index: usize| arguments.get(index).and_then(Argument::literal);
     let end = literal(2).unwrap_or(argument_size(arguments, 0).max);
@@ -308,7 +309,7 @@ fn estimate_comparison(arguments: &[Argument<'_>]) -> Bounds {
     Bounds { min: u64::from(smaller > 0), max: smaller }.scaled(TRAVERSAL_FACTOR)
 }
 
-/// Returns the possible lengths after `replace`.
+/// Returns the bounds on the length of the result of `replace`.
 fn replace_length(text: Bounds, old: Bounds, new: Bounds) -> Bounds {
     let (mut count, mut retained_length) = (Bounds::exactly(0), Bounds::exactly(0));
     if old.min == 0 {

@@ -28,11 +28,11 @@ pub struct DeclType {
     pub max_elements: u64,
     /// Minimum size as JSON, in bytes.
     pub min_serialized_size: u64,
-    /// The contents of the node.
+    /// The node's items, values or fields.
     pub inner: Inner,
 }
 
-/// The contents of a [`DeclType`].
+/// What a [`DeclType`] contains: items, values, fields or nothing.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Inner {
     /// No contents: a scalar, or data without a schema.
@@ -141,7 +141,7 @@ impl ObjectType {
         let reserved = || RESERVED_WORDS.contains(&name).then(|| find(&format!("__{name}__")))?;
         find(name).or_else(reserved).or(self.other_fields.as_ref())
     }
-    /// Returns the index of a field, which lets [`Self::field_at`] find the field without a search.
+    /// Returns the index of a field. With this index, [`Self::field_at`] can find the field without a search.
     pub(crate) fn field_index(&self, name: &str) -> Option<usize> {
         self.fields.binary_search_by(|(field_name, _)| (**field_name).cmp(name)).ok()
     }
@@ -158,7 +158,7 @@ impl ObjectType {
     }
 }
 
-/// Words that are not identifiers in CEL.
+/// Words that cannot be used as identifiers in CEL.
 pub(crate) const RESERVED_WORDS: [&str; 21] = [
     "true",
     "false",

@@ -22,7 +22,7 @@ pub const MAX_LENGTH: usize = 10 * 1024;
 const MAX_DRIVER_LENGTH: u64 = 63;
 /// Maximum length of an attribute's string value.
 const MAX_ATTRIBUTE_LENGTH: u64 = 64;
-/// Maximum number of attributes and capacities of a device.
+/// Maximum number of attributes and capacities in one device.
 const MAX_ENTRIES: u64 = 32;
 
 static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
@@ -49,7 +49,7 @@ impl DeviceSelector {
     /// Compiles a selector.
     ///
     /// # Errors
-    /// Kubernetes' message if the expression does not compile, or if its result is not a `bool`.
+    /// If the expression does not compile, or if its result is not a `bool`. The message is the same as in Kubernetes.
     pub fn compile(source: &str) -> Result<Self, String> {
         let program = Program::compile(source, &ENVIRONMENT).map_err(|error| format!("compilation failed: {error}"))?;
         match program.output() {
@@ -87,7 +87,7 @@ pub struct Device {
 }
 
 impl Device {
-    /// Reads a device of a ResourceSlice.
+    /// Reads one of the devices in a ResourceSlice.
     ///
     /// # Errors
     /// If an attribute has no value, or a capacity is not a quantity.
@@ -124,7 +124,8 @@ fn key(text: &str) -> Key<'static> {
     Key::String(Text::Shared(text.into()))
 }
 
-/// Groups entries by the domain of their names. The default domain is the driver.
+/// Groups attributes or capacities by the domain in their names (`domain/name`). If a name has no domain, the driver's
+/// name is used as the domain.
 fn group_by_domain(
     driver: &str,
     entries: Option<Json<'_>>,

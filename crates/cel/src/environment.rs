@@ -21,7 +21,7 @@ pub struct Variable {
     height: u32,
 }
 
-/// The variables and object types of an expression.
+/// The variables and object types that an expression may use.
 #[derive(Clone, Default)]
 pub struct Environment {
     variables: Vec<Variable>,
@@ -58,8 +58,8 @@ impl Environment {
     pub fn with_type(self, name: impl Into<Arc<str>>, ty: Type) -> Self {
         self.with_variable(name, Arc::new(DeclType::simple(ty, 0, 1)))
     }
-    /// Adds a variable whose value `program` computes on demand. Because the evaluations are nested, the height of
-    /// `program` counts towards the height of every expression that uses the variable.
+    /// Adds a variable whose value `program` computes on demand. Because the evaluations are nested, the height
+    /// (maximum evaluation depth) of `program` counts towards the height of every expression that uses the variable.
     #[must_use]
     pub fn with_computed(self, name: impl Into<Arc<str>>, ty: Type, program: &Program) -> Self {
         self.add(Variable {

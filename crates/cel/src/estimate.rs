@@ -11,7 +11,8 @@ use crate::size::{Argument, Bounds};
 use crate::types::Type;
 use std::sync::Arc;
 
-/// A map's key. Kubernetes assumes that it is empty, so rules on keys are cheap.
+/// The declared type of a map's keys. Kubernetes assumes that keys are empty strings, so validation rules on keys get a
+/// low estimate.
 static MAP_KEY_TYPE: DeclType =
     DeclType { ty: Type::String, max_elements: 0, min_serialized_size: 2, inner: Inner::None };
 
@@ -21,7 +22,7 @@ enum SchemaPosition<'s> {
     /// The value is computed by the expression, so it has no node in the schema.
     Computed,
     At(&'s DeclType),
-    /// The value is below a node that the schema does not describe.
+    /// The value comes from a part of the object that the schema does not describe.
     Unknown,
 }
 
@@ -39,7 +40,7 @@ impl EntrySize {
     }
 }
 
-/// The estimate of an expression.
+/// The estimated cost and result size of an expression.
 #[derive(Clone, Copy)]
 struct NodeEstimate<'s> {
     cost: Bounds,
@@ -50,7 +51,7 @@ struct NodeEstimate<'s> {
 
 struct Estimator<'s> {
     checked: &'s Checked,
-    /// The schema's root. Kubernetes also uses it to measure items of computed lists.
+    /// The schema's root. Kubernetes also uses the root's size for the items of computed lists, which have no schema.
     root: &'s DeclType,
     locals: Vec<(Arc<str>, NodeEstimate<'s>)>,
 }
@@ -65,7 +66,8 @@ impl<'s> Estimator<'s> {
         &self.checked.types[expr.id as usize]
     }
 
-    /// Combines the computed size with the sizes from the schema and the type.
+    /// Builds the estimate for `expr`. Its size is `computed_size` if that is known, otherwise the size from the
+    /// schema, or 1 for a scalar type.
     fn build_estimate(
         &self,
         expr: &Expr,
@@ -121,7 +123,7 @@ impl<'s> Estimator<'s> {
             ExprKind::Comprehension(inner) => self.comprehension(expr, inner),
             ExprKind::Bind { variable, value, body } => {
                 let value = self.estimate_node(value);
-                // The binding is implemented as a loop over an empty list, whose creation counts too.
+                // Kubernetes implements the binding as a loop over an empty list, and charges for creating that list.
                 let binding_cost = value.cost + Bounds::exactly(cost::LIST);
                 let body = self.with_local(variable, value, |estimator| estimator.estimate_node(body));
                 NodeEstimate { cost: binding_cost + body.cost, position: SchemaPosition::Computed, ..body }

@@ -1,4 +1,4 @@
-//! Evaluates a program and computes its cost, step by step as in Kubernetes.
+//! Evaluates a program and adds up its cost, charging for the same steps as Kubernetes.
 
 use crate::ast::ComprehensionKind;
 use crate::cost::{self, call_cost};
@@ -10,7 +10,7 @@ use crate::value::{Key, List, Map, Text, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Provides the values of an environment's variables, in the environment's order.
+/// Provides the values of an environment's variables. They are indexed in the order in which they were added to it.
 pub trait Variables<'a> {
     /// Returns the value of a variable. It is called each time the expression reads the variable.
     ///
@@ -25,7 +25,7 @@ impl<'a, const N: usize> Variables<'a> for [Value<'a>; N] {
     }
 }
 
-/// Loops check for an interruption after this many iterations.
+/// Number of loop iterations between two checks for an interruption.
 const INTERRUPT_CHECK_INTERVAL: u32 = 100;
 
 /// The cost limit and the cancellation check of an evaluation.
@@ -98,8 +98,8 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         }
     }
 
-    /// Like `run`, but does not charge for reading a variable or the first operand of a chain of selections. The
-    /// branches of `?:` and index expressions are evaluated this way.
+    /// Like `run`, but does not charge for reading a variable or for the root of a chain of selections (the `a` in
+    /// `a.b[0]`). The branches of `?:` and the index in `a[index]` are evaluated this way.
     fn run_without_root_cost(&mut self, node: &'a Node) -> Result<Value<'a>> {
         match node {
             Node::Variable(index) => self.variables.value(*index),
@@ -133,7 +133,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         result
     }
 
-    /// Selects a key of a map or object.
+    /// Returns the value for a key in a map or object.
     fn select(&mut self, operand: Value<'a>, key: Key<'a>, optional: bool) -> Result<Value<'a>> {
         let (map, was_optional) = match operand {
             Value::Map(map) => (map, false),
@@ -248,7 +248,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             [only] => only,
             several => match several.iter().find(|candidate| accepts_arguments(candidate, values)) {
                 Some(overload) => overload,
-                // An argument that failed matches no overload, and its error is more specific.
+                // An argument whose evaluation failed may be why no overload matches, so prefer its error.
                 None => return Err(error.unwrap_or(EvalError::NoSuchOverload)),
             },
         };
@@ -311,7 +311,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             self.charge(2)?;
             return Ok(Value::Optional(None));
         };
-        // Kubernetes evaluates the target twice: for hasValue() and for value().
+        // Kubernetes evaluates the target twice, for `hasValue()` and for `value()`, so its cost is charged again.
         self.charge(target_cost.saturating_add(2))?;
         let mapped = self.with_local((*value).clone(), |evaluation| evaluation.run(body))?;
         if flat {
@@ -358,7 +358,8 @@ impl<'a, 'v> Evaluation<'a, 'v> {
     }
 }
 
-/// Returns the cost of the first operand of a chain of selections. It is charged only once for the whole chain.
+/// Returns the cost of reading the root of a chain of selections (the `a` in `a.b[0]`). It is charged only once for the
+/// whole chain.
 fn chain_root_cost(operand: &Node) -> u64 {
     match operand {
         Node::Field { operand, .. } | Node::Index { operand, .. } => chain_root_cost(operand),
@@ -396,7 +397,7 @@ pub(crate) fn accepts_arguments(overload: &Overload, values: &[Value<'_>]) -> bo
     overload.parameters.iter().zip(values).all(|(parameter, value)| accepts(parameter, value))
 }
 
-/// Returns true if a value has this type, whatever the type of its contents.
+/// Returns true if a value has the type `ty`. The types of its items, keys and values are not checked.
 fn has_type(value: &Value<'_>, ty: &Type) -> bool {
     match (value, ty) {
         (Value::List(_), ty) => matches!(ty, Type::List(_)),
@@ -420,8 +421,8 @@ impl<'a> IterRange<'a> {
             Self::Map(entries) => entries.len(),
         }
     }
-    /// Returns the values of the loop variables. If `has_two_variables` is true, they are the index and item, or the key and value.
-    /// Otherwise, only the first is used: the item or key.
+    /// Returns the values of the loop variables. Two variables get the index and item, or the key and value. A single
+    /// variable only uses the first result, which is then the item or key.
     fn get(&self, index: usize, has_two_variables: bool) -> Result<(Value<'a>, Value<'a>)> {
         Ok(match self {
             Self::List(list) if has_two_variables => {

@@ -1,4 +1,4 @@
-//! Compiled expressions with their text.
+//! Compiled expressions, stored together with their source text.
 
 use crate::ast::{Expr, ExprKind, Literal};
 use crate::environment::Environment;
@@ -10,7 +10,7 @@ use crate::value::Value;
 /// Maximum cost of one expression.
 pub const MAX_COST: u64 = 1_000_000;
 
-/// The names of the allowed result types, and how error messages describe them. An empty list allows any type.
+/// The names of the allowed result types, and their description for error messages. An empty list allows any type.
 pub type ResultTypes = (&'static [&'static str], &'static str);
 
 /// Any result.
@@ -22,7 +22,7 @@ pub const STRING: ResultTypes = (&["string"], "string");
 /// `string` or `null`
 pub const STRING_OR_NULL: ResultTypes = (&["string", "null"], "one of [string null_type]");
 
-/// An expression with its program.
+/// An expression's source text and the result of compiling it.
 #[derive(Debug)]
 pub struct Expression {
     /// The source text.
@@ -53,8 +53,8 @@ impl Expression {
     }
 }
 
-/// Returns true if an expression selects a field of a variable, as `claims.email`, `claims.?email` and
-/// `has(claims.email)` do.
+/// Returns true if an expression selects the given field from the given variable, as `claims.email`, `claims.?email`
+/// and `has(claims.email)` do.
 pub fn selects_field(source: &str, variable: &str, field: &str) -> bool {
     parse(source, false).is_ok_and(|parsed| selects(&parsed.root, variable, field))
 }

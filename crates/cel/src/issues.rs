@@ -1,15 +1,15 @@
-//! Compilation errors, with the source line and a marker below the position.
+//! Compilation errors. Each is shown with its source line and a caret below the position of the error.
 
 use std::fmt;
 
 /// Maximum number of errors that are shown; the others are only counted.
 const MAX_SHOWN_ISSUES: usize = 100;
-/// Maximum size of the shown errors in bytes; the others are only counted.
+/// Maximum total size of the shown errors in bytes; further errors are only counted.
 const MAX_SHOWN_BYTES: usize = 64 * 1024;
 /// Maximum length of a source line that is shown.
 const MAX_SHOWN_LINE_LENGTH: usize = 16_384;
 
-/// One error of an expression.
+/// One error in an expression.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issue {
     /// Offset in characters.
@@ -18,7 +18,7 @@ pub struct Issue {
     pub message: String,
 }
 
-/// All errors of an expression.
+/// All errors in an expression.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompileError {
     source: String,

@@ -165,7 +165,8 @@ impl Lexer<'_> {
     }
 }
 
-/// The prefix of a string literal.
+/// How a string literal begins: optional letters (`r` for raw, `b` for bytes), then the opening quote. `length` counts
+/// only the letters.
 #[derive(Clone, Copy)]
 struct Prefix {
     length: usize,

@@ -1,14 +1,15 @@
 //! The Common Expression Language as Kubernetes uses it: parser, type checker, cost estimator, evaluator and libraries.
 //!
-//! Messages, types, errors and costs match Kubernetes v1.36, so an expression that Kubernetes accepts is accepted here
-//! and has the same result. Documents are read in place through [`kybern_api::json::Json`].
+//! Error messages, types and costs match Kubernetes v1.36, so an expression that Kubernetes accepts is accepted here
+//! and has the same result. JSON documents, such as the object being validated, are read in place through
+//! [`kybern_api::json::Json`].
 //!
-//! An [`Environment`] names the variables; [`Program::compile`] creates a program, which any number of threads can
-//! evaluate with [`Program::evaluate`]. The steps are, in this order: `lexer`, `parser` (with `macros`), `check`,
-//! `estimate`, `plan`, `eval`. Functions are defined in a table in `functions`.
+//! An [`Environment`] declares the variables; [`Program::compile`] creates a program, which any number of threads can
+//! evaluate with [`Program::evaluate`]. An expression passes through these modules: `lexer`, `parser` (with `macros`),
+//! `check`, `estimate`, `plan`, `eval`. Functions are defined in a table in `functions`.
 //!
-//! Time and memory are bounded for any input: the length and nesting of expressions are limited, and so is the
-//! cost of an evaluation. This crate has no IO and no clock.
+//! Time and memory are bounded for any input: the length and nesting of expressions are limited, and so is the cost of
+//! an evaluation. This crate does no IO and never reads the clock.
 
 mod ast;
 mod check;

@@ -1,14 +1,15 @@
-//! Macros, which are expanded during parsing: comprehensions, `has()`, `cel.bind()` and `optMap()`.
+//! Macros, which are expanded during parsing: comprehensions (loops such as `all` and `map`), `has()`, `cel.bind()` and
+//! `optMap()`.
 
 use crate::ast::{Comprehension, ComprehensionKind, Expr, ExprId, ExprKind, OptionalMap};
 use crate::issues::Issue;
 use crate::parser::Parser;
 use std::sync::Arc;
 
-/// Names of variables that macros use internally.
+/// The names that CEL reserves for a loop's intermediate result. Loop variables must not use them.
 const ACCUMULATOR_NAMES: [&str; 2] = ["__result__", "@result"];
 
-/// Expands the macro with this name, or creates an ordinary call if there is no such macro.
+/// Expands the macro called `function`, or creates an ordinary call if there is no such macro.
 pub(crate) fn expand(
     parser: &mut Parser,
     offset: usize,

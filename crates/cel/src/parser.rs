@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 /// Maximum length of an expression, in characters.
 const MAX_EXPRESSION_LENGTH: usize = 100_000;
-/// Maximum nesting depth. Chains of operators and of selections count as nesting too.
+/// Maximum nesting depth. Each link in a chain such as `a + b + c` or `a.b.c` also counts as one level.
 const MAX_DEPTH: usize = 250;
-/// Maximum height of the tree. Operator chains nested in parentheses can stay within `MAX_DEPTH` and still form a much
-/// higher tree. The stages after the parser recurse once per level, and their stack is limited.
+/// Maximum height of the syntax tree. Operator chains nested in parentheses can stay within `MAX_DEPTH` and still form
+/// a much taller tree. The stages after the parser recurse once per level, so such a tree could overflow the stack.
 const MAX_HEIGHT: u32 = 500;
 
 const EXPRESSION_START_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, \
@@ -34,7 +34,7 @@ pub(crate) struct Parser {
     offsets: Vec<usize>,
     /// Height of the subtree of each expression, by ID.
     heights: Vec<u32>,
-    /// Current nesting depth of each kind of `Rule`: expressions, relations, sums and members.
+    /// Current nesting depth for each grammar rule, indexed by `Rule`.
     depth: [usize; 4],
     /// True if `cel.bind()` is available.
     pub has_bind: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Parser {
 
 type ParseResult<T> = Result<T, Issue>;
 
-/// Selects the nesting counter of a rule.
+/// The grammar rules whose nesting depth is counted separately.
 #[derive(Clone, Copy)]
 enum Rule {
     Expression,
@@ -73,7 +73,7 @@ fn too_deep(offset: usize) -> Issue {
     Issue { offset, message: format!("expression recursion limit exceeded: {MAX_DEPTH}") }
 }
 
-/// Rejects a tree that is too high for a recursive evaluation.
+/// Rejects a tree that is too tall to be evaluated recursively.
 pub(crate) fn check_height(height: u32, offset: usize) -> ParseResult<()> {
     if height > MAX_HEIGHT { Err(too_deep(offset)) } else { Ok(()) }
 }
@@ -95,7 +95,7 @@ impl Parser {
     fn height(&self, expr: &Expr) -> u32 {
         self.heights.get(expr.id as usize).copied().unwrap_or_default()
     }
-    /// Rejects a tree before it grows so high that dropping it would overflow the stack.
+    /// Rejects a tree before it grows so tall that dropping it would overflow the stack.
     fn check_height(&self, expr: &Expr) -> ParseResult<()> {
         check_height(self.height(expr), self.offset(expr.id))
     }
@@ -162,7 +162,7 @@ impl Parser {
         self.new_expr(offset, ExprKind::Call { function: function.into(), target: None, arguments })
     }
 
-    /// Parses operators of at least the given precedence, from left to right.
+    /// Parses a chain of binary operators whose precedence is at least `min_precedence`, from left to right.
     fn binary(&mut self, min_precedence: usize) -> ParseResult<Expr> {
         let mut left = self.unary()?;
         let depth = self.depth;
@@ -287,7 +287,7 @@ impl Parser {
         }
     }
 
-    /// Parses the arguments of a call and the bracket that ends them.
+    /// Parses the arguments of a call and the closing parenthesis.
     fn arguments(&mut self) -> ParseResult<Vec<Expr>> {
         let mut arguments = Vec::new();
         if self.take_symbol(")").is_some() {
@@ -352,7 +352,8 @@ impl Parser {
         Ok(self.new_expr(offset, ExprKind::Literal(literal)))
     }
 
-    /// Parses a variable, a call, or an object literal, whose name may have several parts.
+    /// Parses an expression that starts with a name: a variable, a call, or an object literal. The type name of an
+    /// object literal may contain dots.
     fn name(&mut self, offset: usize) -> ParseResult<Expr> {
         let leading_dot = if self.take_symbol(".").is_some() { "." } else { "" };
         if let Some(end) = self.object_name_end() {
@@ -373,7 +374,7 @@ impl Parser {
         }
     }
 
-    /// Returns the index of the `{` if an object's name comes next: names joined by dots, then a `{`.
+    /// If an object literal comes next (names joined by dots, then a `{`), returns the index of its `{`.
     fn object_name_end(&self) -> Option<usize> {
         let mut index = self.next;
         loop {

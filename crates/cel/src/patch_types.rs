@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// The function that escapes a key for the path of a JSON patch.
 pub(crate) const ESCAPE_KEY: &str = "jsonpatch.escapeKey";
 
-/// Returns the type of an object literal by its name: `JSONPatch`, `Object`, or `Object.` followed by a field path.
+/// Returns the object literal type called `name`: `JSONPatch`, `Object`, or `Object.` followed by a field path.
 pub(crate) fn object_type(name: &str) -> Option<Arc<ObjectType>> {
     if name == "Object" || name.starts_with("Object.") {
         return Some(Arc::new(ObjectType::with_any_field(name)));
@@ -24,7 +24,7 @@ impl Value<'_> {
     /// mismatch. For example, the field `spec` of an `Object` must be an `Object.spec`.
     ///
     /// # Errors
-    /// If a part of a document does not have its declared type.
+    /// If a value read from a JSON document does not have its declared type.
     pub fn misnamed_types(&self) -> Result<Vec<String>> {
         let mut found = Vec::new();
         if let Value::Map(Map::Object(name, _)) = self {
@@ -52,7 +52,7 @@ fn find_misnamed(value: &Value<'_>, expected: &str, found: &mut Vec<String>) -> 
         Value::Map(Map::Computed(entries)) => {
             entries.values().try_for_each(|value| find_misnamed(value, expected, found))?;
         }
-        // Documents contain no literals.
+        // A list read from a JSON document cannot contain object literals.
         Value::List(list) if !list.is_document() => {
             list.iter().try_for_each(|item| find_misnamed(&item?, expected, found))?;
         }

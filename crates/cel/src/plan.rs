@@ -1,4 +1,4 @@
-//! Converts a checked expression to an executable tree. Constant parts are computed here, once.
+//! Converts a type-checked expression to an executable tree (its plan). Constant parts are evaluated here, only once.
 
 use crate::ast::{
     Comprehension, ComprehensionKind, Element, Entry, Expr, ExprId, ExprKind, Literal, ObjectField, OptionalMap,
@@ -23,7 +23,7 @@ pub(crate) enum Node {
     Field {
         operand: Box<Node>,
         name: Arc<str>,
-        /// The index of the field in the operand's type, if that is known.
+        /// The index of the field in the operand's type, or 0 if that is unknown. It is only a hint for the lookup.
         field_index: usize,
         optional: bool,
     },
@@ -40,7 +40,7 @@ pub(crate) enum Node {
     And(Vec<Node>),
     Or(Vec<Node>),
     Conditional(Box<[Node; 3]>),
-    /// `or` and `orValue`: the second value is computed only if it is needed.
+    /// `or` and `orValue`: `fallback` is evaluated only if `optional` has no value.
     Fallback {
         optional: Box<Node>,
         fallback: Box<Node>,
@@ -81,7 +81,7 @@ pub(crate) struct ComprehensionNode {
     pub transform: Option<Node>,
 }
 
-/// A literal argument that its function rejects.
+/// A literal that is not a valid argument for the function that it is passed to, as in `int('a')`.
 pub(crate) struct BadLiteral {
     pub id: ExprId,
     pub message: String,
@@ -89,7 +89,7 @@ pub(crate) struct BadLiteral {
 
 type PlanResult<T> = std::result::Result<T, BadLiteral>;
 
-/// Plans an expression.
+/// Converts an expression to an executable tree.
 pub(crate) fn plan(checked: &Checked, expr: &Expr) -> PlanResult<Node> {
     let boxed = |expr: &Expr| plan(checked, expr).map(Box::new);
     match &expr.kind {
@@ -123,7 +123,7 @@ pub(crate) fn plan(checked: &Checked, expr: &Expr) -> PlanResult<Node> {
     }
 }
 
-/// Returns the index of a field in the type of an expression.
+/// Returns the index of `field` in the type of `operand`, or 0 if that is unknown.
 fn field_index(checked: &Checked, operand: &Expr, field: &str) -> usize {
     match checked.types.get(operand.id as usize) {
         Some(Type::Object(object)) => object.field_index(field).unwrap_or_default(),
@@ -210,7 +210,7 @@ fn plan_special_form(function: &str, mut nodes: Vec<Node>) -> std::result::Resul
     }
 }
 
-/// Compiles a literal pattern, which is the call's last string argument.
+/// If the function takes a regular expression and that argument is a literal, compiles it.
 fn compile_pattern(function: &str, mut nodes: Vec<Node>, arguments: &[Expr]) -> PlanResult<Vec<Node>> {
     if PATTERN_FUNCTIONS.contains(&function)
         && let Some(node @ Node::Constant(Value::String(_))) = nodes.get_mut(1)

@@ -48,7 +48,8 @@ impl Program {
     pub fn compile(source: &str, environment: &Environment) -> std::result::Result<Self, CompileError> {
         let parsed = parse(source, environment.has_bind)?;
         let checked = check(&parsed, environment).map_err(|issues| CompileError::new(source, issues))?;
-        // A computed variable is evaluated inside this expression, so its height is added.
+        // A variable that another program computes is evaluated inside this expression, so the heights of the two trees
+        // add up.
         let height = parsed.height + environment.height(&checked);
         check_height(height, 0).map_err(|issue| CompileError::new(source, vec![issue]))?;
         let root = plan(&checked, &parsed.root).map_err(|literal| {
@@ -69,15 +70,15 @@ impl Program {
     pub fn output(&self) -> &Type {
         &self.output
     }
-    /// Returns true if the expression uses a variable.
+    /// Returns true if the expression uses the variable called `variable`.
     pub fn uses(&self, variable: &str) -> bool {
         self.uses.iter().any(|used| **used == *variable)
     }
-    /// Returns the depth of the evaluation, including variables that other programs compute.
+    /// Returns the maximum recursion depth of an evaluation, including the programs that compute the variables it uses.
     pub(crate) fn height(&self) -> u32 {
         self.height
     }
-    /// Returns the maximum cost, according to the sizes in the first variable's schema.
+    /// Returns the estimated maximum cost, based on the sizes in the schema of the environment's first variable.
     pub fn max_cost(&self) -> u64 {
         self.max_cost
     }

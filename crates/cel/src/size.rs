@@ -61,7 +61,7 @@ pub(crate) struct Argument<'e> {
     pub size: Option<Bounds>,
     /// The argument's node in the schema, if it has one.
     pub decl_type: Option<&'e DeclType>,
-    /// The value of a number literal.
+    /// The argument's value, if it is a non-negative `int` literal.
     pub literal: Option<u64>,
 }
 

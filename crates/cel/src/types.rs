@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// Type variables below this number belong to function signatures. The checker numbers its fresh variables from here.
+/// Type variables with a lower number belong to function signatures. The type checker numbers the variables that it
+/// creates from here upwards.
 pub(crate) const FIRST_FRESH_VARIABLE: u32 = 32;
 
 /// The static type of an expression.
@@ -39,13 +40,13 @@ pub enum Type {
     Map(Arc<Type>, Arc<Type>),
     /// An object with declared fields.
     Object(Arc<ObjectType>),
-    /// An opaque type that only functions use, such as `net.IP`.
+    /// A type without fields, such as `net.IP`. Its values can only be inspected through functions.
     Opaque(&'static str),
     /// `optional_type(T)`
     Optional(Arc<Type>),
     /// The type of a type, such as the type of the expression `int`.
     Type(Arc<Type>),
-    /// A type variable of a signature or of the checker.
+    /// A type variable, either from a function signature or created by the type checker.
     Variable(u32),
 }
 
@@ -101,7 +102,7 @@ impl Type {
             other => other.clone(),
         }
     }
-    /// Adds `offset` to the type variables of a signature, so that each call has separate variables.
+    /// Adds `offset` to the number of each type variable in a signature, so that each call has separate variables.
     pub(crate) fn instantiate(&self, offset: u32) -> Self {
         match self {
             Self::Variable(number) => Self::Variable(number + offset),
@@ -139,8 +140,8 @@ impl fmt::Display for Type {
 #[derive(Debug, Default)]
 pub(crate) struct Bindings {
     bound: HashMap<u32, Type>,
-    /// The variables that the current call of `unify_all` has bound, with their previous types, so that a failure can
-    /// be undone.
+    /// The variables that the current call to `unify_all` has bound, with their previous types, so that the bindings
+    /// can be undone if the call fails.
     changed: Vec<(u32, Option<Type>)>,
 }
 
@@ -157,7 +158,8 @@ impl Bindings {
         }
     }
 
-    /// Returns true if `actual` is assignable to `expected`. Variables are bound only in that case.
+    /// Returns true if `actual` is assignable to `expected`, and binds type variables as needed to make it so. If it is
+    /// not assignable, the bindings stay unchanged.
     pub fn unify(&mut self, actual: &Type, expected: &Type) -> bool {
         self.unify_all(&[(actual, expected)])
     }

@@ -26,7 +26,8 @@ use std::sync::Arc;
 pub use collections::{Key, List, Map};
 pub(crate) use constants::Constants;
 
-/// A value. `'a` is the lifetime of the document, the schema and the program.
+/// A CEL value. It may borrow from the JSON document that the expression reads, from its schema and from the program,
+/// all for the lifetime `'a`.
 #[derive(Clone)]
 pub enum Value<'a> {
     /// `null`
@@ -69,7 +70,7 @@ pub enum Value<'a> {
     Semver(Arc<Version>),
     /// `kubernetes.NamedFormat`
     Format(&'static Format),
-    /// An access check of a policy, or its result.
+    /// An access check that an expression is building with `authorizer`, or its result.
     Check(Arc<AuthorizerValue<'a>>),
 }
 
@@ -164,7 +165,7 @@ impl<'a> Value<'a> {
         Ok(value)
     }
 
-    /// Returns the result of the function `type`.
+    /// Returns the value's type, as the CEL function `type()` does.
     pub fn type_of(&self) -> Type {
         match self {
             Self::Null => Type::Null,
@@ -238,7 +239,8 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// Compares two numbers of any types. Returns `None` if one of them is not a number, and `Some(None)` for NaN.
+    /// Compares two numbers, which may have different numeric types. Returns `None` if one of the values is not
+    /// numeric, and `Some(None)` for NaN.
     fn compare_numbers(&self, other: &Self) -> Option<Option<Ordering>> {
         Some(match (self, other) {
             (Self::Double(a), Self::Double(b)) => a.partial_cmp(b),
@@ -256,10 +258,10 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Compares two values by `<`. Returns `None` for NaN, for which every comparison is false.
+    /// Orders two values as CEL's `<` does. Returns `None` for NaN, for which every comparison is false.
     ///
     /// # Errors
-    /// If the types have no order.
+    /// If values of these types cannot be ordered.
     pub fn compare(&self, other: &Self) -> Result<Option<Ordering>> {
         if let Some(order) = self.compare_numbers(other) {
             return Ok(order);
@@ -326,7 +328,7 @@ fn compare_double(double: f64, integer: i128) -> Option<Ordering> {
     Some(floor.cmp(&integer).then(if double.fract() == 0.0 { Ordering::Equal } else { Ordering::Greater }))
 }
 
-/// Compares two results of `type()`, without the types' parameters.
+/// Compares two results of `type()`, ignoring type parameters such as a list's item type.
 fn same_base_type(a: &Type, b: &Type) -> bool {
     match (a, b) {
         (Type::Object(a), Type::Object(b)) => a == b,

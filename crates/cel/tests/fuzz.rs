@@ -8,7 +8,7 @@ use kybern_fuzz::{ExecutionGuard, Run, mutate};
 use serde_json::json;
 use std::sync::Arc;
 
-/// Number of expressions in a short run.
+/// Minimum number of expressions that a fuzzing run tries.
 const MIN_EXECUTIONS: u64 = 3_000;
 /// Cost limit of an evaluation.
 const COST_LIMIT: u64 = 100_000;

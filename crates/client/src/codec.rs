@@ -14,13 +14,13 @@ use std::sync::Arc;
 use crate::http::error_chain;
 use crate::transport::WatchEvent;
 
-/// Errors of decoding a response.
+/// An error from decoding a response.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The response is not JSON of the expected shape.
     #[error("malformed response")]
     Json(#[from] serde_json::Error),
-    /// `metadata.resourceVersion` is not a revision.
+    /// `metadata.resourceVersion` is not an unsigned integer.
     #[error("malformed resourceVersion {0:?}")]
     Revision(String),
     /// The watch event has an unknown type.
@@ -73,9 +73,9 @@ type Members<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 
 /// Decodes an object as the API serves it, with or without kind and apiVersion.
 ///
-/// [`ObjectMeta::selectable_fields`] stays empty, because only the server evaluates field selectors.
-/// `managedFields` are dropped: they make up half of a small object, and an update that omits them leaves them
-/// unchanged.
+/// [`ObjectMeta::selectable_fields`] stays empty, because only the server evaluates field selectors. `managedFields`
+/// are dropped to save memory: they make up half of a small object. This is safe, because the server keeps them when an
+/// update omits them.
 ///
 /// # Errors
 /// If the text is not a JSON object with valid `metadata`.
@@ -97,7 +97,7 @@ pub fn parse_object(json: &[u8]) -> Result<Object, Error> {
     }
     push_members(&mut bytes, members)?;
     bytes.push(b'}');
-    // Informers cache many objects for a long time.
+    // Release spare capacity, because informers cache many objects for a long time.
     bytes.shrink_to_fit();
     Ok(Object { metadata: Arc::new(meta.into_object_meta()), revision, bytes: Bytes::from(bytes) })
 }
@@ -114,7 +114,7 @@ fn push_members(bytes: &mut Vec<u8>, members: Members<'_>) -> Result<(), Error> 
     Ok(())
 }
 
-/// Returns the revision in `metadata.resourceVersion` of a JSON response, if it has one.
+/// Returns a JSON response's `metadata.resourceVersion` as a number, if it has one.
 pub fn revision_of(json: &[u8]) -> Option<u64> {
     #[derive(Deserialize)]
     struct Envelope {
@@ -133,7 +133,7 @@ fn parse_revision(text: &str) -> Result<u64, Error> {
 pub struct Page {
     /// The revision of the list.
     pub revision: u64,
-    /// The continue token of the next page. Empty for the last page.
+    /// The continue token for the next page. Empty on the last page.
     pub next: String,
     /// The objects.
     pub items: Vec<Object>,

@@ -34,7 +34,7 @@ const PATH_SEGMENT_ESCAPES: &AsciiSet =
 /// Errors in a client's configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The PEM data lacks the expected item.
+    /// The PEM data lacks the expected certificate or key.
     #[error("no usable {0} in the PEM data")]
     Pem(&'static str),
     /// rustls rejects the key or certificate.
@@ -87,7 +87,7 @@ pub struct HttpTransport {
     timeout: Duration,
 }
 
-/// A request before a server is chosen.
+/// A request whose server has not been chosen yet.
 struct Call<'a> {
     method: Method,
     path: &'a str,
@@ -120,7 +120,7 @@ impl HttpTransport {
     /// Sends a GET request to any path, for example `/readyz`, and returns the body.
     ///
     /// # Errors
-    /// The server's Status.
+    /// The server's error Status, or a Status that describes a timeout or connection failure.
     pub async fn get_raw(&self, path: &str) -> Result<Bytes, Status> {
         self.read(path).await
     }
@@ -128,7 +128,7 @@ impl HttpTransport {
     /// Sends JSON in a POST request to a path that is not a resource.
     ///
     /// # Errors
-    /// The server's Status.
+    /// The server's error Status, or a Status that describes a timeout or connection failure.
     pub async fn post_raw(&self, path: &str, body: Bytes) -> Result<Bytes, Status> {
         self.execute(Call { method: Method::POST, path, media_type: "application/json", body }).await
     }
@@ -137,7 +137,7 @@ impl HttpTransport {
     /// may end early without an error.
     ///
     /// # Errors
-    /// The server's Status.
+    /// The server's error Status, or a Status that describes a timeout or connection failure.
     pub async fn post_stream(
         &self,
         path: &str,
@@ -305,8 +305,8 @@ fn watch_events(body: Incoming) -> BoxStream<'static, Result<WatchEvent, Status>
 /// Lists a collection page by page. `read` sends a GET request for a path.
 ///
 /// # Errors
-/// Any error that `read` returns. This is Expired if the continue token expires before the last page; the caller must
-/// then list again.
+/// Any error that `read` returns. Its reason is `Expired` if the continue token expires before the last page; the
+/// caller must then list again.
 pub async fn list_pages<F>(
     resource: &Resource,
     selection: &Selection,
@@ -339,7 +339,7 @@ pub fn object_path(resource: &Resource, namespace: &str, name: &str, subresource
     path
 }
 
-/// Returns the URL path and query of a collection: the selectors, then `query`.
+/// Returns the URL path and query for a collection. The query has the selectors, followed by the pairs in `query`.
 pub fn collection_path(resource: &Resource, selection: &Selection, query: &[(&str, &str)]) -> String {
     let mut path = resource.path(&selection.namespace);
     let selectors = [("labelSelector", selection.labels.as_str()), ("fieldSelector", selection.fields.as_str())];

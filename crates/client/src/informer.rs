@@ -1,4 +1,4 @@
-//! An informer: keeps a local copy of the objects of a resource and selection up to date with list and watch.
+//! An informer: lists and watches the selected objects of one resource to keep a local copy of them up to date.
 
 use crate::store::{Delta, ExtractFn, Item, NamespacedName, Store};
 use crate::transport::{List, Resource, Selection, Transport, WatchEvent};
@@ -25,7 +25,7 @@ pub struct Informer {
     resource: Resource,
     extract: Option<ExtractFn>,
     shared: Mutex<Shared>,
-    /// Number of changes. 0 until the first list is complete.
+    /// Counts the lists and watch events that have been applied. It is 0 until the first list is complete.
     changes: watch::Sender<u64>,
     cancel: CancellationToken,
 }
@@ -44,12 +44,13 @@ pub type Handler = Box<dyn FnMut(Option<&Delta>) -> bool + Send>;
 
 /// A message to the task that calls the handlers.
 enum Message {
-    /// A new handler, with the existing objects, which it receives first.
+    /// A new handler, and a snapshot of the existing objects. The handler first receives these as additions.
     AddHandler(Handler, Store),
     Change(Delta),
 }
 
-/// Calls a handler, and returns true if it stays registered. A handler that panics misses only this change.
+/// Calls a handler, and returns true if it stays registered. A handler that panics stays registered and misses only
+/// this change.
 fn call_handler(resource: &Resource, handler: &mut Handler, delta: Option<&Delta>) -> bool {
     std::panic::catch_unwind(AssertUnwindSafe(|| handler(delta))).unwrap_or_else(|panic| {
         log_panic("informer-handler", resource, &*panic);
@@ -63,8 +64,8 @@ async fn call_handlers(resource: Resource, mut messages: mpsc::UnboundedReceiver
         match message {
             Message::Change(delta) => handlers.retain_mut(|handler| call_handler(&resource, handler, Some(&delta))),
             Message::AddHandler(mut handler, store) => {
-                // Removes the handlers of stopped components. Delivering a change does so too, but components may start
-                // and stop while nothing changes.
+                // Remove the handlers whose owners, such as controllers, have stopped. Delivering a change removes them
+                // too, but they would pile up if owners start and stop while nothing changes.
                 handlers.retain_mut(|handler| call_handler(&resource, handler, None));
                 let existing: Vec<Item> = store.iter().cloned().collect();
                 let mut is_active = true;
@@ -83,7 +84,8 @@ async fn call_handlers(resource: Resource, mut messages: mpsc::UnboundedReceiver
 }
 
 impl Informer {
-    /// Starts the informer's task. It is restarted after a panic, and ends when `cancel` is cancelled.
+    /// Starts the informer's task. It is restarted after a panic, and ends when `cancel` is cancelled. `extract`
+    /// computes a value from each object, which is cached along with the object.
     pub fn start(
         transport: Arc<dyn Transport>,
         resource: Resource,
@@ -121,7 +123,7 @@ impl Informer {
     pub async fn wait_for_sync(&self) {
         self.wait_until(|_| true).await;
     }
-    /// Waits until the synced store satisfies `condition`.
+    /// Waits until the first list is complete and the store satisfies `condition`.
     pub async fn wait_until(&self, condition: impl Fn(&Store) -> bool) {
         let mut changes = self.changes.subscribe();
         loop {
@@ -144,13 +146,13 @@ impl Informer {
             // The receiver exists, so this cannot fail.
             _ = sender.send(Delta { old: None, new: Some(item.clone()) });
         }
-        // Publishing a change removes closed subscribers too, but there may be no changes.
+        // Remove closed subscribers. Publishing a change does so too, but they would pile up while nothing changes.
         shared.subscribers.retain(|subscriber| !subscriber.is_closed());
         shared.subscribers.push(sender);
         receiver
     }
-    /// Calls `handler` with the changes that [`Self::subscribe`] would return. One task calls all handlers of the
-    /// informer, so a change wakes one task instead of one for each component. Handlers must not block.
+    /// Registers `handler` to be called with the changes that [`Self::subscribe`] would return. One task calls all of
+    /// the informer's handlers, so a change wakes a single task instead of one per handler. Handlers must not block.
     pub fn handle(&self, handler: Handler) {
         let mut shared = self.shared.lock();
         let store = shared.store.clone();
@@ -312,8 +314,8 @@ impl Reflector {
             }
             has_received_event = true;
         }
-        // Servers end watches regularly. A watch that ends without any event must not be restarted in a tight
-        // loop.
+        // Servers end watches regularly, so that is no error. But a watch that ends without any event counts as a
+        // failure, so that it is not restarted in a tight loop.
         if has_received_event {
             WatchEnd::Resume
         } else {

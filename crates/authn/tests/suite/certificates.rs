@@ -281,10 +281,11 @@ fn tampered_requests_are_refused() {
     assert!(CertificateRequest::from_der(&[&der[..], &[0]].concat()).is_err(), "trailing byte");
     openssl(dir.path(), &[&args[..], &["/CN=ca", "-out", "ca.pem", "-addext", "basicConstraints=CA:TRUE"]].concat());
     let ca = std::fs::read(dir.path().join("ca.pem")).expect("request");
-    assert!(CertificateRequest::from_pem(&ca).is_err(), "requests a CA certificate");
+    assert!(CertificateRequest::from_pem(&ca).is_err(), "a request for a CA certificate is rejected");
 }
 
-/// Subject, SANs, signer, usages, requester, whether it is signed, and the automatic approval.
+/// A certificate request (subject, SANs, signer name, usages and requesting user), followed by the expected results:
+/// whether the signer accepts it, and how it is approved automatically, if at all.
 type SignerCase =
     (&'static str, &'static str, &'static str, &'static [&'static str], &'static str, bool, Option<NodeApproval>);
 

@@ -97,7 +97,7 @@ async fn peer_port_only_accepts_peer_certificates() {
     assert_eq!(connect(client(Some(peer.clone())), server(), "127.0.0.1").await, Ok(2));
     assert!(connect(client(None), server(), "127.0.0.1").await.is_err(), "no certificate");
     let admin = identity(&cluster.admin_certificate(now).expect("issued"));
-    assert!(connect(client(Some(admin)), server(), "127.0.0.1").await.is_err(), "a client's certificate");
+    assert!(connect(client(Some(admin)), server(), "127.0.0.1").await.is_err(), "an API client's certificate");
     assert!(connect(client(Some(peer.clone())), server(), "10.9.9.9").await.is_err(), "another peer's address");
 }
 
@@ -121,7 +121,7 @@ async fn peers_can_connect_at_every_step_of_a_rotation() {
     let announced = old.announce("ca:1", now).expect("announced");
     let switched = announced.switch().expect("switched");
     let dropped = switched.drop_old().expect("dropped");
-    // First one member takes a step, then the other.
+    // The peers take each step one after the other, and must be able to connect in between.
     for step in [&announced, &switched, &dropped] {
         apply_step(&local, step);
         assert_eq!(handshake().await, Ok(2));
@@ -130,10 +130,10 @@ async fn peers_can_connect_at_every_step_of_a_rotation() {
     }
     let old_client = tls::client(local.1.clone(), Some(identity(&old_leaf))).expect("client");
     let server = tls::peer_server(remote.0.clone(), remote.1.clone()).expect("server");
-    assert!(connect(old_client, server, "127.0.0.1").await.is_err(), "clients of the old CA are rejected");
+    assert!(connect(old_client, server, "127.0.0.1").await.is_err(), "old-CA clients are rejected");
     let old_server = tls::peer_server(identity(&old_leaf), remote.1.clone()).expect("server");
     let client = tls::client(local.1.clone(), Some(local.0.clone())).expect("client");
-    assert!(connect(client, old_server, "127.0.0.1").await.is_err(), "servers of the old CA are rejected");
+    assert!(connect(client, old_server, "127.0.0.1").await.is_err(), "old-CA servers are rejected");
 }
 
 #[tokio::test]
@@ -156,7 +156,7 @@ async fn pinned_client_only_trusts_the_ca_whose_hash_is_in_the_join_token() {
     forged.chain.push_str(&cluster.server_ca.certificate_pem());
     let impostor = tls::api_server(identity(&forged)).expect("server");
     assert!(connect(pinned_client(&cluster), impostor, "localhost").await.is_err());
-    // A node's client certificate is not valid for a server.
+    // A certificate that only allows client authentication, such as a node's, cannot be used as a serving certificate.
     let sans = [San::host("localhost")];
     let subject = Subject { common_name: "system:node:n1", sans: &sans, client: true, ..Subject::default() };
     let client_only = cluster.server_ca.issue(&subject, now, jiff::SignedDuration::from_hours(1)).expect("issued");
@@ -166,7 +166,7 @@ async fn pinned_client_only_trusts_the_ca_whose_hash_is_in_the_join_token() {
 
 #[test]
 fn ca_expires_ten_years_after_the_given_creation_time() {
-    // Certificates use the injected time, not the system's clock.
+    // Certificates use the time that the caller passes in, not the system clock.
     let keys = ClusterKeys::create(at(0)).expect("keys");
     assert_eq!(keys.client_ca.not_after().as_second(), at(10 * 365 * 86_400).as_second());
 }

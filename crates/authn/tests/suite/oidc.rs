@@ -40,7 +40,7 @@ impl HttpClient for FakeWeb {
     fn get_with_token<'a>(&'a self, url: &'a str, token: &'a str) -> HttpFuture<'a> {
         self.requests.lock().expect("lock").push(format!("{url} as {token}"));
         let found = self.documents.lock().expect("lock").get(url).cloned();
-        // A token is not a JSON document.
+        // The response is a raw token, so it is sent without JSON encoding.
         let text = found.and_then(Result::ok).and_then(|v| v.as_str().map(|text| text.as_bytes().to_vec()));
         Box::pin(std::future::ready(text.ok_or_else(|| format!("{url}: HTTP 404"))))
     }
@@ -100,7 +100,7 @@ jwt:
     config
 }
 
-/// An authenticator and the documents of its issuers.
+/// An authenticator, and the fake web from which it fetches its issuers' discovery documents and keys.
 struct Fixture {
     web: Arc<FakeWeb>,
     union: UnionAuthenticator,
@@ -115,7 +115,8 @@ impl Fixture {
         Self { web, union: UnionAuthenticator::new(vec![Box::new(oidc)], Box::new(AnonymousAuthenticator)) }
     }
 
-    /// Authenticates like the request pipeline, with at most one external call.
+    /// Authenticates a token `seconds` after the start, as the API server does: a pending outcome is resolved once, and
+    /// then the token is checked again.
     async fn authenticate(&self, token: &str, seconds: i64) -> AuthOutcome {
         let credentials =
             Credentials { bearer: Some(token), now: START + seconds, path: "/api", ..Credentials::default() };
@@ -229,7 +230,7 @@ jwt:
     - {{ key: example.com/teams, valueExpression: 'claims.?teams.orValue([])' }}
   userValidationRules:
   - expression: \"user.groups.all(group, !group.startsWith('system:'))\"
-    message: groups of the system are reserved
+    message: system groups are reserved
   - expression: \"user.username != 'root@example' && !('red' in user.extra[?'example.com/teams'].orValue([]))\"
 "
     );
@@ -258,7 +259,7 @@ async fn expressions_map_claims_and_validate_the_claims_and_the_user() {
     };
     for (extra, expected) in [
         (json!({"exp": START + 90_000}), "failed: tokens may live for a day"),
-        (json!({"roles": "system:masters"}), "failed: groups of the system are reserved"),
+        (json!({"roles": "system:masters"}), "failed: system groups are reserved"),
         (json!({"roles": ["a"]}), "resulted in error: no such overload"),
         (json!({"kubernetes.io": {}}), "resulted in error: no such key: name"),
         (json!({"kubernetes.io": {"name": "root"}}), "validation expression 'user.username != "),
@@ -363,7 +364,8 @@ async fn forged_tokens_and_tokens_from_unknown_issuers_are_rejected() {
     let good = key.sign(&claims(json!({})));
     expect_user(fixture.authenticate(&good, 0).await);
     expect_rejection(fixture.authenticate(&untrusted.sign(&claims(json!({}))), 0).await);
-    // No signature, the public key as a shared secret, and an algorithm that the key does not support.
+    // These forgeries use the public key as an HMAC secret, name an algorithm that the key does not support, or have no
+    // signature.
     let hmac_token = jsonwebtoken::encode(
         &Header { kid: Some("k1".into()), ..Header::new(Algorithm::HS256) },
         &claims(json!({})),
@@ -396,7 +398,7 @@ async fn keys_are_only_fetched_when_needed_and_at_a_limited_rate() {
         expect_user(fixture.authenticate(&old, seconds).await);
         expect_rejection(fixture.authenticate(&new, seconds).await);
     }
-    assert_eq!(fixture.web.take_request_count(), 0, "unknown keys cause at most one request every ten seconds");
+    assert_eq!(fixture.web.take_request_count(), 0, "unknown keys cause at most one fetch every ten seconds");
     publish_keys(&fixture.web, &[&first, &second]);
     expect_user(fixture.authenticate(&new, 10).await);
     assert_eq!(fixture.web.take_request_count(), 2);
@@ -455,7 +457,7 @@ async fn invalid_discovery_documents_and_keys_are_rejected() {
     }
 }
 
-/// A part of the configuration, its replacement, and the expected error.
+/// Each case has a piece of the valid configuration's text, the text that replaces it, and the expected error.
 const INVALID_CONFIGS: &[(&str, &str, &str)] = &[
     ("url: https://issuer.example", "url: http://issuer.example", "issuer.url: must begin with https://"),
     ("url: https://issuer.example", "url: https://u@issuer.example", "issuer.url: must not have a user"),

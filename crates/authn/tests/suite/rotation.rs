@@ -37,14 +37,14 @@ fn each_ca_is_replaced_and_the_old_ca_is_dropped_in_the_last_step() {
         let ca = |keys: &ClusterKeys| keys.authorities()[purpose].1.trusted().to_vec();
         let (old, new) = (ca(&steps.initial)[0].clone(), ca(&steps.dropped)[0].clone());
         assert_ne!(old, new);
-        assert_eq!(ca(&steps.announced), [old.clone(), new.clone()], "the old one signs, both are trusted");
-        assert_eq!(ca(&steps.switched), [new.clone(), old.clone()], "the new one signs, both are trusted");
+        assert_eq!(ca(&steps.announced), [old.clone(), new.clone()], "the old CA signs, both are trusted");
+        assert_eq!(ca(&steps.switched), [new.clone(), old.clone()], "the new CA signs, both are trusted");
         assert_eq!(ca(&steps.dropped), [new]);
     }
     assert_eq!(steps.dropped.rotation.retired, [steps.initial.server_ca.fingerprint()]);
     assert!(
         steps.dropped.is_current_or_former_server_ca(&steps.initial.server_ca.fingerprint()),
-        "join tokens may still contain its hash"
+        "join tokens may still contain the old CA's hash"
     );
     assert!(!steps.dropped.is_current_or_former_server_ca(&steps.initial.client_ca.fingerprint()));
 }
@@ -72,7 +72,11 @@ fn encryption_key_is_rotated_in_the_same_three_steps() {
     let dropped = switched.drop_old().expect("dropped");
     let all = [&announced, &switched, &dropped];
     assert_eq!(all.map(|k| k.phase()), [RotationPhase::Announced, RotationPhase::Switched, RotationPhase::Idle]);
-    assert_eq!(all.map(|k| (k.rotation.generation, k.rotation.leaves)), [(1, 0), (2, 0), (3, 0)], "no new leaves");
+    assert_eq!(
+        all.map(|k| (k.rotation.generation, k.rotation.leaves)),
+        [(1, 0), (2, 0), (3, 0)],
+        "no new leaf certificates"
+    );
     assert_eq!(dropped.client_ca.fingerprint(), steps.initial.client_ca.fingerprint(), "the CAs are unchanged");
     let sealed = steps.initial.sealing.seal(b"x", b"").expect("sealed");
     assert!(switched.sealing.open(&sealed, b"").is_ok() && dropped.sealing.open(&sealed, b"").is_err());
@@ -124,12 +128,12 @@ fn old_certificates_work_until_the_last_step_and_reissued_ones_afterwards() {
     expect_rejection(cluster.authenticate_certificate(&old.chain, 21));
     assert!(
         steps.dropped.reissue(&old.chain, at(30)).expect("the chain can be read").is_none(),
-        "certificates of the old CA are not renewed"
+        "certificates from the old CA are not renewed"
     );
     let untrusted = ClusterKeys::create(at(0)).expect("keys").admin_certificate(at(0)).expect("issued");
     assert!(
         steps.initial.reissue(&untrusted.chain, at(1)).expect("the chain can be read").is_none(),
-        "certificates of another cluster are not renewed"
+        "certificates from another cluster are not renewed"
     );
 }
 

@@ -17,7 +17,7 @@ pub fn at(seconds: i64) -> jiff::Timestamp {
     jiff::Timestamp::from_second(START + seconds).expect("a time")
 }
 
-/// Loads the keys of a directory, which must not be encrypted.
+/// Loads the keys from a directory. Panics if they are missing or encrypted.
 pub fn load_keys(dir: &Path) -> ClusterKeys {
     match ClusterKeys::load(dir).expect("loaded") {
         Some(StoredKeys::Plaintext(keys)) => *keys,
@@ -96,12 +96,12 @@ impl Cluster {
             kybern_authn::pki::certificates(pem).expect("PEM").iter().map(|der| der.to_vec()).collect();
         self.chain(&chain, seconds)
     }
-    /// Authenticates a DER chain.
+    /// Authenticates a chain of DER certificates `seconds` after the start.
     pub fn chain(&self, chain: &[Vec<u8>], seconds: i64) -> AuthOutcome {
         let credentials = Credentials { chain, now: START + seconds, path: "/api/v1/pods", ..Credentials::default() };
         self.authentication.authenticator.authenticate(&credentials, &self.lister)
     }
-    /// Authenticates a bearer token.
+    /// Authenticates a bearer token `seconds` after the start.
     pub fn bearer(&self, token: &str, seconds: i64) -> AuthOutcome {
         let credentials =
             Credentials { bearer: Some(token), now: START + seconds, path: "/healthz", ..Credentials::default() };

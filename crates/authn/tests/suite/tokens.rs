@@ -25,7 +25,7 @@ fn bound_claim() -> KubernetesClaim {
     }
 }
 
-/// A cluster with all objects to which [`bound_claim`] is bound.
+/// Returns a cluster that contains the service account, pod and node that [`bound_claim`] refers to.
 fn cluster_with_bound_objects() -> Cluster {
     let cluster = Cluster::new();
     add_bound_objects(&cluster.lister);
@@ -209,10 +209,10 @@ fn changing_any_character_invalidates_a_token() {
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
     for index in 0..token.len() {
         let mut bytes = token.clone().into_bytes();
-        // Another character of the base64 alphabet.
+        // Replace the character with a different one from the base64 alphabet.
         bytes[index] = if bytes[index] == b'A' { b'B' } else { b'A' };
         let changed = String::from_utf8(bytes).expect("ASCII");
-        // The last character of the signature has bits that are not decoded.
+        // Skip the last character of the signature: some of its bits are unused, so a change may have no effect.
         if index + 1 < token.len() {
             expect_rejection(cluster.bearer(&changed, 1));
         }
@@ -265,7 +265,7 @@ fn published_keys_verify_issued_tokens() {
     assert_eq!(discovery["id_token_signing_alg_values_supported"], json!(["ES256"]));
 }
 
-/// Creates the Secret of a bootstrap token with these plain values.
+/// Creates the Secret for a bootstrap token. `values` are not base64-encoded yet.
 fn put_bootstrap_secret(lister: &FakeLister, secret_type: &str, values: &[(&str, &str)]) {
     let data: serde_json::Map<String, Value> =
         values.iter().map(|(k, v)| ((*k).to_owned(), STANDARD.encode(v).into())).collect();
@@ -385,7 +385,7 @@ fn malformed_join_tokens_are_refused_with_a_reason() {
 #[test]
 fn invalid_token_is_rejected_even_where_anonymous_requests_are_allowed() {
     let cluster = Cluster::new();
-    // `bearer` requests /healthz, which needs no credentials.
+    // `authenticate_token` uses the path /healthz, which needs no credentials.
     expect_rejection(cluster.bearer("rubbish", 1));
 }
 

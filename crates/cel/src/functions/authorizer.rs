@@ -1,4 +1,4 @@
-//! The authorizer of admission policies: `authorizer.group('apps').resource('deployments').check('create')`.
+//! The `authorizer` variable in admission policies: `authorizer.group('apps').resource('deployments').check('create')`.
 
 use super::{Row, arguments};
 use crate::cost::Cost;
@@ -7,23 +7,23 @@ use crate::value::Value;
 use std::fmt;
 use std::sync::Arc;
 
-/// Performs the access checks of policies.
+/// Performs the access checks that policy expressions request.
 pub trait Authorizer: Send + Sync {
-    /// Performs an access check for the service account in `attributes`, or for the user of the request if there is
-    /// none.
+    /// Performs an access check for the service account in `attributes`, or for the requesting user if `attributes` has
+    /// no service account.
     fn check(&self, attributes: &AccessAttributes, verb: &str) -> Decision;
 }
 
 /// The attributes of an access check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AccessAttributes {
-    /// Namespace and name of a service account that replaces the user.
+    /// Namespace and name of a service account to check instead of the requesting user.
     pub service_account: Option<(String, String)>,
     /// The path of a non-resource request.
     pub path: Option<String>,
     /// The API group.
     pub group: String,
-    /// The resource's plural.
+    /// The resource's plural name.
     pub resource: String,
     /// The subresource.
     pub subresource: String,
@@ -42,7 +42,7 @@ pub struct AccessAttributes {
 pub struct Decision {
     /// True if access is allowed.
     pub allowed: bool,
-    /// The reason.
+    /// The reason for the decision.
     pub reason: String,
     /// The error, if the check failed.
     pub error: Option<String>,
@@ -118,7 +118,7 @@ pub(super) const TABLE: &[Row] = &[
     }),
 ];
 
-/// The cost of a check. The cost limit of an expression leaves room for two checks.
+/// The cost of an access check. An expression's cost limit leaves room for two checks.
 const CHECK_COST: u64 = 350_000;
 
 fn to_cel_value<'a>(check: AuthorizerValue<'a>) -> Result<Value<'a>> {

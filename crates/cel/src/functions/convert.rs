@@ -53,7 +53,8 @@ pub(super) const TABLE: &[Row] = &[
     ("timestamp(int) -> timestamp", Cost::Fixed(1), time::to_timestamp),
 ];
 
-/// Conversions of constants are computed once, when the program is compiled, and cost nothing.
+/// The conversion functions. If the argument is a constant, the call is evaluated once, when the program is compiled,
+/// and costs nothing.
 pub(crate) const CONVERSION_FUNCTIONS: [&str; 10] =
     ["bool", "bytes", "double", "duration", "dyn", "int", "string", "timestamp", "type", "uint"];
 
@@ -92,7 +93,7 @@ fn to_bytes<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     }
 }
 
-/// Decodes a field of format `byte`.
+/// Decodes a field whose schema has `format: byte`.
 pub(crate) fn from_base64<'a>(text: &str) -> Result<Value<'a>> {
     let bytes = STANDARD.decode(text).map_err(|e| EvalError::new(format!("Invalid byte formatted string {text}: {e}")));
     Ok(Value::Bytes(bytes?.into()))

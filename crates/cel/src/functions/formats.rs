@@ -18,7 +18,7 @@ pub struct Format {
     validate: fn(&str) -> Vec<String>,
 }
 
-/// Validates a prefix that may be extended, as in generateName.
+/// Validates a name prefix, such as a `generateName`. Unlike a complete name, it may end with a dash.
 fn validate_prefix(text: &str, check: fn(&str) -> Vec<String>) -> Vec<String> {
     check(text.strip_suffix('-').filter(|rest| !rest.is_empty()).unwrap_or(text))
 }

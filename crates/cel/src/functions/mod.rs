@@ -22,12 +22,12 @@ use crate::value::Value;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// The implementation of an overload. It returns [`crate::EvalError::NoSuchOverload`] for a wrong number or type of
-/// arguments.
+/// The implementation of an overload. It returns [`crate::EvalError::NoSuchOverload`] if the arguments have the wrong
+/// number or types.
 pub(crate) type Implementation = for<'a> fn(&[Value<'a>]) -> Result<Value<'a>>;
 
-/// The signature, cost and implementation of an overload. A signature that begins with a dot is a method of its first
-/// parameter. A single capital letter is a type variable.
+/// The signature, cost and implementation of an overload. A signature that begins with a dot declares a method, whose
+/// receiver is the first parameter. A single capital letter is a type variable.
 pub(crate) type Row = (&'static str, Cost, Implementation);
 
 /// A `Row` with its signature parsed.
@@ -137,7 +137,7 @@ fn parse_type(text: &'static str) -> Type {
     }
 }
 
-/// Full names of the types that signatures abbreviate to their last part.
+/// The full names of the opaque types. Signatures only use the part after the last dot.
 const OPAQUE_TYPE_NAMES: [&str; 11] = [
     "net.IP",
     "net.CIDR",
@@ -152,7 +152,7 @@ const OPAQUE_TYPE_NAMES: [&str; 11] = [
     "kubernetes.authorization.Decision",
 ];
 
-/// Returns the type with this name, as in `type(x) == int`.
+/// Returns the type called `name`, such as the `int` in `type(x) == int`.
 pub(crate) fn type_named(name: &str) -> Option<Type> {
     Some(match name {
         "bool" => Type::Bool,
@@ -174,8 +174,8 @@ pub(crate) fn type_named(name: &str) -> Option<Type> {
     })
 }
 
-/// Maximum size of a string (in bytes) and of a list (in items) that a function may create. The cost limit does not
-/// bound the results of every function.
+/// Maximum size of a string (in bytes) and of a list (in items) that a function may create. These limits are needed
+/// because some functions can create a huge result at a low cost.
 const MAX_STRING_BYTES: usize = 32 << 20;
 const MAX_LIST_ITEMS: usize = 2_000_000;
 

@@ -58,7 +58,7 @@ pub(super) const TABLE: &[Row] = &[
 pub struct Cidr(IpNet);
 
 impl Cidr {
-    /// Returns the number of bits that all addresses of the network share.
+    /// Returns the number of leading bits that all addresses in the network share.
     pub(crate) fn prefix_length(self) -> u8 {
         self.0.prefix_len()
     }

@@ -1,4 +1,4 @@
-//! Operators. The interpreter itself evaluates `&&`, `||`, `?:` and indexing; their table entries exist only for the
+//! Operators. `&&`, `||`, `?:` and indexing are evaluated directly in `eval`; their table entries exist only for the
 //! type checker.
 
 use super::{Row, arguments};

@@ -1,4 +1,5 @@
-//! Optional values. The interpreter evaluates `or` and `orValue`, and skips operands that are not needed.
+//! Optional values. `or` and `orValue` are evaluated directly in `eval`, which skips the fallback if it is not needed;
+//! their table entries exist only for the type checker.
 
 use super::{Row, arguments};
 use crate::cost::Cost;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 const MAX_COMPILED_SIZE: usize = 10 << 20;
 
 pub(super) const TABLE: &[Row] = &[
-    // Kubernetes charges a pass over the string only for the method form.
+    // Kubernetes charges by string length only for `text.matches(pattern)`, not for `matches(text, pattern)`.
     ("matches(string, string) -> bool", Cost::Fixed(1), matches),
     (".matches(string, string) -> bool", Cost::Search, matches),
     (".find(string, string) -> string", Cost::Search, find),
@@ -20,7 +20,8 @@ pub(super) const TABLE: &[Row] = &[
     (".findAll(string, string, int) -> list(string)", Cost::Search, find_all),
 ];
 
-/// Functions whose second argument is compiled with the program if it is a literal.
+/// Functions whose second argument is a regular expression. If it is a literal, it is compiled only once, together with
+/// the program.
 pub(crate) const PATTERN_FUNCTIONS: [&str; 3] = ["matches", "find", "findAll"];
 
 /// A compiled regular expression and its source text.
@@ -38,7 +39,7 @@ impl Pattern {
     pub fn new(source: &str) -> std::result::Result<Self, String> {
         Ok(Self { source: source.to_owned(), regex: compile(source)? })
     }
-    /// Returns the text.
+    /// Returns the source text.
     pub fn source(&self) -> &str {
         &self.source
     }
@@ -57,7 +58,7 @@ pub fn compile(source: &str) -> std::result::Result<Regex, String> {
 }
 
 /// Rewrites RE2 syntax that means something else in the `regex` crate. In RE2, classes such as `\d` match only ASCII,
-/// and some metacharacters of the crate are literals.
+/// and some characters that are special in the crate are ordinary characters.
 fn from_re2(source: &str) -> Cow<'_, str> {
     let is_plain = |c: char| !matches!(c, '\\' | '{' | '[' | '&' | '~' | '-');
     if source.chars().all(is_plain) {
@@ -107,7 +108,8 @@ fn from_re2(source: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// Copies the start of a character class, where `]` is a literal, and returns the remaining text.
+/// Copies the start of a character class and returns the remaining text. A `]` at the very start of a class is an
+/// ordinary character, so it is escaped.
 fn copy_class_start<'s>(mut rest: &'s str, out: &mut String) -> &'s str {
     out.push('[');
     if let Some(after) = rest.strip_prefix('^') {
@@ -121,7 +123,7 @@ fn copy_class_start<'s>(mut rest: &'s str, out: &mut String) -> &'s str {
     rest
 }
 
-/// Returns true if a brace begins a repetition such as `{2,5}`.
+/// Returns true if the text after a `{` completes a repetition such as `{2,5}`.
 fn is_repetition(after: &str) -> bool {
     let Some((inside, _)) = after.split_once('}') else { return false };
     let (min, max) = inside.split_once(',').unwrap_or((inside, ""));
@@ -176,7 +178,7 @@ fn translate_escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s 
     after
 }
 
-/// Calls `run` with the first argument and the regular expression in the second argument.
+/// Calls `run` with the string in the first argument and the regular expression in the second.
 fn with_regex<'a, T>(arguments: &[Value<'a>], run: impl FnOnce(&str, &Regex) -> T) -> Result<T> {
     match arguments {
         [Value::String(text), Value::Pattern(pattern), ..] => Ok(run(text, &pattern.regex)),

@@ -45,7 +45,7 @@ fn out_of_range(index: i64) -> EvalError {
     EvalError::new(format!("index out of range: {index}"))
 }
 
-/// Returns the byte offset of the character at this index. The end of the string is a valid index too.
+/// Returns the byte offset of the character at `index`. The end of the string is a valid index too.
 fn byte_offset(text: &str, index: i64) -> Result<usize> {
     let offset = usize::try_from(index)
         .ok()
@@ -92,7 +92,7 @@ fn last_index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
             return Err(out_of_range(from));
         }
         match byte_offset(text, from) {
-            // The substring may begin at the position itself.
+            // A match may begin at `from` itself, so it may extend beyond that position.
             Ok(start) if start < text.len() => end = text.len().min(start + part.len()),
             Ok(_) if part.is_empty() => {}
             _ => return Ok(if part.is_empty() { index(text.chars().count()) } else { Value::Int(-1) }),

@@ -1,4 +1,4 @@
-//! `string.format()`: `%s %d %f %e %b %x %X %o %%`.
+//! The `format` method on strings, with the clauses `%s %d %f %e %b %x %X %o %%`.
 
 use super::check_text;
 use super::convert::double_text;
@@ -8,7 +8,7 @@ use crate::value::{Key, Value};
 
 /// Default number of digits after the decimal point.
 const DEFAULT_PRECISION: usize = 6;
-/// Maximum number of digits; more would only cost memory.
+/// Maximum number of digits after the decimal point; more would only waste memory.
 const MAX_PRECISION: usize = 1000;
 
 pub(super) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -91,7 +91,7 @@ fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Inserts a comma after every three digits before the decimal point.
+/// Inserts commas as thousands separators.
 fn group_thousands(number: &str) -> String {
     let (sign, number) = number.strip_prefix('-').map_or(("", number), |number| ("-", number));
     let (whole, fraction) = number.split_once('.').map_or((number, None), |(whole, part)| (whole, Some(part)));
@@ -142,7 +142,7 @@ fn format_as_string(value: &Value<'_>) -> Result<String> {
     })
 }
 
-/// Collects strings, and fails once their total length exceeds the limit.
+/// Collects strings, and fails once their total length exceeds the maximum size of a string.
 fn collect_within_limit(texts: impl Iterator<Item = Result<String>>) -> Result<Vec<String>> {
     let mut length = 0;
     let counted = texts.map(|text| {
@@ -172,7 +172,7 @@ fn format_entry((key, value): (Key<'_>, Value<'_>)) -> Result<String> {
     Ok(format!("{}:{}", format_nested(&key.into_value())?, format_nested(&value)?))
 }
 
-/// Formats a value inside a list or map: strings are quoted, doubles have six digits.
+/// Formats a value inside a list or map: strings are quoted, and doubles have six decimal places.
 fn format_nested(value: &Value<'_>) -> Result<String> {
     Ok(match value {
         Value::String(text) => format!("{:?}", &**text),

@@ -90,13 +90,13 @@ pub(super) fn to_timestamp<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         .ok_or_else(|| EvalError::new("invalid timestamp"))
 }
 
-/// The first second of the year 1; timestamps range from the year 1 to 9999.
+/// The Unix times of the first second of the year 1 and of the last second of the year 9999.
 const MIN_SECOND: i64 = -62_135_596_800;
 const MAX_SECOND: i64 = 253_402_300_799;
 
 /// Parses a timestamp and returns it with its original offset.
 fn parse_rfc3339(text: &str) -> Option<(Timestamp, Offset)> {
-    // jiff accepts more forms than RFC 3339: the `T` and the offset are required here.
+    // jiff accepts more forms than RFC 3339 does, so check for the `T` between the date and the time.
     text.as_bytes().get(10).filter(|c| matches!(c, b'T' | b't'))?;
     let offset = match text.split_at_checked(text.len().checked_sub(6)?) {
         Some((_, offset)) if offset.starts_with(['+', '-']) => fixed_offset(offset)?,
@@ -105,12 +105,12 @@ fn parse_rfc3339(text: &str) -> Option<(Timestamp, Offset)> {
     Some((text.parse().ok()?, offset))
 }
 
-/// Formats a timestamp like `string()`.
+/// Formats a timestamp like CEL's `string()`.
 pub(super) fn timestamp_text(timestamp: Timestamp, offset: Offset) -> String {
     if offset == Offset::UTC { timestamp.to_string() } else { timestamp.display_with_offset(offset).to_string() }
 }
 
-/// Parses a field of format `date` or `date-time`.
+/// Parses a field whose schema has `format: date` or `format: date-time`.
 pub(crate) fn schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
     let parsed = if text.len() == 10 { parse_rfc3339(&format!("{text}T00:00:00Z")) } else { parse_rfc3339(text) };
     parsed
@@ -123,7 +123,8 @@ pub fn go_duration(text: &str) -> Option<i64> {
     time::go_duration(text).ok()
 }
 
-/// Parses a field of format `duration`: Go's form, or a number and a word, such as `3 days`.
+/// Parses a field whose schema has `format: duration`. The value is either a Go duration or a number with a unit name,
+/// such as `3 days`.
 pub(crate) fn schema_duration<'a>(text: &str) -> Result<Value<'a>> {
     let parse_with_unit_name = || {
         let (number, unit) = text.trim().split_once(' ')?;
@@ -143,7 +144,7 @@ pub(crate) fn schema_duration<'a>(text: &str) -> Result<Value<'a>> {
         .ok_or_else(|| EvalError::new(format!("Invalid duration {text}: unable to parse")))
 }
 
-/// Formats a duration like `string()`: in seconds.
+/// Formats a duration in seconds, like CEL's `string()`.
 pub(super) fn seconds_text(nanoseconds: i64) -> String {
     let duration = SignedDuration::from_nanos(nanoseconds);
     let fraction = duration.subsec_nanos().unsigned_abs();

@@ -33,7 +33,7 @@ pub struct Url {
     scheme: String,
     user: String,
     host: String,
-    /// The path as it appears in an escaped URL.
+    /// The percent-encoded path.
     path: String,
     query: String,
 }
@@ -64,7 +64,7 @@ impl Url {
             if scheme.is_empty() {
                 return error("invalid URI for request");
             }
-            // The part after the scheme is opaque when it has no slash, as in `mailto:a@b`.
+            // If no slash follows the scheme, as in `mailto:a@b`, the URL is opaque: it has no host or path.
             return Ok(Self { scheme, query: query.into(), ..Self::default() });
         }
         let mut url = Self { scheme, query: query.into(), ..Self::default() };

@@ -9,19 +9,20 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A list that is part of the document or computed.
+/// A list that is either read from a JSON document or computed by the expression.
 #[derive(Clone)]
 pub enum List<'a> {
     /// A list in the document, with its declared type if there is a schema.
     Json(&'a dyn JsonList, Option<&'a DeclType>),
-    /// Computed items. They have a declared type if they result from joining lists of type `set` or `map`.
+    /// Computed items. The list only has a declared type if it results from joining lists whose
+    /// `x-kubernetes-list-type` is `set` or `map`.
     Computed(Arc<Vec<Value<'a>>>, Option<&'a DeclType>),
-    /// The concatenation of two lists, and its length. The items are not copied, because the cost of concatenation does
-    /// not depend on the length of the lists.
+    /// The concatenation of two lists, and its length. The items are not copied: CEL charges a fixed cost for
+    /// concatenation, so it must be fast even for long lists.
     Joined(Arc<[Self; 2]>, usize),
 }
 
-/// A map that is part of the document or computed.
+/// A map that is either read from a JSON document or computed by the expression.
 #[derive(Clone)]
 pub enum Map<'a> {
     /// An object or map in the document, with its declared type if there is a schema.
@@ -30,7 +31,7 @@ pub enum Map<'a> {
     Computed(Arc<BTreeMap<Key<'a>, Value<'a>>>),
     /// An object literal: the name of its type, and its fields.
     Object(&'a str, Arc<BTreeMap<Key<'a>, Value<'a>>>),
-    /// Computed entries. Selecting any other key returns an empty map.
+    /// Computed entries, where selecting a missing key returns an empty map instead of an error.
     WithDefault(Arc<BTreeMap<Key<'a>, Value<'a>>>),
 }
 
@@ -155,7 +156,7 @@ impl<'a> List<'a> {
     }
 }
 
-/// Returns bytes that identify an item: its key fields, or the whole item in a set.
+/// Returns bytes that identify a list item: the encoding of its key fields, or of the whole item if the list is a set.
 fn identity_of(item: &Value<'_>, keys: &[String]) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if keys.is_empty() {
@@ -170,7 +171,7 @@ fn identity_of(item: &Value<'_>, keys: &[String]) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A key of a map. An `int` and a `uint` of the same value are the same key.
+/// A map key. An `int` and a `uint` with the same value are the same key.
 #[derive(Clone)]
 pub enum Key<'a> {
     /// `bool`
@@ -261,7 +262,7 @@ impl<'a> Map<'a> {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
-    /// Finds the value of a key. A field of an object that is `null` counts as absent.
+    /// Finds the value for a key. In an object with a schema, a field whose value is `null` counts as absent.
     ///
     /// # Errors
     /// When the value does not have its declared type.
@@ -274,8 +275,8 @@ impl<'a> Map<'a> {
             (Self::Json(..), _) => Err(EvalError::NoSuchOverload),
         }
     }
-    /// Returns the value of a declared field, trying `index` in the object's type first. Returns `None` if the field is
-    /// absent, or if the map is not a document object with a schema.
+    /// Returns the value of the declared field `name`. `index` is the field's expected index in the object's type, and
+    /// is tried first. Returns `None` if the field is absent, or if the map is not a JSON object with a schema.
     ///
     /// # Errors
     /// When the value does not have its declared type.

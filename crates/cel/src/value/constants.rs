@@ -3,7 +3,7 @@
 use super::{List, Text, Value};
 use std::sync::Arc;
 
-/// The constants of a list, sorted for binary search. The lookup has a CEL cost of 0, so it must be fast even for a
+/// The constants in a list, sorted for binary search. The lookup has a CEL cost of 0, so it must be fast even for a
 /// long list.
 #[derive(Clone)]
 pub(crate) struct Constants {
@@ -23,7 +23,7 @@ enum Scalar {
 }
 
 impl Scalar {
-    /// Returns `None` for NaN, which equals nothing, and for other types.
+    /// Returns `None` for NaN, which equals nothing, and for values that are not null, a bool or a number.
     fn new(value: &Value<'_>) -> Option<Self> {
         Some(match value {
             Value::Null => Self::Null,

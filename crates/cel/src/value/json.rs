@@ -1,4 +1,4 @@
-//! Values as JSON.
+//! Converts values to JSON.
 
 use super::{Key, Map, Value};
 use crate::error::{EvalError, Result};
@@ -8,10 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as JsonValue;
 
 impl Value<'_> {
-    /// Returns the value as JSON. Bytes are base64; durations and timestamps are strings.
+    /// Returns the value as JSON. Bytes become base64 strings; durations and timestamps become strings too.
     ///
     /// # Errors
-    /// If JSON cannot represent the value, such as a map whose keys are numbers.
+    /// If JSON cannot represent the value, for example a map whose keys are numbers.
     pub fn to_json(&self) -> Result<JsonValue> {
         Ok(match self {
             Self::Null => JsonValue::Null,

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Default timeout of a request, including reading the response.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of attempts with retries enabled.
+/// Maximum number of attempts per request if retries are enabled.
 const MAX_ATTEMPTS: u32 = 5;
 /// Maximum size of a response in bytes.
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
@@ -27,7 +27,7 @@ pub struct Fetcher {
     retry_delay: Option<Duration>,
 }
 
-/// The error of a failed request, and whether a retry may succeed.
+/// The error from a failed request, and whether a retry may succeed.
 struct Failure {
     message: String,
     retryable: bool,
@@ -55,8 +55,8 @@ impl Fetcher {
         Self { timeout, ..self }
     }
 
-    /// Retries a request up to four times after a connection error, a timeout, or status 429 or 5xx. The delay grows by
-    /// 50 % with each retry.
+    /// Enables retries: a request is retried up to four times after a connection error, a timeout, or status 429 or
+    /// 5xx. The first retry waits for `delay`, which then grows by 50% with each retry.
     pub fn with_retry(self, delay: Duration) -> Self {
         Self { retry_delay: Some(delay), ..self }
     }
@@ -78,7 +78,7 @@ impl Fetcher {
     async fn send_once(&self, method: Method, url: &str, token: Option<&str>, body: Bytes) -> Result<Bytes, Failure> {
         let permanent = |message: String| Failure { message: format!("{url}: {message}"), retryable: false };
         let transient = |message: String| Failure { message: format!("{url}: {message}"), retryable: true };
-        // Some issuers serve tokens as application/jwt, not as JSON.
+        // Accept any media type, because some OIDC issuers serve tokens as application/jwt, not as JSON.
         let mut request = Request::builder().method(method).uri(url).header(header::ACCEPT, "application/json, */*");
         if !body.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/json");

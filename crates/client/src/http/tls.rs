@@ -47,8 +47,9 @@ pub fn tls_config(ca_pem: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<Arc
     Ok(Arc::new(config))
 }
 
-/// Returns a configuration that accepts any certificate, and only verifies that the server holds its key. It is
-/// for clients that connect to an address, not to a name. `protocols` are the offered ALPN protocols.
+/// Returns a configuration that accepts any certificate, and only verifies that the server holds its key. It is meant
+/// for clients that connect to a bare address and have no host name to verify. `protocols` are the ALPN protocols to
+/// offer.
 pub fn insecure_tls_config(protocols: &[&[u8]]) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder();
     let verifier = InsecureVerifier(builder.crypto_provider().signature_verification_algorithms);
@@ -101,7 +102,7 @@ fn private_key(mut pem: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
     rustls_pemfile::private_key(&mut pem).ok().flatten().ok_or(Error::Pem("private key"))
 }
 
-/// Opens a TLS connection to the host of a URI.
+/// Opens a TLS connection to the host in a URI.
 #[derive(Clone)]
 pub struct Connector {
     tls: TlsConnector,

@@ -23,7 +23,7 @@ pub enum TrustSource<'a> {
     Pem(&'a [u8]),
 }
 
-/// Creates a TLS client configuration without a client certificate. `protocols` are the offered ALPN protocols.
+/// Creates a TLS client configuration without a client certificate. `protocols` are the ALPN protocols to offer.
 ///
 /// # Errors
 /// If there is no trusted certificate, or rustls rejects it.
