@@ -17,11 +17,11 @@ pub(crate) enum ExprKind {
     Literal(Literal),
     /// A variable, or the first part of a qualified name.
     Ident(Arc<str>),
-    /// `operand.field`, or `has(operand.field)` if `test` is true.
+    /// `operand.field`, or `has(operand.field)` if `is_presence_test` is true.
     Select {
         operand: Box<Expr>,
         field: Arc<str>,
-        test: bool,
+        is_presence_test: bool,
     },
     Call {
         function: Arc<str>,

@@ -80,7 +80,7 @@ pub(crate) fn check(parsed: &Parsed, environment: &Environment) -> Result<Checke
 }
 
 impl Checker<'_> {
-    fn issue(&mut self, id: ExprId, message: String) {
+    fn report(&mut self, id: ExprId, message: String) {
         let offset = self.offsets.get(id as usize).copied().unwrap_or_default();
         self.issues.push(Issue { offset, message });
     }
@@ -98,20 +98,22 @@ impl Checker<'_> {
     fn check(&mut self, expr: &Expr) -> Type {
         let ty = match &expr.kind {
             ExprKind::Literal(literal) => literal_type(literal),
-            ExprKind::Ident(name) => self.ident(expr.id, name),
-            ExprKind::Select { operand, field, test } => self.select(expr, operand, field, *test),
-            ExprKind::Call { function, target, arguments } => {
-                self.call(expr.id, function, target.as_deref(), arguments)
+            ExprKind::Ident(name) => self.check_ident(expr.id, name),
+            ExprKind::Select { operand, field, is_presence_test } => {
+                self.check_select(expr, operand, field, *is_presence_test)
             }
-            ExprKind::List(items) => self.list(items),
-            ExprKind::Map(entries) => self.map(entries),
-            ExprKind::Object { name, fields } => self.object(expr.id, name, fields),
-            ExprKind::Comprehension(inner) => self.comprehension(expr.id, inner),
+            ExprKind::Call { function, target, arguments } => {
+                self.check_call(expr.id, function, target.as_deref(), arguments)
+            }
+            ExprKind::List(items) => self.check_list(items),
+            ExprKind::Map(entries) => self.check_map(entries),
+            ExprKind::Object { name, fields } => self.check_object(expr.id, name, fields),
+            ExprKind::Comprehension(inner) => self.check_comprehension(expr.id, inner),
             ExprKind::Bind { variable, value, body } => {
                 let value = self.check(value);
                 self.with_locals([(Arc::clone(variable), value)], |checker| checker.check(body))
             }
-            ExprKind::OptionalMap(inner) => self.optional_map(expr.id, inner),
+            ExprKind::OptionalMap(inner) => self.check_optional_map(expr.id, inner),
         };
         self.types[expr.id as usize] = ty.clone();
         ty
@@ -129,18 +131,18 @@ impl Checker<'_> {
         ty
     }
 
-    fn ident(&mut self, id: ExprId, name: &str) -> Type {
+    fn check_ident(&mut self, id: ExprId, name: &str) -> Type {
         if let Some(index) = self.locals.iter().rposition(|(local, _)| **local == *name) {
             self.resolved.insert(id, Resolved::Local(index));
             return self.locals[index].1.clone();
         }
-        self.global(id, name.trim_start_matches('.')).unwrap_or_else(|| {
-            self.issue(id, format!("undeclared reference to '{name}' (in container '')"));
+        self.resolve_global(id, name.trim_start_matches('.')).unwrap_or_else(|| {
+            self.report(id, format!("undeclared reference to '{name}' (in container '')"));
             Type::Error
         })
     }
 
-    fn global(&mut self, id: ExprId, name: &str) -> Option<Type> {
+    fn resolve_global(&mut self, id: ExprId, name: &str) -> Option<Type> {
         if let Some((index, variable)) = self.environment.find(name) {
             self.resolved.insert(id, Resolved::Variable(index));
             return Some(variable.decl_type.ty.clone());
@@ -150,14 +152,14 @@ impl Checker<'_> {
         Some(Type::Type(Arc::new(ty)))
     }
 
-    fn select(&mut self, expr: &Expr, operand: &Expr, field: &Arc<str>, test: bool) -> Type {
-        if let Some(name) = (!test).then(|| self.qualified_name(expr)).flatten()
-            && let Some(ty) = self.global(expr.id, &name)
+    fn check_select(&mut self, expr: &Expr, operand: &Expr, field: &Arc<str>, is_presence_test: bool) -> Type {
+        if let Some(name) = (!is_presence_test).then(|| self.qualified_name(expr)).flatten()
+            && let Some(ty) = self.resolve_global(expr.id, &name)
         {
             return ty;
         }
-        let ty = self.field(expr.id, operand, field, false);
-        if test { Type::Bool } else { ty }
+        let ty = self.check_field_access(expr.id, operand, field, false);
+        if is_presence_test { Type::Bool } else { ty }
     }
 
     /// Returns `a.b.c` if the expression is a chain of names and `a` is not a loop variable.
@@ -167,14 +169,14 @@ impl Checker<'_> {
                 let local = self.locals.iter().any(|(local, _)| local == name);
                 (!local).then(|| name.trim_start_matches('.').to_owned())
             }
-            ExprKind::Select { operand, field, test: false } => {
+            ExprKind::Select { operand, field, is_presence_test: false } => {
                 Some(format!("{}.{field}", self.qualified_name(operand)?))
             }
             _ => None,
         }
     }
 
-    fn field(&mut self, id: ExprId, operand: &Expr, field: &str, optional: bool) -> Type {
+    fn check_field_access(&mut self, id: ExprId, operand: &Expr, field: &str, optional: bool) -> Type {
         self.check(operand);
         let operand_type = self.ty(operand.id);
         let (target, was_optional) = match &operand_type {
@@ -186,7 +188,7 @@ impl Checker<'_> {
             Type::Object(object) => match object.field(field) {
                 Some(field) => field.decl_type.ty.clone(),
                 None => {
-                    self.issue(id, format!("undefined field '{field}'"));
+                    self.report(id, format!("undefined field '{field}'"));
                     Type::Error
                 }
             },
@@ -196,7 +198,7 @@ impl Checker<'_> {
             }
             other => {
                 if !other.is_unchecked() {
-                    self.issue(id, format!("type '{other}' does not support field selection"));
+                    self.report(id, format!("type '{other}' does not support field selection"));
                 }
                 Type::Dyn
             }
@@ -204,10 +206,10 @@ impl Checker<'_> {
         if was_optional || optional { Type::optional(ty) } else { ty }
     }
 
-    fn call(&mut self, id: ExprId, function: &str, target: Option<&Expr>, arguments: &[Expr]) -> Type {
+    fn check_call(&mut self, id: ExprId, function: &str, target: Option<&Expr>, arguments: &[Expr]) -> Type {
         if let ("_?._", [operand, Expr { kind: ExprKind::Literal(Literal::String(field)), .. }]) = (function, arguments)
         {
-            return self.field(id, operand, field, true);
+            return self.check_field_access(id, operand, field, true);
         }
         self.format_call_depth += u32::from(function == "format");
         for argument in arguments {
@@ -218,15 +220,15 @@ impl Checker<'_> {
             arguments.iter().for_each(|argument| self.expect_bool(argument));
             return Type::Bool;
         }
-        let Some(target) = target else { return self.resolve(id, function, None, arguments, false) };
+        let Some(target) = target else { return self.resolve_overloads(id, function, None, arguments, false) };
         if let Some(prefix) = self.qualified_prefix(target) {
             let name = format!("{prefix}.{function}");
             if !self.environment.overloads(&name).is_empty() {
-                return self.resolve(id, &name, None, arguments, true);
+                return self.resolve_overloads(id, &name, None, arguments, true);
             }
         }
         self.check(target);
-        self.resolve(id, function, Some(target), arguments, false)
+        self.resolve_overloads(id, function, Some(target), arguments, false)
     }
 
     /// Like [`Checker::qualified_name`], but also accepts a chain that starts with a loop variable, because a
@@ -234,7 +236,7 @@ impl Checker<'_> {
     fn qualified_prefix(&self, expr: &Expr) -> Option<String> {
         match &expr.kind {
             ExprKind::Ident(name) => Some(name.to_string()),
-            ExprKind::Select { operand, field, test: false } => {
+            ExprKind::Select { operand, field, is_presence_test: false } => {
                 Some(format!("{}.{field}", self.qualified_prefix(operand)?))
             }
             _ => None,
@@ -244,11 +246,11 @@ impl Checker<'_> {
     fn expect_bool(&mut self, expr: &Expr) {
         let ty = self.ty(expr.id);
         if !self.bindings.unify(&ty, &Type::Bool) {
-            self.issue(expr.id, format!("expected type 'bool' but found '{ty}'"));
+            self.report(expr.id, format!("expected type 'bool' but found '{ty}'"));
         }
     }
 
-    fn resolve(
+    fn resolve_overloads(
         &mut self,
         id: ExprId,
         function: &str,
@@ -258,7 +260,7 @@ impl Checker<'_> {
     ) -> Type {
         let candidates = self.environment.overloads(function.trim_start_matches('.'));
         if candidates.is_empty() {
-            self.issue(id, format!("undeclared reference to '{function}' (in container '')"));
+            self.report(id, format!("undeclared reference to '{function}' (in container '')"));
             return Type::Error;
         }
         let argument_types: Vec<Type> =
@@ -298,7 +300,7 @@ impl Checker<'_> {
             [target, arguments @ ..] if is_method => format!("{target}.({})", arguments.join(", ")),
             arguments => format!("({})", arguments.join(", ")),
         };
-        self.issue(id, format!("found no matching overload for '{function}' applied to '{signature}'"));
+        self.report(id, format!("found no matching overload for '{function}' applied to '{signature}'"));
     }
 
     /// Checks an item in a list, map or object literal and returns its type. For an optional item, that is the type
@@ -308,14 +310,15 @@ impl Checker<'_> {
         match self.bindings.resolve(&ty, false) {
             Type::Optional(inner) if optional => (*inner).clone(),
             ty if optional && !ty.is_unchecked() => {
-                self.issue(value.id, format!("expected type 'optional_type({ty})' but found '{ty}'"));
+                self.report(value.id, format!("expected type 'optional_type({ty})' but found '{ty}'"));
                 Type::Error
             }
             ty => ty,
         }
     }
 
-    fn join(&mut self, joined: Option<Type>, ty: Type) -> Type {
+    /// Returns a type that covers both `ty` and the earlier items (`joined`), or `dyn` if they are incompatible.
+    fn common_type(&mut self, joined: Option<Type>, ty: Type) -> Type {
         match joined {
             None => ty,
             Some(joined) if self.bindings.unify(&joined, &ty) => more_general(&joined, &ty).clone(),
@@ -330,23 +333,23 @@ impl Checker<'_> {
         }
     }
 
-    fn list(&mut self, items: &[Element]) -> Type {
+    fn check_list(&mut self, items: &[Element]) -> Type {
         let mut joined = None;
         for item in items {
             let ty = self.item_type(&item.value, item.optional);
-            joined = Some(self.join(joined, ty));
+            joined = Some(self.common_type(joined, ty));
         }
         self.require_same_type(items.iter().filter(|item| !item.optional).map(|item| item.value.id));
         Type::list(joined.unwrap_or_else(|| self.fresh_type_variable()))
     }
 
-    fn map(&mut self, entries: &[Entry]) -> Type {
+    fn check_map(&mut self, entries: &[Entry]) -> Type {
         let (mut keys, mut values) = (None, None);
         for entry in entries {
             let key = self.check(&entry.key);
-            keys = Some(self.join(keys, key));
+            keys = Some(self.common_type(keys, key));
             let value = self.item_type(&entry.value, entry.optional);
-            values = Some(self.join(values, value));
+            values = Some(self.common_type(values, value));
         }
         self.require_same_type(entries.iter().map(|entry| entry.key.id));
         self.require_same_type(entries.iter().filter(|entry| !entry.optional).map(|entry| entry.value.id));
@@ -366,26 +369,26 @@ impl Checker<'_> {
             let types = ids.iter().map(|id| (*id, self.types[*id as usize].clone())).collect::<Vec<_>>();
             let Some(((_, first), rest)) = types.split_first() else { continue };
             if let Some((id, other)) = rest.iter().find(|(_, other)| other != first) {
-                self.issue(*id, format!("expected type '{first}' but found '{other}'"));
+                self.report(*id, format!("expected type '{first}' but found '{other}'"));
             }
         }
     }
 
-    fn object(&mut self, id: ExprId, name: &str, fields: &[ObjectField]) -> Type {
+    fn check_object(&mut self, id: ExprId, name: &str, fields: &[ObjectField]) -> Type {
         let object = self.environment.object_type(name);
         if object.is_none() {
-            self.issue(id, format!("undeclared reference to '{name}' (in container '')"));
+            self.report(id, format!("undeclared reference to '{name}' (in container '')"));
         }
         for field in fields {
             let provided = self.item_type(&field.value, field.optional);
             let Some(object) = &object else { continue };
             match object.field(&field.name) {
-                None => self.issue(field.id, format!("undefined field '{}'", field.name)),
+                None => self.report(field.id, format!("undefined field '{}'", field.name)),
                 Some(declared) if !self.bindings.unify(&provided, &declared.decl_type.ty) => {
                     let (name, expected) = (&field.name, &declared.decl_type.ty);
                     let message =
                         format!("expected type of field '{name}' is '{expected}' but provided type is '{provided}'");
-                    self.issue(field.id, message);
+                    self.report(field.id, message);
                 }
                 Some(_) => {}
             }
@@ -406,13 +409,13 @@ impl Checker<'_> {
             }
             other => {
                 let message = "cannot be range of a comprehension (must be list, map, or dynamic)";
-                self.issue(comprehension.range.id, format!("expression of type '{other}' {message}"));
+                self.report(comprehension.range.id, format!("expression of type '{other}' {message}"));
                 (Type::Error, Type::Error)
             }
         }
     }
 
-    fn comprehension(&mut self, id: ExprId, comprehension: &Comprehension) -> Type {
+    fn check_comprehension(&mut self, id: ExprId, comprehension: &Comprehension) -> Type {
         let (first, second) = self.loop_variable_types(comprehension);
         let item = first.clone();
         let second_name = comprehension.second.clone().unwrap_or_else(|| "#unused".into());
@@ -455,7 +458,7 @@ impl Checker<'_> {
         }
     }
 
-    fn optional_map(&mut self, id: ExprId, optional_map: &OptionalMap) -> Type {
+    fn check_optional_map(&mut self, id: ExprId, optional_map: &OptionalMap) -> Type {
         let target = self.check(&optional_map.target);
         let value = match self.bindings.resolve(&target, false) {
             Type::Optional(value) => (*value).clone(),

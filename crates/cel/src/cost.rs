@@ -29,11 +29,12 @@ pub(crate) enum Cost {
     Quote,
     FormatText,
     /// A regular expression search.
-    Search,
+    RegexSearch,
     /// One pass over a list and the strings in it, or over a string.
     Traverse,
     /// `==` and `!=` for all types, and `<`, `<=`, `>` and `>=` for strings and bytes.
     Compare,
+    /// `in` on a list.
     Membership,
     AddText,
     AddList,
@@ -48,7 +49,9 @@ pub(crate) enum Cost {
     Sets(f64),
     ContainsIp,
     ContainsCidr,
+    /// `validate` on a named format, such as `format.uuid()`.
     Validate,
+    /// Parses a label or field selector.
     Selector,
     /// `&&`, `||`: costs at most as much as both operands.
     Logic,
@@ -89,7 +92,7 @@ pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>)
         Cost::ScanTwice | Cost::Replace | Cost::Split => scaled(size(0), 2.0 * TRAVERSAL_FACTOR),
         Cost::Join => scaled(result.cost_size(), 2.0 * TRAVERSAL_FACTOR),
         Cost::Contains => scan(0).saturating_mul(scan(1)),
-        Cost::Search => scaled(size(0) + 1, TRAVERSAL_FACTOR).saturating_mul(scaled(size(1), PATTERN_FACTOR)),
+        Cost::RegexSearch => scaled(size(0) + 1, TRAVERSAL_FACTOR).saturating_mul(scaled(size(1), PATTERN_FACTOR)),
         Cost::Traverse => arguments.first().map_or(0, traversal_cost),
         Cost::Compare => match arguments.first() {
             Some(Value::Ip(_) | Value::Cidr(_)) => 1,
@@ -201,7 +204,7 @@ pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Esti
         Cost::BytesToText => (scan(0), Some(Bounds { min: size(0).min / 4, ..size(0) })),
         Cost::Quote => (scan(0), Some(quote_length(size(0)))),
         Cost::FormatText => (scan(0), None),
-        Cost::Search => {
+        Cost::RegexSearch => {
             let text = (size(0) + Bounds::exactly(1)).scaled(TRAVERSAL_FACTOR);
             (text * size(1).scaled(PATTERN_FACTOR), Some(Bounds { min: 0, max: size(0).max }))
         }

@@ -92,8 +92,8 @@ impl Device {
     /// # Errors
     /// If an attribute has no value, or a capacity is not a quantity.
     pub fn read(driver: &str, device: Json<'_>) -> Result<Self, String> {
-        let attributes = Arc::new(group_by_domain(driver, device.get("attributes"), attribute)?);
-        let capacity = Arc::new(group_by_domain(driver, device.get("capacity"), capacity)?);
+        let attributes = Arc::new(group_by_domain(driver, device.get("attributes"), read_attribute)?);
+        let capacity = Arc::new(group_by_domain(driver, device.get("capacity"), read_capacity)?);
         let is_shared = matches!(device.get("allowMultipleAllocations"), Some(Json::Bool(true)));
         let fields = [
             ("driver", Value::text(driver)),
@@ -143,7 +143,7 @@ fn group_by_domain(
     Ok(groups.map(|(domain, group)| (key(domain), Value::Map(Map::Computed(Arc::new(group))))).collect())
 }
 
-fn attribute(value: Json<'_>) -> Result<Value<'static>, String> {
+fn read_attribute(value: Json<'_>) -> Result<Value<'static>, String> {
     let version = |text: &str| {
         let parsed = Version::parse(text, false).map_err(|error| format!("parse semantic version: {error}"));
         parsed.map(|version| Value::Semver(Arc::new(version)))
@@ -157,7 +157,7 @@ fn attribute(value: Json<'_>) -> Result<Value<'static>, String> {
     }
 }
 
-fn capacity(value: Json<'_>) -> Result<Value<'static>, String> {
+fn read_capacity(value: Json<'_>) -> Result<Value<'static>, String> {
     let quantity = match value.get("value") {
         Some(Json::String(text)) => text.parse().map_err(|_| format!("{text:?} is not a quantity"))?,
         Some(Json::Int(int)) => Quantity::from_int(int),

@@ -108,7 +108,7 @@ impl Environment {
         names
     }
     /// Returns the maximum height of the variables that an expression uses.
-    pub(crate) fn height(&self, checked: &Checked) -> u32 {
+    pub(crate) fn max_variable_height(&self, checked: &Checked) -> u32 {
         self.used_variables(checked).map(|variable| variable.height).max().unwrap_or_default()
     }
     pub(crate) fn object_type(&self, name: &str) -> Option<Arc<ObjectType>> {

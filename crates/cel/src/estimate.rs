@@ -103,24 +103,26 @@ impl<'s> Estimator<'s> {
                 Some(Bounds::exactly(literal_size(literal))),
                 SchemaPosition::Computed,
             ),
-            ExprKind::Ident(name) => self.ident(expr, name),
+            ExprKind::Ident(name) => self.estimate_ident(expr, name),
             ExprKind::Select { .. } if self.checked.resolved.contains_key(&expr.id) => {
                 self.build_estimate(expr, Bounds::exactly(1), None, SchemaPosition::At(self.root))
             }
-            ExprKind::Select { operand, test: true, .. } => {
+            ExprKind::Select { operand, is_presence_test: true, .. } => {
                 let cost = self.estimate_node(operand).cost;
                 self.build_estimate(expr, cost, None, SchemaPosition::Computed)
             }
-            ExprKind::Select { operand, field, .. } => self.select(expr, operand, field),
-            ExprKind::Call { function, target, arguments } => self.call(expr, function, target.as_deref(), arguments),
-            ExprKind::List(items) => self.list(expr, items),
-            ExprKind::Map(entries) => self.map(expr, entries),
+            ExprKind::Select { operand, field, .. } => self.estimate_select(expr, operand, field),
+            ExprKind::Call { function, target, arguments } => {
+                self.estimate_call(expr, function, target.as_deref(), arguments)
+            }
+            ExprKind::List(items) => self.estimate_list(expr, items),
+            ExprKind::Map(entries) => self.estimate_map(expr, entries),
             ExprKind::Object { fields, .. } => {
                 let parts = fields.iter().map(|field| self.estimate_node(&field.value).cost);
                 let cost = parts.fold(Bounds::exactly(cost::OBJECT), |sum, part| sum + part);
                 self.build_estimate(expr, cost, None, SchemaPosition::Computed)
             }
-            ExprKind::Comprehension(inner) => self.comprehension(expr, inner),
+            ExprKind::Comprehension(inner) => self.estimate_comprehension(expr, inner),
             ExprKind::Bind { variable, value, body } => {
                 let value = self.estimate_node(value);
                 // Kubernetes implements the binding as a loop over an empty list, and charges for creating that list.
@@ -128,7 +130,7 @@ impl<'s> Estimator<'s> {
                 let body = self.with_local(variable, value, |estimator| estimator.estimate_node(body));
                 NodeEstimate { cost: binding_cost + body.cost, position: SchemaPosition::Computed, ..body }
             }
-            ExprKind::OptionalMap(inner) => self.optional_map(expr, inner),
+            ExprKind::OptionalMap(inner) => self.estimate_optional_map(expr, inner),
         }
     }
 
@@ -139,7 +141,7 @@ impl<'s> Estimator<'s> {
         result
     }
 
-    fn ident(&self, expr: &Expr, name: &str) -> NodeEstimate<'s> {
+    fn estimate_ident(&self, expr: &Expr, name: &str) -> NodeEstimate<'s> {
         let local = self.locals.iter().rfind(|(local, _)| **local == *name);
         let position = local.map_or(SchemaPosition::At(self.root), |(_, value)| value.position);
         let mut result = self.build_estimate(expr, Bounds::exactly(1), None, position);
@@ -150,7 +152,7 @@ impl<'s> Estimator<'s> {
         result
     }
 
-    fn select(&mut self, expr: &Expr, operand: &Expr, field: &str) -> NodeEstimate<'s> {
+    fn estimate_select(&mut self, expr: &Expr, operand: &Expr, field: &str) -> NodeEstimate<'s> {
         let operand_estimate = self.estimate_node(operand);
         let position = match operand_estimate.position {
             SchemaPosition::Computed => SchemaPosition::At(self.root),
@@ -163,7 +165,13 @@ impl<'s> Estimator<'s> {
         self.build_estimate(expr, operand_estimate.cost + Bounds::exactly(u64::from(is_charged)), None, position)
     }
 
-    fn call(&mut self, expr: &Expr, function: &str, target: Option<&Expr>, arguments: &[Expr]) -> NodeEstimate<'s> {
+    fn estimate_call(
+        &mut self,
+        expr: &Expr,
+        function: &str,
+        target: Option<&Expr>,
+        arguments: &[Expr],
+    ) -> NodeEstimate<'s> {
         let (candidates, namespaced) = match self.checked.resolved.get(&expr.id) {
             Some(Resolved::Call { overloads, namespaced }) => (&overloads[..], *namespaced),
             _ => (&[][..], false),
@@ -183,8 +191,8 @@ impl<'s> Estimator<'s> {
                 let cost = Bounds { min: estimates.first().map_or(0, |first| first.cost.min), max: sum.max };
                 return self.build_estimate(expr, cost, None, SchemaPosition::Computed);
             }
-            "_?_:_" => return self.conditional(expr, &estimates),
-            "_[_]" => return self.index(expr, &estimates, sum),
+            "_?_:_" => return self.estimate_conditional(expr, &estimates),
+            "_[_]" => return self.estimate_index(expr, &estimates, sum),
             "_?._" => return self.build_estimate(expr, sum + Bounds::exactly(1), None, SchemaPosition::Computed),
             _ => {}
         }
@@ -222,7 +230,7 @@ impl<'s> Estimator<'s> {
         Argument { ty: self.ty(expr), size: node_estimate.size, decl_type, literal }
     }
 
-    fn conditional(&self, expr: &Expr, estimates: &[NodeEstimate<'s>]) -> NodeEstimate<'s> {
+    fn estimate_conditional(&self, expr: &Expr, estimates: &[NodeEstimate<'s>]) -> NodeEstimate<'s> {
         let [condition, if_true, if_false] = estimates else {
             return self.build_estimate(expr, Bounds::ANY, None, SchemaPosition::Computed);
         };
@@ -232,7 +240,7 @@ impl<'s> Estimator<'s> {
         NodeEstimate { cost, size: Some(size), entries, position: SchemaPosition::Computed }
     }
 
-    fn index(&self, expr: &Expr, estimates: &[NodeEstimate<'s>], sum: Bounds) -> NodeEstimate<'s> {
+    fn estimate_index(&self, expr: &Expr, estimates: &[NodeEstimate<'s>], sum: Bounds) -> NodeEstimate<'s> {
         let Some(operand) = estimates.first() else {
             return self.build_estimate(expr, sum, None, SchemaPosition::Computed);
         };
@@ -240,7 +248,7 @@ impl<'s> Estimator<'s> {
         self.build_estimate(expr, sum + Bounds::exactly(1), size, self.element_position(operand.position, false))
     }
 
-    fn list(&mut self, expr: &Expr, items: &[Element]) -> NodeEstimate<'s> {
+    fn estimate_list(&mut self, expr: &Expr, items: &[Element]) -> NodeEstimate<'s> {
         let mut cost = Bounds::exactly(cost::LIST);
         let mut value: Option<Bounds> = None;
         for item in items {
@@ -255,7 +263,7 @@ impl<'s> Estimator<'s> {
         NodeEstimate { entries: Some(entries), ..node_estimate }
     }
 
-    fn map(&mut self, expr: &Expr, entries: &[Entry]) -> NodeEstimate<'s> {
+    fn estimate_map(&mut self, expr: &Expr, entries: &[Entry]) -> NodeEstimate<'s> {
         let mut cost = Bounds::exactly(cost::MAP);
         let mut sizes: Option<(Bounds, Bounds)> = None;
         for entry in entries {
@@ -289,7 +297,7 @@ impl<'s> Estimator<'s> {
         [variable(comprehension.second.is_some() || !is_list), variable(false)]
     }
 
-    fn comprehension(&mut self, expr: &Expr, comprehension: &Comprehension) -> NodeEstimate<'s> {
+    fn estimate_comprehension(&mut self, expr: &Expr, comprehension: &Comprehension) -> NodeEstimate<'s> {
         let range = self.estimate_node(&comprehension.range);
         let [first, second] = self.loop_variable_estimates(comprehension, &range);
         let unused: Arc<str> = "#unused".into();
@@ -316,7 +324,7 @@ impl<'s> Estimator<'s> {
         NodeEstimate { entries: (comprehension.kind == ComprehensionKind::List).then_some(entries), ..node_estimate }
     }
 
-    fn optional_map(&mut self, expr: &Expr, optional_map: &OptionalMap) -> NodeEstimate<'s> {
+    fn estimate_optional_map(&mut self, expr: &Expr, optional_map: &OptionalMap) -> NodeEstimate<'s> {
         let target = self.estimate_node(&optional_map.target);
         let value = NodeEstimate { size: None, entries: None, position: SchemaPosition::Computed, ..target };
         let body =

@@ -67,7 +67,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
                 self.charge(chain_root_cost(operand))?;
                 self.run_without_root_cost(node)
             }
-            Node::Has { operand, name } => self.has(operand, name),
+            Node::Has { operand, name } => self.run_has(operand, name),
             Node::And(terms) => self.run_and_or(terms, false),
             Node::Or(terms) => self.run_and_or(terms, true),
             Node::Conditional(parts) => {
@@ -84,17 +84,17 @@ impl<'a, 'v> Evaluation<'a, 'v> {
                 present @ Value::Optional(_) => Ok(present),
                 _ => Err(EvalError::NoSuchOverload),
             },
-            Node::Call { overloads, arguments } => self.call(overloads, arguments),
+            Node::Call { overloads, arguments } => self.run_call(overloads, arguments),
             Node::InConstantList { item, constants } => Ok(Value::Bool(constants.contains(&self.run(item)?))),
-            Node::List(items) => self.list(items),
-            Node::Map(entries) => self.map(entries),
-            Node::Object(name, fields) => self.object(name, fields),
-            Node::Comprehension(comprehension) => self.comprehension(comprehension),
+            Node::List(items) => self.run_list(items),
+            Node::Map(entries) => self.run_map(entries),
+            Node::Object(name, fields) => self.run_object(name, fields),
+            Node::Comprehension(comprehension) => self.run_comprehension(comprehension),
             Node::Bind { value, body } => {
                 let value = self.run(value)?;
                 self.with_local(value, |evaluation| evaluation.run(body))
             }
-            Node::OptionalMap { target, body, flat } => self.optional_map(target, body, *flat),
+            Node::OptionalMap { target, body, flat } => self.run_optional_map(target, body, *flat),
         }
     }
 
@@ -186,7 +186,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         Ok(if optional || was_optional { Value::some(item) } else { item })
     }
 
-    fn has(&mut self, operand: &'a Node, name: &'a str) -> Result<Value<'a>> {
+    fn run_has(&mut self, operand: &'a Node, name: &'a str) -> Result<Value<'a>> {
         let key = Key::String(Text::Borrowed(name));
         let find = |map: &Map<'a>| {
             let found = map.find(&key)?.or_else(|| map.default_value());
@@ -218,17 +218,17 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         error.map_or(Ok(Value::Bool(!deciding_value)), Err)
     }
 
-    fn call(&mut self, overloads: &[&'static Overload], arguments: &'a [Node]) -> Result<Value<'a>> {
+    fn run_call(&mut self, overloads: &[&'static Overload], arguments: &'a [Node]) -> Result<Value<'a>> {
         // Most calls have one or two arguments, which are stored on the stack to avoid an allocation.
         match arguments {
-            [_] => self.call_with(overloads, arguments, &mut [Value::Null]),
-            [_, _] => self.call_with(overloads, arguments, &mut [Value::Null, Value::Null]),
-            _ => self.call_with(overloads, arguments, &mut vec![Value::Null; arguments.len()]),
+            [_] => self.run_call_with(overloads, arguments, &mut [Value::Null]),
+            [_, _] => self.run_call_with(overloads, arguments, &mut [Value::Null, Value::Null]),
+            _ => self.run_call_with(overloads, arguments, &mut vec![Value::Null; arguments.len()]),
         }
     }
 
     /// Evaluates the arguments into `values`, which has a slot for each, and calls the function.
-    fn call_with(
+    fn run_call_with(
         &mut self,
         overloads: &[&'static Overload],
         arguments: &'a [Node],
@@ -267,7 +267,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         result
     }
 
-    fn list(&mut self, items: &'a [(Node, bool)]) -> Result<Value<'a>> {
+    fn run_list(&mut self, items: &'a [(Node, bool)]) -> Result<Value<'a>> {
         let mut values = Vec::with_capacity(items.len());
         for (node, optional) in items {
             let value = self.run(node)?;
@@ -277,7 +277,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         Ok(Value::list(values))
     }
 
-    fn map(&mut self, entries: &'a [(Node, Node, bool)]) -> Result<Value<'a>> {
+    fn run_map(&mut self, entries: &'a [(Node, Node, bool)]) -> Result<Value<'a>> {
         let mut evaluated_entries = Vec::with_capacity(entries.len());
         for (key, value, optional) in entries {
             let key = Key::new(self.run(key)?)?;
@@ -289,7 +289,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         Value::map(evaluated_entries)
     }
 
-    fn object(&mut self, type_name: &'a str, fields: &'a [(Arc<str>, Node, bool)]) -> Result<Value<'a>> {
+    fn run_object(&mut self, type_name: &'a str, fields: &'a [(Arc<str>, Node, bool)]) -> Result<Value<'a>> {
         let mut evaluated_fields = BTreeMap::new();
         for (name, node, optional) in fields {
             let value = self.run(node)?;
@@ -300,7 +300,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         Ok(Value::Map(Map::Object(type_name, Arc::new(evaluated_fields))))
     }
 
-    fn optional_map(&mut self, target: &'a Node, body: &'a Node, flat: bool) -> Result<Value<'a>> {
+    fn run_optional_map(&mut self, target: &'a Node, body: &'a Node, flat: bool) -> Result<Value<'a>> {
         let cost_before = self.cost;
         let value = match self.run(target)? {
             Value::Optional(value) => value,
@@ -321,7 +321,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         Ok(Value::some(mapped))
     }
 
-    fn comprehension(&mut self, comprehension: &'a ComprehensionNode) -> Result<Value<'a>> {
+    fn run_comprehension(&mut self, comprehension: &'a ComprehensionNode) -> Result<Value<'a>> {
         let range = match self.run(&comprehension.range)? {
             Value::List(list) => IterRange::List(list),
             Value::Map(map) => IterRange::Map(map.entries()?),

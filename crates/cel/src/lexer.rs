@@ -43,7 +43,7 @@ pub(crate) fn tokenize(source: &str) -> Result<Vec<PositionedToken>, Issue> {
     loop {
         lexer.skip_space();
         let offset = lexer.offset;
-        let token = lexer.token()?;
+        let token = lexer.read_token()?;
         let ended = token == Token::End;
         tokens.push(PositionedToken { token, offset });
         if ended {
@@ -79,19 +79,19 @@ impl Lexer<'_> {
         }
     }
 
-    fn token(&mut self) -> Result<Token, Issue> {
+    fn read_token(&mut self) -> Result<Token, Issue> {
         let Some(first) = self.rest.chars().next() else { return Ok(Token::End) };
         if let Some(prefix) = string_prefix(self.rest) {
-            return self.string(prefix);
+            return self.read_string(prefix);
         }
         if first.is_ascii_digit() || (first == '.' && self.rest[1..].starts_with(|c: char| c.is_ascii_digit())) {
-            return Ok(self.number());
+            return Ok(self.read_number());
         }
         if first.is_ascii_alphabetic() || first == '_' {
             return Ok(Token::Ident(self.take_while(|c| c.is_ascii_alphanumeric() || c == '_').into()));
         }
         if first == '`' {
-            return self.quoted_name();
+            return self.read_quoted_name();
         }
         let Some(symbol) = SYMBOLS.iter().find(|symbol| self.rest.starts_with(**symbol)) else {
             return Err(self.issue(format!("Syntax error: token recognition error at: '{}'", first.escape_debug())));
@@ -100,7 +100,7 @@ impl Lexer<'_> {
         Ok(Token::Symbol(symbol))
     }
 
-    fn quoted_name(&mut self) -> Result<Token, Issue> {
+    fn read_quoted_name(&mut self) -> Result<Token, Issue> {
         let length = self.rest[1..].find('`').map(|end| end + 2);
         let allowed = |c: char| c.is_ascii_alphanumeric() || "_.-/ ".contains(c);
         match length.map(|length| &self.rest[1..length - 1]) {
@@ -113,11 +113,11 @@ impl Lexer<'_> {
         }
     }
 
-    fn number(&mut self) -> Token {
+    fn read_number(&mut self) -> Token {
         if self.rest.starts_with("0x") && self.rest[2..].starts_with(|c: char| c.is_ascii_hexdigit()) {
             self.take(2);
             let digits = format!("0x{}", self.take_while(|c| c.is_ascii_hexdigit()));
-            return self.integer(digits);
+            return self.finish_integer(digits);
         }
         let mut text = self.take_while(|c| c.is_ascii_digit()).to_owned();
         let digit_at = |rest: &str, position: usize| rest.as_bytes().get(position).is_some_and(u8::is_ascii_digit);
@@ -135,10 +135,10 @@ impl Lexer<'_> {
                 is_double = true;
             }
         }
-        if is_double { Token::Double(text) } else { self.integer(text) }
+        if is_double { Token::Double(text) } else { self.finish_integer(text) }
     }
 
-    fn integer(&mut self, digits: String) -> Token {
+    fn finish_integer(&mut self, digits: String) -> Token {
         if self.rest.starts_with(['u', 'U']) {
             self.take(1);
             return Token::Uint(digits);
@@ -146,7 +146,7 @@ impl Lexer<'_> {
         Token::Int(digits)
     }
 
-    fn string(&mut self, prefix: Prefix) -> Result<Token, Issue> {
+    fn read_string(&mut self, prefix: Prefix) -> Result<Token, Issue> {
         let start = prefix.length;
         let body = &self.rest[start + prefix.quote.len()..];
         let Some(end) = find_closing_quote(body, prefix) else {
@@ -224,10 +224,10 @@ fn unescape(text: &str, bytes: bool) -> Result<Vec<u8>, &'static str> {
             't' => 9,
             'v' => 11,
             '\\' | '\'' | '"' | '`' | '?' => directive as u32,
-            'x' | 'X' => digits(&mut rest, 2, 16)?,
-            'u' if !bytes => digits(&mut rest, 4, 16)?,
-            'U' if !bytes => digits(&mut rest, 8, 16)?,
-            '0'..='3' => directive.to_digit(8).unwrap_or_default() * 64 + digits(&mut rest, 2, 8)?,
+            'x' | 'X' => read_digits(&mut rest, 2, 16)?,
+            'u' if !bytes => read_digits(&mut rest, 4, 16)?,
+            'U' if !bytes => read_digits(&mut rest, 8, 16)?,
+            '0'..='3' => directive.to_digit(8).unwrap_or_default() * 64 + read_digits(&mut rest, 2, 8)?,
             _ => return Err("unable to unescape string"),
         };
         if bytes {
@@ -240,7 +240,7 @@ fn unescape(text: &str, bytes: bool) -> Result<Vec<u8>, &'static str> {
     Ok(out)
 }
 
-fn digits(rest: &mut std::str::Chars<'_>, count: usize, radix: u32) -> Result<u32, &'static str> {
+fn read_digits(rest: &mut std::str::Chars<'_>, count: usize, radix: u32) -> Result<u32, &'static str> {
     let mut value = 0_u32;
     for _ in 0..count {
         let digit = rest.next().and_then(|c| c.to_digit(radix)).ok_or("unable to unescape string")?;

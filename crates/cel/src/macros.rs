@@ -39,8 +39,8 @@ pub(crate) fn expand(
 
 fn has(parser: &mut Parser, offset: usize, mut arguments: Vec<Expr>) -> Result<Expr, Issue> {
     match arguments.pop() {
-        Some(Expr { kind: ExprKind::Select { operand, field, test: false }, .. }) => {
-            Ok(parser.new_expr(offset, ExprKind::Select { operand, field, test: true }))
+        Some(Expr { kind: ExprKind::Select { operand, field, is_presence_test: false }, .. }) => {
+            Ok(parser.new_expr(offset, ExprKind::Select { operand, field, is_presence_test: true }))
         }
         other => Err(issue(parser, other.map(|e| e.id), "invalid argument to has() macro")),
     }

@@ -61,8 +61,8 @@ pub(crate) fn parse(source: &str, has_bind: bool) -> Result<Parsed, CompileError
         tokenize(source).and_then(|tokens| {
             let (offsets, heights) = (Vec::new(), Vec::new());
             let mut parser = Parser { tokens, next: 0, offsets, heights, depth: [0; 4], has_bind };
-            let root = parser.expression()?;
-            parser.end()?;
+            let root = parser.parse_expression()?;
+            parser.expect_end()?;
             Ok(Parsed { height: parser.height(&root), root, offsets: parser.offsets })
         })
     };
@@ -118,7 +118,7 @@ impl Parser {
     fn expect(&mut self, expected: &str) -> ParseResult<usize> {
         self.take_symbol(expected).ok_or_else(|| self.unexpected(&format!("'{expected}'")))
     }
-    fn end(&self) -> ParseResult<()> {
+    fn expect_end(&self) -> ParseResult<()> {
         if self.peek().token == Token::End { Ok(()) } else { Err(self.unexpected("<EOF>")) }
     }
     fn unexpected(&self, expecting: &str) -> Issue {
@@ -144,29 +144,30 @@ impl Parser {
         Ok(())
     }
 
-    fn expression(&mut self) -> ParseResult<Expr> {
+    fn parse_expression(&mut self) -> ParseResult<Expr> {
         self.enter(Rule::Expression)?;
-        let condition = self.binary(0)?;
+        let condition = self.parse_binary(0)?;
         let Some(offset) = self.take_symbol("?") else {
             self.depth[Rule::Expression as usize] -= 1;
             return Ok(condition);
         };
-        let if_true = self.binary(0)?;
+        let if_true = self.parse_binary(0)?;
         self.expect(":")?;
-        let if_false = self.expression()?;
+        let if_false = self.parse_expression()?;
         self.depth[Rule::Expression as usize] -= 1;
-        Ok(self.call(offset, "_?_:_", vec![condition, if_true, if_false]))
+        Ok(self.new_call(offset, "_?_:_", vec![condition, if_true, if_false]))
     }
 
-    fn call(&mut self, offset: usize, function: &str, arguments: Vec<Expr>) -> Expr {
+    fn new_call(&mut self, offset: usize, function: &str, arguments: Vec<Expr>) -> Expr {
         self.new_expr(offset, ExprKind::Call { function: function.into(), target: None, arguments })
     }
 
     /// Parses a chain of binary operators whose precedence is at least `min_precedence`, from left to right.
-    fn binary(&mut self, min_precedence: usize) -> ParseResult<Expr> {
-        let mut left = self.unary()?;
+    fn parse_binary(&mut self, min_precedence: usize) -> ParseResult<Expr> {
+        let mut left = self.parse_unary()?;
         let depth = self.depth;
-        while let Some((precedence, function)) = self.operator().filter(|(precedence, _)| *precedence >= min_precedence)
+        while let Some((precedence, function)) =
+            self.peek_operator().filter(|(precedence, _)| *precedence >= min_precedence)
         {
             match precedence {
                 0 | 1 => {}
@@ -174,7 +175,7 @@ impl Parser {
                 _ => self.enter(Rule::Sum)?,
             }
             let offset = self.advance().offset;
-            let right = self.binary(precedence + 1)?;
+            let right = self.parse_binary(precedence + 1)?;
             left = match left.kind {
                 // A chain of `&&` or `||` is a single call of any length.
                 ExprKind::Call { function: ref left_function, ref mut arguments, .. }
@@ -186,7 +187,7 @@ impl Parser {
                     *chain_height = height.max(*chain_height);
                     left
                 }
-                _ => self.call(offset, function, vec![left, right]),
+                _ => self.new_call(offset, function, vec![left, right]),
             };
             self.check_height(&left)?;
         }
@@ -194,7 +195,8 @@ impl Parser {
         Ok(left)
     }
 
-    fn operator(&self) -> Option<(usize, &'static str)> {
+    /// If a binary operator comes next, returns its precedence and the name of its function.
+    fn peek_operator(&self) -> Option<(usize, &'static str)> {
         let symbol = match &self.peek().token {
             Token::Symbol(symbol) => symbol,
             Token::Ident(word) if **word == *"in" => "in",
@@ -219,40 +221,41 @@ impl Parser {
         })
     }
 
-    fn unary(&mut self) -> ParseResult<Expr> {
+    fn parse_unary(&mut self) -> ParseResult<Expr> {
         for (symbol, function) in [("!", "!_"), ("-", "-_")] {
             let Some(offset) = self.take_symbol(symbol) else { continue };
             if symbol == "-" && matches!(self.peek().token, Token::Int(_) | Token::Double(_)) {
-                let number = self.number("-", offset)?;
-                return self.members(number);
+                let number = self.parse_number("-", offset)?;
+                return self.parse_member_suffixes(number);
             }
             let mut count = 1;
             while self.take_symbol(symbol).is_some() {
                 count += 1;
             }
-            let operand = self.member()?;
-            return Ok(if count % 2 == 0 { operand } else { self.call(offset, function, vec![operand]) });
+            let operand = self.parse_member()?;
+            return Ok(if count % 2 == 0 { operand } else { self.new_call(offset, function, vec![operand]) });
         }
-        self.member()
+        self.parse_member()
     }
 
-    fn member(&mut self) -> ParseResult<Expr> {
-        let primary = self.primary()?;
-        self.members(primary)
+    fn parse_member(&mut self) -> ParseResult<Expr> {
+        let primary = self.parse_primary()?;
+        self.parse_member_suffixes(primary)
     }
 
-    fn members(&mut self, mut operand: Expr) -> ParseResult<Expr> {
+    /// Parses the field selections, method calls and indexes that follow `operand`.
+    fn parse_member_suffixes(&mut self, mut operand: Expr) -> ParseResult<Expr> {
         let depth = self.depth;
         loop {
             if let Some(offset) = self.take_symbol(".") {
                 self.enter(Rule::Member)?;
-                operand = self.selection(operand, offset)?;
+                operand = self.parse_selection(operand, offset)?;
             } else if let Some(offset) = self.take_symbol("[") {
                 self.enter(Rule::Member)?;
                 let function = if self.take_symbol("?").is_some() { "_[?_]" } else { "_[_]" };
-                let index = self.expression()?;
+                let index = self.parse_expression()?;
                 self.expect("]")?;
-                operand = self.call(offset, function, vec![operand, index]);
+                operand = self.new_call(offset, function, vec![operand, index]);
             } else {
                 self.depth = depth;
                 return Ok(operand);
@@ -261,21 +264,23 @@ impl Parser {
         }
     }
 
-    fn selection(&mut self, operand: Expr, offset: usize) -> ParseResult<Expr> {
+    fn parse_selection(&mut self, operand: Expr, offset: usize) -> ParseResult<Expr> {
         let optional = self.take_symbol("?").is_some();
-        let field = self.field_name()?;
+        let field = self.parse_field_name()?;
         if optional {
             let name = self.new_expr(offset, ExprKind::Literal(Literal::String(field)));
-            return Ok(self.call(offset, "_?._", vec![operand, name]));
+            return Ok(self.new_call(offset, "_?._", vec![operand, name]));
         }
         let Some(paren_offset) = self.take_symbol("(") else {
-            return Ok(self.new_expr(offset, ExprKind::Select { operand: Box::new(operand), field, test: false }));
+            return Ok(
+                self.new_expr(offset, ExprKind::Select { operand: Box::new(operand), field, is_presence_test: false })
+            );
         };
-        let arguments = self.arguments()?;
+        let arguments = self.parse_arguments()?;
         macros::expand(self, paren_offset, &field, Some(operand), arguments)
     }
 
-    fn field_name(&mut self) -> ParseResult<Arc<str>> {
+    fn parse_field_name(&mut self) -> ParseResult<Arc<str>> {
         match &self.peek().token {
             Token::Ident(name) if !matches!(&**name, "in" | "true" | "false" | "null") => {
                 let name = Arc::clone(name);
@@ -288,13 +293,13 @@ impl Parser {
     }
 
     /// Parses the arguments of a call and the closing parenthesis.
-    fn arguments(&mut self) -> ParseResult<Vec<Expr>> {
+    fn parse_arguments(&mut self) -> ParseResult<Vec<Expr>> {
         let mut arguments = Vec::new();
         if self.take_symbol(")").is_some() {
             return Ok(arguments);
         }
         loop {
-            arguments.push(self.expression()?);
+            arguments.push(self.parse_expression()?);
             if self.take_symbol(",").is_none() {
                 self.expect(")")?;
                 return Ok(arguments);
@@ -302,30 +307,30 @@ impl Parser {
         }
     }
 
-    fn primary(&mut self) -> ParseResult<Expr> {
+    fn parse_primary(&mut self) -> ParseResult<Expr> {
         let PositionedToken { token, offset } = self.peek().clone();
         let literal = match token {
-            Token::Int(_) | Token::Uint(_) | Token::Double(_) => return self.number("", offset),
+            Token::Int(_) | Token::Uint(_) | Token::Double(_) => return self.parse_number("", offset),
             Token::String(text) => Literal::String(text),
             Token::Bytes(bytes) => Literal::Bytes(bytes),
             Token::Ident(word) if matches!(&*word, "true" | "false") => Literal::Bool(*word == *"true"),
             Token::Ident(word) if *word == *"null" => Literal::Null,
-            Token::Ident(_) | Token::Symbol(".") => return self.name(offset),
+            Token::Ident(_) | Token::Symbol(".") => return self.parse_name(offset),
             Token::Symbol("(") => {
                 self.next += 1;
-                let inner = self.expression()?;
+                let inner = self.parse_expression()?;
                 self.expect(")")?;
                 return Ok(inner);
             }
-            Token::Symbol("[") => return self.list(),
-            Token::Symbol("{") => return self.map(),
+            Token::Symbol("[") => return self.parse_list(),
+            Token::Symbol("{") => return self.parse_map(),
             _ => return Err(self.unexpected(EXPRESSION_START_TOKENS)),
         };
         self.next += 1;
         Ok(self.new_expr(offset, ExprKind::Literal(literal)))
     }
 
-    fn number(&mut self, sign: &str, offset: usize) -> ParseResult<Expr> {
+    fn parse_number(&mut self, sign: &str, offset: usize) -> ParseResult<Expr> {
         let invalid = |type_name: &str| Issue { offset, message: format!("invalid {type_name} literal") };
         let digits = |text: &str| match text.strip_prefix("0x") {
             Some(hex) => (format!("{sign}{hex}"), 16),
@@ -354,13 +359,13 @@ impl Parser {
 
     /// Parses an expression that starts with a name: a variable, a call, or an object literal. The type name of an
     /// object literal may contain dots.
-    fn name(&mut self, offset: usize) -> ParseResult<Expr> {
+    fn parse_name(&mut self, offset: usize) -> ParseResult<Expr> {
         let leading_dot = if self.take_symbol(".").is_some() { "." } else { "" };
         if let Some(end) = self.object_name_end() {
-            return self.object(leading_dot, end);
+            return self.parse_object(leading_dot, end);
         }
         let name_offset = self.peek().offset;
-        let name = self.field_name()?;
+        let name = self.parse_field_name()?;
         if RESERVED_WORDS.contains(&&*name) {
             return Err(Issue { offset, message: format!("reserved identifier: {name}") });
         }
@@ -368,7 +373,7 @@ impl Parser {
         match self.take_symbol("(") {
             None => Ok(self.new_expr(name_offset, ExprKind::Ident(name))),
             Some(paren_offset) => {
-                let arguments = self.arguments()?;
+                let arguments = self.parse_arguments()?;
                 macros::expand(self, paren_offset, &name, None, arguments)
             }
         }
@@ -387,7 +392,7 @@ impl Parser {
         }
     }
 
-    fn object(&mut self, leading_dot: &str, end: usize) -> ParseResult<Expr> {
+    fn parse_object(&mut self, leading_dot: &str, end: usize) -> ParseResult<Expr> {
         let parts = self.tokens[self.next..end].iter().filter_map(|positioned| match &positioned.token {
             Token::Ident(name) => Some(&**name),
             _ => None,
@@ -398,44 +403,44 @@ impl Parser {
         let mut fields = Vec::new();
         while self.take_symbol("}").is_none() {
             let optional = self.take_symbol("?").is_some();
-            let name = self.field_name()?;
+            let name = self.parse_field_name()?;
             let colon = self.expect(":")?;
-            let value = self.expression()?;
+            let value = self.parse_expression()?;
             let id = self.new_expr(colon, ExprKind::Literal(Literal::Null)).id;
             fields.push(ObjectField { id, name, value, optional });
-            self.separator("}")?;
+            self.parse_separator("}")?;
         }
         Ok(self.new_expr(offset, ExprKind::Object { name: name.into(), fields }))
     }
 
     /// Consumes the comma between items, which is optional before the closing bracket.
-    fn separator(&mut self, closing: &'static str) -> ParseResult<()> {
+    fn parse_separator(&mut self, closing: &'static str) -> ParseResult<()> {
         if self.take_symbol(",").is_none() && self.peek().token != Token::Symbol(closing) {
             return Err(self.unexpected(&format!("{{',', '{closing}'}}")));
         }
         Ok(())
     }
 
-    fn list(&mut self) -> ParseResult<Expr> {
+    fn parse_list(&mut self) -> ParseResult<Expr> {
         let offset = self.expect("[")?;
         let mut items = Vec::new();
         while self.take_symbol("]").is_none() {
             let optional = self.take_symbol("?").is_some();
-            items.push(Element { value: self.expression()?, optional });
-            self.separator("]")?;
+            items.push(Element { value: self.parse_expression()?, optional });
+            self.parse_separator("]")?;
         }
         Ok(self.new_expr(offset, ExprKind::List(items)))
     }
 
-    fn map(&mut self) -> ParseResult<Expr> {
+    fn parse_map(&mut self) -> ParseResult<Expr> {
         let offset = self.expect("{")?;
         let mut entries = Vec::new();
         while self.take_symbol("}").is_none() {
             let optional = self.take_symbol("?").is_some();
-            let key = self.expression()?;
+            let key = self.parse_expression()?;
             self.expect(":")?;
-            entries.push(Entry { key, value: self.expression()?, optional });
-            self.separator("}")?;
+            entries.push(Entry { key, value: self.parse_expression()?, optional });
+            self.parse_separator("}")?;
         }
         Ok(self.new_expr(offset, ExprKind::Map(entries)))
     }

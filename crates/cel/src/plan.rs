@@ -7,7 +7,7 @@ use crate::check::{Checked, Resolved};
 use crate::error::EvalError;
 use crate::eval::accepts_arguments;
 use crate::functions::convert::CONVERSION_FUNCTIONS;
-use crate::functions::regex::{PATTERN_FUNCTIONS, literal as pattern};
+use crate::functions::regex::{PATTERN_FUNCTIONS, compile_literal};
 use crate::functions::{Overload, overloads};
 use crate::types::Type;
 use crate::value::{Constants, Key, Value};
@@ -55,6 +55,7 @@ pub(crate) enum Node {
         item: Box<Node>,
         constants: Constants,
     },
+    /// The items, each with a flag that is true if it is optional (`?x`). `Map` and `Object` have the same flag.
     List(Vec<(Node, bool)>),
     Map(Vec<(Node, Node, bool)>),
     /// The name of the type, and the fields.
@@ -94,27 +95,29 @@ pub(crate) fn plan(checked: &Checked, expr: &Expr) -> PlanResult<Node> {
     let boxed = |expr: &Expr| plan(checked, expr).map(Box::new);
     match &expr.kind {
         ExprKind::Literal(literal) => Ok(Node::Constant(constant(literal))),
-        ExprKind::Ident(_) | ExprKind::Select { test: false, .. } if checked.resolved.contains_key(&expr.id) => {
+        ExprKind::Ident(_) | ExprKind::Select { is_presence_test: false, .. }
+            if checked.resolved.contains_key(&expr.id) =>
+        {
             Ok(plan_name(&checked.resolved[&expr.id]))
         }
         // Unreachable: the type checker rejects unknown names.
         ExprKind::Ident(_) => Ok(Node::Constant(Value::Null)),
-        ExprKind::Select { operand, field, test } => {
+        ExprKind::Select { operand, field, is_presence_test } => {
             let (field_index, operand, name) =
                 (field_index(checked, operand, field), boxed(operand)?, Arc::clone(field));
-            Ok(if *test {
+            Ok(if *is_presence_test {
                 Node::Has { operand, name }
             } else {
                 Node::Field { operand, name, field_index, optional: false }
             })
         }
         ExprKind::Call { function, target, arguments } => {
-            call(checked, expr.id, function, target.as_deref(), arguments)
+            plan_call(checked, expr.id, function, target.as_deref(), arguments)
         }
-        ExprKind::List(items) => list(checked, items),
-        ExprKind::Map(entries) => map(checked, entries),
-        ExprKind::Object { name, fields } => object(checked, name, fields),
-        ExprKind::Comprehension(inner) => comprehension(checked, inner),
+        ExprKind::List(items) => plan_list(checked, items),
+        ExprKind::Map(entries) => plan_map(checked, entries),
+        ExprKind::Object { name, fields } => plan_object(checked, name, fields),
+        ExprKind::Comprehension(inner) => plan_comprehension(checked, inner),
         ExprKind::Bind { value, body, .. } => Ok(Node::Bind { value: boxed(value)?, body: boxed(body)? }),
         ExprKind::OptionalMap(inner) => {
             let OptionalMap { target, body, flat, .. } = &**inner;
@@ -156,7 +159,13 @@ fn plan_all(checked: &Checked, exprs: &[Expr]) -> PlanResult<Vec<Node>> {
     exprs.iter().map(|expr| plan(checked, expr)).collect()
 }
 
-fn call(checked: &Checked, id: ExprId, function: &str, target: Option<&Expr>, arguments: &[Expr]) -> PlanResult<Node> {
+fn plan_call(
+    checked: &Checked,
+    id: ExprId,
+    function: &str,
+    target: Option<&Expr>,
+    arguments: &[Expr],
+) -> PlanResult<Node> {
     if let ("_?._", [operand, Expr { kind: ExprKind::Literal(Literal::String(name)), .. }]) = (function, arguments) {
         let (field_index, operand) = (field_index(checked, operand, name), Box::new(plan(checked, operand)?));
         return Ok(Node::Field { operand, name: Arc::clone(name), field_index, optional: true });
@@ -218,7 +227,7 @@ fn compile_pattern(function: &str, mut nodes: Vec<Node>, arguments: &[Expr]) -> 
     {
         let id = arguments.last().map_or(0, |argument| argument.id);
         let invalid_argument = |_| BadLiteral { id, message: format!("invalid {function} argument") };
-        *node = Node::Constant(pattern(text).map_err(invalid_argument)?);
+        *node = Node::Constant(compile_literal(text).map_err(invalid_argument)?);
     }
     Ok(nodes)
 }
@@ -242,7 +251,7 @@ fn fold_constants(
     })
 }
 
-fn list(checked: &Checked, items: &[Element]) -> PlanResult<Node> {
+fn plan_list(checked: &Checked, items: &[Element]) -> PlanResult<Node> {
     let plan_item = |item: &Element| Ok((plan(checked, &item.value)?, item.optional));
     let items = items.iter().map(plan_item).collect::<PlanResult<Vec<_>>>()?;
     let constants = items.iter().map(|(node, optional)| match node {
@@ -255,7 +264,7 @@ fn list(checked: &Checked, items: &[Element]) -> PlanResult<Node> {
     })
 }
 
-fn map(checked: &Checked, entries: &[Entry]) -> PlanResult<Node> {
+fn plan_map(checked: &Checked, entries: &[Entry]) -> PlanResult<Node> {
     let plan_entry = |entry: &Entry| Ok((plan(checked, &entry.key)?, plan(checked, &entry.value)?, entry.optional));
     let entries = entries.iter().map(plan_entry).collect::<PlanResult<Vec<_>>>()?;
     let constants = entries.iter().map(|entry| match entry {
@@ -268,12 +277,12 @@ fn map(checked: &Checked, entries: &[Entry]) -> PlanResult<Node> {
     Ok(if let Some(Ok(value)) = constant_map { Node::Constant(value) } else { Node::Map(entries) })
 }
 
-fn object(checked: &Checked, name: &Arc<str>, fields: &[ObjectField]) -> PlanResult<Node> {
+fn plan_object(checked: &Checked, name: &Arc<str>, fields: &[ObjectField]) -> PlanResult<Node> {
     let plan_field = |field: &ObjectField| Ok((Arc::clone(&field.name), plan(checked, &field.value)?, field.optional));
     Ok(Node::Object(Arc::clone(name), fields.iter().map(plan_field).collect::<PlanResult<_>>()?))
 }
 
-fn comprehension(checked: &Checked, comprehension: &Comprehension) -> PlanResult<Node> {
+fn plan_comprehension(checked: &Checked, comprehension: &Comprehension) -> PlanResult<Node> {
     let plan_if_present = |expr: &Option<Expr>| expr.as_ref().map(|expr| plan(checked, expr)).transpose();
     Ok(Node::Comprehension(Box::new(ComprehensionNode {
         kind: comprehension.kind,

@@ -50,7 +50,7 @@ impl Program {
         let checked = check(&parsed, environment).map_err(|issues| CompileError::new(source, issues))?;
         // A variable that another program computes is evaluated inside this expression, so the heights of the two trees
         // add up.
-        let height = parsed.height + environment.height(&checked);
+        let height = parsed.height + environment.max_variable_height(&checked);
         check_height(height, 0).map_err(|issue| CompileError::new(source, vec![issue]))?;
         let root = plan(&checked, &parsed.root).map_err(|literal| {
             let offset = parsed.offsets.get(literal.id as usize).copied().unwrap_or_default();

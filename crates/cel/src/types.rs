@@ -209,6 +209,7 @@ impl Bindings {
         }
     }
 
+    /// Tries to bind `variable` to `replacement`. If it is already bound, it keeps the more general of the two types.
     fn substitute(&mut self, replacement: &Type, variable: u32) -> Substitution {
         if *replacement == Type::Variable(variable) {
             return Substitution::Compatible;

@@ -143,7 +143,7 @@ impl HttpTransport {
         path: &str,
         body: Bytes,
     ) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-        let body = self.open(&Call { method: Method::POST, path, media_type: "application/json", body }).await?;
+        let body = self.open_stream(&Call { method: Method::POST, path, media_type: "application/json", body }).await?;
         Ok(body.into_data_stream().map(|chunk| chunk.map_err(|e| connection_lost(&e))).boxed())
     }
 
@@ -165,7 +165,7 @@ impl HttpTransport {
 
     /// Sends the request and returns the response body as a stream. The timeout stops applying once a successful
     /// response starts.
-    async fn open(&self, call: &Call<'_>) -> Result<Incoming, Status> {
+    async fn open_stream(&self, call: &Call<'_>) -> Result<Incoming, Status> {
         let exchange = async {
             let response = self.send(call).await?;
             let code = response.status();
@@ -187,7 +187,7 @@ impl HttpTransport {
         let (mut last_error, mut unavailable_response) = (None, None);
         for attempt in 0..self.servers.len() {
             let index = (first_server + attempt) % self.servers.len();
-            let result = self.client.request(self.request(&self.servers[index], call)?).await;
+            let result = self.client.request(self.build_request(&self.servers[index], call)?).await;
             if !result.as_ref().is_ok_and(|response| response.status() != http::StatusCode::SERVICE_UNAVAILABLE) {
                 self.fail_over(index);
             }
@@ -217,7 +217,7 @@ impl HttpTransport {
         Status::new(Reason::Timeout, "the server did not respond in time")
     }
 
-    fn request(&self, server: &Uri, call: &Call<'_>) -> Result<Request<Full<Bytes>>, Status> {
+    fn build_request(&self, server: &Uri, call: &Call<'_>) -> Result<Request<Full<Bytes>>, Status> {
         let authority = server.authority().map_or("", |a| a.as_str());
         let mut request = Request::builder()
             .method(call.method.clone())
@@ -256,7 +256,7 @@ impl Transport for HttpTransport {
             [("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", resource_version.as_str())];
         let path = collection_path(resource, selection, &query);
         let call = Call { method: Method::GET, path: &path, media_type: "", body: Bytes::new() };
-        Ok(watch_events(self.open(&call).await?))
+        Ok(watch_events(self.open_stream(&call).await?))
     }
 
     async fn write(&self, target: &Target, write: Write) -> Result<Bytes, Status> {

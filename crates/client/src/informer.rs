@@ -188,7 +188,7 @@ impl Informer {
             shared.insert_and_publish(item);
         }
         for name in deleted {
-            shared.take(&name);
+            shared.remove_and_publish(&name);
         }
         shared.store.advance(list.revision);
         drop(shared);
@@ -201,7 +201,7 @@ impl Informer {
         match event {
             WatchEvent::Bookmark(revision) => shared.store.advance(revision),
             WatchEvent::Object(EventType::Deleted, object) => {
-                shared.take(&NamespacedName::of(&object));
+                shared.remove_and_publish(&NamespacedName::of(&object));
                 shared.store.advance(object.revision);
             }
             WatchEvent::Object(EventType::Added | EventType::Modified, object) => {
@@ -219,7 +219,7 @@ impl Shared {
         let old = self.store.insert(new.clone());
         self.publish(Delta { old, new: Some(new) });
     }
-    fn take(&mut self, name: &NamespacedName) {
+    fn remove_and_publish(&mut self, name: &NamespacedName) {
         if let Some(old) = self.store.remove(name) {
             self.publish(Delta { old: Some(old), new: None });
         }
@@ -243,6 +243,7 @@ enum WatchEnd {
     Failed(Status),
 }
 
+/// The task that lists and watches the objects, and applies the results to the informer.
 struct Reflector {
     informer: Arc<Informer>,
     transport: Arc<dyn Transport>,
@@ -408,6 +409,7 @@ mod tests {
         }
     }
 
+    /// Returns the pending changes as `old>new` names. `-` stands for no object, so `->a` means that `a` was added.
     fn received_deltas(receiver: &mut mpsc::UnboundedReceiver<Delta>) -> Vec<String> {
         let name_of = |i: Option<Item>| i.map_or("-".into(), |i| i.object.metadata.name.to_string());
         std::iter::from_fn(|| receiver.try_recv().ok())

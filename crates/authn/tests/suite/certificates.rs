@@ -95,13 +95,13 @@ fn corrupted_certificates_are_rejected() {
     let issued = cluster.keys.client_certificate("jane", &["g"], at(0), HOUR).expect("issued");
     let der = certificates(&issued.chain).expect("PEM")[0].to_vec();
     for offset in 0..der.len() {
-        expect_rejection(cluster.chain(&[der[..offset].to_vec()], 1));
+        expect_rejection(cluster.authenticate_der_chain(&[der[..offset].to_vec()], 1));
         let mut flipped = der.clone();
         flipped[offset] ^= 0x01;
-        expect_rejection(cluster.chain(&[flipped], 1));
+        expect_rejection(cluster.authenticate_der_chain(&[flipped], 1));
     }
-    expect_rejection(cluster.chain(&[der.clone(), b"rubbish".to_vec()], 1));
-    expect_user(cluster.chain(&[der], 1));
+    expect_rejection(cluster.authenticate_der_chain(&[der.clone(), b"rubbish".to_vec()], 1));
+    expect_user(cluster.authenticate_der_chain(&[der], 1));
 }
 
 #[test]
@@ -232,9 +232,9 @@ fn openssl_requests_are_signed_with_their_subject_key_and_sans() {
         }
         let chain: Vec<Vec<u8>> = certificates(&pem).expect("PEM").iter().map(|d| d.to_vec()).collect();
         let seconds = now.as_second() - crate::support::START;
-        let user = expect_user(cluster.chain(&chain, seconds));
+        let user = expect_user(cluster.authenticate_der_chain(&chain, seconds));
         assert_eq!(user.groups.len(), request.organizations.len() + 1, "{case_name}");
-        expect_rejection(cluster.chain(&chain, seconds + 601));
+        expect_rejection(cluster.authenticate_der_chain(&chain, seconds + 601));
     }
 }
 

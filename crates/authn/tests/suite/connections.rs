@@ -130,10 +130,10 @@ async fn peers_can_connect_at_every_step_of_a_rotation() {
     }
     let old_client = tls::client(local.1.clone(), Some(identity(&old_leaf))).expect("client");
     let server = tls::peer_server(remote.0.clone(), remote.1.clone()).expect("server");
-    assert!(connect(old_client, server, "127.0.0.1").await.is_err(), "old-CA clients are rejected");
+    assert!(connect(old_client, server, "127.0.0.1").await.is_err(), "the old client certificate is rejected");
     let old_server = tls::peer_server(identity(&old_leaf), remote.1.clone()).expect("server");
     let client = tls::client(local.1.clone(), Some(local.0.clone())).expect("client");
-    assert!(connect(client, old_server, "127.0.0.1").await.is_err(), "old-CA servers are rejected");
+    assert!(connect(client, old_server, "127.0.0.1").await.is_err(), "the old server certificate is rejected");
 }
 
 #[tokio::test]

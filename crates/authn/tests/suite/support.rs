@@ -94,15 +94,15 @@ impl Cluster {
     pub fn authenticate_certificate(&self, pem: &str, seconds: i64) -> AuthOutcome {
         let chain: Vec<Vec<u8>> =
             kybern_authn::pki::certificates(pem).expect("PEM").iter().map(|der| der.to_vec()).collect();
-        self.chain(&chain, seconds)
+        self.authenticate_der_chain(&chain, seconds)
     }
     /// Authenticates a chain of DER certificates `seconds` after the start.
-    pub fn chain(&self, chain: &[Vec<u8>], seconds: i64) -> AuthOutcome {
+    pub fn authenticate_der_chain(&self, chain: &[Vec<u8>], seconds: i64) -> AuthOutcome {
         let credentials = Credentials { chain, now: START + seconds, path: "/api/v1/pods", ..Credentials::default() };
         self.authentication.authenticator.authenticate(&credentials, &self.lister)
     }
     /// Authenticates a bearer token `seconds` after the start.
-    pub fn bearer(&self, token: &str, seconds: i64) -> AuthOutcome {
+    pub fn authenticate_token(&self, token: &str, seconds: i64) -> AuthOutcome {
         let credentials =
             Credentials { bearer: Some(token), now: START + seconds, path: "/healthz", ..Credentials::default() };
         self.authentication.authenticator.authenticate(&credentials, &self.lister)

@@ -59,7 +59,7 @@ fn token_is_only_valid_for_its_audiences() {
     let cluster = cluster_with_bound_objects();
     let vault = vec!["vault".to_owned()];
     let token = mint(&cluster.authentication.issuer, &vault, HOUR);
-    assert!(expect_rejection(cluster.bearer(&token, 1)).contains("another audience"));
+    assert!(expect_rejection(cluster.authenticate_token(&token, 1)).contains("another audience"));
     let authenticate = |token: &str, audiences: &[String]| {
         let credentials =
             kybern_authn::Credentials { bearer: Some(token), audiences, now: START + 1, ..Default::default() };
@@ -80,7 +80,7 @@ fn token_is_only_valid_for_its_audiences() {
 fn bound_token_identifies_its_service_account_pod_and_node() {
     let cluster = cluster_with_bound_objects();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
-    let user = expect_user(cluster.bearer(&token, 1));
+    let user = expect_user(cluster.authenticate_token(&token, 1));
     assert_eq!(user.name, "system:serviceaccount:ns:web");
     assert_eq!(user.uid, "web-uid");
     assert_eq!(user.groups, ["system:serviceaccounts", "system:serviceaccounts:ns", "system:authenticated"]);
@@ -88,7 +88,7 @@ fn bound_token_identifies_its_service_account_pod_and_node() {
     assert_eq!((extra("pod-name"), extra("pod-uid")), ("pod".into(), "pod-uid".into()));
     assert_eq!((extra("node-name"), extra("node-uid")), ("node".into(), "node-uid".into()));
     assert!(extra("credential-id").starts_with("JTI="));
-    assert_eq!(expect_user(cluster.bearer(&token, 2)), user, "the cached result is the same");
+    assert_eq!(expect_user(cluster.authenticate_token(&token, 2)), user, "the cached result is the same");
 }
 
 #[test]
@@ -96,10 +96,16 @@ fn lifetime_is_clamped_and_enforced_for_cached_tokens() {
     let cluster = cluster_with_bound_objects();
     for (requested, lifetime) in [(1, 600), (600, 600), (3607, 3607), (10 * 365 * 86_400, 365 * 86_400)] {
         let token = mint(&cluster.authentication.issuer, &[], SignedDuration::from_secs(requested));
-        expect_user(cluster.bearer(&token, lifetime - 1));
-        assert!(expect_rejection(cluster.bearer(&token, lifetime)).contains("expired"), "requested {requested}");
-        expect_user(cluster.bearer(&token, -59));
-        assert!(expect_rejection(cluster.bearer(&token, -61)).contains("not valid yet"), "requested {requested}");
+        expect_user(cluster.authenticate_token(&token, lifetime - 1));
+        assert!(
+            expect_rejection(cluster.authenticate_token(&token, lifetime)).contains("expired"),
+            "requested {requested}"
+        );
+        expect_user(cluster.authenticate_token(&token, -59));
+        assert!(
+            expect_rejection(cluster.authenticate_token(&token, -61)).contains("not valid yet"),
+            "requested {requested}"
+        );
     }
 }
 
@@ -111,14 +117,17 @@ fn token_is_rejected_once_its_bound_object_is_gone() {
         let pod = bound_claim().pod.filter(|_| resource != "nodes");
         let token =
             mint_with_claim(KubernetesClaim { pod, ..bound_claim() }, &cluster.authentication.issuer, &[], HOUR);
-        expect_user(cluster.bearer(&token, 1));
+        expect_user(cluster.authenticate_token(&token, 1));
         cluster.lister.put(resource, namespace, name, "another-uid", None, "{}");
-        assert!(expect_not_found(cluster.bearer(&token, 1)).contains("gone"), "{resource} replaced");
+        assert!(expect_not_found(cluster.authenticate_token(&token, 1)).contains("gone"), "{resource} replaced");
         cluster.lister.put(resource, namespace, name, &format!("{name}-uid"), Some(START + 10), "{}");
-        expect_user(cluster.bearer(&token, 70));
-        assert!(expect_rejection(cluster.bearer(&token, 71)).contains("gone"), "{resource} past the grace period");
+        expect_user(cluster.authenticate_token(&token, 70));
+        assert!(
+            expect_rejection(cluster.authenticate_token(&token, 71)).contains("gone"),
+            "{resource} past the grace period"
+        );
         cluster.lister.remove(resource, namespace, name);
-        assert!(expect_not_found(cluster.bearer(&token, 1)).contains("gone"), "{resource} removed");
+        assert!(expect_not_found(cluster.authenticate_token(&token, 1)).contains("gone"), "{resource} removed");
     }
 }
 
@@ -127,9 +136,9 @@ fn pod_token_stays_valid_after_its_node_is_deleted() {
     let cluster = cluster_with_bound_objects();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
     cluster.lister.remove("nodes", "", "node");
-    expect_user(cluster.bearer(&token, 1));
+    expect_user(cluster.authenticate_token(&token, 1));
     cluster.lister.put("nodes", "", "node", "another-uid", None, "{}");
-    expect_user(cluster.bearer(&token, 1));
+    expect_user(cluster.authenticate_token(&token, 1));
 }
 
 #[test]
@@ -138,7 +147,7 @@ fn review_returns_only_the_matching_audiences() {
     let tokens = &cluster.authentication.tokens;
     let vault = ["vault".to_owned()];
     let token = mint(&cluster.authentication.issuer, &vault, HOUR);
-    assert!(expect_rejection(cluster.bearer(&token, 1)).contains("audience"));
+    assert!(expect_rejection(cluster.authenticate_token(&token, 1)).contains("audience"));
     let identity =
         tokens.review(&token, &["x".to_owned(), "vault".to_owned()], START + 1, &cluster.lister).expect("good");
     assert_eq!(identity.audiences, vault);
@@ -198,9 +207,9 @@ fn forged_tokens_are_refused() {
     ];
     for (case, forged) in cases {
         assert_ne!(forged, token, "{case}");
-        expect_rejection(cluster.bearer(&forged, 1));
+        expect_rejection(cluster.authenticate_token(&forged, 1));
     }
-    expect_user(cluster.bearer(&token, 1));
+    expect_user(cluster.authenticate_token(&token, 1));
 }
 
 #[test]
@@ -214,7 +223,7 @@ fn changing_any_character_invalidates_a_token() {
         let changed = String::from_utf8(bytes).expect("ASCII");
         // Skip the last character of the signature: some of its bits are unused, so a change may have no effect.
         if index + 1 < token.len() {
-            expect_rejection(cluster.bearer(&changed, 1));
+            expect_rejection(cluster.authenticate_token(&changed, 1));
         }
     }
 }
@@ -223,7 +232,7 @@ fn changing_any_character_invalidates_a_token() {
 fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
     let cluster = cluster_with_bound_objects();
     let old = mint(&cluster.authentication.issuer, &[], HOUR);
-    expect_user(cluster.bearer(&old, 1));
+    expect_user(cluster.authenticate_token(&old, 1));
     let config = TokenConfig::for_domain("cluster.local");
     let rsa = std::process::Command::new("openssl")
         .args(["genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"])
@@ -234,16 +243,16 @@ fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
     let next = Issuer::new(&config.issuer, &config.audiences, &both_keys).expect("issuer");
     cluster.authentication.tokens.set_issuer(&next).expect("set");
     let new = mint(&next, &[], HOUR);
-    expect_user(cluster.bearer(&old, 1));
-    expect_user(cluster.bearer(&new, 1));
+    expect_user(cluster.authenticate_token(&old, 1));
+    expect_user(cluster.authenticate_token(&new, 1));
     let keys = next.jwks().expect("jwks");
     let key_types: Vec<&str> =
         keys["keys"].as_array().expect("keys").iter().filter_map(|k| k["kty"].as_str()).collect();
     assert_eq!(key_types, ["RSA", "EC"]);
     let last = Issuer::new(&config.issuer, &config.audiences, &[rsa]).expect("issuer");
     cluster.authentication.tokens.set_issuer(&last).expect("set");
-    expect_rejection(cluster.bearer(&old, 1));
-    expect_user(cluster.bearer(&new, 1));
+    expect_rejection(cluster.authenticate_token(&old, 1));
+    expect_user(cluster.authenticate_token(&new, 1));
 }
 
 #[test]
@@ -318,7 +327,7 @@ fn bootstrap_token_is_validated_against_its_secret() {
     for (case, secret_type, values, accepted) in cases {
         let cluster = Cluster::new();
         put_bootstrap_secret(&cluster.lister, secret_type, &values);
-        let outcome = cluster.bearer(TOKEN, 10);
+        let outcome = cluster.authenticate_token(TOKEN, 10);
         assert_eq!(matches!(outcome, AuthOutcome::Authenticated(_)), accepted, "{case}: {outcome:?}");
         if accepted {
             let user = expect_user(outcome);
@@ -329,12 +338,12 @@ fn bootstrap_token_is_validated_against_its_secret() {
         }
     }
     let cluster = Cluster::new();
-    expect_not_found(cluster.bearer(TOKEN, 10));
+    expect_not_found(cluster.authenticate_token(TOKEN, 10));
     put_bootstrap_secret(&cluster.lister, SECRET_TYPE, &valid);
     for malformed in
         ["abcdef.0123456789abcde", "ABCDEF.0123456789abcdef", "abcdef0123456789abcdef", "../../.0123456789abcdef"]
     {
-        expect_rejection(cluster.bearer(malformed, 10));
+        expect_rejection(cluster.authenticate_token(malformed, 10));
     }
 }
 
@@ -350,10 +359,10 @@ fn join_token_carries_the_ca_hash_the_role_and_an_expiration() {
         let secret = token.to_secret(role, Some(at(3600)), "test");
         let name = secret["metadata"]["name"].as_str().expect("name").to_owned();
         cluster.lister.put("secrets", "kube-system", &name, "u", None, &secret.to_string());
-        let user = expect_user(cluster.bearer(&token.bearer(), 1));
+        let user = expect_user(cluster.authenticate_token(&token.bearer(), 1));
         assert_eq!(Role::of(&user), Some(role));
         assert!(!user.is_in(other.group()));
-        expect_rejection(cluster.bearer(&token.bearer(), 3600));
+        expect_rejection(cluster.authenticate_token(&token.bearer(), 3600));
     }
     let impostor = UserInfo { groups: vec![Role::Server.group().into()], ..UserInfo::default() };
     assert_eq!(Role::of(&impostor), None, "the group alone does not authorize a server to join");
@@ -386,7 +395,7 @@ fn malformed_join_tokens_are_refused_with_a_reason() {
 fn invalid_token_is_rejected_even_where_anonymous_requests_are_allowed() {
     let cluster = Cluster::new();
     // `authenticate_token` uses the path /healthz, which needs no credentials.
-    expect_rejection(cluster.bearer("rubbish", 1));
+    expect_rejection(cluster.authenticate_token("rubbish", 1));
 }
 
 #[test]
@@ -410,12 +419,12 @@ fn legacy_secret_based_tokens_from_imported_clusters_are_accepted() {
         cluster.lister.put("secrets", "ns", "ci", "ci-uid", None, &body);
     };
     let valid = token("web-uid");
-    expect_not_found(cluster.bearer(&valid, 1));
+    expect_not_found(cluster.authenticate_token(&valid, 1));
     store(&valid);
-    assert_eq!(expect_user(cluster.bearer(&valid, 1)).name, "system:serviceaccount:ns:web");
+    assert_eq!(expect_user(cluster.authenticate_token(&valid, 1)).name, "system:serviceaccount:ns:web");
     store("the token of a new Secret");
-    expect_not_found(cluster.bearer(&valid, 1));
+    expect_not_found(cluster.authenticate_token(&valid, 1));
     let other = token("another-uid");
     store(&other);
-    expect_not_found(cluster.bearer(&other, 1));
+    expect_not_found(cluster.authenticate_token(&other, 1));
 }

@@ -1,7 +1,7 @@
 //! List and set functions.
 
 use super::operators::add;
-use super::{Row, arguments, check_items};
+use super::{Row, arguments, check_list_length};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::{List, Value};
@@ -179,7 +179,7 @@ fn flatten_into<'a>(list: &List<'a>, depth: u64, out: &mut Vec<Value<'a>>) -> Re
             Value::List(inner) if depth > 0 => flatten_into(&inner, depth - 1, out)?,
             other => out.push(other),
         }
-        check_items(out.len())?;
+        check_list_length(out.len())?;
     }
     Ok(())
 }
@@ -234,7 +234,7 @@ fn reverse<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 fn range<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     match arguments {
         [Value::Int(end)] => {
-            check_items(usize::try_from(*end).unwrap_or_default())?;
+            check_list_length(usize::try_from(*end).unwrap_or_default())?;
             Ok(Value::list((0..*end).map(Value::Int).collect()))
         }
         _ => Err(EvalError::NoSuchOverload),

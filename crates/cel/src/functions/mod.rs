@@ -180,12 +180,12 @@ const MAX_STRING_BYTES: usize = 32 << 20;
 const MAX_LIST_ITEMS: usize = 2_000_000;
 
 /// Rejects a string that would be too long.
-pub(crate) fn check_text(length: usize) -> Result<()> {
+pub(crate) fn check_string_length(length: usize) -> Result<()> {
     if length > MAX_STRING_BYTES { Err(crate::EvalError::CostLimit) } else { Ok(()) }
 }
 
 /// Rejects a list that would be too long.
-pub(crate) fn check_items(count: usize) -> Result<()> {
+pub(crate) fn check_list_length(count: usize) -> Result<()> {
     if count > MAX_LIST_ITEMS { Err(crate::EvalError::CostLimit) } else { Ok(()) }
 }
 

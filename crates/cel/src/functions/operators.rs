@@ -80,6 +80,7 @@ pub(super) const LESS_OR_EQUAL: &[Row] = comparison!("_<=_", Ordering::is_le);
 pub(super) const GREATER: &[Row] = comparison!("_>_", Ordering::is_gt);
 pub(super) const GREATER_OR_EQUAL: &[Row] = comparison!("_>=_", Ordering::is_ge);
 
+/// A placeholder implementation for the operators that `eval` evaluates itself.
 fn handled_in_eval<'a>(_: &[Value<'a>]) -> Result<Value<'a>> {
     Err(EvalError::NoSuchOverload)
 }

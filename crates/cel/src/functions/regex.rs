@@ -14,10 +14,10 @@ const MAX_COMPILED_SIZE: usize = 10 << 20;
 pub(super) const TABLE: &[Row] = &[
     // Kubernetes charges by string length only for `text.matches(pattern)`, not for `matches(text, pattern)`.
     ("matches(string, string) -> bool", Cost::Fixed(1), matches),
-    (".matches(string, string) -> bool", Cost::Search, matches),
-    (".find(string, string) -> string", Cost::Search, find),
-    (".findAll(string, string) -> list(string)", Cost::Search, find_all),
-    (".findAll(string, string, int) -> list(string)", Cost::Search, find_all),
+    (".matches(string, string) -> bool", Cost::RegexSearch, matches),
+    (".find(string, string) -> string", Cost::RegexSearch, find),
+    (".findAll(string, string) -> list(string)", Cost::RegexSearch, find_all),
+    (".findAll(string, string, int) -> list(string)", Cost::RegexSearch, find_all),
 ];
 
 /// Functions whose second argument is a regular expression. If it is a literal, it is compiled only once, together with
@@ -210,7 +210,7 @@ fn find_all<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 /// Creates a value from a literal pattern, so that it is compiled once.
-pub(crate) fn literal(source: &str) -> std::result::Result<Value<'static>, String> {
+pub(crate) fn compile_literal(source: &str) -> std::result::Result<Value<'static>, String> {
     Pattern::new(source).map(|pattern| Value::Pattern(Arc::new(pattern)))
 }
 

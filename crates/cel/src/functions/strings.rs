@@ -1,7 +1,7 @@
 //! String functions. Indexes count characters, not bytes.
 
 use super::text_format::format;
-use super::{Row, check_text};
+use super::{Row, check_string_length};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
@@ -53,7 +53,7 @@ fn byte_offset(text: &str, index: i64) -> Result<usize> {
     offset.ok_or_else(|| out_of_range(index))
 }
 
-fn index<'a>(characters: usize) -> Value<'a> {
+fn index_value<'a>(characters: usize) -> Value<'a> {
     Value::Int(i64::try_from(characters).unwrap_or(i64::MAX))
 }
 
@@ -74,10 +74,10 @@ fn index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         return Err(out_of_range(from));
     }
     let Ok(start) = byte_offset(text, from) else {
-        return Ok(if part.is_empty() { index(text.chars().count()) } else { Value::Int(-1) });
+        return Ok(if part.is_empty() { index_value(text.chars().count()) } else { Value::Int(-1) });
     };
     let found = text[start..].find(&**part).map(|position| text[..start + position].chars().count());
-    Ok(found.map_or(Value::Int(-1), index))
+    Ok(found.map_or(Value::Int(-1), index_value))
 }
 
 fn last_index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -95,14 +95,14 @@ fn last_index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
             // A match may begin at `from` itself, so it may extend beyond that position.
             Ok(start) if start < text.len() => end = text.len().min(start + part.len()),
             Ok(_) if part.is_empty() => {}
-            _ => return Ok(if part.is_empty() { index(text.chars().count()) } else { Value::Int(-1) }),
+            _ => return Ok(if part.is_empty() { index_value(text.chars().count()) } else { Value::Int(-1) }),
         }
     }
     while !text.is_char_boundary(end) {
         end += 1;
     }
     let found = text[..end].rfind(&**part).map(|position| text[..position].chars().count());
-    Ok(found.map_or(Value::Int(-1), index))
+    Ok(found.map_or(Value::Int(-1), index_value))
 }
 
 fn substring<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -132,7 +132,7 @@ fn replace<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         _ => return Err(EvalError::NoSuchOverload),
     };
     let count = text.matches(&**old).take(max_count).count();
-    check_text(count.saturating_mul(new.len()).saturating_add(text.len()))?;
+    check_string_length(count.saturating_mul(new.len()).saturating_add(text.len()))?;
     Ok(Value::text(text.replacen(&**old, new, max_count)))
 }
 
@@ -176,7 +176,7 @@ fn join<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
             joined.push_str(separator);
         }
         joined.push_str(&text);
-        check_text(joined.len())?;
+        check_string_length(joined.len())?;
     }
     Ok(Value::text(joined))
 }

@@ -1,6 +1,6 @@
 //! The `format` method on strings, with the clauses `%s %d %f %e %b %x %X %o %%`.
 
-use super::check_text;
+use super::check_string_length;
 use super::convert::double_text;
 use super::time::{seconds_text, timestamp_text};
 use crate::error::{EvalError, Result};
@@ -29,7 +29,7 @@ pub(super) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         let value = values.get(next_index).map_err(|_| EvalError::new(format!("index {next_index} out of range")))?;
         next_index += 1;
         write_clause(&mut out, clause, precision, &value)?;
-        check_text(out.len())?;
+        check_string_length(out.len())?;
     }
     out.push_str(rest);
     Ok(Value::text(out))
@@ -148,7 +148,7 @@ fn collect_within_limit(texts: impl Iterator<Item = Result<String>>) -> Result<V
     let counted = texts.map(|text| {
         let text = text?;
         length += text.len();
-        check_text(length).map(|()| text)
+        check_string_length(length).map(|()| text)
     });
     counted.collect()
 }

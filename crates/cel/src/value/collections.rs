@@ -130,7 +130,7 @@ impl<'a> List<'a> {
     pub fn join(&self, other: &Self) -> Result<Value<'a>> {
         let Some(keys) = self.key_fields() else {
             let count = self.len() + other.len();
-            crate::functions::check_items(count)?;
+            crate::functions::check_list_length(count)?;
             return Ok(Value::List(Self::Joined(Arc::new([self.clone(), other.clone()]), count)));
         };
         let mut joined = self.iter().collect::<Result<Vec<_>>>()?;
