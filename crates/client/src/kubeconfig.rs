@@ -177,7 +177,7 @@ impl Kubeconfig {
     pub fn merge(mut self, other: Self) -> Self {
         fn add<T>(entries: &mut Vec<Named<T>>, additions: Vec<Named<T>>) {
             for entry in additions {
-                if !entries.iter().any(|k| k.name == entry.name) {
+                if !entries.iter().any(|existing| existing.name == entry.name) {
                     entries.push(entry);
                 }
             }
@@ -238,9 +238,9 @@ mod tests {
 
     #[test]
     fn kubeconfig_round_trips_through_text() {
-        let k = Kubeconfig::with_certificate("kybern", "https://127.0.0.1:6443", "CA", "CERT", "KEY");
-        let text = k.to_text().expect("text");
-        assert_eq!(Kubeconfig::parse(&text).expect("parse"), k);
+        let kubeconfig = Kubeconfig::with_certificate("kybern", "https://127.0.0.1:6443", "CA", "CERT", "KEY");
+        let text = kubeconfig.to_text().expect("text");
+        assert_eq!(Kubeconfig::parse(&text).expect("parse"), kubeconfig);
         assert!(text.contains("\"certificate-authority-data\": \"Q0E=\""));
     }
 
@@ -263,9 +263,9 @@ mod tests {
     #[test]
     fn unknown_fields_are_ignored_and_missing_entries_are_reported() {
         let text = "apiVersion: v1\nkind: Config\npreferences: {}\ncurrent-context: x\nclusters:\n- name: c\n  cluster: {server: 'https://h:1'}\n";
-        let k = Kubeconfig::parse(text).expect("parse");
-        assert_eq!(k.clusters[0].entry.cluster.server, "https://h:1");
-        let err = k.http_config().map(|_| ()).expect_err("no context");
+        let kubeconfig = Kubeconfig::parse(text).expect("parse");
+        assert_eq!(kubeconfig.clusters[0].entry.cluster.server, "https://h:1");
+        let err = kubeconfig.http_config().map(|_| ()).expect_err("no context");
         assert!(err.to_string().contains("context"), "{err}");
     }
 }

@@ -73,19 +73,19 @@ fn conflict(key: &Key) -> Status {
 }
 
 impl State {
-    fn commit(&mut self, key: Key, kind: EventType, mut tree: Value) -> Result<Value, Status> {
+    fn commit(&mut self, key: Key, event_type: EventType, mut tree: Value) -> Result<Value, Status> {
         self.revision += 1;
         self.writes += 1;
         tree["metadata"]["resourceVersion"] = json!(self.revision.to_string());
         let object = object(&tree)?;
-        match kind {
+        match event_type {
             EventType::Deleted => _ = self.objects.remove(&key),
             EventType::Added | EventType::Modified => _ = self.objects.insert(key.clone(), tree.clone()),
         }
-        self.log.push((self.revision, kind, key.clone(), object.clone()));
+        self.log.push((self.revision, event_type, key.clone(), object.clone()));
         self.watchers.retain(|(path, namespace, watcher)| {
             let is_watched = *path == key.0 && (namespace.is_empty() || *namespace == key.1);
-            !is_watched || watcher.send(WatchEvent::Object(kind, object.clone())).is_ok()
+            !is_watched || watcher.send(WatchEvent::Object(event_type, object.clone())).is_ok()
         });
         Ok(tree)
     }
@@ -105,20 +105,20 @@ impl State {
         self.commit(key, EventType::Added, tree)
     }
 
-    fn change(&mut self, target: &Target, change: &Value, replace: bool) -> Result<Value, Status> {
+    fn modify(&mut self, target: &Target, body: &Value, replace: bool) -> Result<Value, Status> {
         let key = key(&target.resource, &target.namespace, &target.name);
         let old = self.objects.get(&key).cloned().ok_or_else(|| not_found(&key))?;
         for precondition in ["resourceVersion", "uid"] {
-            if change["metadata"][precondition]
+            if body["metadata"][precondition]
                 .as_str()
                 .is_some_and(|v| Some(v) != old["metadata"][precondition].as_str())
             {
                 return Err(conflict(&key));
             }
         }
-        let mut new = if replace { change.clone() } else { old.clone() };
+        let mut new = if replace { body.clone() } else { old.clone() };
         if !replace {
-            merge(&mut new, change);
+            merge(&mut new, body);
         }
         if new == old {
             return Ok(old);
@@ -151,8 +151,8 @@ impl State {
     }
 
     fn bind(&mut self, target: &Target, binding: &Value) -> Result<Value, Status> {
-        let change = json!({"spec": {"nodeName": binding["target"]["name"]}});
-        self.change(target, &change, false)
+        let patch = json!({"spec": {"nodeName": binding["target"]["name"]}});
+        self.modify(target, &patch, false)
     }
 }
 
@@ -204,9 +204,9 @@ impl Transport for MemoryApi {
         let (sender, receiver) = mpsc::unbounded_channel();
         let path = resource.path("");
         let is_selected = |k: &Key| k.0 == path && (selection.namespace.is_empty() || k.1 == selection.namespace);
-        for (_, kind, _, object) in state.log.iter().filter(|(r, _, k, _)| *r > revision && is_selected(k)) {
+        for (_, event_type, _, object) in state.log.iter().filter(|(r, _, k, _)| *r > revision && is_selected(k)) {
             // The receiver exists, so this cannot fail.
-            _ = sender.send(WatchEvent::Object(*kind, object.clone()));
+            _ = sender.send(WatchEvent::Object(*event_type, object.clone()));
         }
         state.watchers.push((path, selection.namespace.clone(), sender));
         let stream = futures::stream::unfold(receiver, |mut r| async move { r.recv().await.map(|e| (Ok(e), r)) });
@@ -220,8 +220,8 @@ impl Transport for MemoryApi {
         let result = match &write {
             Write::Create(body) if target.subresource == "binding" => state.bind(target, &parse(body)?),
             Write::Create(body) => state.create(target, parse(body)?),
-            Write::Update(body) => state.change(target, &parse(body)?, true),
-            Write::Patch(_, body) => state.change(target, &parse(body)?, false),
+            Write::Update(body) => state.modify(target, &parse(body)?, true),
+            Write::Patch(_, body) => state.modify(target, &parse(body)?, false),
             Write::Delete(body) => state.delete(target, &parse(body)?),
         };
         result.map(|tree| Bytes::from(tree.to_string()))

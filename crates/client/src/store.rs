@@ -44,7 +44,7 @@ pub struct Item {
 impl Item {
     /// Returns the extract if its type is `T`.
     pub fn extract<T: 'static>(&self) -> Option<&T> {
-        self.extract.as_ref().and_then(|r| r.downcast_ref())
+        self.extract.as_ref().and_then(|extract| extract.downcast_ref())
     }
 }
 
@@ -132,7 +132,7 @@ impl Store {
             }
             self.remove_owner_entries(&name, replaced);
         }
-        for uid in index_uids(&metadata) {
+        for uid in owner_index_uids(&metadata) {
             self.owners.insert((uid, name.clone()));
         }
         old
@@ -149,7 +149,7 @@ impl Store {
     }
 
     fn remove_owner_entries(&mut self, name: &NamespacedName, item: &Item) {
-        for uid in index_uids(&item.object.metadata) {
+        for uid in owner_index_uids(&item.object.metadata) {
             self.owners.remove(&(uid, name.clone()));
         }
     }
@@ -165,7 +165,7 @@ impl FromIterator<Item> for Store {
     }
 }
 
-fn index_uids(metadata: &ObjectMeta) -> impl Iterator<Item = SmolStr> {
+fn owner_index_uids(metadata: &ObjectMeta) -> impl Iterator<Item = SmolStr> {
     let orphan_uid = metadata.controller().is_none().then(SmolStr::default);
     metadata.owner_references.iter().map(|owner| owner.uid.clone()).chain(orphan_uid)
 }
@@ -190,26 +190,26 @@ mod tests {
 
     #[test]
     fn the_owner_index_follows_changes() {
-        let mut s: Store = [item("a", "p", 1, None), item("a", "q", 2, Some("u1")), item("b", "p", 3, Some("u1"))]
+        let mut store: Store = [item("a", "p", 1, None), item("a", "q", 2, Some("u1")), item("b", "p", 3, Some("u1"))]
             .into_iter()
             .collect();
-        assert_eq!(names(s.orphans("a")), ["a/p"]);
-        assert_eq!(names(s.owned("u1")), ["a/q", "b/p"]);
-        s.insert(item("a", "p", 4, Some("u1")));
-        s.insert(item("a", "q", 5, None));
-        s.remove(&NamespacedName::new("b", "p"));
-        assert_eq!(names(s.owned("u1")), ["a/p"]);
-        assert_eq!(names(s.orphans("a")), ["a/q"]);
-        assert_eq!(s.revision(), 5);
+        assert_eq!(names(store.orphans("a")), ["a/p"]);
+        assert_eq!(names(store.owned("u1")), ["a/q", "b/p"]);
+        store.insert(item("a", "p", 4, Some("u1")));
+        store.insert(item("a", "q", 5, None));
+        store.remove(&NamespacedName::new("b", "p"));
+        assert_eq!(names(store.owned("u1")), ["a/p"]);
+        assert_eq!(names(store.orphans("a")), ["a/q"]);
+        assert_eq!(store.revision(), 5);
     }
 
     #[test]
     fn snapshots_are_immutable_and_namespaces_match_exactly() {
-        let mut s: Store = [item("a", "p", 1, None), item("ab", "p", 2, None)].into_iter().collect();
-        let snapshot = s.clone();
-        s.remove(&NamespacedName::new("a", "p"));
+        let mut store: Store = [item("a", "p", 1, None), item("ab", "p", 2, None)].into_iter().collect();
+        let snapshot = store.clone();
+        store.remove(&NamespacedName::new("a", "p"));
         assert_eq!(names(snapshot.in_namespace("a")), ["a/p"]);
-        assert_eq!(names(s.in_namespace("a")), Vec::<String>::new());
+        assert_eq!(names(store.in_namespace("a")), Vec::<String>::new());
     }
 
     #[test]

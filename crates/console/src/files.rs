@@ -84,7 +84,9 @@ impl File {
 
     fn respond(&self, request: &HeaderMap) -> Response<Bytes> {
         let mut response = Response::new(Bytes::new());
-        if values(request, &header::IF_NONE_MATCH).any(|tag| tag == "*" || tag.as_bytes() == self.etag.as_bytes()) {
+        if header_values(request, &header::IF_NONE_MATCH)
+            .any(|tag| tag == "*" || tag.as_bytes() == self.etag.as_bytes())
+        {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
         } else if accepts_gzip(request) {
             *response.body_mut() = self.gzip.clone();
@@ -111,13 +113,13 @@ fn media_type(name: &str) -> &'static str {
 }
 
 /// Returns the comma-separated values of all headers with this name.
-fn values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
+fn header_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
     let lines = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     lines.flat_map(|line| line.split(',')).map(str::trim)
 }
 
 fn accepts_gzip(headers: &HeaderMap) -> bool {
-    values(headers, &header::ACCEPT_ENCODING).any(|coding| {
+    header_values(headers, &header::ACCEPT_ENCODING).any(|coding| {
         let (name, weight) = coding.split_once(";q=").unwrap_or((coding, "1"));
         name.trim() == "gzip" && weight.trim().parse::<f32>().is_ok_and(|weight| weight > 0.0)
     })
@@ -131,21 +133,21 @@ mod tests {
     use std::io::Read;
 
     /// Maximum compressed size of all files that the first view needs.
-    const MAX_FIRST_PAGE: usize = 150 << 10;
+    const MAX_FIRST_VIEW_BYTES: usize = 150 << 10;
 
-    fn text(name: &str) -> &'static str {
+    fn file_text(name: &str) -> &'static str {
         let (_, content) = SOURCES.iter().find(|(file_name, _)| *file_name == name).expect(name);
         std::str::from_utf8(content).expect("UTF-8")
     }
 
     /// Returns the part of each line between `before` and `after`.
     fn text_between(name: &str, before: &str, after: &str) -> Vec<&'static str> {
-        let rest = text(name).lines().filter_map(|line| line.split_once(before).map(|(_, rest)| rest));
+        let rest = file_text(name).lines().filter_map(|line| line.split_once(before).map(|(_, rest)| rest));
         rest.filter_map(|rest| rest.strip_suffix(after)).collect()
     }
 
     /// Returns the modules that the browser must load before it can render the first view.
-    fn first_modules() -> BTreeSet<&'static str> {
+    fn first_view_modules() -> BTreeSet<&'static str> {
         let (mut found, mut pending) = (BTreeSet::new(), vec!["main.js"]);
         while let Some(name) = pending.pop() {
             if found.insert(name) {
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_lists_every_file() {
+    fn sources_lists_every_asset_file() {
         let listed: BTreeSet<String> = SOURCES.iter().map(|(name, _)| (*name).to_owned()).collect();
         let entries = std::fs::read_dir("assets").expect("assets").flatten();
         let existing: BTreeSet<String> = entries.map(|e| e.file_name().to_string_lossy().into_owned()).collect();
@@ -164,30 +166,33 @@ mod tests {
     }
 
     #[test]
-    fn first_page_is_small_and_preloads_all_its_modules() {
-        let modules = first_modules();
+    fn first_view_is_small_and_preloads_all_its_modules() {
+        let modules = first_view_modules();
         let preloaded = text_between(INDEX, "\"modulepreload\" href=\"/console/", "\">");
         let loaded: BTreeSet<&str> = preloaded.into_iter().chain(["main.js"]).collect();
         assert_eq!(loaded, modules);
         let others = [INDEX, "style.css", "icon.svg"];
-        let first_page_files = FILES.iter().filter(|file| modules.contains(file.name) || others.contains(&file.name));
-        let size: usize = first_page_files.map(|file| file.gzip.len()).sum();
-        assert!(size > 0 && size <= MAX_FIRST_PAGE, "{size} bytes");
+        let first_view_files = FILES.iter().filter(|file| modules.contains(file.name) || others.contains(&file.name));
+        let size: usize = first_view_files.map(|file| file.gzip.len()).sum();
+        assert!(size > 0 && size <= MAX_FIRST_VIEW_BYTES, "{size} bytes");
     }
 
     #[test]
     fn no_external_resources_and_no_markup_injection() {
-        let markup = ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "DOMParser"];
-        let loads = ["src=", "href=", "url(", "import"];
+        let injection_sinks = ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "DOMParser"];
+        let load_keywords = ["src=", "href=", "url(", "import"];
         for (name, _) in SOURCES {
-            for line in text(name).lines() {
-                assert!(!markup.iter().any(|word| line.contains(word)), "{name}: {line}");
-                assert!(!line.contains("://") || !loads.iter().any(|word| line.contains(word)), "{name}: {line}");
+            for line in file_text(name).lines() {
+                assert!(!injection_sinks.iter().any(|word| line.contains(word)), "{name}: {line}");
+                assert!(
+                    !line.contains("://") || !load_keywords.iter().any(|word| line.contains(word)),
+                    "{name}: {line}"
+                );
             }
         }
     }
 
-    fn request(name: &'static str, value: &str) -> Response<Bytes> {
+    fn get_with_header(name: &'static str, value: &str) -> Response<Bytes> {
         let mut headers = HeaderMap::new();
         headers.insert(name, value.parse().expect("a value"));
         respond("main.js", &headers).expect("a file")
@@ -195,14 +200,14 @@ mod tests {
 
     #[test]
     fn files_are_compressed_if_the_client_accepts_gzip() {
-        let compressed = request("accept-encoding", "br, gzip;q=0.8");
+        let compressed = get_with_header("accept-encoding", "br, gzip;q=0.8");
         assert_eq!(compressed.headers()["content-encoding"], "gzip");
         assert_eq!(compressed.headers()["content-type"], "text/javascript; charset=utf-8");
         let mut decompressed = String::new();
         GzDecoder::new(&compressed.body()[..]).read_to_string(&mut decompressed).expect("gzip");
-        assert_eq!(decompressed, text("main.js"));
+        assert_eq!(decompressed, file_text("main.js"));
         for accept_encoding in ["gzip;q=0", "identity", "br"] {
-            let plain = request("accept-encoding", accept_encoding);
+            let plain = get_with_header("accept-encoding", accept_encoding);
             assert!(!plain.headers().contains_key("content-encoding"), "{accept_encoding}");
             assert_eq!(plain.body(), decompressed.as_bytes());
         }
@@ -210,10 +215,10 @@ mod tests {
 
     #[test]
     fn matching_etag_returns_not_modified() {
-        let first = request("accept-encoding", "gzip");
+        let first = get_with_header("accept-encoding", "gzip");
         let etag = first.headers()["etag"].to_str().expect("text");
-        let second = request("if-none-match", &format!("\"other\", {etag}"));
+        let second = get_with_header("if-none-match", &format!("\"other\", {etag}"));
         assert_eq!((second.status(), second.body().len()), (StatusCode::NOT_MODIFIED, 0));
-        assert_eq!(request("if-none-match", "\"other\"").status(), StatusCode::OK);
+        assert_eq!(get_with_header("if-none-match", "\"other\"").status(), StatusCode::OK);
     }
 }

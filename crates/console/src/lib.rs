@@ -65,11 +65,12 @@ impl Console {
         let rest = request.uri.path().strip_prefix(PATH)?;
         let name = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
         let mut response = if !matches!(request.method, Method::GET | Method::HEAD) {
-            text(StatusCode::METHOD_NOT_ALLOWED, "the console only supports GET and HEAD\n")
+            text_response(StatusCode::METHOD_NOT_ALLOWED, "the console only supports GET and HEAD\n")
         } else if name == SETTINGS {
-            document("application/json", self.settings.clone())
+            ok_response("application/json", self.settings.clone())
         } else {
-            files::respond(name, &request.headers).unwrap_or_else(|| text(StatusCode::NOT_FOUND, "no such file\n"))
+            files::respond(name, &request.headers)
+                .unwrap_or_else(|| text_response(StatusCode::NOT_FOUND, "no such file\n"))
         };
         self.add_headers(response.headers_mut());
         Some(response)
@@ -108,14 +109,14 @@ fn origin(url: &str) -> Option<String> {
     (!host.is_empty() && is_plain).then(|| format!("https://{host}"))
 }
 
-fn document(media_type: &'static str, body: Bytes) -> Response<Bytes> {
+fn ok_response(media_type: &'static str, body: Bytes) -> Response<Bytes> {
     let mut response = Response::new(body);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
     response
 }
 
-fn text(code: StatusCode, body: &'static str) -> Response<Bytes> {
-    let mut response = document("text/plain; charset=utf-8", Bytes::from_static(body.as_bytes()));
+fn text_response(code: StatusCode, body: &'static str) -> Response<Bytes> {
+    let mut response = ok_response("text/plain; charset=utf-8", Bytes::from_static(body.as_bytes()));
     *response.status_mut() = code;
     response
 }

@@ -24,7 +24,7 @@ const NODES: usize = 1_000;
 /// Number of measurements of each plan.
 const ROUNDS: usize = 50;
 
-fn store<K: k8s_openapi::Resource>(objects: impl Iterator<Item = Value>) -> Source {
+fn fixed_source<K: k8s_openapi::Resource>(objects: impl Iterator<Item = Value>) -> Source {
     let extract_fns = extract_fns(&SteadyClock::new(Arc::new(SystemClock::default())));
     let resource = typed::resource::<K>();
     let extract = extract_fns.get(&resource);
@@ -45,13 +45,14 @@ fn containers(image: &str) -> Value {
 
 /// Returns a running pod with a realistic size.
 fn pod(i: usize, name: String, labels: &Value, owner: &Value) -> Value {
-    let condition = |kind: &str| json!({"type": kind, "status": "True", "lastTransitionTime": "2030-01-01T00:00:00Z"});
-    let kinds = ["PodScheduled", "Initialized", "ContainersReady", "Ready", "PodReadyToStartContainers"];
+    let condition =
+        |type_: &str| json!({"type": type_, "status": "True", "lastTransitionTime": "2030-01-01T00:00:00Z"});
+    let condition_types = ["PodScheduled", "Initialized", "ContainersReady", "Ready", "PodReadyToStartContainers"];
     json!({
         "metadata": {"name": name, "namespace": "shop", "uid": format!("uid-{i:08}-4b1f-9c2d"), "labels": labels,
             "resourceVersion": "5", "creationTimestamp": "2030-01-01T00:00:00Z", "ownerReferences": [owner]},
         "spec": {"nodeName": format!("node-{}", i % NODES), "containers": containers("web:1")},
-        "status": {"phase": "Running", "podIPs": [{"ip": "10.42.0.1"}], "conditions": kinds.map(condition)},
+        "status": {"phase": "Running", "podIPs": [{"ip": "10.42.0.1"}], "conditions": condition_types.map(condition)},
     })
 }
 
@@ -63,31 +64,32 @@ fn template() -> Value {
     json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": containers("web:1")}})
 }
 
-fn set(kind: &str, extra_spec: &Value, status: &Value) -> Value {
-    let mut set = json!({
+fn workload(kind: &str, extra_spec: &Value, status: &Value) -> Value {
+    let mut workload = json!({
         "apiVersion": "apps/v1", "kind": kind,
         "metadata": {"name": "web", "namespace": "shop", "uid": "owner", "generation": 1, "resourceVersion": "4"},
         "spec": {"selector": {"matchLabels": {"app": "web"}}, "template": template()},
         "status": status,
     });
-    let (spec, extra_spec) = (set["spec"].as_object_mut().expect("a spec"), extra_spec.as_object().expect("an object"));
+    let (spec, extra_spec) =
+        (workload["spec"].as_object_mut().expect("a spec"), extra_spec.as_object().expect("an object"));
     spec.extend(extra_spec.clone());
-    set
+    workload
 }
 
-fn replica_set(replicas: usize) -> Vec<Source> {
+fn replica_set_sources(replicas: usize) -> Vec<Source> {
     let status = json!({"replicas": PODS, "readyReplicas": PODS, "availableReplicas": PODS, "fullyLabeledReplicas": PODS,
         "terminatingReplicas": 0, "observedGeneration": 1});
     let labels = json!({"app": "web", "pod-template-hash": "7966b64447"});
     let pods = (0..PODS).map(move |i| pod(i, format!("web-7966b64447-{i:05}"), &labels, &owner("ReplicaSet")));
-    let set = set("ReplicaSet", &json!({"replicas": replicas}), &status);
-    vec![store::<ReplicaSet>([set].into_iter()), store::<Pod>(pods)]
+    let set = workload("ReplicaSet", &json!({"replicas": replicas}), &status);
+    vec![fixed_source::<ReplicaSet>([set].into_iter()), fixed_source::<Pod>(pods)]
 }
 
-fn revision(kind: &str, label: &str) -> Source {
+fn controller_revision_source(kind: &str, label: &str) -> Source {
     let mut template = template();
     template["$patch"] = json!("replace");
-    store::<ControllerRevision>(
+    fixed_source::<ControllerRevision>(
         [json!({
             "metadata": {"name": "web-one", "namespace": "shop", "uid": "r", "labels": {"app": "web", label: "one"},
                 "ownerReferences": [owner(kind)]},
@@ -97,7 +99,7 @@ fn revision(kind: &str, label: &str) -> Source {
     )
 }
 
-fn stateful_set() -> Vec<Source> {
+fn stateful_set_sources() -> Vec<Source> {
     let pods = (0..PODS).map(|i| {
         let name = format!("web-{i}");
         let labels = json!({"app": "web", "statefulset.kubernetes.io/pod-name": name,
@@ -107,15 +109,15 @@ fn stateful_set() -> Vec<Source> {
     let status = json!({"replicas": PODS, "readyReplicas": PODS, "availableReplicas": PODS, "currentReplicas": PODS,
         "updatedReplicas": PODS, "currentRevision": "web-one", "updateRevision": "web-one", "collisionCount": 0,
         "observedGeneration": 1});
-    let set = set("StatefulSet", &json!({"replicas": PODS, "serviceName": "web"}), &status);
+    let set = workload("StatefulSet", &json!({"replicas": PODS, "serviceName": "web"}), &status);
     vec![
-        store::<StatefulSet>([set].into_iter()),
-        store::<Pod>(pods),
-        revision("StatefulSet", "controller.kubernetes.io/hash"),
+        fixed_source::<StatefulSet>([set].into_iter()),
+        fixed_source::<Pod>(pods),
+        controller_revision_source("StatefulSet", "controller.kubernetes.io/hash"),
     ]
 }
 
-fn daemon_set() -> Vec<Source> {
+fn daemon_set_sources() -> Vec<Source> {
     let labels = json!({"app": "web", "controller-revision-hash": "one"});
     let pods = (0..NODES).map(move |i| pod(i, format!("web-{i:05}"), &labels, &owner("DaemonSet")));
     let nodes = (0..NODES).map(|i| {
@@ -125,10 +127,10 @@ fn daemon_set() -> Vec<Source> {
     let status = json!({"desiredNumberScheduled": NODES, "currentNumberScheduled": NODES, "numberReady": NODES,
         "numberAvailable": NODES, "updatedNumberScheduled": NODES, "numberMisscheduled": 0, "observedGeneration": 1});
     vec![
-        store::<DaemonSet>([set("DaemonSet", &json!({}), &status)].into_iter()),
-        store::<Pod>(pods),
-        store::<Node>(nodes),
-        revision("DaemonSet", "controller-revision-hash"),
+        fixed_source::<DaemonSet>([workload("DaemonSet", &json!({}), &status)].into_iter()),
+        fixed_source::<Pod>(pods),
+        fixed_source::<Node>(nodes),
+        controller_revision_source("DaemonSet", "controller-revision-hash"),
     ]
 }
 
@@ -152,11 +154,11 @@ fn measure(def: &ControllerDef, sources: Vec<Source>) -> (Vec<Duration>, usize) 
 fn main() {
     let defs = definitions();
     let cases: [(&str, &str, Vec<Source>); 5] = [
-        ("ReplicaSet, 10,000 pods, nothing to do", "replicaset-controller", replica_set(PODS)),
-        ("ReplicaSet, 10,000 pods, 2,000 missing", "replicaset-controller", replica_set(PODS + 2_000)),
-        ("ReplicaSet, 10,000 pods, 2,000 too many", "replicaset-controller", replica_set(PODS - 2_000)),
-        ("StatefulSet, 10,000 pods, nothing to do", "statefulset-controller", stateful_set()),
-        ("DaemonSet, 1,000 nodes, nothing to do", "daemon-set-controller", daemon_set()),
+        ("ReplicaSet, 10,000 pods, nothing to do", "replicaset-controller", replica_set_sources(PODS)),
+        ("ReplicaSet, 10,000 pods, 2,000 missing", "replicaset-controller", replica_set_sources(PODS + 2_000)),
+        ("ReplicaSet, 10,000 pods, 2,000 too many", "replicaset-controller", replica_set_sources(PODS - 2_000)),
+        ("StatefulSet, 10,000 pods, nothing to do", "statefulset-controller", stateful_set_sources()),
+        ("DaemonSet, 1,000 nodes, nothing to do", "daemon-set-controller", daemon_set_sources()),
     ];
     println!("{:<44} {:>6} {:>10} {:>10}", "plan", "steps", "p50 ms", "max ms");
     for (name, controller, sources) in cases {

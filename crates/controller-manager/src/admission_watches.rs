@@ -16,8 +16,8 @@ pub(crate) fn watches() -> Vec<Watch> {
         Watch::mapped::<ServiceAccount>(|delta, _| key_if_changed(delta, |_| ())),
         Watch::mapped::<Namespace>(|delta, _| {
             // The labels configure pod security.
-            let labels = key_if_changed(delta, |item| item.object.metadata.labels.clone());
-            labels.into_iter().map(|key| Key::new(key.name, "")).collect()
+            let keys = key_if_changed(delta, |item| item.object.metadata.labels.clone());
+            keys.into_iter().map(|key| Key::new(key.name, "")).collect()
         }),
     ]
 }

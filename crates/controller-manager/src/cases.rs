@@ -75,12 +75,12 @@ struct Case {
 struct RecordedMetrics(Value);
 
 impl RecordedMetrics {
-    fn samples(&self, kind: &str, metric: &str) -> Option<Vec<Sample>> {
-        let by_pod = self.0[kind][metric].as_object()?;
+    fn samples(&self, metric_type: &str, metric: &str) -> Option<Vec<Sample>> {
+        let by_pod = self.0[metric_type][metric].as_object()?;
         let sample = |(pod, value): (&String, &Value)| Sample {
             pod: pod.into(),
             value: value.as_i64().expect("a number"),
-            timestamp: start(),
+            timestamp: start_time(),
             window: Duration::from_secs(30),
         };
         Some(by_pod.iter().map(sample).collect())
@@ -154,21 +154,21 @@ fn controllers(
 
 /// Returns the kinds that are served in all cases of a file.
 fn served_kinds(file: &CaseFile) -> ServedKinds {
-    let preferred = |definition: &Value| {
+    let preferred_version = |definition: &Value| {
         let custom = kybern_extensions::kind::custom_kind(&definition.to_string().into()).expect("a definition");
         custom.expect("accepted names").defs.swap_remove(0)
     };
     let aggregated = AggregatedResources { known_versions: file.discovered.clone(), ..AggregatedResources::default() };
-    ServedKinds::new(file.definitions.iter().map(preferred).collect(), Arc::new(aggregated))
+    ServedKinds::new(file.definitions.iter().map(preferred_version).collect(), Arc::new(aggregated))
 }
 
-fn start() -> Timestamp {
+fn start_time() -> Timestamp {
     "2030-01-01T00:00:00Z".parse().expect("time")
 }
 
 /// Returns the objects by resource, each with its extract, as informers would store them.
 pub(crate) fn sources(kinds: &ServedKinds, objects: &[Value]) -> Arc<[Source]> {
-    let steady = SteadyClock::new(Arc::new(FixedClock::new(start())));
+    let steady = SteadyClock::new(Arc::new(FixedClock::new(start_time())));
     let extract_fns = extracts::extract_fns(&steady);
     let mut stores: BTreeMap<(String, String), (Resource, Store)> = BTreeMap::new();
     for tree in objects {
@@ -221,7 +221,7 @@ fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
 
 fn run_plan(def: &ControllerDef, file: &CaseFile, case: &Case, at: i64) -> Value {
     let view = View::new(sources(&served_kinds(file), &case_objects(file, case)));
-    let now = start().saturating_add(jiff::SignedDuration::from_secs(at)).expect("time");
+    let now = start_time().saturating_add(jiff::SignedDuration::from_secs(at)).expect("time");
     let context = PlanContext { view: &view, now, steady: now, failure: case.failure.as_deref() };
     match (def.plan)(&context, &key(&case.key)) {
         Ok(plan) => describe(&plan),

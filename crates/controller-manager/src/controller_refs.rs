@@ -48,13 +48,13 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
             plan.add_action(set_owners::<K>(&item.object, other_owners));
         }
     }
-    let adopted = adopt::<K, O>(view, owner, matches);
-    if !adopted.is_empty() {
+    let adoptions = adopt::<K, O>(view, owner, matches);
+    if !adoptions.is_empty() {
         plan.require(Precondition::Alive {
             object: ObjectRef::typed::<O>(owner.metadata.namespace.clone(), owner.metadata.name.clone()),
             uid: owner.metadata.uid.clone(),
         });
-        adopted.into_iter().for_each(|action| plan.add_action(action));
+        adoptions.into_iter().for_each(|action| plan.add_action(action));
     }
     (owned, plan)
 }
@@ -115,7 +115,7 @@ pub(crate) fn watch_claimed<K: Kind, O: Kind>() -> Watch {
 pub(crate) fn keys_selecting<O: Kind>(view: &View, object: &Object) -> Vec<Key> {
     let candidates = view.of::<O>().in_namespace(&object.metadata.namespace);
     candidates
-        .filter(|i| i.extract::<SelectorExtract>().is_some_and(|r| r.0.matches(&*object.metadata)))
+        .filter(|i| i.extract::<SelectorExtract>().is_some_and(|selector| selector.0.matches(&*object.metadata)))
         .map(Key::of)
         .collect()
 }

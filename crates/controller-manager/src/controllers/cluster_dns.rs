@@ -22,8 +22,8 @@ pub const NAME: &str = "cluster-dns-controller";
 const PORTS: [(&str, &str); 2] = [("dns", "UDP"), ("dns-tcp", "TCP")];
 const PORT: i32 = 53;
 
-/// Returns the controller's definition. `services` are the Service CIDRs; DNS uses the tenth address of each.
-pub(crate) fn def(services: ClusterCidrs) -> ControllerDef {
+/// Returns the controller's definition. `service_cidrs` are the Service CIDRs; DNS uses the tenth address of each.
+pub(crate) fn def(service_cidrs: ClusterCidrs) -> ControllerDef {
     ControllerDef {
         name: NAME,
         watches: vec![
@@ -32,31 +32,31 @@ pub(crate) fn def(services: ClusterCidrs) -> ControllerDef {
             Watch::mapped::<Node>(keys_for_node),
         ],
         writes: vec![Access::to::<Service>(&["create"]), Access::to::<Endpoints>(&["create", "patch", "update"])],
-        seeds: vec![key()],
+        seeds: vec![dns_service_key()],
         workers: 1,
-        plan: Arc::new(move |context, _| plan(context, services)),
+        plan: Arc::new(move |context, _| plan(context, service_cidrs)),
     }
 }
 
-fn key() -> Key {
+fn dns_service_key() -> Key {
     Key::new(SERVICE.0, SERVICE.1)
 }
 
 fn keys_for_service(delta: &Delta, _: &View) -> Vec<Key> {
-    delta.latest().map(Key::of).filter(|k| *k == key()).into_iter().collect()
+    delta.latest().map(Key::of).filter(|k| *k == dns_service_key()).into_iter().collect()
 }
 
 fn keys_for_node(delta: &Delta, _: &View) -> Vec<Key> {
     let endpoint_state = |item: &Option<kybern_client::store::Item>| {
-        item.as_ref().and_then(|i| i.extract::<NodeExtract>()).map(|r| (r.ready, r.pod_cidrs))
+        item.as_ref().and_then(|i| i.extract::<NodeExtract>()).map(|node| (node.ready, node.pod_cidrs))
     };
-    if endpoint_state(&delta.old) == endpoint_state(&delta.new) { Vec::new() } else { vec![key()] }
+    if endpoint_state(&delta.old) == endpoint_state(&delta.new) { Vec::new() } else { vec![dns_service_key()] }
 }
 
-fn plan(context: &PlanContext<'_>, services: ClusterCidrs) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, service_cidrs: ClusterCidrs) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     if context.view.get::<Service>(SERVICE.0, SERVICE.1).is_none() {
-        plan.add_action(create(&service(services), None)?);
+        plan.add_action(create(&service(service_cidrs), None)?);
     }
     let old = context.view.find::<Endpoints>(SERVICE.0, SERVICE.1)?;
     let subsets = vec![node_endpoints(context.view)];
@@ -75,8 +75,8 @@ fn metadata() -> ObjectMeta {
     ObjectMeta { namespace: text(SERVICE.0), name: text(SERVICE.1), labels: Some(labels), ..ObjectMeta::default() }
 }
 
-fn service(services: ClusterCidrs) -> Service {
-    let addresses: Vec<String> = services.addresses_at(SERVICE_IP_INDEX).map(|a| a.to_string()).collect();
+fn service(service_cidrs: ClusterCidrs) -> Service {
+    let addresses: Vec<String> = service_cidrs.addresses_at(SERVICE_IP_INDEX).map(|a| a.to_string()).collect();
     let port = |(name, protocol): (&str, &str)| ServicePort {
         name: Some(name.to_owned()),
         protocol: Some(protocol.to_owned()),

@@ -42,8 +42,8 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
 
 fn plan(context: &PlanContext<'_>, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(map) = context.view.find::<ConfigMap>(CONFIG_MAP.0, CONFIG_MAP.1)? else { return Ok(plan) };
-    let Some(text) = map.data.as_ref().and_then(|d| d.get(KUBECONFIG_KEY)) else { return Ok(plan) };
+    let Some(config_map) = context.view.find::<ConfigMap>(CONFIG_MAP.0, CONFIG_MAP.1)? else { return Ok(plan) };
+    let Some(kubeconfig) = config_map.data.as_ref().and_then(|d| d.get(KUBECONFIG_KEY)) else { return Ok(plan) };
     let mut signatures = BTreeMap::new();
     for item in context.view.of::<Secret>().in_namespace(NAMESPACE).filter(|i| is_token(i)) {
         let secret: Secret = decode(item)?;
@@ -55,12 +55,12 @@ fn plan(context: &PlanContext<'_>, signer: &dyn CertificateSigner) -> Result<Pla
             continue;
         }
         let (id, key) = (value("token-id"), value("token-secret"));
-        signatures.extend(signer.sign_jws(&id, &key, text).map(|s| (format!("{SIGNATURE_PREFIX}{id}"), s)));
+        signatures.extend(signer.sign_jws(&id, &key, kubeconfig).map(|s| (format!("{SIGNATURE_PREFIX}{id}"), s)));
     }
-    let mut signed = map.clone();
+    let mut signed = config_map.clone();
     let data = signed.data.get_or_insert_default();
     data.retain(|key, _| !key.starts_with(SIGNATURE_PREFIX));
     data.append(&mut signatures);
-    plan.add_action(patch_object(&map, &signed, "")?);
+    plan.add_action(patch_object(&config_map, &signed, "")?);
     Ok(plan)
 }

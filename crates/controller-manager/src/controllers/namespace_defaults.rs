@@ -25,11 +25,11 @@ pub(crate) fn system_namespaces() -> ControllerDef {
         writes: vec![Access::to::<Namespace>(&["create"])],
         seeds: SYSTEM_NAMESPACES.iter().map(|n| Key::new("", *n)).collect(),
         workers: 1,
-        plan: Arc::new(plan_system),
+        plan: Arc::new(plan_system_namespace),
     }
 }
 
-fn plan_system(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan_system_namespace(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     if SYSTEM_NAMESPACES.contains(&key.name.as_str()) && context.view.get::<Namespace>("", &key.name).is_none() {
         let metadata = ObjectMeta { name: Some(key.name.to_string()), ..ObjectMeta::default() };

@@ -80,12 +80,12 @@ pub(super) struct Attachment<'a> {
 
 impl<'a> Attachment<'a> {
     /// Returns the attachments of a node, except those that another client created under a different name.
-    pub(super) fn of_node(view: &'a View, name: &str, node: Option<&NodeExtract>) -> Vec<Self> {
+    pub(super) fn of_node(view: &'a View, node_name: &str, node: Option<&NodeExtract>) -> Vec<Self> {
         let all = view.of::<VolumeAttachment>().iter().filter_map(|i| Some((i, i.extract::<AttachmentExtract>()?)));
-        let on_node = all.filter(|(_, extract)| extract.node == name);
-        on_node.filter_map(|(item, extract)| Self::managed(view, node, item, extract)).collect()
+        let on_node = all.filter(|(_, extract)| extract.node == node_name);
+        on_node.filter_map(|(item, extract)| Self::if_managed(view, node, item, extract)).collect()
     }
-    fn managed(
+    fn if_managed(
         view: &View,
         node: Option<&NodeExtract>,
         item: &'a Item,
@@ -120,9 +120,9 @@ pub(super) fn csi_volume<'a>(view: &'a View, attachment: &AttachmentExtract) -> 
 }
 
 /// Returns the volume in a Node's status to which an attachment belongs.
-fn find_in_status(node: &NodeExtract, node_name: &str, attachment: &str) -> Option<CsiVolume> {
+fn find_in_status(node: &NodeExtract, node_name: &str, attachment_name: &str) -> Option<CsiVolume> {
     let unique_names = node.volumes_in_use.iter().chain(&node.volumes_attached);
     unique_names
         .filter_map(|volume| CsiVolume::from_unique_name(volume))
-        .find(|v| v.attachment_name(node_name) == attachment)
+        .find(|v| v.attachment_name(node_name) == attachment_name)
 }

@@ -122,8 +122,8 @@ fn keys_for_attachment(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys = vec![node_key(extract.node.clone())];
     if let Some(volume) = csi_volume(view, extract).filter(|_| delta.new.is_none()) {
         let volumes = view.of::<PersistentVolume>().iter().filter_map(Item::extract::<VolumeExtract>);
-        let same = volumes.filter(|other| other.csi.as_ref() == Some(volume)).filter_map(|v| v.claim.as_ref());
-        keys.extend(same.flat_map(|(claim, _)| nodes_using(view, claim)).map(node_key));
+        let claims = volumes.filter(|other| other.csi.as_ref() == Some(volume)).filter_map(|v| v.claim.as_ref());
+        keys.extend(claims.flat_map(|(claim, _)| nodes_using(view, claim)).map(node_key));
     }
     keys
 }
@@ -217,7 +217,7 @@ impl<'a> NodeVolumes<'a> {
         (old_history, new_history): (&NodeHistory, &mut NodeHistory),
         plan: &mut Plan,
     ) {
-        let (mut detached, mut attached) = (Vec::new(), BTreeMap::new());
+        let (mut to_detach, mut attached) = (Vec::new(), BTreeMap::new());
         for attachment in self.attachments.iter().filter(|attachment| !attachment.is_deleting()) {
             let (name, volume) = (attachment.name(), attachment.unique_name());
             if !self.needed.contains_key(name) {
@@ -226,7 +226,7 @@ impl<'a> NodeVolumes<'a> {
                 new_history.unneeded_since.insert(name.clone(), since);
                 match detach::decide(volume.as_deref(), self.extract, since, context.steady) {
                     DetachDecision::Now => {
-                        detached.push(&attachment.item.object);
+                        to_detach.push(&attachment.item.object);
                         continue;
                     }
                     DetachDecision::Wait(due) => {
@@ -240,9 +240,9 @@ impl<'a> NodeVolumes<'a> {
                 attached.insert(volume, name);
             }
         }
-        self.update_status(&attached, !detached.is_empty(), plan);
+        self.update_status(&attached, !to_detach.is_empty(), plan);
         let resource = typed::resource::<VolumeAttachment>();
-        plan.batch(detached.into_iter().map(|object| delete(&resource, object, None)).collect());
+        plan.batch(to_detach.into_iter().map(|object| delete(&resource, object, None)).collect());
     }
 
     /// Updates `status.volumesAttached` before volumes are detached, so that the node no longer mounts them. The write

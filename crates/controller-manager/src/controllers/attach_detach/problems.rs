@@ -15,7 +15,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 /// Seconds after which an unresponsive external-attacher is reported. The report repeats at the same interval.
-const ATTACH_TIMEOUT: i64 = 120;
+const ATTACH_TIMEOUT_SECONDS: i64 = 120;
 
 /// The attachments of exclusive volumes to other nodes.
 pub(super) type Holders<'a> = HashMap<&'a CsiVolume, Vec<&'a Item>>;
@@ -125,8 +125,8 @@ pub(super) fn attach_failure(
         return Some(problem(format!("{} {message}", time.as_deref().unwrap_or_default()), message));
     }
     let waited = now.as_second().saturating_sub(attachment.item.object.metadata.creation_timestamp).max(0);
-    let timeouts = waited / ATTACH_TIMEOUT;
-    plan.requeue_after(Duration::from_secs((ATTACH_TIMEOUT - waited % ATTACH_TIMEOUT).unsigned_abs()));
+    let timeouts = waited / ATTACH_TIMEOUT_SECONDS;
+    plan.requeue_after(Duration::from_secs((ATTACH_TIMEOUT_SECONDS - waited % ATTACH_TIMEOUT_SECONDS).unsigned_abs()));
     if timeouts == 0 {
         return None;
     }
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_of_other_namespaces_are_only_counted() {
+    fn pods_in_other_namespaces_are_counted_but_not_named() {
         let cases: [(&[(&str, &str)], &str); 4] = [
             (&[], "Volume is already exclusively attached to one node and can't be attached to another"),
             (&[("a", "p"), ("a", "q")], "Volume is already used by pod(s) p, q"),

@@ -107,7 +107,7 @@ pub(super) fn replicas_for_pods(
         return Err("did not receive metrics for targeted pods (pods might be unready)".into());
     }
     let (usage_ratio, utilization, average) = target.ratio(&usage)?;
-    let result = |size| MetricResult { replicas: size, utilization, average };
+    let result = |replicas| MetricResult { replicas, utilization, average };
     let should_count_unready = !groups.unready.is_empty() && usage_ratio > 1.0;
     if !should_count_unready && groups.missing.is_empty() {
         let ready = f64::from(i32::try_from(groups.ready).unwrap_or(i32::MAX));
@@ -134,10 +134,11 @@ pub(super) fn replicas_for_pods(
     {
         return Ok(result(current));
     }
-    let size = to_replicas((adjusted_ratio * f64::from(i32::try_from(usage.len()).unwrap_or(i32::MAX))).ceil());
+    let replicas = to_replicas((adjusted_ratio * f64::from(i32::try_from(usage.len()).unwrap_or(i32::MAX))).ceil());
     // Never scale against the direction of the actual usage.
-    let is_wrong_direction = (adjusted_ratio < 1.0 && size > current) || (adjusted_ratio > 1.0 && size < current);
-    Ok(result(if is_wrong_direction { current } else { size }))
+    let is_wrong_direction =
+        (adjusted_ratio < 1.0 && replicas > current) || (adjusted_ratio > 1.0 && replicas < current);
+    Ok(result(if is_wrong_direction { current } else { replicas }))
 }
 
 /// Returns the number of replicas for a metric that is not measured per pod.
@@ -189,10 +190,10 @@ fn is_starting(now: Timestamp, pod: &Pod, sample: &Sample) -> bool {
     let status = pod.status.as_ref();
     let ready = status.and_then(|s| s.conditions.as_ref()).and_then(|c| c.iter().find(|c| c.type_ == "Ready"));
     let (Some(ready), Some(start)) = (ready, status.and_then(|s| s.start_time.as_ref())) else { return true };
-    let unready = ready.status == "False";
+    let is_unready = ready.status == "False";
     let since = ready.last_transition_time.as_ref().map_or(start.0, |t| t.0);
     if time_after(start.0, CPU_INITIALIZATION_PERIOD) > now {
-        return unready || sample.timestamp < time_after(since, sample.window);
+        return is_unready || sample.timestamp < time_after(since, sample.window);
     }
-    unready && time_after(start.0, INITIAL_READINESS_DELAY) > since
+    is_unready && time_after(start.0, INITIAL_READINESS_DELAY) > since
 }

@@ -45,8 +45,8 @@ impl ScalingHistory {
     /// Returns by how much the target was scaled up and down within the last `period`.
     pub(super) fn replica_changes(&self, now: Timestamp, period: Duration) -> (i32, i32) {
         let recent = || self.changes.iter().filter(move |(at, _)| is_within(*at, period, now)).map(|(_, delta)| *delta);
-        let sum = |grew: bool| {
-            recent().filter(|delta| (*delta > 0) == grew).fold(0i32, |a, delta| a.saturating_add(delta.abs()))
+        let sum = |is_scale_up: bool| {
+            recent().filter(|delta| (*delta > 0) == is_scale_up).fold(0i32, |a, delta| a.saturating_add(delta.abs()))
         };
         (sum(true), sum(false))
     }

@@ -40,8 +40,8 @@ const SCALE_DOWN_STABILIZED: (&str, &str) = (
 );
 
 impl LimitedReplicas {
-    fn new(size: i32, (reason, message): (&'static str, &'static str)) -> Self {
-        Self { replicas: size, reason, message }
+    fn new(replicas: i32, (reason, message): (&'static str, &'static str)) -> Self {
+        Self { replicas, reason, message }
     }
 }
 
@@ -168,8 +168,8 @@ fn scale_limit(
         }
     });
     // "Max" selects the largest change: the highest size when scaling up, the lowest when scaling down.
-    let highest = (select_policy == "Max") == up;
-    (if highest { allowed.max() } else { allowed.min() }).unwrap_or(unlimited)
+    let use_highest = (select_policy == "Max") == up;
+    (if use_highest { allowed.max() } else { allowed.min() }).unwrap_or(unlimited)
 }
 
 /// Converts a number to a number of replicas.
@@ -190,7 +190,7 @@ mod tests {
 
     /// Runs the steps of one autoscaler. Each step consists of the seconds since the previous step, the recommendation
     /// and the expected size.
-    fn run(behavior: Value, (min, max): (i32, i32), mut current: i32, steps: &[(i64, i32, i32)]) {
+    fn check_steps(behavior: Value, (min, max): (i32, i32), mut current: i32, steps: &[(i64, i32, i32)]) {
         let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior).expect("a behavior");
         let bounds = Bounds { min_replicas: min, max_replicas: max, behavior: behavior.as_ref() };
         let mut history = ScalingHistory::default();
@@ -212,12 +212,17 @@ mod tests {
 
     #[test]
     fn scale_down_uses_the_highest_recommendation_of_the_last_five_minutes() {
-        run(Value::Null, (1, 100), 10, &[(0, 10, 10), (60, 4, 10), (60, 6, 10), (179, 2, 10), (2, 2, 6), (120, 2, 2)]);
+        check_steps(
+            Value::Null,
+            (1, 100),
+            10,
+            &[(0, 10, 10), (60, 4, 10), (60, 6, 10), (179, 2, 10), (2, 2, 6), (120, 2, 2)],
+        );
     }
 
     #[test]
     fn replicas_at_most_double_in_one_step() {
-        run(Value::Null, (1, 100), 1, &[(0, 50, 4), (15, 50, 8), (15, 20, 16), (15, 20, 32)]);
+        check_steps(Value::Null, (1, 100), 1, &[(0, 50, 4), (15, 50, 8), (15, 20, 16), (15, 20, 32)]);
     }
 
     #[test]
@@ -227,17 +232,17 @@ mod tests {
                 {"type": "Pods", "value": 2, "periodSeconds": 60}, {"type": "Percent", "value": 100, "periodSeconds": 60}]);
             json!({"scaleUp": {"selectPolicy": select, "policies": policies, "stabilizationWindowSeconds": 0}})
         };
-        run(up("Max"), (1, 100), 5, &[(0, 50, 10), (15, 50, 10), (60, 50, 20)]);
-        run(up("Min"), (1, 100), 5, &[(0, 50, 7), (15, 50, 7), (60, 50, 9)]);
-        run(up("Disabled"), (1, 100), 5, &[(0, 50, 5), (60, 50, 5)]);
+        check_steps(up("Max"), (1, 100), 5, &[(0, 50, 10), (15, 50, 10), (60, 50, 20)]);
+        check_steps(up("Min"), (1, 100), 5, &[(0, 50, 7), (15, 50, 7), (60, 50, 9)]);
+        check_steps(up("Disabled"), (1, 100), 5, &[(0, 50, 5), (60, 50, 5)]);
     }
 
     #[test]
     fn scaling_down_has_separate_policies_and_a_separate_window() {
         let down = |policies: Value| json!({"scaleDown": {"stabilizationWindowSeconds": 0, "policies": policies}});
         let percent = json!([{"type": "Percent", "value": 10, "periodSeconds": 60}]);
-        run(down(percent), (1, 100), 80, &[(0, 1, 72), (15, 1, 72), (60, 1, 64), (15, 1, 64), (60, 1, 57)]);
-        run(
+        check_steps(down(percent), (1, 100), 80, &[(0, 1, 72), (15, 1, 72), (60, 1, 64), (15, 1, 64), (60, 1, 57)]);
+        check_steps(
             json!({"scaleDown": {"stabilizationWindowSeconds": 60}}),
             (2, 100),
             9,
@@ -248,12 +253,12 @@ mod tests {
     #[test]
     fn scaling_up_waits_for_its_window() {
         let up = json!({"scaleUp": {"stabilizationWindowSeconds": 60}});
-        run(up, (1, 100), 2, &[(0, 2, 2), (30, 9, 2), (31, 8, 8)]);
+        check_steps(up, (1, 100), 2, &[(0, 2, 2), (30, 9, 2), (31, 8, 8)]);
     }
 
     #[test]
     fn extreme_values_do_not_overflow() {
         assert_eq!((to_replicas(f64::INFINITY), to_replicas(-3.0), to_replicas(f64::NAN)), (i32::MAX, 0, 0));
-        run(Value::Null, (1, i32::MAX), 1, &[(0, i32::MAX, 4)]);
+        check_steps(Value::Null, (1, i32::MAX), 1, &[(0, i32::MAX, 4)]);
     }
 }

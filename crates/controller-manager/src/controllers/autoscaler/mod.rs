@@ -53,7 +53,7 @@ impl Autoscaler {
     pub(crate) fn def(&self, kinds: &ServedKinds) -> ControllerDef {
         let mut watches = vec![Watch::primary::<HorizontalPodAutoscaler>(), Watch::read_only::<Pod>()];
         let scalable = kinds.all_scalable().into_iter();
-        watches.extend(scalable.map(|resource| Watch { resource, keys: Arc::new(autoscalers_of) }));
+        watches.extend(scalable.map(|resource| Watch { resource, keys: Arc::new(keys_for_target) }));
         let access = |group: &str, resource: &str, verbs: &'static [&'static str]| Access {
             group: group.into(),
             resource: resource.into(),
@@ -94,7 +94,7 @@ impl Autoscaler {
 }
 
 /// Returns the autoscalers of a target that was created or resized.
-fn autoscalers_of(delta: &Delta, view: &View) -> Vec<Key> {
+fn keys_for_target(delta: &Delta, view: &View) -> Vec<Key> {
     let generation = |i: &Option<Item>| i.as_ref().map(|i| i.object.metadata.generation);
     let Some(latest) = delta.latest().filter(|_| generation(&delta.old) != generation(&delta.new)) else {
         return Vec::new();

@@ -21,7 +21,7 @@ use smol_str::SmolStr;
 use std::collections::BTreeMap;
 
 /// Default tolerance for the ratio of usage to target.
-const TOLERANCE: f64 = 0.1;
+const DEFAULT_TOLERANCE: f64 = 0.1;
 
 /// The inputs for computing a recommendation.
 pub(super) struct MetricContext<'a> {
@@ -80,8 +80,8 @@ pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBu
     for MetricError { reason, message, .. } in &errors {
         builder.add_event(true, reason, message.clone());
     }
-    let shrinks = best.as_ref().is_none_or(|b| b.size < input.target.scale.replicas);
-    if let Some(first) = errors.first().filter(|_| shrinks) {
+    let would_scale_down = best.as_ref().is_none_or(|b| b.size < input.target.scale.replicas);
+    if let Some(first) = errors.first().filter(|_| would_scale_down) {
         let text = format!("the HPA was unable to compute the replica count: {}", first.message);
         builder.set_condition("ScalingActive", false, first.reason, text);
         let text = format!(
@@ -196,7 +196,7 @@ fn compute_resource_metric(
         let found = input.metrics.resource_metric(namespace, &input.target.scale.selector, resource, container);
         found.map_err(|e| format!("unable to get metrics for resource {resource}: {e}"))
     };
-    let size = |usage_target: &UsageTarget, decoded: &[Pod], samples: &[_]| {
+    let compute_result = |usage_target: &UsageTarget, decoded: &[Pod], samples: &[_]| {
         replicas_for_pods(
             input.context.now,
             input.target.scale.replicas,
@@ -207,21 +207,22 @@ fn compute_resource_metric(
         )
     };
     if let Some(average) = &target.average_value {
-        let wrap = |e| format!("failed to get {resource} usage: {e}");
-        let samples = samples().map_err(wrap)?;
-        let decoded = decode_pods(pods).map_err(wrap)?;
-        let result = size(&UsageTarget::Average(milli(average)), &decoded, &samples).map_err(wrap)?;
+        let add_context = |e| format!("failed to get {resource} usage: {e}");
+        let samples = samples().map_err(add_context)?;
+        let decoded = decode_pods(pods).map_err(add_context)?;
+        let result = compute_result(&UsageTarget::Average(milli(average)), &decoded, &samples).map_err(add_context)?;
         return Ok((result, format!("{resource} resource")));
     }
     let Some(utilization) = target.average_utilization else {
         let text = "invalid resource metric source: neither an average utilization target nor an average value (usage) target was set";
         return Err(text.into());
     };
-    let wrap = |e| format!("failed to get {resource} utilization: {e}");
-    let samples = samples().map_err(wrap)?;
-    let decoded = decode_pods(pods).map_err(wrap)?;
-    let requests = pod_requests(&decoded, resource, container).map_err(wrap)?;
-    let result = size(&UsageTarget::Utilization(utilization, requests), &decoded, &samples).map_err(wrap)?;
+    let add_context = |e| format!("failed to get {resource} utilization: {e}");
+    let samples = samples().map_err(add_context)?;
+    let decoded = decode_pods(pods).map_err(add_context)?;
+    let requests = pod_requests(&decoded, resource, container).map_err(add_context)?;
+    let result =
+        compute_result(&UsageTarget::Utilization(utilization, requests), &decoded, &samples).map_err(add_context)?;
     Ok((result, format!("{resource} resource utilization (percentage of request)")))
 }
 
@@ -231,14 +232,14 @@ fn compute_pods_metric(
     source: &PodsMetricSource,
     status: MetricStatus,
 ) -> Result<MetricProposal, String> {
-    let wrap = |e| format!("unable to get metric {}: {e}", source.metric.name);
+    let add_context = |e| format!("unable to get metric {}: {e}", source.metric.name);
     let target = source.target.average_value.as_ref().map_or(0, milli);
     let found = input.metrics.pods_metric(
         &input.target.object.namespace,
         &input.target.scale.selector,
         metric_selector(&source.metric),
     );
-    let samples = found.map_err(wrap)?;
+    let samples = found.map_err(add_context)?;
     let (replicas, decoded) = (input.target.scale.replicas, decode_pods(pods)?);
     let usage_target = UsageTarget::Average(target);
     let result =
@@ -260,7 +261,7 @@ fn compute_object_metric(
         let (metric, kind, name) = (&source.metric.name, &object.kind, &object.name);
         format!("failed to get object metric: unable to get metric {metric}: {e} on {kind} {namespace}/{name}")
     })?;
-    let Some((size, current)) = compute_total(input, pods, found, &source.target) else {
+    let Some((size, current)) = replicas_for_total(input, pods, found, &source.target) else {
         return Err("invalid object metric source: neither a value target nor an average value target was set".into());
     };
     let name = format!("{} metric {}", object.kind, source.metric.name);
@@ -289,7 +290,7 @@ fn compute_external_metric(
             }
         })?;
     let total = found.into_iter().fold(0i64, i64::saturating_add);
-    let Some((size, current)) = compute_total(input, pods, total, &source.target) else {
+    let Some((size, current)) = replicas_for_total(input, pods, total, &source.target) else {
         return Err("invalid external metric source: neither a value target nor an average value target was set".into());
     };
     let name = format!("external metric {}({selector})", metric.name);
@@ -299,7 +300,7 @@ fn compute_external_metric(
 
 /// Returns the number of replicas for an object or external metric, whose target is either a total or a per-pod
 /// average.
-fn compute_total(
+fn replicas_for_total(
     input: &MetricContext<'_>,
     pods: &[&Item],
     total: i64,
@@ -324,7 +325,7 @@ fn compute_total(
 fn tolerance(input: &MetricContext<'_>) -> Tolerance {
     let behavior = input.stored.spec.behavior.as_ref();
     let from_rules = |rules: Option<&k8s_openapi::api::autoscaling::v2::HPAScalingRules>| {
-        rules.and_then(|r| r.tolerance.as_ref()).map_or(TOLERANCE, |t| ratio(milli(t), 1000))
+        rules.and_then(|r| r.tolerance.as_ref()).map_or(DEFAULT_TOLERANCE, |t| ratio(milli(t), 1000))
     };
     Tolerance {
         up: from_rules(behavior.and_then(|b| b.scale_up.as_ref())),
@@ -347,7 +348,12 @@ fn pod_requests(pods: &[Pod], resource: &str, container_name: Option<&str>) -> R
         let spec = pod.spec.clone().unwrap_or_default();
         let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
         let mut sum = 0i64;
-        for container in spec.containers.iter().chain(sidecars).filter(|c| container_name.is_none_or(|o| o == c.name)) {
+        for container in spec
+            .containers
+            .iter()
+            .chain(sidecars)
+            .filter(|c| container_name.is_none_or(|only_name| only_name == c.name))
+        {
             let request = container_request(container, resource).ok_or_else(|| {
                 format!("missing request for {resource} in container {} of Pod {name}", container.name)
             })?;

@@ -19,14 +19,14 @@ impl<'a> StatusBuilder<'a> {
         Self { context, status: stored.status.clone().unwrap_or_default(), events: Vec::new() }
     }
     /// Sets a condition. Its transition time only changes with its status.
-    pub(super) fn set_condition(&mut self, kind: &str, is_true: bool, reason: &str, message: String) {
+    pub(super) fn set_condition(&mut self, condition_type: &str, is_true: bool, reason: &str, message: String) {
         let status = if is_true { "True" } else { "False" };
         let conditions = self.status.conditions.get_or_insert_default();
-        let index = conditions.iter().position(|c| c.type_ == kind);
+        let index = conditions.iter().position(|c| c.type_ == condition_type);
         let since =
             index.filter(|i| conditions[*i].status == status).and_then(|i| conditions[i].last_transition_time.clone());
         let condition = HorizontalPodAutoscalerCondition {
-            type_: kind.into(),
+            type_: condition_type.into(),
             status: status.into(),
             reason: Some(reason.into()),
             message: Some(message),

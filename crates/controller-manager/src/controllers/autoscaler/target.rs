@@ -22,10 +22,10 @@ impl Target {
     /// Returns Kubernetes' message if the target does not exist or cannot be scaled.
     pub(super) fn find(kinds: &ServedKinds, view: &View, autoscaler: &HorizontalPodAutoscaler) -> Result<Self, String> {
         let target_ref = autoscaler.spec.scale_target_ref.clone();
-        let version = target_ref.api_version.unwrap_or_default();
-        let group = version.split_once('/').map_or("", |(g, _)| g);
+        let api_version = target_ref.api_version.unwrap_or_default();
+        let group = api_version.split_once('/').map_or("", |(g, _)| g);
         let no_match = || format!("no matches for kind {:?} in group {group:?}", target_ref.kind);
-        let resource = kinds.by_owner(&version, &target_ref.kind).ok_or_else(no_match)?.resource;
+        let resource = kinds.by_owner(&api_version, &target_ref.kind).ok_or_else(no_match)?.resource;
         let group_resource = kybern_api::error::group_resource(&resource.group, &resource.plural);
         let missing = || format!("{group_resource} {:?} not found", target_ref.name);
         let def = kinds.scalable(&resource).ok_or("the server could not find the requested resource")?;
@@ -40,19 +40,19 @@ impl Target {
 /// Returns the name of an autoscaler's target.
 pub(super) fn target_name(autoscaler: &Item) -> Option<SmolStr> {
     #[derive(Deserialize)]
-    struct ScaleView {
-        spec: ScaleSpecView,
+    struct AutoscalerView {
+        spec: SpecView,
     }
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct ScaleSpecView {
+    struct SpecView {
         scale_target_ref: Named,
     }
     #[derive(Deserialize)]
     struct Named {
         name: SmolStr,
     }
-    autoscaler.object.deserialize::<ScaleView>().ok().map(|p| p.spec.scale_target_ref.name)
+    autoscaler.object.deserialize::<AutoscalerView>().ok().map(|view| view.spec.scale_target_ref.name)
 }
 
 /// Returns other autoscalers in the namespace whose targets select some of these pods, as `namespace/name`.

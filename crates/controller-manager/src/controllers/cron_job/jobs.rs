@@ -13,8 +13,8 @@ pub(super) const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-schedu
 
 /// Returns the name of the Job for a scheduled time. It is the same for every attempt, so that the Job is created only
 /// once.
-pub(super) fn job_name(cron: &str, at: Timestamp) -> String {
-    format!("{cron}-{}", at.as_second().div_euclid(60))
+pub(super) fn job_name(cron_job_name: &str, at: Timestamp) -> String {
+    format!("{cron_job_name}-{}", at.as_second().div_euclid(60))
 }
 
 /// A Job with its decoded form.
@@ -24,8 +24,8 @@ pub(super) struct ChildJob<'a> {
 }
 
 /// Returns all Jobs that a CronJob controls.
-pub(super) fn child_jobs<'a>(view: &'a View, cron: &'a Item) -> Result<Vec<ChildJob<'a>>, Error> {
-    let uid = &cron.object.metadata.uid;
+pub(super) fn child_jobs<'a>(view: &'a View, cron_job: &'a Item) -> Result<Vec<ChildJob<'a>>, Error> {
+    let uid = &cron_job.object.metadata.uid;
     let owned = view.of::<Job>().owned(uid);
     let controlled = owned.filter(|i| i.object.metadata.controller().is_some_and(|c| c.uid == *uid));
     controlled.map(|item| Ok(ChildJob { item, job: decode(item)? })).collect()
@@ -41,13 +41,14 @@ impl ChildJob<'_> {
     /// Returns the condition of a finished Job.
     pub(super) fn finished_condition(&self) -> Option<&'static str> {
         let conditions = self.job.status.iter().flat_map(|s| s.conditions.iter().flatten());
-        let is_true = |kind: &&str| conditions.clone().any(|c| c.type_ == **kind && c.status == "True");
-        ["Complete", "Failed"].iter().find(|kind| is_true(kind)).copied()
+        let is_true =
+            |condition_type: &&str| conditions.clone().any(|c| c.type_ == **condition_type && c.status == "True");
+        ["Complete", "Failed"].iter().find(|condition_type| is_true(condition_type)).copied()
     }
     /// Returns the scheduled time of a Job that this controller created.
-    pub(super) fn scheduled_time(&self, cron: &str) -> Option<Timestamp> {
+    pub(super) fn scheduled_time(&self, cron_job_name: &str) -> Option<Timestamp> {
         let at: Timestamp = self.job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
-        (self.name() == job_name(cron, at)).then_some(at)
+        (self.name() == job_name(cron_job_name, at)).then_some(at)
     }
     /// Returns a reference to the Job for the status.
     pub(super) fn reference(&self) -> ObjectReference {
@@ -56,8 +57,8 @@ impl ChildJob<'_> {
 }
 
 /// Returns the finished Jobs beyond the CronJob's history limits, oldest first.
-pub(super) fn jobs_over_limit<'c, 'a>(cron: &CronJob, children: &'c [ChildJob<'a>]) -> Vec<&'c ChildJob<'a>> {
-    let spec = &cron.spec;
+pub(super) fn jobs_over_limit<'c, 'a>(cron_job: &CronJob, children: &'c [ChildJob<'a>]) -> Vec<&'c ChildJob<'a>> {
+    let spec = &cron_job.spec;
     let limits = [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)];
     let mut outdated = Vec::new();
     for (condition, limit) in limits {

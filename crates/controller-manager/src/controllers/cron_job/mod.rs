@@ -20,7 +20,7 @@ use std::sync::Arc;
 use times::{DueTime, ScheduleError, Times};
 
 /// Delay after a scheduled time, which ensures that the time has passed.
-const MARGIN: SignedDuration = SignedDuration::from_millis(100);
+const REQUEUE_MARGIN: SignedDuration = SignedDuration::from_millis(100);
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
@@ -49,7 +49,7 @@ struct CronJobSync<'a> {
     events: Vec<EventRecord>,
     actions: Vec<Action>,
     /// Scheduled time of the Job that is created now.
-    started_schedule_time: Option<Timestamp>,
+    new_job_scheduled_time: Option<Timestamp>,
     requeue_at: Option<Timestamp>,
 }
 
@@ -64,7 +64,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         status: cron.status.clone().unwrap_or_default(),
         events: Vec::new(),
         actions: Vec::new(),
-        started_schedule_time: None,
+        new_job_scheduled_time: None,
         requeue_at: None,
     };
     sync.sync_jobs();
@@ -199,7 +199,7 @@ impl<'a> CronJobSync<'a> {
             _ => {}
         }
         self.actions.push(create(&self.job(name, times.format_time(due.at)), Some(self.create_events()))?);
-        self.started_schedule_time = Some(due.at);
+        self.new_job_scheduled_time = Some(due.at);
         Ok(())
     }
 
@@ -253,18 +253,18 @@ impl<'a> CronJobSync<'a> {
 
     /// Builds the plan. Jobs are created and deleted before the status is updated. After a failure, the status is
     /// updated first, so that a Job that cannot be created does not block the update.
-    fn finish(mut self, has_failed_before: bool) -> Result<Plan, Error> {
+    fn finish(mut self, previous_plan_failed: bool) -> Result<Plan, Error> {
         let mut plan = Plan::none();
-        if !has_failed_before {
+        if !previous_plan_failed {
             self.actions.drain(..).for_each(|action| plan.add_action(action));
-            self.status.last_schedule_time = self.started_schedule_time.map(Time).or(self.status.last_schedule_time);
+            self.status.last_schedule_time = self.new_job_scheduled_time.map(Time).or(self.status.last_schedule_time);
         }
         let mut updated = self.cron.clone();
         updated.status = Some(self.status);
         plan.add_action(patch_object(self.cron, &updated, "status")?);
         self.actions.into_iter().for_each(|action| plan.add_action(action));
         self.events.into_iter().for_each(|event| plan.add_event(event));
-        if let Some(at) = self.requeue_at.and_then(|at| at.checked_add(MARGIN).ok()) {
+        if let Some(at) = self.requeue_at.and_then(|at| at.checked_add(REQUEUE_MARGIN).ok()) {
             plan.requeue_at(at, self.now);
         }
         Ok(plan)

@@ -17,9 +17,9 @@ use std::sync::Arc;
 
 const BOOTSTRAP_GROUP: &str = "system:bootstrappers";
 
-/// Returns the controller's definition. `services` are the Service CIDRs. `signer` is also used to check the addresses
+/// Returns the controller's definition. `service_cidrs` are the Service CIDRs. `signer` is also used to check the addresses
 /// of the servers.
-pub(crate) fn def(services: ClusterCidrs, signer: Arc<dyn CertificateSigner>) -> ControllerDef {
+pub(crate) fn def(service_cidrs: ClusterCidrs, signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "csr-approving-controller",
         watches: vec![Watch::primary::<CertificateSigningRequest>(), Watch::mapped::<Node>(requests_after_node_change)],
@@ -35,7 +35,7 @@ pub(crate) fn def(services: ClusterCidrs, signer: Arc<dyn CertificateSigner>) ->
         ],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |context, key| plan(context, key, services, signer.as_ref())),
+        plan: Arc::new(move |context, key| plan(context, key, service_cidrs, signer.as_ref())),
     }
 }
 
@@ -62,7 +62,7 @@ enum Approval {
 fn plan(
     context: &PlanContext<'_>,
     key: &Key,
-    services: ClusterCidrs,
+    service_cidrs: ClusterCidrs,
     signer: &dyn CertificateSigner,
 ) -> Result<Plan, Error> {
     let mut plan = Plan::none();
@@ -71,7 +71,7 @@ fn plan(
     if ["Approved", "Denied", "Failed"].iter().any(|c| has_condition(&csr, c)) {
         return Ok(plan);
     }
-    match review_request(context.view, &csr.spec, services, signer)? {
+    match review_request(context.view, &csr.spec, service_cidrs, signer)? {
         Approval::Approved(message) => {
             let mut approved = csr.clone();
             add_condition(context, &mut approved, "Approved", "AutoApproved", message);
@@ -91,7 +91,7 @@ fn plan(
 fn review_request(
     view: &View,
     spec: &CertificateSigningRequestSpec,
-    services: ClusterCidrs,
+    service_cidrs: ClusterCidrs,
     signer: &dyn CertificateSigner,
 ) -> Result<Approval, Error> {
     if ![NODE_CLIENT, NODE_SERVING].contains(&spec.signer_name.as_str()) {
@@ -126,7 +126,7 @@ fn review_request(
     if !is_own_request || request.other_names || !usages_are(spec, "server auth") {
         return Ok(Approval::Manual);
     }
-    Ok(match find_owner(view, node, &request, services, signer)? {
+    Ok(match find_owner(view, node, &request, service_cidrs, signer)? {
         Owner::Node => Approval::Approved("Auto approving kubelet serving certificate for the node's own names."),
         Owner::Ambiguous(reason) => Approval::ManualWithWarning("AddressInUse", reason),
         Owner::Other => Approval::Manual,

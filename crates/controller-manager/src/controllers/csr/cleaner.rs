@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a request is kept after it was issued, denied or failed.
-const APPROVED_EXPIRATION: Duration = Duration::from_secs(3600);
+const FINISHED_RETENTION: Duration = Duration::from_secs(3600);
 /// How long a pending request is kept after its creation.
-const PENDING_EXPIRATION: Duration = Duration::from_secs(24 * 3600);
+const PENDING_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
@@ -43,11 +43,11 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 
 fn expiration(csr: &CertificateSigningRequest, created: Timestamp) -> Timestamp {
     let issued = csr.status.as_ref().is_some_and(|s| s.certificate.is_some());
-    let decided = issued || has_condition(csr, "Denied") || has_condition(csr, "Failed");
+    let is_finished = issued || has_condition(csr, "Denied") || has_condition(csr, "Failed");
     let conditions = csr.status.as_ref().and_then(|s| s.conditions.as_ref());
-    let last = conditions.into_iter().flatten().filter_map(|c| c.last_update_time.as_ref().map(|t| t.0)).max();
-    match last.filter(|_| decided) {
-        Some(at) => time_after(at, APPROVED_EXPIRATION),
-        None => time_after(created, PENDING_EXPIRATION),
+    let last_update = conditions.into_iter().flatten().filter_map(|c| c.last_update_time.as_ref().map(|t| t.0)).max();
+    match last_update.filter(|_| is_finished) {
+        Some(at) => time_after(at, FINISHED_RETENTION),
+        None => time_after(created, PENDING_RETENTION),
     }
 }

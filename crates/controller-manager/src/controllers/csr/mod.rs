@@ -23,23 +23,23 @@ const NODE_SERVING: &str = "kubernetes.io/kubelet-serving";
 /// Signer of the client certificates of other users, which an administrator approves.
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 
-fn has_condition(csr: &CertificateSigningRequest, condition: &str) -> bool {
+fn has_condition(csr: &CertificateSigningRequest, condition_type: &str) -> bool {
     csr.status
         .as_ref()
         .and_then(|s| s.conditions.as_ref())
-        .is_some_and(|c| c.iter().any(|c| c.type_ == condition && c.status == "True"))
+        .is_some_and(|c| c.iter().any(|c| c.type_ == condition_type && c.status == "True"))
 }
 
 fn add_condition(
     context: &PlanContext<'_>,
     csr: &mut CertificateSigningRequest,
-    kind: &str,
+    condition_type: &str,
     reason: &str,
     message: &str,
 ) {
     let conditions = csr.status.get_or_insert_default().conditions.get_or_insert_default();
     conditions.push(CertificateSigningRequestCondition {
-        type_: kind.into(),
+        type_: condition_type.into(),
         status: "True".into(),
         reason: Some(reason.into()),
         message: Some(message.into()),

@@ -44,7 +44,7 @@ impl CertificateRequest {
     fn add_name(&mut self, name: &GeneralName<'_>) {
         match name {
             GeneralName::DNSName(dns) => self.dns_names.push((*dns).to_owned()),
-            GeneralName::IPAddress(bytes) => match address(bytes) {
+            GeneralName::IPAddress(bytes) => match parse_address(bytes) {
                 Some(address) => self.addresses.push(address),
                 None => self.other_names = true,
             },
@@ -59,7 +59,7 @@ impl CertificateRequest {
     }
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
         16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),

@@ -31,7 +31,7 @@ pub(super) fn find_owner(
     view: &View,
     node: &str,
     request: &CertificateRequest,
-    services: ClusterCidrs,
+    service_cidrs: ClusterCidrs,
     signer: &dyn CertificateSigner,
 ) -> Result<Owner, Error> {
     let Some(object) = view.find::<Node>("", node)? else { return Ok(Owner::Other) };
@@ -45,7 +45,7 @@ pub(super) fn find_owner(
     let is_own = !(request.dns_names.is_empty() && addresses.is_empty())
         && request.dns_names.iter().all(|name| is_own_name(name) && !is_service_name(name))
         && addresses.iter().all(|address| node_addresses.contains(address))
-        && !request.addresses.iter().any(|ip| is_service_address(*ip, services));
+        && !request.addresses.iter().any(|ip| is_service_address(*ip, service_cidrs));
     if !is_own {
         return Ok(Owner::Other);
     }
@@ -80,11 +80,11 @@ fn other_nodes<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = (&'a I
     others.filter_map(|other| Some((other, other.extract::<NodeExtract>()?)))
 }
 
-/// Returns true if `node` has sent no heartbeat since the requesting node joined at `joined_at`, which means that the
+/// Returns true if `other` has sent no heartbeat since the requesting node joined at `joined_at`, which means that the
 /// requesting node has taken over its address. Without the join time, a node that joined earlier could wait until
-/// `node` restarts and then claim its address.
-fn is_gone_since(node: &Item, joined_at: Option<Timestamp>) -> Result<bool, Error> {
-    let conditions = decode::<Node>(node)?.status.and_then(|status| status.conditions).unwrap_or_default();
+/// `other` restarts and then claim its address.
+fn is_gone_since(other: &Item, joined_at: Option<Timestamp>) -> Result<bool, Error> {
+    let conditions = decode::<Node>(other)?.status.and_then(|status| status.conditions).unwrap_or_default();
     let lost = conditions.into_iter().find(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
     // The condition turns Unknown one grace period after the last heartbeat.
     let lost_at = lost.and_then(|condition| condition.last_transition_time);
@@ -102,8 +102,9 @@ pub(super) fn frees_address(old: &Item, new: &Item, view: &View) -> bool {
     // The taints distinguish an unreachable node from one that is merely not ready.
     let has_changed = (before.ready, &before.taints, &before.internal_addresses)
         != (after.ready, &after.taints, &after.internal_addresses);
-    let (shared, mut others) = (&before.internal_addresses, other_nodes(view, &old.object.metadata.name));
-    has_changed && others.any(|(_, other)| other.internal_addresses.iter().any(|address| shared.contains(address)))
+    let (old_addresses, mut others) = (&before.internal_addresses, other_nodes(view, &old.object.metadata.name));
+    has_changed
+        && others.any(|(_, other)| other.internal_addresses.iter().any(|address| old_addresses.contains(address)))
 }
 
 /// Returns true for names of the API server and of Services, and for wildcards, which may match them.
@@ -113,9 +114,9 @@ fn is_service_name(name: &str) -> bool {
     name.contains('*') || ["kubernetes", "localhost"].contains(&first) || name.split('.').any(|label| label == "svc")
 }
 
-fn is_service_address(ip: IpAddr, services: ClusterCidrs) -> bool {
+fn is_service_address(ip: IpAddr, service_cidrs: ClusterCidrs) -> bool {
     let ip = ip.to_canonical();
-    ip.is_loopback() || services.ranges().any(|range| range.contains(&ip))
+    ip.is_loopback() || service_cidrs.ranges().any(|range| range.contains(&ip))
 }
 
 #[cfg(test)]
@@ -131,8 +132,8 @@ mod tests {
 
     #[test]
     fn service_and_loopback_addresses_are_recognised() {
-        let services: ClusterCidrs = "10.43.0.0/16,fd43::/112".parse().expect("ranges");
-        let is_service = |ip: &str| is_service_address(ip.parse().expect("an address"), services);
+        let service_cidrs: ClusterCidrs = "10.43.0.0/16,fd43::/112".parse().expect("ranges");
+        let is_service = |ip: &str| is_service_address(ip.parse().expect("an address"), service_cidrs);
         assert!(["10.43.0.1", "::ffff:10.43.0.1", "fd43::1", "127.0.0.1", "::1"].into_iter().all(is_service));
         assert!(!["10.0.0.1", "fd44::1"].into_iter().any(is_service));
     }

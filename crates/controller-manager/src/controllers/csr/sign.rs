@@ -75,8 +75,8 @@ fn sign(
     }
     let pem = std::str::from_utf8(&spec.request.0).map_err(|_| "the request is not PEM".to_owned())?;
     let usages = spec.usages.clone().unwrap_or_default();
-    let seconds = spec.expiration_seconds.and_then(|s| u32::try_from(s).ok());
-    signer.sign(&spec.signer_name, pem, &usages, seconds, context.now)
+    let expiration_seconds = spec.expiration_seconds.and_then(|s| u32::try_from(s).ok());
+    signer.sign(&spec.signer_name, pem, &usages, expiration_seconds, context.now)
 }
 
 fn usages_are_for_clients(spec: &CertificateSigningRequestSpec) -> bool {

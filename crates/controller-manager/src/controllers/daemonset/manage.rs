@@ -85,7 +85,7 @@ impl<'a> DaemonSetSync<'a> {
         } else if node.should_run && node.pods.is_empty() {
             changes.create = true;
         } else if node.should_continue {
-            self.plan_running_node(node, &mut changes)?;
+            self.plan_existing_pods(node, &mut changes)?;
         } else {
             changes.delete = node.pods.iter().copied().filter(|p| !p.is_deleting()).collect();
         }
@@ -93,7 +93,7 @@ impl<'a> DaemonSetSync<'a> {
     }
 
     /// Plans the changes for a node that may keep its pod: deletes terminated and surplus pods.
-    fn plan_running_node(&self, node: &NodePods<'a>, changes: &mut NodeChanges<'a>) -> Result<(), Error> {
+    fn plan_existing_pods(&self, node: &NodePods<'a>, changes: &mut NodeChanges<'a>) -> Result<(), Error> {
         let mut running = Vec::new();
         for daemon_pod in node.pods.iter().filter(|p| !p.is_deleting()) {
             match daemon_pod.extract.phase {

@@ -69,7 +69,7 @@ fn watch_revisions() -> Watch {
 /// heartbeats.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let labels_and_taints =
-        |i: &Item| (i.object.metadata.labels.clone(), i.extract::<NodeExtract>().map(|r| r.taints.clone()));
+        |i: &Item| (i.object.metadata.labels.clone(), i.extract::<NodeExtract>().map(|node| node.taints.clone()));
     if delta.old.is_some() && delta.old.as_ref().map(labels_and_taints) == delta.new.as_ref().map(labels_and_taints) {
         return Vec::new();
     }
@@ -86,9 +86,9 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if selector.is_everything() {
         return Ok(warn_selecting_all(owner));
     }
-    let (owned, claims) = claim_objects::<Pod, DaemonSet>(context.view, owner, selector);
-    if !claims.is_empty() {
-        return Ok(claims);
+    let (owned, ownership_changes) = claim_objects::<Pod, DaemonSet>(context.view, owner, selector);
+    if !ownership_changes.is_empty() {
+        return Ok(ownership_changes);
     }
     let set: DaemonSet = decode(item)?;
     let template = set.spec.as_ref().map(|s| s.template.clone()).unwrap_or_default();
@@ -152,17 +152,17 @@ impl<'a> DaemonSetSync<'a> {
             plan.extend(self.rolling_step()?);
         }
         plan.extend(self.cleanup_history());
-        if let Some(at) = next_available_time(self.pods.iter().copied(), self.min_ready(), self.context.now) {
+        if let Some(at) = next_available_time(self.pods.iter().copied(), self.min_ready_seconds(), self.context.now) {
             plan.requeue_at(at, self.context.now);
         }
         Ok(plan)
     }
 
-    fn min_ready(&self) -> i32 {
+    fn min_ready_seconds(&self) -> i32 {
         self.set.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0)
     }
     fn is_available(&self, pod: &OwnedPod<'_>) -> bool {
-        pod.is_available(self.min_ready(), self.context.now)
+        pod.is_available(self.min_ready_seconds(), self.context.now)
     }
     fn is_updated(&self, pod: &OwnedPod<'_>) -> bool {
         pod.label(HASH_LABEL) == self.hash

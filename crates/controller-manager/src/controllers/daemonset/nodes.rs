@@ -75,7 +75,7 @@ fn node_should_run_pod(scheduling: &pod::SchedulingSpec, node: &Item) -> (bool, 
     {
         return (false, false);
     }
-    let taints = node.extract::<NodeExtract>().map(|r| r.taints.as_slice()).unwrap_or_default();
+    let taints = node.extract::<NodeExtract>().map(|extract| extract.taints.as_slice()).unwrap_or_default();
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let should_run = find_untolerated_taint(taints, tolerations, &[NO_SCHEDULE, NO_EXECUTE]).is_none();
     (should_run, should_run || find_untolerated_taint(taints, tolerations, &[NO_EXECUTE]).is_none())

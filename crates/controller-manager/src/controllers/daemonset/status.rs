@@ -7,11 +7,12 @@ use k8s_openapi::api::apps::v1::DaemonSetStatus;
 
 impl DaemonSetSync<'_> {
     pub(super) fn status(&self) -> DaemonSetStatus {
-        let first_pod_matches = |node: &NodePods<'_>, test: &dyn Fn(&OwnedPod<'_>) -> bool| {
-            node.should_run && node.pods.first().is_some_and(test)
+        let first_pod_matches = |node: &NodePods<'_>, predicate: &dyn Fn(&OwnedPod<'_>) -> bool| {
+            node.should_run && node.pods.first().is_some_and(predicate)
         };
-        let count_nodes =
-            |test: &dyn Fn(&OwnedPod<'_>) -> bool| count(&self.node_pods, |node| first_pod_matches(node, test));
+        let count_nodes = |predicate: &dyn Fn(&OwnedPod<'_>) -> bool| {
+            count(&self.node_pods, |node| first_pod_matches(node, predicate))
+        };
         let desired = self.desired_number_scheduled();
         let available = count_nodes(&|p| self.is_available(p));
         let old = self.set.status.clone().unwrap_or_default();

@@ -59,7 +59,7 @@ impl<'a> DaemonSetSync<'a> {
     /// pod is available.
     fn roll_by_surging(&self) -> Result<Plan, Error> {
         let (mut surging, mut available) = (0_usize, 0_usize);
-        let (mut delete, mut obsolete, mut unavailable_nodes, mut candidates) =
+        let (mut to_delete, mut obsolete, mut unavailable_nodes, mut candidates) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for node in self.relevant_nodes() {
             let Some(PodPair { new, old }) = self.pod_pair(node) else {
@@ -74,20 +74,22 @@ impl<'a> DaemonSetSync<'a> {
                 (None, Some(old)) if !node.should_run => obsolete.push((is_old_available, old)),
                 (None, Some(_)) if is_old_available => candidates.push(node),
                 (None, Some(_)) => unavailable_nodes.push(node),
-                (Some(_), Some(old)) if !is_old_available || is_new_available => delete.push(old),
+                (Some(_), Some(old)) if !is_old_available || is_new_available => to_delete.push(old),
                 (Some(_), Some(_)) => surging += 1,
             }
         }
         // On nodes that should no longer have a pod, old pods stay until enough others are available.
         let desired = usize::try_from(self.desired_number_scheduled()).unwrap_or(0);
         let spare = available.saturating_sub(desired);
-        let (up, down): (Vec<_>, Vec<_>) = obsolete.into_iter().partition(|(up, _)| *up);
-        delete.extend(down.into_iter().chain(up.into_iter().take(spare)).map(|(_, p)| p));
+        let (available_obsolete, unavailable_obsolete): (Vec<_>, Vec<_>) =
+            obsolete.into_iter().partition(|(available_obsolete, _)| *available_obsolete);
+        to_delete
+            .extend(unavailable_obsolete.into_iter().chain(available_obsolete.into_iter().take(spare)).map(|(_, p)| p));
         let remaining_surge = usize::try_from(self.max_surge()).unwrap_or(0).saturating_sub(surging);
         let nodes = unavailable_nodes.into_iter().chain(candidates.into_iter().take(remaining_surge));
         let mut plan = Plan::none();
         plan.batch(nodes.map(|n| self.create(&n.node, 0)).collect::<Result<_, _>>()?);
-        plan.batch(delete.into_iter().map(|p| self.delete(p)).collect());
+        plan.batch(to_delete.into_iter().map(|p| self.delete(p)).collect());
         Ok(plan)
     }
 }

@@ -24,7 +24,7 @@ const ANNOTATIONS_TO_SKIP: [&str; 6] = [
     "deprecated.deployment.rollback.to",
 ];
 /// Maximum length of the revision history in bytes.
-const HISTORY_LIMIT: usize = 2000;
+const MAX_HISTORY_BYTES: usize = 2000;
 
 /// Returns the revision in the annotations, or 0.
 pub(super) fn revision(annotations: Option<&BTreeMap<String, String>>) -> i64 {
@@ -53,10 +53,10 @@ pub(super) fn set_new_set_annotations(set: &mut ReplicaSet, deployment: &Deploym
         return;
     }
     annotations.insert(REVISION.into(), revision.to_string());
-    if let Some(previous_revision) = previous_revision.filter(|b| !b.is_empty()) {
+    if let Some(previous_revision) = previous_revision.filter(|text| !text.is_empty()) {
         let history = annotations.get(REVISION_HISTORY).filter(|h| !h.is_empty());
         let mut history = history.map_or_else(|| previous_revision.clone(), |h| format!("{h},{previous_revision}"));
-        while history.len() > HISTORY_LIMIT {
+        while history.len() > MAX_HISTORY_BYTES {
             history = history.split_once(',').map(|(_, rest)| rest.to_owned()).unwrap_or_default();
         }
         annotations.insert(REVISION_HISTORY.into(), history);

@@ -56,9 +56,9 @@ fn keys_for_pod(delta: &kybern_client::store::Delta, view: &kybern_reconcile::vi
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let Some(item) = context.view.get::<Deployment>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
-    let (owned, claims) = claim_objects::<ReplicaSet, Deployment>(context.view, &item.object, selector);
-    if !claims.is_empty() {
-        return Ok(claims);
+    let (owned, ownership_changes) = claim_objects::<ReplicaSet, Deployment>(context.view, &item.object, selector);
+    if !ownership_changes.is_empty() {
+        return Ok(ownership_changes);
     }
     let deployment: Deployment = decode(item)?;
     if selector.is_everything() {

@@ -81,7 +81,7 @@ impl Rollout<'_> {
         let pods = self.context.view.of::<Pod>();
         self.sets.old.iter().any(|set| {
             pods.owned(&set.item.object.metadata.uid)
-                .any(|p| p.extract::<PodExtract>().is_none_or(|r| !r.phase.is_terminal()))
+                .any(|p| p.extract::<PodExtract>().is_none_or(|extract| !extract.phase.is_terminal()))
         })
     }
 

@@ -157,12 +157,12 @@ impl Rollout<'_> {
     /// Returns true if the rollout has progressed since the last status update.
     fn has_progressed(&self, status: &DeploymentStatus) -> bool {
         let old_status = self.deployment.status.clone().unwrap_or_default();
-        let n = |v: Option<i32>| v.unwrap_or(0);
-        let old_pods = |s: &DeploymentStatus| n(s.replicas) - n(s.updated_replicas);
-        n(status.updated_replicas) > n(old_status.updated_replicas)
+        let or_zero = |v: Option<i32>| v.unwrap_or(0);
+        let old_pods = |s: &DeploymentStatus| or_zero(s.replicas) - or_zero(s.updated_replicas);
+        or_zero(status.updated_replicas) > or_zero(old_status.updated_replicas)
             || old_pods(status) < old_pods(&old_status)
-            || n(status.ready_replicas) > n(old_status.ready_replicas)
-            || n(status.available_replicas) > n(old_status.available_replicas)
+            || or_zero(status.ready_replicas) > or_zero(old_status.ready_replicas)
+            || or_zero(status.available_replicas) > or_zero(old_status.available_replicas)
     }
 
     /// Returns the time of the progress deadline during a rollout.
@@ -210,9 +210,9 @@ impl Rollout<'_> {
         self.sets.new.as_ref().map_or("", DecodedSet::name)
     }
 
-    fn condition(&self, kind: &str, status: &str, reason: &str, message: String) -> DeploymentCondition {
+    fn condition(&self, condition_type: &str, status: &str, reason: &str, message: String) -> DeploymentCondition {
         DeploymentCondition {
-            type_: kind.into(),
+            type_: condition_type.into(),
             status: status.into(),
             reason: Some(reason.into()),
             message: Some(message),

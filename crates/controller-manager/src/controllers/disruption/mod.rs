@@ -54,11 +54,11 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     {
         return Vec::new();
     }
-    let both = [&delta.old, &delta.new].into_iter().flatten();
-    let mut keys: Vec<Key> = both.flat_map(|i| keys_selecting::<PodDisruptionBudget>(view, &i.object)).collect();
+    let old_and_new = [&delta.old, &delta.new].into_iter().flatten();
+    let mut keys: Vec<Key> = old_and_new.flat_map(|i| keys_selecting::<PodDisruptionBudget>(view, &i.object)).collect();
     keys.sort();
     keys.dedup();
-    let is_disrupted = |i: &&Item| i.extract::<PodExtract>().is_some_and(|r| r.disruption_time.is_some());
+    let is_disrupted = |i: &&Item| i.extract::<PodExtract>().is_some_and(|pod| pod.disruption_time.is_some());
     keys.extend(
         delta.new.iter().filter(is_disrupted).map(|i| Key { kind: SmolStr::new_static(POD_KEY_KIND), ..Key::of(i) }),
     );
@@ -66,7 +66,7 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
 }
 
 fn has_same_budget_state(old: &Item, new: &Item) -> bool {
-    let budget_state = |i: &Item| i.extract::<PodExtract>().map(|r| (r.ready, r.disruption_time, r.phase));
+    let budget_state = |i: &Item| i.extract::<PodExtract>().map(|pod| (pod.ready, pod.disruption_time, pod.phase));
     let (a, b) = (&old.object.metadata, &new.object.metadata);
     (&a.labels, &a.owner_references, &a.uid) == (&b.labels, &b.owner_references, &b.uid)
         && a.deletion_timestamp.is_some() == b.deletion_timestamp.is_some()

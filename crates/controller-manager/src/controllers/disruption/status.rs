@@ -117,7 +117,7 @@ fn calculate_status(
         let metadata = &p.object.metadata;
         metadata.deletion_timestamp.is_none()
             && !pending.pods.contains_key(metadata.name.as_str())
-            && p.extract::<PodExtract>().is_some_and(|r| r.ready)
+            && p.extract::<PodExtract>().is_some_and(|extract| extract.ready)
     });
     let current_healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
     let spare = current_healthy.saturating_sub(expected.desired_healthy).max(0);

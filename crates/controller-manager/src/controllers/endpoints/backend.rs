@@ -37,8 +37,8 @@ impl Backend {
         publish_not_ready || (self.serving && !self.terminating)
     }
     /// Returns the address of an IP family.
-    pub(super) fn address(&self, v6: bool) -> Option<&SmolStr> {
-        self.ips.iter().find(|ip| ip.contains(':') == v6)
+    pub(super) fn address(&self, is_ipv6: bool) -> Option<&SmolStr> {
+        self.ips.iter().find(|ip| ip.contains(':') == is_ipv6)
     }
 }
 
@@ -69,7 +69,7 @@ fn backend(pod: &Item, extract: &PodExtract, service: &str, ports: Vec<Port>) ->
         hostname: extract
             .hostname_and_subdomain
             .as_ref()
-            .filter(|(_, sub)| sub == service)
+            .filter(|(_, subdomain)| subdomain == service)
             .map(|(host, _)| host.to_string()),
         target_ref: ObjectReference {
             kind: Some(<Pod as k8s_openapi::Resource>::KIND.into()),

@@ -92,8 +92,9 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
 
 /// Returns true if both states of a pod result in the same endpoints. Its ports are immutable.
 fn has_equal_endpoints(old: &Item, new: &Item) -> bool {
-    let endpoint_state =
-        |i: &Item| i.extract::<PodExtract>().map(|r| (r.ready, r.phase.is_terminal(), r.node.clone(), r.ips.clone()));
+    let endpoint_state = |i: &Item| {
+        i.extract::<PodExtract>().map(|pod| (pod.ready, pod.phase.is_terminal(), pod.node.clone(), pod.ips.clone()))
+    };
     let (a, b) = (&old.object.metadata, &new.object.metadata);
     a.labels == b.labels
         && a.deletion_timestamp.is_some() == b.deletion_timestamp.is_some()

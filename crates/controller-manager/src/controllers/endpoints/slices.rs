@@ -113,14 +113,14 @@ impl<'a> SliceWriter<'a> {
             existing.endpoints.extend(std::iter::from_fn(|| unassigned.pop_first()).take(free_slots).map(|(_, e)| e));
         }
         let mut plan = Plan::none();
-        let rest: Vec<Endpoint> = unassigned.into_values().collect();
-        if slices.is_empty() && rest.is_empty() {
+        let overflow: Vec<Endpoint> = unassigned.into_values().collect();
+        if slices.is_empty() && overflow.is_empty() {
             plan.add_action(create(&self.slice(group, &[]), None)?);
         }
-        for chunk in rest.chunks(MAX_ENDPOINTS_PER_SLICE) {
+        for chunk in overflow.chunks(MAX_ENDPOINTS_PER_SLICE) {
             plan.add_action(create(&self.slice(group, chunk), None)?);
         }
-        let has_endpoints = !rest.is_empty() || slices.iter().any(|s| !s.endpoints.is_empty());
+        let has_endpoints = !overflow.is_empty() || slices.iter().any(|s| !s.endpoints.is_empty());
         for (i, existing) in slices.into_iter().enumerate() {
             // Delete empty slices, but keep one if the group has no endpoints at all.
             let superfluous = existing.endpoints.is_empty() && (has_endpoints || i > 0);
@@ -172,11 +172,11 @@ fn desired_endpoints(
     let mut desired: BTreeMap<SliceGroup, Vec<Endpoint>> = BTreeMap::new();
     for backend in backends(view, item, service)? {
         let zone = backend.node.as_deref().and_then(|node| zone_of(view, node));
-        for v6 in families(service) {
-            let Some(address) = backend.address(v6) else { continue };
+        for is_ipv6 in families(service) {
+            let Some(address) = backend.address(is_ipv6) else { continue };
             let mut endpoint = endpoint(&backend, address, publish_not_ready, zone.clone());
             endpoint.hints = hints(service, &endpoint);
-            desired.entry((v6, backend.ports.clone())).or_default().push(endpoint);
+            desired.entry((is_ipv6, backend.ports.clone())).or_default().push(endpoint);
         }
     }
     Ok(desired)

@@ -41,7 +41,7 @@ pub(super) fn dependents<'a>(view: &'a View, uid: &'a str) -> impl Iterator<Item
 }
 
 /// Returns a reference to an owner. Cluster-scoped owners have no namespace.
-fn owner_ref(kinds: &ServedKinds, owner: &OwnerRef, namespace: &SmolStr) -> Option<ObjectRef> {
+fn owner_object_ref(kinds: &ServedKinds, owner: &OwnerRef, namespace: &SmolStr) -> Option<ObjectRef> {
     let collection = kinds.by_owner(&owner.api_version, &owner.kind)?;
     let namespace = if collection.namespaced { namespace.clone() } else { SmolStr::default() };
     Some(ObjectRef { resource: collection.resource, namespace, name: owner.name.clone() })
@@ -53,7 +53,7 @@ fn is_namespaced(kinds: &ServedKinds, owner: &OwnerRef) -> bool {
 
 /// Returns the state of the owner of an object in `namespace`.
 pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, namespace: &SmolStr) -> OwnerState {
-    let Some(object_ref) = owner_ref(kinds, owner, namespace) else { return OwnerState::Solid };
+    let Some(object_ref) = owner_object_ref(kinds, owner, namespace) else { return OwnerState::Solid };
     if object_ref.namespace.is_empty() && is_namespaced(kinds, owner) {
         return OwnerState::Unresolvable;
     }
@@ -81,7 +81,7 @@ pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, na
 pub(super) fn owner_keys(kinds: &ServedKinds, view: &View, item: &Item) -> Vec<Key> {
     let metadata = &item.object.metadata;
     let waiting_owner_key = |owner: &OwnerRef| {
-        let object_ref = owner_ref(kinds, owner, &metadata.namespace)?;
+        let object_ref = owner_object_ref(kinds, owner, &metadata.namespace)?;
         let found = view
             .store(&object_ref.resource.group, &object_ref.resource.plural)
             .get(&NamespacedName::new(object_ref.namespace, object_ref.name))?;

@@ -20,10 +20,10 @@ const ORPHAN_FINALIZER: &str = "orphan";
 
 /// Returns the controller's definition.
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
-    let watch = |k: &Collection| {
-        let (resource, kinds) = (k.resource.clone(), kinds.clone());
+    let watch = |collection: &Collection| {
+        let (resource, kinds) = (collection.resource.clone(), kinds.clone());
         Watch {
-            resource: k.resource.clone(),
+            resource: collection.resource.clone(),
             keys: Arc::new(move |delta: &Delta, view: &View| affected_keys(&kinds, &resource, delta, view)),
         }
     };

@@ -67,7 +67,7 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
     }
     if !solid.is_empty() {
         let remaining_owners: Vec<Value> = solid.into_iter().map(|o| json!(owner_reference(o))).collect();
-        plan.add_action(patch(resource, &item.object, json!({"ownerReferences": remaining_owners})));
+        plan.add_action(patch_metadata(resource, &item.object, json!({"ownerReferences": remaining_owners})));
         return plan;
     }
     // If an owner is waiting and this object has dependents too, delete it in the foreground as well, so that the
@@ -82,7 +82,7 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
         let unblock = |o: &OwnerRef| OwnerReference { block_owner_deletion: Some(false), ..owner_reference(o) };
         let unblocked: Vec<Value> = metadata.owner_references.iter().map(|o| json!(unblock(o))).collect();
         // The object is deleted in a later plan, once the view contains this change.
-        plan.add_action(patch(resource, &item.object, json!({"ownerReferences": unblocked})));
+        plan.add_action(patch_metadata(resource, &item.object, json!({"ownerReferences": unblocked})));
         return plan;
     }
     let options = DeleteOptions {
@@ -160,15 +160,15 @@ fn remove_owner(resource: &Resource, item: &Item, uid: &SmolStr) -> Action {
         .filter(|o| o.uid != *uid)
         .map(|o| json!(owner_reference(o)))
         .collect();
-    patch(resource, &item.object, json!({"ownerReferences": remaining_owners}))
+    patch_metadata(resource, &item.object, json!({"ownerReferences": remaining_owners}))
 }
 
 fn remove_finalizer(resource: &Resource, object: &Object, name: &str) -> Action {
     let remaining_finalizers: Vec<&SmolStr> = object.metadata.finalizers.iter().filter(|f| *f != name).collect();
-    patch(resource, object, json!({"finalizers": remaining_finalizers}))
+    patch_metadata(resource, object, json!({"finalizers": remaining_finalizers}))
 }
 
-fn patch(resource: &Resource, object: &Object, mut metadata: Value) -> Action {
+fn patch_metadata(resource: &Resource, object: &Object, mut metadata: Value) -> Action {
     metadata["resourceVersion"] = json!(object.revision.to_string());
     metadata["uid"] = json!(object.metadata.uid);
     Action::Patch {

@@ -145,7 +145,7 @@ fn plan_addresses(view: &View) -> Result<Plan, Error> {
 fn status(view: &View, class: &ServedClass) -> IngressStatus {
     let serves_class = |item: &&Item| class.is_served_by(&item.object.metadata);
     let nodes = view.of::<Node>().iter().filter(serves_class).filter_map(Item::extract::<NodeExtract>);
-    let addresses: BTreeSet<&SmolStr> = nodes.filter(|r| r.ready).flat_map(|r| &r.addresses).collect();
+    let addresses: BTreeSet<&SmolStr> = nodes.filter(|node| node.ready).flat_map(|node| &node.addresses).collect();
     let entry =
         |ip: &SmolStr| IngressLoadBalancerIngress { ip: Some(ip.to_string()), ..IngressLoadBalancerIngress::default() };
     let ingress = Some(addresses.into_iter().map(entry).collect::<Vec<_>>()).filter(|list| !list.is_empty());

@@ -29,11 +29,11 @@ pub(super) fn find_problems<'a>(
         .filter(|other| compare_age(other, ingress) == Ordering::Less && share_host(other, ingress))
         .collect();
     older.sort_by(|a, b| compare_age(a, b));
-    let mut claims = HostOwnership::default();
+    let mut ownership = HostOwnership::default();
     for other in older {
-        claims.assign(other);
+        ownership.assign(other);
     }
-    problems.extend(claims.assign(ingress).conflicts.into_iter().map(|message| ("Conflict", message)));
+    problems.extend(ownership.assign(ingress).conflicts.into_iter().map(|message| ("Conflict", message)));
     let (settings, errors) = Settings::read(&ingress.annotations);
     problems.extend(errors.into_iter().map(|message| ("InvalidAnnotation", message)));
     for path in ingress.rules.iter().flat_map(|rule| &rule.paths) {

@@ -12,7 +12,7 @@ const MIN_BACKOFF_SECONDS: i64 = 10;
 const MAX_BACKOFF_SECONDS: i64 = 600;
 
 /// Returns when the backoff ends, given the number of failures and the time of the last failure in Unix seconds.
-fn ready_at(failures: i32, last: i64) -> Option<Timestamp> {
+fn backoff_end(failures: i32, last_failure: i64) -> Option<Timestamp> {
     if failures <= 0 {
         return None;
     }
@@ -22,22 +22,23 @@ fn ready_at(failures: i32, last: i64) -> Option<Timestamp> {
         .and_then(|n| n.checked_mul(MIN_BACKOFF_SECONDS))
         .map_or(MAX_BACKOFF_SECONDS, |w| w.min(MAX_BACKOFF_SECONDS));
     let wait = if doublings >= 63 { MAX_BACKOFF_SECONDS } else { wait };
-    Timestamp::from_second(last).ok()?.checked_add(SignedDuration::from_secs(wait)).ok()
+    Timestamp::from_second(last_failure).ok()?.checked_add(SignedDuration::from_secs(wait)).ok()
 }
 
 /// Returns the time until which a Job creates no pods, or None if there is no backoff. Counts the failures since the
 /// last success.
 pub(super) fn job_backoff(spec: JobSpecView<'_>, pods: &[TrackedPod<'_>], now: Timestamp) -> Option<Timestamp> {
-    let last_success = pods.iter().filter(|p| p.has_succeeded()).map(|p| p.job.finish_time).max();
-    let failures = pods.iter().filter(|p| p.has_failed(&spec) && last_success.is_none_or(|at| p.job.finish_time > at));
-    let (count, last) = failures.fold((0, i64::MIN), |(n, last), p| (n + 1, last.max(p.job.finish_time)));
-    ready_at(count, last).filter(|at| *at > now)
+    let last_success = pods.iter().filter(|p| p.has_succeeded()).map(|p| p.job_data.finish_time).max();
+    let failures =
+        pods.iter().filter(|p| p.has_failed(&spec) && last_success.is_none_or(|at| p.job_data.finish_time > at));
+    let (count, last) = failures.fold((0, i64::MIN), |(n, last), p| (n + 1, last.max(p.job_data.finish_time)));
+    backoff_end(count, last).filter(|at| *at > now)
 }
 
 /// Returns the time until which an index is not retried after the failure of its last pod.
-pub(super) fn index_backoff(last: Option<&TrackedPod<'_>>, now: Timestamp) -> Option<Timestamp> {
-    let pod = last?;
-    ready_at(pod.job.failures_of_index() + 1, pod.job.finish_time).filter(|at| *at > now)
+pub(super) fn index_backoff(last_failed_pod: Option<&TrackedPod<'_>>, now: Timestamp) -> Option<Timestamp> {
+    let pod = last_failed_pod?;
+    backoff_end(pod.job_data.failures_of_index() + 1, pod.job_data.finish_time).filter(|at| *at > now)
 }
 
 #[cfg(test)]
@@ -46,7 +47,7 @@ mod tests {
 
     #[test]
     fn backoff_doubles_up_to_ten_minutes() {
-        let wait = |failures| ready_at(failures, 1000).map(|at| at.as_second() - 1000);
+        let wait = |failures| backoff_end(failures, 1000).map(|at| at.as_second() - 1000);
         let waits: Vec<Option<i64>> = [0, 1, 2, 3, 6, 7, 8, 64, i32::MAX].map(wait).into();
         let expected = [None, Some(10), Some(20), Some(40), Some(320), Some(600), Some(600), Some(600), Some(600)];
         assert_eq!(waits, expected);

@@ -76,8 +76,8 @@ fn match_description(rule: &PodFailurePolicyRule, status: &PodStatus, pod: &str)
         return Some(format!("Container {container} for pod {pod} failed with exit code {code}"));
     }
     let patterns = rule.on_pod_conditions.as_deref().unwrap_or_default();
-    let matches_pattern = |kind: &str, status: &str| {
-        patterns.iter().any(|p| p.type_ == kind && p.status.as_deref().unwrap_or("True") == status)
+    let matches_pattern = |condition_type: &str, status: &str| {
+        patterns.iter().any(|p| p.type_ == condition_type && p.status.as_deref().unwrap_or("True") == status)
     };
     let condition = status.conditions.iter().flatten().find(|c| matches_pattern(&c.type_, &c.status))?;
     Some(format!("Pod {pod} has condition {}", condition.type_))

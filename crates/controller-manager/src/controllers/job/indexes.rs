@@ -42,7 +42,7 @@ impl<'a> IndexState<'a> {
                 && match actions.action(p) {
                     FailureAction::FailIndex => true,
                     FailureAction::Ignore => false,
-                    _ => p.job.index_failures.0 >= limit,
+                    _ => p.job_data.index_failures.0 >= limit,
                 }
         };
         let new: Indexes = tracked().filter(is_final_failure).filter_map(|p| p.index(&spec)).collect();
@@ -78,7 +78,7 @@ fn retryable_pods<'a>(
     let mut retryable: HashMap<u32, TrackedPod<'a>> = HashMap::new();
     for pod in pods.iter().filter(|p| p.is_tracked() && p.has_failed(&spec)) {
         let Some(index) = pod.index(&spec).filter(|i| !finished.has(*i) && !active.has(*i)) else { continue };
-        let failure_order = |p: &TrackedPod<'_>| (p.job.failures_of_index(), p.job.finish_time);
+        let failure_order = |p: &TrackedPod<'_>| (p.job_data.failures_of_index(), p.job_data.finish_time);
         if retryable.get(&index).is_none_or(|latest| failure_order(latest) <= failure_order(pod)) {
             retryable.insert(index, *pod);
         }

@@ -77,22 +77,22 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if job.status.as_ref().is_some_and(outcome::is_finished) {
         return Ok(Plan::none());
     }
-    let (owned, mut claims) = claim_objects::<Pod, Job>(context.view, &item.object, selector);
-    if !claims.is_empty() {
+    let (owned, mut ownership_changes) = claim_objects::<Pod, Job>(context.view, &item.object, selector);
+    if !ownership_changes.is_empty() {
         // Adopt pods first. They are counted once the view contains their new owner reference.
-        set_tracking_finalizers(context.view, &item.object.metadata.uid, &mut claims);
-        return Ok(claims);
+        set_tracking_finalizers(context.view, &item.object.metadata.uid, &mut ownership_changes);
+        return Ok(ownership_changes);
     }
     JobSync::new(context, &item.object, (&job, spec), owned)?.plan(context.failure.is_some())
 }
 
 /// Adds the tracking finalizer to adopted pods, and removes it from released ones.
-fn set_tracking_finalizers(view: &View, uid: &str, claims: &mut Plan) {
-    for step in &mut claims.steps {
+fn set_tracking_finalizers(view: &View, job_uid: &str, ownership_changes: &mut Plan) {
+    for step in &mut ownership_changes.steps {
         let PlanStep::Do(Action::Patch { to, patch, .. }) = step else { continue };
         let Some(pod) = view.get::<Pod>(&to.namespace, &to.name) else { continue };
         let owners = patch["metadata"]["ownerReferences"].as_array();
-        let is_adoption = owners.is_some_and(|o| o.iter().any(|o| o["uid"] == uid));
+        let is_adoption = owners.is_some_and(|o| o.iter().any(|o| o["uid"] == job_uid));
         let finalizers =
             pod.object.metadata.finalizers.iter().map(|f| f.as_str()).filter(|f| *f != pods::TRACKING_FINALIZER);
         let tracking = is_adoption.then_some(pods::TRACKING_FINALIZER);

@@ -36,7 +36,7 @@ impl JobOutcome {
     }
     /// Returns the outcome from an interim condition in the status, if there is one.
     pub(super) fn from_status(status: &JobStatus) -> Option<Self> {
-        let found = |kind| condition(status, kind).filter(|c| c.status == "True");
+        let found = |condition_type| condition(status, condition_type).filter(|c| c.status == "True");
         let read = |c: &JobCondition, is_success| Self {
             is_success,
             reason: c.reason.clone().unwrap_or_default(),
@@ -49,35 +49,39 @@ impl JobOutcome {
 
 /// Returns true if the Job has finished.
 pub(super) fn is_finished(status: &JobStatus) -> bool {
-    ["Complete", "Failed"].iter().any(|kind| condition(status, kind).is_some_and(|c| c.status == "True"))
+    ["Complete", "Failed"]
+        .iter()
+        .any(|condition_type| condition(status, condition_type).is_some_and(|c| c.status == "True"))
 }
 
-fn condition<'a>(status: &'a JobStatus, kind: &str) -> Option<&'a JobCondition> {
-    status.conditions.iter().flatten().find(|c| c.type_ == kind)
+fn condition<'a>(status: &'a JobStatus, condition_type: &str) -> Option<&'a JobCondition> {
+    status.conditions.iter().flatten().find(|c| c.type_ == condition_type)
 }
 
 /// Sets a condition. Returns true if it has changed. A condition with status False is only set if it exists already.
 pub(super) fn set_condition(
     status: &mut JobStatus,
-    (kind, value): (&str, &str),
+    (condition_type, condition_status): (&str, &str),
     (reason, message): (&str, &str),
     now: Timestamp,
 ) -> bool {
     let condition = JobCondition {
-        type_: kind.into(),
-        status: value.into(),
+        type_: condition_type.into(),
+        status: condition_status.into(),
         reason: Some(reason.into()),
         message: Some(message.into()),
         last_probe_time: Some(Time(now)),
         last_transition_time: Some(Time(now)),
     };
-    match status.conditions.iter_mut().flatten().find(|c| c.type_ == kind) {
-        Some(c) if c.status == value && c.reason == condition.reason && c.message == condition.message => false,
+    match status.conditions.iter_mut().flatten().find(|c| c.type_ == condition_type) {
+        Some(c) if c.status == condition_status && c.reason == condition.reason && c.message == condition.message => {
+            false
+        }
         Some(c) => {
             *c = condition;
             true
         }
-        None if value == "False" => false,
+        None if condition_status == "False" => false,
         None => {
             status.conditions.get_or_insert_default().push(condition);
             true

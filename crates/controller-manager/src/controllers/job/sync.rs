@@ -58,14 +58,14 @@ impl<'a> JobSync<'a> {
     }
 
     /// Plans the changes. The status is written first, and already accounts for the pod changes that follow.
-    pub(super) fn plan(mut self, has_failed_before: bool) -> Result<Plan, Error> {
+    pub(super) fn plan(mut self, previous_plan_failed: bool) -> Result<Plan, Error> {
         let mut job_outcome = outcome::determine_outcome(&self);
         let mut events = Vec::new();
         let changes = match &job_outcome {
             Some(_) => pod_changes::delete_active_pods(&self),
             None => self.sync_active_job(&mut job_outcome, &mut events)?,
         };
-        self.update_pod_counts(&changes, has_failed_before);
+        self.update_pod_counts(&changes, previous_plan_failed);
         let finalizer_removals = tracking::track_finished_pods(&mut self, job_outcome.as_ref());
         if let Some(job_outcome) = &job_outcome {
             self.set_outcome_conditions(job_outcome, &changes, &mut events);
@@ -107,25 +107,29 @@ impl<'a> JobSync<'a> {
 
     fn suspend_or_resume(&mut self, events: &mut Vec<EventRecord>) {
         let now = whole_seconds(self.now);
-        let (value, reason_and_message) = if self.spec.is_suspended() {
+        let (condition_status, reason_and_message) = if self.spec.is_suspended() {
             ("True", ("JobSuspended", "Job suspended"))
         } else {
             ("False", ("JobResumed", "Job resumed"))
         };
-        if !outcome::set_condition(&mut self.status, ("Suspended", value), reason_and_message, now) {
+        if !outcome::set_condition(&mut self.status, ("Suspended", condition_status), reason_and_message, now) {
             return;
         }
-        events.push(self.event(false, if value == "True" { "Suspended" } else { "Resumed" }, reason_and_message.1));
+        events.push(self.event(
+            false,
+            if condition_status == "True" { "Suspended" } else { "Resumed" },
+            reason_and_message.1,
+        ));
         // Time spent suspended does not count towards the deadline.
-        self.status.start_time = (value == "False").then_some(Time(now));
+        self.status.start_time = (condition_status == "False").then_some(Time(now));
     }
 
     /// Updates the pod counts. They include the planned changes, unless the last plan has failed.
-    fn update_pod_counts(&mut self, changes: &PodChanges, has_failed_before: bool) {
+    fn update_pod_counts(&mut self, changes: &PodChanges, previous_plan_failed: bool) {
         let (created, deleted) =
-            if has_failed_before { (0, 0) } else { (changes.created_count(), changes.deleted_count()) };
+            if previous_plan_failed { (0, 0) } else { (changes.created_count(), changes.deleted_count()) };
         let ready = count(&self.pods, |p| p.inner.is_active() && p.inner.extract.ready);
-        let ready_deleted = if has_failed_before { 0 } else { changes.ready_deleted_count() };
+        let ready_deleted = if previous_plan_failed { 0 } else { changes.ready_deleted_count() };
         let terminating = count(&self.pods, |p| p.inner.is_terminating());
         self.status.active = nonzero(self.active() + created - deleted);
         self.status.ready = Some(ready - ready_deleted);
@@ -188,11 +192,11 @@ fn count_finished_pods(
     let failed = count(pods.iter().filter(is_countable), |p| {
         p.has_failed(&spec) && !uncounted.failed.contains(p.uid()) && failure_actions.is_counted(p)
     });
-    let size = |n: usize| i32::try_from(n).unwrap_or(i32::MAX);
+    let to_i32 = |n: usize| i32::try_from(n).unwrap_or(i32::MAX);
     let succeeded = if spec.is_indexed() {
-        size(indexes.succeeded.total())
+        to_i32(indexes.succeeded.total())
     } else {
-        status.succeeded.unwrap_or(0) + succeeded + size(uncounted.succeeded.len())
+        status.succeeded.unwrap_or(0) + succeeded + to_i32(uncounted.succeeded.len())
     };
-    (succeeded, status.failed.unwrap_or(0) + failed + size(uncounted.failed.len()))
+    (succeeded, status.failed.unwrap_or(0) + failed + to_i32(uncounted.failed.len()))
 }

@@ -16,7 +16,7 @@ const IGNORED_FAILURE_COUNT_ANNOTATION: &str = "batch.kubernetes.io/job-index-ig
 /// Environment variable with the index.
 const COMPLETION_INDEX_ENV: &str = "JOB_COMPLETION_INDEX";
 /// Maximum length of the prefix of generated names, so that the names are valid label values.
-const MAX_PREFIX: usize = 58;
+const MAX_NAME_PREFIX_LENGTH: usize = 58;
 
 /// Returns an action that creates a pod, with an index if one is given.
 pub(super) fn create_pod(sync: &JobSync<'_>, index: Option<u32>) -> Result<Action, Error> {
@@ -33,7 +33,7 @@ pub(super) fn create_pod(sync: &JobSync<'_>, index: Option<u32>) -> Result<Actio
 
 fn set_index(sync: &JobSync<'_>, pod: &mut Pod, index: u32) {
     let (name, suffix) = (&sync.owner.metadata.name, format!("-{index}-"));
-    let stem: String = name.chars().take(MAX_PREFIX.saturating_sub(suffix.len())).collect();
+    let stem: String = name.chars().take(MAX_NAME_PREFIX_LENGTH.saturating_sub(suffix.len())).collect();
     pod.metadata.generate_name = Some(stem + &suffix);
     pod.metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX_KEY.to_owned(), index.to_string());
     let annotations = pod.metadata.annotations.get_or_insert_default();

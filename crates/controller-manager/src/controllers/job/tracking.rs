@@ -54,7 +54,7 @@ pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOu
     count_pods_without_finalizer(&mut status, &sync.pods);
     let uncounted = UncountedPods::from_status(&status);
     let mut entries = NewlyUncounted::from_status(&status);
-    let mut released = Vec::new();
+    let mut finalizer_removals = Vec::new();
     let mut pods: Vec<&TrackedPod<'_>> = sync.pods.iter().filter(|p| p.is_tracked()).collect();
     pods.sort_by_key(|p| p.job.index);
     for pod in pods.into_iter().filter(|p| can_remove_finalizer(sync, p, outcome)) {
@@ -66,11 +66,11 @@ pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOu
             }
             entries.add_pod(sync, pod, outcome);
         }
-        released.push(remove_finalizer(pod.inner.object));
+        finalizer_removals.push(remove_finalizer(pod.inner.object));
     }
     entries.store(&mut status, sync);
     sync.status = status;
-    released
+    finalizer_removals
 }
 
 /// Increments the counters by the number of listed pods that have lost their finalizer or no longer exist.

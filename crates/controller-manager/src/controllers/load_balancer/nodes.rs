@@ -81,9 +81,9 @@ pub(super) fn load_balancer_addresses(node: &Node) -> Option<BTreeSet<IpAddr>> {
     if !ready || excluded || node.metadata.deletion_timestamp.is_some() {
         return None;
     }
-    let addresses_of_type = |kind: &str| -> BTreeSet<IpAddr> {
+    let addresses_of_type = |address_type: &str| -> BTreeSet<IpAddr> {
         let all = status.addresses.iter().flatten();
-        all.filter(|a| a.type_ == kind).filter_map(|a| a.address.parse().ok()).collect()
+        all.filter(|a| a.type_ == address_type).filter_map(|a| a.address.parse().ok()).collect()
     };
     let external = addresses_of_type("ExternalIP");
     Some(if external.is_empty() { addresses_of_type("InternalIP") } else { external })

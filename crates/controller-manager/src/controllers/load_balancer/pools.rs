@@ -129,7 +129,7 @@ pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>))
 fn choose_addresses(
     claimant: &Claimant,
     other_services: &[Claimant],
-    nodes: &BTreeSet<IpAddr>,
+    node_addresses: &BTreeSet<IpAddr>,
     (pools, problems): &(Pools, Vec<String>),
 ) -> AddressResult {
     let config_map = format!("the config map {}/{}", POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1);
@@ -152,7 +152,7 @@ fn choose_addresses(
     // While the ConfigMap has errors, Services keep their addresses, because the address may be on an invalid line.
     let is_usable = |a: IpAddr| ranges.iter().any(|r| r.contains(a)) || !problems.is_empty();
     let claimed = other_services.iter().flat_map(|r| r.assigned.iter().chain(&r.requested));
-    let taken: BTreeSet<IpAddr> = claimed.chain(nodes).copied().collect();
+    let taken: BTreeSet<IpAddr> = claimed.chain(node_addresses).copied().collect();
     for is_ipv6 in [false, true] {
         if addresses.iter().any(|a| a.is_ipv6() == is_ipv6) {
             continue;

@@ -10,7 +10,7 @@ use kybern_reconcile::Error;
 use kybern_reconcile::view::{View, decode};
 
 /// Default ports of services that nodes and servers need: ssh, the store's peers, the pod network (VXLAN).
-const NODE_PORTS: [(i32, &str); 3] = [(22, "TCP"), (2380, "TCP"), (8472, "UDP")];
+const RESERVED_PORTS: [(i32, &str); 3] = [(22, "TCP"), (2380, "TCP"), (8472, "UDP")];
 /// Default ports of the Ingress proxies.
 const INGRESS_PORTS: [(i32, &str); 2] = [(80, "TCP"), (443, "TCP")];
 /// The EndpointSlice with the addresses of the API servers.
@@ -24,7 +24,7 @@ pub(super) fn reserved_port(view: &View, service: &Service) -> Result<Option<Str
         api_ports.extend(kubelet_port(&decode::<Node>(item)?));
     }
     let is_reserved =
-        |port: &(i32, &str)| NODE_PORTS.contains(port) || (port.1 == "TCP" && api_ports.contains(&port.0));
+        |port: &(i32, &str)| RESERVED_PORTS.contains(port) || (port.1 == "TCP" && api_ports.contains(&port.0));
     Ok(service_ports(service).find(is_reserved).map(|(port, protocol)| format!("{port}/{protocol}")))
 }
 

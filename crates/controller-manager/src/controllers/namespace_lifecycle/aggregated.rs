@@ -50,10 +50,10 @@ pub(super) fn discovery_failure(view: &View, remote: &AggregatedResources) -> Op
 
 /// Deletes all objects of these resources in a namespace.
 pub(super) fn delete_collections(resources: &[Resource], namespace: &SmolStr) -> Vec<Action> {
-    let collection = |resource: &Resource| Action::Delete {
+    let delete_collection = |resource: &Resource| Action::Delete {
         to: ObjectRef { resource: resource.clone(), namespace: namespace.clone(), name: SmolStr::default() },
         options: DeleteOptions::default(),
         events: None,
     };
-    resources.iter().map(collection).collect()
+    resources.iter().map(delete_collection).collect()
 }

@@ -38,10 +38,10 @@ pub(super) fn update_conditions(
     }
     let mut new = namespace.clone();
     let conditions = new.status.get_or_insert_default().conditions.get_or_insert_default();
-    for (kind, reason, message) in DEFAULT_CONDITIONS {
-        match problems.get(kind) {
-            Some((reason, message)) => set_condition(context, conditions, (kind, "True", reason, message)),
-            None => set_condition(context, conditions, (kind, "False", reason, message)),
+    for (condition_type, reason, message) in DEFAULT_CONDITIONS {
+        match problems.get(condition_type) {
+            Some((reason, message)) => set_condition(context, conditions, (condition_type, "True", reason, message)),
+            None => set_condition(context, conditions, (condition_type, "False", reason, message)),
         }
     }
     patch_object(namespace, &new, "status")
@@ -86,13 +86,13 @@ fn deletion_problems(context: &PlanContext<'_>, namespace: &str, resources: &[Re
 fn set_condition(
     context: &PlanContext<'_>,
     conditions: &mut Vec<NamespaceCondition>,
-    (kind, status, reason, message): (&str, &str, &str, &str),
+    (condition_type, status, reason, message): (&str, &str, &str, &str),
 ) {
-    let index = conditions.iter().position(|c| c.type_ == kind);
+    let index = conditions.iter().position(|c| c.type_ == condition_type);
     let since =
         index.filter(|i| conditions[*i].status == status).and_then(|i| conditions[i].last_transition_time.clone());
     let condition = NamespaceCondition {
-        type_: kind.into(),
+        type_: condition_type.into(),
         status: status.into(),
         reason: Some(reason.into()),
         message: Some(message.into()),
