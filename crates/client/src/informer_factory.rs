@@ -1,4 +1,5 @@
-//! Informers that all components of a process share: one for each resource and selection.
+//! Informers that all components of a process share: one for each combination of resource and `Selection` (namespace
+//! and selectors).
 
 use crate::informer::Informer;
 use crate::store::ExtractFn;
@@ -27,8 +28,9 @@ struct RunningInformer {
 }
 
 impl SharedInformerFactory {
-    /// Creates a factory that uses one transport. `extractors` maps each resource to the function that computes the
-    /// extracts of its objects.
+    /// Creates a factory whose informers all use `transport`. `extractors` maps each resource to the function that
+    /// computes an object's `Extract`: a small value that is cached with the object, so that readers need not decode
+    /// it.
     pub fn new(
         transport: Arc<dyn Transport>,
         extractors: HashMap<Resource, ExtractFn>,
@@ -37,7 +39,7 @@ impl SharedInformerFactory {
         Self { inner: Arc::new(Inner { transport, cancel, extractors, informers: Mutex::default() }) }
     }
 
-    /// Returns the informer of a resource and selection, and starts it if necessary.
+    /// Returns the informer for a resource and selection, and starts it if necessary.
     pub fn informer(&self, resource: &Resource, selection: &Selection) -> Arc<Informer> {
         let mut informers = self.inner.informers.lock();
         let key = (resource.clone(), selection.clone());
@@ -66,7 +68,7 @@ impl SharedInformerFactory {
         });
     }
 
-    /// Returns the informer of all objects of a resource.
+    /// Returns the informer that watches all objects of a resource.
     pub fn all(&self, resource: &Resource) -> Arc<Informer> {
         self.informer(resource, &Selection::default())
     }

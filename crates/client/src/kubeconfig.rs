@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// Errors of reading or using a kubeconfig.
+/// An error that occurs while reading or using a kubeconfig.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file, or a file that it refers to, cannot be read.
@@ -18,7 +18,7 @@ pub enum Error {
     /// The kubeconfig refers to an entry that it does not contain.
     #[error("the kubeconfig has no {0} named {1:?}")]
     Missing(&'static str, String),
-    /// The data is not base64.
+    /// The inline data in the named field is not valid base64.
     #[error("{0} is not base64")]
     Base64(&'static str, #[source] base64::DecodeError),
     /// rustls rejects the keys or certificates.
@@ -82,7 +82,7 @@ pub struct ContextEntry {
 pub struct Cluster {
     /// `https://host:port`
     pub server: String,
-    /// CA certificates, as base64 of PEM.
+    /// CA certificates, as base64-encoded PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_authority_data: Option<String>,
     /// Path of a file with CA certificates.
@@ -94,10 +94,10 @@ pub struct Cluster {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub struct User {
-    /// Certificate chain, as base64 of PEM.
+    /// Certificate chain, as base64-encoded PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_certificate_data: Option<String>,
-    /// Private key, as base64 of PEM.
+    /// Private key, as base64-encoded PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_key_data: Option<String>,
     /// Path of a file with the certificate chain.
@@ -125,7 +125,8 @@ pub struct Context {
 }
 
 impl Kubeconfig {
-    /// Creates a kubeconfig with one cluster and one user with a certificate, all named `name`.
+    /// Creates a kubeconfig with one cluster, one user and one context, all named `name`. The user authenticates with a
+    /// client certificate.
     pub fn with_certificate(name: &str, server: &str, ca_pem: &str, cert_pem: &str, key_pem: &str) -> Self {
         let cluster = Cluster {
             server: server.into(),
@@ -155,7 +156,7 @@ impl Kubeconfig {
         let options = serde_saphyr::options! { with_snippet: false };
         serde_saphyr::from_str_with_options(text, options).map_err(|e| Error::Parse(e.to_string()))
     }
-    /// Reads a file. Relative paths in it are relative to its directory.
+    /// Reads a kubeconfig file. Relative paths in it are resolved against the file's directory.
     ///
     /// # Errors
     /// If the file cannot be read or is not a kubeconfig.

@@ -8,16 +8,16 @@
 //! - [`informer_factory::SharedInformerFactory`]: one shared [`informer::Informer`] for each resource and
 //!   selection.
 //! - [`write::Writer`]: writes with preconditions.
-//! - [`typed`]: conversion from and to the structs of `k8s-openapi`.
+//! - [`typed`]: conversion to and from the structs in `k8s-openapi`.
 //! - [`kubeconfig`]: kubeconfig files.
 //!
 //! The in-process transport calls the API server's request pipeline directly. It passes
 //! [`kybern_api::object::Object`]s instead of a JSON stream, and its requests are authenticated and authorized
 //! like all others.
 //!
-//! Invariants: an informer caches encoded objects and their metadata, never parsed objects. It shows the server's state
-//! at one revision, and never goes back to an older revision. A write whose outcome is unknown is reported as such, and
-//! this crate never retries it.
+//! Invariants: an informer caches objects in encoded form, and only keeps their metadata parsed. It shows the server's
+//! state at one revision, and never goes back to an older revision. A write whose outcome is unknown is reported as
+//! such, and this crate never retries it.
 
 pub mod codec;
 pub mod http;

@@ -1,5 +1,5 @@
 //! A minimal in-memory API server for tests, behind the [`Transport`] trait. It supports revisions, watches, merge
-//! patches and preconditions, but no validation, defaults or grace periods.
+//! patches and preconditions, but not validation, defaulting or grace periods.
 
 use crate::codec;
 use crate::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 /// The resource's cluster-wide URL path, the namespace and the name.
 type Key = (String, String, String);
 
-/// The objects and their watchers. Clones share them.
+/// An in-memory API server. Clones share its objects and watchers.
 #[derive(Clone, Default)]
 pub struct MemoryApi {
     state: Arc<Mutex<State>>,
@@ -46,11 +46,11 @@ impl MemoryApi {
         let state = self.state.lock();
         state.objects.iter().filter(|((path, _, _), _)| *path == resource.path("")).map(|(_, v)| v.clone()).collect()
     }
-    /// Ends every watch, like a restart of the server.
+    /// Ends every watch, as a server restart would.
     pub fn disconnect_watches(&self) {
         self.state.lock().watchers.clear();
     }
-    /// Drops the event history, so that resuming watches have to list again.
+    /// Drops the event history, so that a client that tries to resume a watch has to list again.
     pub fn compact(&self) {
         self.state.lock().log.clear();
     }

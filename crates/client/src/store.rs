@@ -1,4 +1,4 @@
-//! The contents of an informer: a persistent (copy-on-write) map of objects. A snapshot is a pointer copy.
+//! The contents of an informer: a copy-on-write map of objects. Taking a snapshot only copies pointers.
 
 use imbl::{OrdMap, OrdSet};
 use kybern_api::object::{Object, ObjectMeta};
@@ -54,7 +54,7 @@ impl std::fmt::Debug for Item {
     }
 }
 
-/// One change of a store.
+/// A change to one object in a store.
 #[derive(Debug, Clone)]
 pub struct Delta {
     /// The previous state, or `None` if the object is new.
@@ -74,8 +74,8 @@ impl Delta {
 #[derive(Clone, Default)]
 pub struct Store {
     items: OrdMap<NamespacedName, Item>,
-    /// Pairs of an owner's UID and an object's name. Objects without a managing controller also have an entry with an
-    /// empty UID.
+    /// Pairs of an owner's UID and the name of an object that it owns. Objects without a managing controller also have
+    /// an entry with an empty UID.
     owners: OrdSet<(SmolStr, NamespacedName)>,
     revision: u64,
 }
@@ -101,7 +101,7 @@ impl Store {
     pub fn iter(&self) -> impl Iterator<Item = &Item> {
         self.items.values()
     }
-    /// Returns the objects of a namespace, ordered by name.
+    /// Returns the objects in a namespace, ordered by name.
     pub fn in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Item> {
         let start = NamespacedName::new(namespace, "");
         self.items.range(start..).take_while(move |(n, _)| n.namespace == namespace).map(|(_, i)| i)
@@ -111,7 +111,7 @@ impl Store {
         let start = (SmolStr::new(uid), NamespacedName::default());
         self.owners.range(start..).take_while(move |(u, _)| u == uid).filter_map(|(_, n)| self.items.get(n))
     }
-    /// Returns the objects of a namespace that have no controller.
+    /// Returns the objects in a namespace that have no managing controller.
     pub fn orphans<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Item> {
         let start = (SmolStr::default(), NamespacedName::new(namespace, ""));
         self.owners

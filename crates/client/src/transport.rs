@@ -1,5 +1,5 @@
-//! The interface to an API server. It has two implementations: HTTPS (`http`), and in-process calls of the
-//! request pipeline (in the `kybern` crate).
+//! The interface to an API server. One implementation uses HTTPS (see `http`). Another, in the `kybern` crate, calls
+//! the server's request pipeline in-process.
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -38,7 +38,7 @@ impl Resource {
     }
 }
 
-/// The resources of those extension API servers whose discovery documents have been read.
+/// The resources served by extension API servers, as far as their discovery documents have been read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AggregatedResources {
     /// The namespaced resources whose objects can be listed and deleted.
@@ -47,7 +47,7 @@ pub struct AggregatedResources {
     pub known_versions: BTreeSet<String>,
 }
 
-/// Selects the objects of a list or watch.
+/// Selects the objects that a list or watch returns.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Selection {
     /// The namespace. Empty for all namespaces.
@@ -67,7 +67,7 @@ pub struct List {
     pub items: Vec<Object>,
 }
 
-/// An event of a watch.
+/// An event that a watch delivers.
 #[derive(Debug, Clone)]
 pub enum WatchEvent {
     /// An object changed. For `Deleted` this is the last state, with the revision of the deletion.
@@ -102,8 +102,8 @@ pub struct Target {
     pub subresource: String,
     /// Query parameters such as fieldManager and dryRun.
     pub query: Vec<(String, String)>,
-    /// The writer's leader term. The write is rejected if a newer term has begun. 0 disables the check. Only for
-    /// in-process calls.
+    /// The leader election term in which the writer became the leader. The write is rejected if a newer term has begun.
+    /// 0 disables the check. Only in-process calls use this field.
     pub term: u64,
 }
 

@@ -1,10 +1,11 @@
-//! Converts between the structs of `k8s-openapi` and resources, objects and JSON.
+//! Helpers for the typed structs in `k8s-openapi`: looks up their resource, converts them to JSON and computes merge
+//! patches.
 
 use crate::transport::Resource;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Returns the resource of a typed kind, from the struct's constants.
+/// Returns the resource that serves the kind `K`, based on the struct's constants.
 pub fn resource<K: k8s_openapi::Resource>() -> Resource {
     Resource::new(K::GROUP, K::VERSION, K::URL_PATH_SEGMENT)
 }

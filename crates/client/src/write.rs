@@ -1,4 +1,4 @@
-//! Sends writes with preconditions, under a fixed identity and leader term.
+//! Sends writes with preconditions, under a fixed identity and leader election term.
 
 use crate::transport::{Resource, Target, Transport, Write};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ pub enum Propagation {
     Orphan,
 }
 
-/// Options of a deletion. By default it has no preconditions and uses the kind's grace period.
+/// Options for a deletion. By default, a deletion has no preconditions and uses the kind's grace period.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
     /// Delete only the object with this UID, not a later one with the same name.
@@ -31,7 +31,7 @@ pub struct DeleteOptions {
 }
 
 impl DeleteOptions {
-    /// Returns the `DeleteOptions` object.
+    /// Returns these options as a Kubernetes `DeleteOptions` object.
     pub fn to_json(&self) -> Value {
         let mut options = json!({"kind": "DeleteOptions", "apiVersion": "v1"});
         if self.uid.is_some() || self.revision.is_some() {
@@ -81,8 +81,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Creates a writer. `manager` is the field manager of its writes. Writes are rejected once the leader term `term`
-    /// has ended (0 disables the check).
+    /// Creates a writer. `manager` is the field manager for its writes. Writes are rejected once the leader election
+    /// term `term` has ended (0 disables the check).
     pub fn new(transport: Arc<dyn Transport>, manager: impl Into<String>, term: u64) -> Self {
         Self { transport, manager: manager.into(), term }
     }

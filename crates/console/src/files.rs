@@ -1,4 +1,5 @@
-//! The static files of the page. They are embedded in the binary, and all are compressed on the first request.
+//! The console's static files. They are embedded in the binary, and all of them are compressed when the first one is
+//! requested.
 
 use bytes::Bytes;
 use flate2::Compression;
@@ -53,7 +54,7 @@ static FILES: LazyLock<Vec<File>> =
 struct File {
     name: &'static str,
     media_type: &'static str,
-    /// A weak ETag, since it is the same for both encodings.
+    /// The ETag. It is weak because the plain and the gzip encoding share it.
     etag: HeaderValue,
     plain: &'static [u8],
     gzip: Bytes,
@@ -132,7 +133,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::io::Read;
 
-    /// Maximum compressed size of all files that the first view needs.
+    /// Maximum total size, in compressed bytes, of the files that the browser needs to render the first view.
     const MAX_FIRST_VIEW_BYTES: usize = 150 << 10;
 
     fn file_text(name: &str) -> &'static str {
@@ -140,7 +141,8 @@ mod tests {
         std::str::from_utf8(content).expect("UTF-8")
     }
 
-    /// Returns the part of each line between `before` and `after`.
+    /// Returns the text between `before` and `after`, for each line in the file `name` that contains `before` and ends
+    /// with `after`.
     fn text_between(name: &str, before: &str, after: &str) -> Vec<&'static str> {
         let rest = file_text(name).lines().filter_map(|line| line.split_once(before).map(|(_, rest)| rest));
         rest.filter_map(|rest| rest.strip_suffix(after)).collect()

@@ -1,4 +1,4 @@
-//! Runs the unit tests of the page's modules with Node.js. They are skipped if Node.js is not installed.
+//! Runs the unit tests for the console's JavaScript modules with Node.js. They are skipped if Node.js is not installed.
 
 use std::path::PathBuf;
 use std::process::Command;

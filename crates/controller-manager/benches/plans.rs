@@ -1,4 +1,5 @@
-//! Measures how long controllers take to plan with many objects. Prints a table with one line for each case.
+//! Measures how long controllers take to compute a plan (the writes that reconcile one object) in a cluster with many
+//! objects. Prints a table with one line for each case.
 //!
 //! `cargo bench --package kybern-controller-manager --bench plans`
 
@@ -21,7 +22,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 const PODS: usize = 10_000;
 /// Number of nodes on which the pods run.
 const NODES: usize = 1_000;
-/// Number of measurements of each plan.
+/// Number of times that each plan is measured.
 const ROUNDS: usize = 50;
 
 fn fixed_source<K: k8s_openapi::Resource>(objects: impl Iterator<Item = Value>) -> Source {
@@ -134,7 +135,7 @@ fn daemon_set_sources() -> Vec<Source> {
     ]
 }
 
-/// Runs a plan `ROUNDS` times. Returns the sorted durations and the number of steps in the plan.
+/// Computes a plan `ROUNDS` times. Returns the sorted durations and the number of steps in the plan.
 fn measure(def: &ControllerDef, sources: Vec<Source>) -> (Vec<Duration>, usize) {
     let sources: Arc<[Source]> = sources.into();
     let now = "2030-02-01T00:00:00Z".parse().expect("a time");

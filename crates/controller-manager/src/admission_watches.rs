@@ -1,5 +1,5 @@
 //! Watches the objects that admission depends on, such as quotas and service accounts. When one changes, controllers
-//! retry the rejected requests in its namespace.
+//! retry the requests that admission rejected in that namespace.
 
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, ResourceQuota, ServiceAccount};
 use kybern_client::store::{Delta, Item};
@@ -7,7 +7,7 @@ use kybern_reconcile::def::{Key, Watch};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Returns the watches. The namespace of each key that they produce is the affected namespace.
+/// Returns the watches. They map a change to a key whose namespace is the one in which requests should be retried.
 pub(crate) fn watches() -> Vec<Watch> {
     vec![
         Watch::mapped::<ResourceQuota>(|delta, _| key_if_changed(delta, decode_spec)),

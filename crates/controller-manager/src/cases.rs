@@ -1,5 +1,5 @@
-//! Runs the test cases in `cases/*.yaml`. Each case has input objects, a key, and the expected steps of the plan. Each
-//! file names the controller that it tests.
+//! Runs the test cases in `cases/*.yaml`. Each case has input objects, the key to reconcile, and the steps that the
+//! controller is expected to plan for that key. Each file names the controller that it tests.
 
 use crate::controllers::{Autoscaler, Settings, all};
 use crate::kinds::ServedKinds;
@@ -21,17 +21,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The cases of one file, which all test the same controller.
+/// The cases in one file, which all test the same controller.
 #[derive(Deserialize)]
 struct CaseFile {
     controller: String,
     /// True if the cluster also has IPv6 ranges.
     #[serde(default)]
     dual_stack: bool,
-    /// Definitions of custom resources.
+    /// CustomResourceDefinitions.
     #[serde(default)]
     definitions: Vec<Value>,
-    /// Group versions of extension API servers whose resources are known.
+    /// The group versions, served by extension API servers, whose discovery documents count as already read.
     #[serde(default)]
     discovered: BTreeSet<String>,
     /// Objects that exist in every case.
@@ -43,29 +43,30 @@ struct CaseFile {
 #[derive(Deserialize)]
 struct Case {
     name: String,
-    /// `name`, `namespace/name` or `kind namespace/name`.
+    /// The key to reconcile: `name`, `namespace/name` or `kind namespace/name`.
     key: String,
     /// Current time in seconds after 2030-01-01T00:00:00Z. Leases count as last observed at second 0.
     #[serde(default)]
     at: i64,
-    /// Earlier times at which the plan is run with the same objects, for controllers that keep state between plans.
+    /// Earlier times, in the same unit as `at`, at which the controller also plans with the same objects. This is for
+    /// controllers that keep state between plans.
     #[serde(default)]
     before: Vec<i64>,
     #[serde(default)]
     failure: Option<String>,
     #[serde(default)]
     objects: Vec<Value>,
-    /// JSON merge patches for the file's objects, by `kind name`.
+    /// JSON merge patches for the input objects, keyed by `kind name`.
     #[serde(default)]
     with: BTreeMap<String, Value>,
-    /// Objects of the file to omit, by `kind name`.
+    /// The file's objects that this case omits, each given as `kind name`.
     #[serde(default)]
     without: Vec<String>,
     /// Metric values: `resource` and `pods` (milli-units by metric and pod), `object` (by metric), and `external` (a
     /// list per metric).
     #[serde(default)]
     metrics: Value,
-    /// Names of the servers by address.
+    /// The node names of the cluster's servers, keyed by address.
     #[serde(default)]
     servers: BTreeMap<String, String>,
     want: Value,
@@ -166,7 +167,7 @@ fn start_time() -> Timestamp {
     "2030-01-01T00:00:00Z".parse().expect("time")
 }
 
-/// Returns the objects by resource, each with its extract, as informers would store them.
+/// Groups the objects by resource and stores them as informers would, each with its extract (its pre-decoded fields).
 pub(crate) fn sources(kinds: &ServedKinds, objects: &[Value]) -> Arc<[Source]> {
     let steady = SteadyClock::new(Arc::new(FixedClock::new(start_time())));
     let extract_fns = extracts::extract_fns(&steady);
@@ -239,7 +240,7 @@ fn contains(actual: &Value, expected: &Value) -> bool {
     }
 }
 
-/// Runs the cases of a file and returns their number. Adds unexpected results to `failures`.
+/// Runs the cases in a file and returns how many there are. Adds unexpected results to `failures`.
 fn run_cases(text: &str, name: &str, failures: &mut Vec<String>) -> usize {
     let file: CaseFile = serde_saphyr::from_str(text).unwrap_or_else(|e| panic!("{name}: {e}"));
     let kinds = served_kinds(&file);
@@ -259,7 +260,7 @@ fn run_cases(text: &str, name: &str, failures: &mut Vec<String>) -> usize {
 }
 
 #[test]
-fn cases() {
+fn every_case_produces_the_expected_plan() {
     let dir = "cases";
     let (mut count, mut failures) = (0, Vec::new());
     for entry in std::fs::read_dir(dir).expect("cases") {

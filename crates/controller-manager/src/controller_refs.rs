@@ -12,7 +12,8 @@ use kybern_reconcile::plan::{Action, ObjectRef, Plan, Precondition, controller_r
 use kybern_reconcile::view::View;
 use serde_json::json;
 
-/// Returns the objects of the kind `K` that `owner` (of the kind `O`) controls, and a plan to adopt or release objects.
+/// Returns the objects of kind `K` that `owner` (of kind `O`) controls and that match `selector`. Also returns a plan
+/// that adopts matching orphans and releases controlled objects that no longer match.
 pub(crate) fn claim_objects<'a, K: Kind, O: Kind>(
     view: &'a View,
     owner: &'a Object,
@@ -75,7 +76,8 @@ fn adopt<K: Kind, O: Kind>(view: &View, owner: &Object, matches: impl Fn(&Object
         .collect()
 }
 
-/// Sets an object's owner references, unless the object has changed in the meantime.
+/// Returns an action that sets an object's owner references. The action fails if the object has changed in the
+/// meantime.
 pub(crate) fn set_owners<K: Kind>(object: &Object, owners: Vec<OwnerReference>) -> Action {
     let meta = json!({"ownerReferences": owners, "resourceVersion": object.revision.to_string()});
     Action::Patch {
@@ -111,7 +113,7 @@ pub(crate) fn watch_claimed<K: Kind, O: Kind>() -> Watch {
     })
 }
 
-/// Returns the keys of all `O` in the object's namespace whose selector (in their extract) matches its labels.
+/// Returns the keys of all objects of kind `O` in `object`'s namespace whose selector matches `object`'s labels.
 pub(crate) fn keys_selecting<O: Kind>(view: &View, object: &Object) -> Vec<Key> {
     let candidates = view.of::<O>().in_namespace(&object.metadata.namespace);
     candidates

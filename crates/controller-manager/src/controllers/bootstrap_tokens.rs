@@ -10,7 +10,7 @@ use kybern_reconcile::plan::{Plan, delete};
 use kybern_reconcile::view::{PlanContext, decode};
 use std::sync::Arc;
 
-/// Namespace of bootstrap tokens.
+/// The namespace that contains the bootstrap token Secrets.
 pub(super) const NAMESPACE: &str = "kube-system";
 const NAME_PREFIX: &str = "bootstrap-token-";
 const BOOTSTRAP_TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
@@ -29,7 +29,7 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns true if the Secret has the name of a bootstrap token.
+/// Returns true if the Secret's namespace and name are those of a bootstrap token. Its type is not checked.
 pub(super) fn is_token(item: &Item) -> bool {
     item.object.metadata.namespace == NAMESPACE && item.object.metadata.name.starts_with(NAME_PREFIX)
 }

@@ -1,5 +1,5 @@
-//! The Service `kube-system/kube-dns`, which users and tools expect for the cluster's DNS. Every node answers DNS
-//! queries itself, so the endpoints are the nodes, at their addresses in the pod network.
+//! Maintains the Service `kube-system/kube-dns`, which users and tools expect for the cluster's DNS. Every node answers
+//! DNS queries itself, so the Service's endpoints are the nodes' own addresses in the pod network.
 
 use crate::extracts::NodeExtract;
 use k8s_openapi::api::core::v1::{
@@ -18,11 +18,11 @@ use std::sync::Arc;
 
 /// Name of the controller.
 pub const NAME: &str = "cluster-dns-controller";
-/// Names and protocols of the ports, as in other clusters.
+/// Names and protocols of the ports, the same as in other Kubernetes clusters.
 const PORTS: [(&str, &str); 2] = [("dns", "UDP"), ("dns-tcp", "TCP")];
 const PORT: i32 = 53;
 
-/// Returns the controller's definition. `service_cidrs` are the Service CIDRs; DNS uses the tenth address of each.
+/// Returns the controller's definition. The DNS Service uses the tenth address in each of the `service_cidrs`.
 pub(crate) fn def(service_cidrs: ClusterCidrs) -> ControllerDef {
     ControllerDef {
         name: NAME,
@@ -95,7 +95,8 @@ fn service(service_cidrs: ClusterCidrs) -> Service {
     Service { metadata: metadata(), spec: Some(spec), status: None }
 }
 
-/// Returns the nodes as endpoints. Each node uses the first address of its pod CIDRs, which belongs to the node itself.
+/// Returns the nodes as endpoints. A node's endpoint is the first address in each of its pod CIDRs, which belongs to
+/// the node itself.
 fn node_endpoints(view: &View) -> EndpointSubset {
     let (mut ready, mut not_ready) = (Vec::new(), Vec::new());
     for node in view.of::<Node>().iter() {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const CONFIG_MAP: (&str, &str) = ("kube-public", "cluster-info");
-/// Key of the signed data.
+/// The ConfigMap key whose value is signed.
 const KUBECONFIG_KEY: &str = "kubeconfig";
 /// Prefix of the keys that hold signatures. The token ID follows it.
 const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";

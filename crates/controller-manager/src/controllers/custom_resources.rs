@@ -1,4 +1,5 @@
-//! Accepts the names of CustomResourceDefinitions, and deletes the objects of deleted definitions.
+//! Two controllers for CustomResourceDefinitions: one accepts a definition's names, and the other deletes its custom
+//! objects when the definition is deleted.
 
 use crate::kinds::ServedKinds;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -32,8 +33,8 @@ pub(crate) fn naming_controller() -> ControllerDef {
     }
 }
 
-/// Returns the changed definition. If it has released names, also returns the definitions in its group whose names have
-/// not been accepted.
+/// Returns the key of the changed definition. If the change may have freed names, also returns the keys of the
+/// definitions in the same group whose names have not been accepted.
 fn affected_definitions(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.new.iter().map(Key::of).collect();
     let Some(old) = &delta.old else { return keys };
@@ -146,8 +147,8 @@ fn plan_cleanup(context: &PlanContext<'_>, key: &Key, resources: &[Resource]) ->
     }
     let definition: Value = decode(item)?;
     let matches_name = |resource: &&Resource| metadata.name == format!("{}.{}", resource.plural, resource.group);
-    // This controller starts watching a new kind only after a delay. Until then, check on the API server that no
-    // objects are left; if there are some, the plan is retried until the kind is watched. A definition that was never
+    // This controller starts watching a new kind only after a delay. Until then, the plan asks the API server whether
+    // any objects are left. If there are, the plan is retried until the kind is watched. A definition that was never
     // established has no objects.
     if let Some(resource) = resources.iter().find(matches_name).cloned().or_else(|| established_resource(&definition)) {
         let objects = context.view.store(&resource.group, &resource.plural);
@@ -196,7 +197,8 @@ fn established_resource(definition: &Value) -> Option<Resource> {
     Some(Resource::new(spec["group"].as_str()?, served["name"].as_str()?, spec["names"]["plural"].as_str()?))
 }
 
-/// Sets the Terminating condition, which reports the progress of the deletion. Returns None if it is unchanged.
+/// Returns an action that sets the Terminating condition, which reports the progress of the deletion. Returns None if
+/// the condition is unchanged.
 fn terminating_condition(
     context: &PlanContext<'_>,
     definition: &Value,

@@ -1,4 +1,5 @@
-//! Sets the Dangling condition of FlowSchemas, which is true if their priority level does not exist.
+//! Sets the Dangling condition on FlowSchemas. It is true if the priority level that a FlowSchema refers to does not
+//! exist.
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, PriorityLevelConfiguration};
 use kybern_client::store::{Delta, Item};
@@ -25,7 +26,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns all FlowSchemas if a priority level was created or deleted. This is cheap, because there are few.
+/// Returns the keys of all FlowSchemas if a priority level was created or deleted. This is cheap, because there are few
+/// FlowSchemas.
 fn keys_for_priority_level(delta: &Delta, view: &View) -> Vec<Key> {
     let is_created_or_deleted = delta.old.is_none() || delta.new.is_none();
     let schemas = view.of::<FlowSchema>();

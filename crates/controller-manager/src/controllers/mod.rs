@@ -75,7 +75,7 @@ pub(crate) fn for_all_kinds(kinds: &ServedKinds, autoscaler: &Autoscaler) -> Vec
     ]
 }
 
-/// Returns all other controllers.
+/// Returns the controllers that are not in `for_all_kinds`, and so keep running when custom resource kinds change.
 pub(crate) fn base_definitions(settings: Settings) -> Vec<ControllerDef> {
     vec![
         custom_resources::naming_controller(),

@@ -1,5 +1,5 @@
-//! Creates the default objects of clusters and namespaces: the system namespaces, the service account `default`, and
-//! the ConfigMap with the root CA.
+//! Creates the objects that every cluster or namespace has by default: the system namespaces, the service account
+//! `default`, and the ConfigMap with the root CA.
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -17,7 +17,7 @@ const DEFAULT_SERVICE_ACCOUNT: &str = "default";
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
 
-/// Returns the controller that recreates deleted system namespaces. They are first created by a server when it starts.
+/// Returns the controller that recreates deleted system namespaces. A server creates them initially, when it starts.
 pub(crate) fn system_namespaces() -> ControllerDef {
     ControllerDef {
         name: "system-namespaces-controller",
@@ -67,8 +67,8 @@ fn plan_service_account(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Er
 }
 
 /// Returns the controller that maintains the ConfigMap `kube-root-ca.crt` in every namespace. The ConfigMap contains
-/// the server CAs and the CAs of the nodes' kubelet ports, so that programs such as metrics-server can verify both.
-/// `ca_pem` is used until the leader has published the server CAs.
+/// the CAs for the API servers' certificates and those for the kubelets' serving certificates, so that programs such as
+/// metrics-server can verify both. `ca_pem` is used until the leader has published the API servers' CAs.
 pub(crate) fn root_ca(ca_pem: String) -> ControllerDef {
     ControllerDef {
         name: "root-ca-cert-publisher",
@@ -116,7 +116,7 @@ fn plan_root_ca(context: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Pl
             let existing: ConfigMap = decode(item)?;
             plan.add_action(patch_object(&existing, &ConfigMap { data, ..existing.clone() }, "")?);
         }
-        // Keep the existing CAs: they may be newer than `ca_pem`, which dates from this leader's start.
+        // Keep the existing CAs: they may be newer than `ca_pem`, which was read when this leader started.
         Some(_) => {}
     }
     Ok(plan)

@@ -1,4 +1,4 @@
-//! The VolumeAttachments of a node.
+//! Finds the VolumeAttachments that this controller manages for a node.
 
 use super::names::is_attachment_name;
 use crate::controllers::storage::{CsiVolume, VolumeExtract};
@@ -57,8 +57,8 @@ struct StatusView {
     attach_error: Option<AttachError>,
 }
 
-/// Returns the extract of a VolumeAttachment. An object that cannot be decoded (a bug in the store) gets an empty
-/// extract, which matches no node.
+/// Decodes a VolumeAttachment into an `AttachmentExtract`, which the informer caches. If decoding fails (a bug in the
+/// store), the fields are empty, so the attachment matches no node.
 pub(crate) fn attachment_extract(object: &Object) -> Extract {
     let AttachmentView { spec, status } = object.deserialize().unwrap_or_default();
     Arc::new(AttachmentExtract {
@@ -70,7 +70,7 @@ pub(crate) fn attachment_extract(object: &Object) -> Extract {
     })
 }
 
-/// A VolumeAttachment that this controller manages: its name is derived from volume and node.
+/// A VolumeAttachment that this controller manages, which means that its name is derived from the volume and the node.
 pub(super) struct Attachment<'a> {
     pub(super) item: &'a Item,
     pub(super) extract: &'a AttachmentExtract,
@@ -79,7 +79,8 @@ pub(super) struct Attachment<'a> {
 }
 
 impl<'a> Attachment<'a> {
-    /// Returns the attachments of a node, except those that another client created under a different name.
+    /// Returns a node's VolumeAttachments, except those that another client created and that do not follow this
+    /// controller's naming scheme.
     pub(super) fn of_node(view: &'a View, node_name: &str, node: Option<&NodeExtract>) -> Vec<Self> {
         let all = view.of::<VolumeAttachment>().iter().filter_map(|i| Some((i, i.extract::<AttachmentExtract>()?)));
         let on_node = all.filter(|(_, extract)| extract.node == node_name);
@@ -114,12 +115,12 @@ impl<'a> Attachment<'a> {
     }
 }
 
-/// Returns the volume of an attachment's PersistentVolume.
+/// Returns the CSI volume behind an attachment's PersistentVolume.
 pub(super) fn csi_volume<'a>(view: &'a View, attachment: &AttachmentExtract) -> Option<&'a CsiVolume> {
     view.get::<PersistentVolume>("", &attachment.volume)?.extract::<VolumeExtract>()?.csi.as_ref()
 }
 
-/// Returns the volume in a Node's status to which an attachment belongs.
+/// Searches a Node's status for the volume whose VolumeAttachment is called `attachment_name`.
 fn find_in_status(node: &NodeExtract, node_name: &str, attachment_name: &str) -> Option<CsiVolume> {
     let unique_names = node.volumes_in_use.iter().chain(&node.volumes_attached);
     unique_names

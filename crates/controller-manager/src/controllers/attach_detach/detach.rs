@@ -1,4 +1,4 @@
-//! Decides when a volume that no pod needs is detached.
+//! Decides when to detach a volume that no pod needs.
 
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
@@ -18,8 +18,8 @@ pub(super) enum DetachDecision {
 }
 
 /// Decides whether to detach a volume that no pod has needed since the monotonic time `since`. Two nodes must never
-/// write to the volume at the same time, so a healthy node has to unmount it first. If the Node object is missing, the
-/// machine may still be running.
+/// write to the volume at the same time, so a healthy node has to unmount it first. A node whose Node object is missing
+/// counts as unhealthy and as using the volume, because the machine may still be running.
 pub(super) fn decide(
     volume: Option<&str>,
     node: Option<&NodeExtract>,
@@ -55,13 +55,13 @@ mod tests {
         let cases = [
             ("unmounted", Some(node(true, false, "other")), 0, DetachDecision::Now),
             ("mounted", Some(node(true, false, "v")), 0, DetachDecision::Wait(None)),
-            ("mounted for long", Some(node(true, false, "v")), 9999, DetachDecision::Wait(None)),
+            ("mounted for a long time", Some(node(true, false, "v")), 9999, DetachDecision::Wait(None)),
             ("unhealthy", Some(node(false, false, "v")), 359, wait(360)),
-            ("unhealthy for long", Some(node(false, false, "v")), 360, DetachDecision::Now),
+            ("unhealthy for a long time", Some(node(false, false, "v")), 360, DetachDecision::Now),
             ("unhealthy, but unmounted", Some(node(false, false, "other")), 0, DetachDecision::Now),
             ("out of service", Some(node(false, true, "v")), 0, DetachDecision::Now),
             ("without a Node", None, 0, wait(360)),
-            ("without a Node for long", None, 360, DetachDecision::Now),
+            ("without a Node for a long time", None, 360, DetachDecision::Now),
         ];
         for (name, node, now, expected) in cases {
             assert_eq!(decide(Some("v"), node.as_ref(), at(0), at(now)), expected, "{name}");

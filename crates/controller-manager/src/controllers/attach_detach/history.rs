@@ -1,5 +1,5 @@
-//! Per-node state that the controller keeps in memory. A new leader starts without it, like Kubernetes' controller
-//! after a restart.
+//! Per-node state that the controller keeps in memory. A newly elected leader starts without it, just as Kubernetes'
+//! controller does after a restart.
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, HashMap};
 /// The state of one node. The maps are keyed by VolumeAttachment name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct NodeHistory {
-    /// For each attached volume that no pod needs, the monotonic time at which this was first observed.
+    /// For each attached volume that no pod needs, the monotonic time at which it was first seen to be unneeded.
     pub(super) unneeded_since: BTreeMap<SmolStr, Timestamp>,
-    /// The last reported problem of a needed volume.
+    /// For each needed volume that has a problem, the ID of the problem that was last reported.
     pub(super) reported: BTreeMap<SmolStr, String>,
-    /// Number of consecutive plans that failed.
+    /// Number of consecutive failed attempts to reconcile the node.
     pub(super) failures: usize,
 }
 

@@ -68,7 +68,7 @@ fn node_key(name: SmolStr) -> Key {
     Key::new("", name)
 }
 
-/// Returns the node if its health or its volumes have changed.
+/// Returns the node's key if its health or its volumes have changed.
 fn keys_for_node(delta: &Delta, _: &View) -> Vec<Key> {
     let is_changed = node_state(delta.old.as_ref()) != node_state(delta.new.as_ref());
     delta.latest().filter(|_| is_changed).map(Key::of).into_iter().collect()
@@ -80,7 +80,7 @@ fn node_state(node: Option<&Item>) -> Option<(bool, bool, &[SmolStr], &[SmolStr]
     Some((node.ready, node.out_of_service, node.volumes_in_use.as_slice(), node.volumes_attached.as_slice()))
 }
 
-/// Returns the node of a pod that starts or stops using volumes.
+/// Returns the key of a pod's node if the pod starts or stops using volumes.
 fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     let volume_user = |item: &Option<Item>| {
         let pod = item.as_ref()?;
@@ -94,7 +94,7 @@ fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     [old, new].into_iter().flatten().map(|(node, _)| node_key(node)).collect()
 }
 
-/// Returns the nodes of a claim's pods if the claim's binding has changed.
+/// If a claim's binding has changed, returns the keys of the nodes whose pods use the claim.
 fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let binding = |item: &Option<Item>| {
         let claim = item.as_ref()?.extract::<ClaimExtract>()?;
@@ -104,7 +104,7 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     nodes_using(view, &NamespacedName::of(&item.object)).into_iter().map(node_key).collect()
 }
 
-/// Returns the nodes of the pods that use a volume if its binding has changed.
+/// If a volume's binding has changed, returns the keys of the nodes whose pods use its old or new claim.
 fn keys_for_volume(delta: &Delta, view: &View) -> Vec<Key> {
     let claim = |item: &Option<Item>| item.as_ref()?.extract::<VolumeExtract>()?.claim.clone();
     let (old, new) = (claim(&delta.old), claim(&delta.new));
@@ -115,8 +115,8 @@ fn keys_for_volume(delta: &Delta, view: &View) -> Vec<Key> {
     claims.flat_map(|(claim, _)| nodes_using(view, &claim)).map(node_key).collect()
 }
 
-/// Returns the attachment's node and, when the volume was detached, the nodes of all pods that use it, because they may
-/// be waiting for it.
+/// Returns the key of the attachment's node. If the volume has been detached, also returns the keys of all nodes whose
+/// pods use the volume, because those pods may be waiting for it.
 fn keys_for_attachment(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(extract) = delta.latest().and_then(Item::extract::<AttachmentExtract>) else { return Vec::new() };
     let mut keys = vec![node_key(extract.node.clone())];
@@ -128,7 +128,7 @@ fn keys_for_attachment(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns all nodes if a CSIDriver's `attachRequired` has changed.
+/// Returns the keys of all nodes if a CSIDriver's `attachRequired` has changed.
 fn keys_for_driver(delta: &Delta, view: &View) -> Vec<Key> {
     let requires_attach = |item: &Option<Item>| must_be_attached(item.as_ref()).unwrap_or(true);
     if requires_attach(&delta.old) == requires_attach(&delta.new) {
@@ -137,7 +137,7 @@ fn keys_for_driver(delta: &Delta, view: &View) -> Vec<Key> {
     view.of::<Node>().iter().map(Key::of).collect()
 }
 
-/// Plans the attachments of one node.
+/// Plans which volumes to attach to and detach from one node.
 fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<Plan, Error> {
     let item = context.view.get::<Node>("", &key.name);
     let extract = item.and_then(Item::extract::<NodeExtract>);
@@ -246,7 +246,8 @@ impl<'a> NodeVolumes<'a> {
     }
 
     /// Updates `status.volumesAttached` before volumes are detached, so that the node no longer mounts them. The write
-    /// fails if the Node has changed, because the node may have started to use a volume.
+    /// fails if the Node has changed in the meantime. That is intended: the node may have started to use one of these
+    /// volumes.
     fn update_status(&self, attached: &BTreeMap<String, &SmolStr>, is_detaching: bool, plan: &mut Plan) {
         let (Some(item), Some(extract)) = (self.item, self.extract) else {
             if is_detaching {

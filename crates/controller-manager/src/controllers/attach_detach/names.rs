@@ -4,15 +4,15 @@ use crate::controllers::storage::CsiVolume;
 use sha2::{Digest, Sha256};
 use smol_str::{SmolStr, format_smolstr};
 
-/// Prefix of the names of CSI volumes in a Node's status, followed by driver and handle.
+/// Prefix of CSI volume names in a Node's status. It is followed by the driver name and the volume handle.
 const PLUGIN_PREFIX: &str = "kubernetes.io/csi/";
 const SEPARATOR: char = '^';
-/// Prefix of the names of VolumeAttachments, followed by a SHA-256 digest in hexadecimal.
+/// Prefix of VolumeAttachment names. It is followed by a SHA-256 digest in hexadecimal.
 const ATTACHMENT_PREFIX: &str = "csi-";
 const DIGEST_LENGTH: usize = 64;
 
 impl CsiVolume {
-    /// Returns the volume's name in `status.volumesInUse` and `status.volumesAttached` of a Node.
+    /// Returns the volume's name in a Node's `status.volumesInUse` and `status.volumesAttached`.
     pub(super) fn unique_name(&self) -> String {
         format!("{PLUGIN_PREFIX}{}{SEPARATOR}{}", self.driver, self.handle)
     }
@@ -28,7 +28,7 @@ impl CsiVolume {
     }
 }
 
-/// Returns true for names in the form of [`CsiVolume::attachment_name`].
+/// Returns true if `name` has the format that [`CsiVolume::attachment_name`] produces.
 pub(super) fn is_attachment_name(name: &str) -> bool {
     let digest = name.strip_prefix(ATTACHMENT_PREFIX);
     digest.is_some_and(|digest| {

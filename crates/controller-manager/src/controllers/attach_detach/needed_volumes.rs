@@ -10,7 +10,7 @@ use kybern_reconcile::view::{View, decode};
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 
-/// A volume that pods of a node need.
+/// A volume that pods on a node need.
 pub(super) struct NeededVolume<'a> {
     /// Name of the PersistentVolume.
     pub(super) name: &'a SmolStr,
@@ -20,7 +20,7 @@ pub(super) struct NeededVolume<'a> {
     pub(super) pods: Vec<&'a Item>,
 }
 
-/// Returns the volumes that must be attached to a node, by the name of their VolumeAttachment.
+/// Returns the volumes that must be attached to a node, keyed by VolumeAttachment name.
 pub(super) fn needed_volumes<'a>(view: &'a View, node: &str) -> Result<BTreeMap<SmolStr, NeededVolume<'a>>, Error> {
     let mut needed: BTreeMap<SmolStr, NeededVolume<'a>> = BTreeMap::new();
     for (pod, extract) in pods_on(view, node) {
@@ -45,14 +45,14 @@ pub(super) fn needed_volumes<'a>(view: &'a View, node: &str) -> Result<BTreeMap<
     Ok(needed)
 }
 
-/// Returns the pods that use volumes on a node.
+/// Returns the pods on a node that use volumes.
 pub(super) fn pods_on<'a>(view: &'a View, node: &str) -> impl Iterator<Item = (&'a Item, &'a PodExtract)> {
     let pods = view.of::<Pod>().iter().filter_map(|item| Some((item, item.extract::<PodExtract>()?)));
     pods.filter(move |(item, extract)| extract.node == node && uses_volumes(item, extract))
 }
 
-/// Returns true if a pod has claims and has not terminated. A pod that is being deleted has terminated once none of its
-/// containers is running.
+/// Returns true if a pod is scheduled, has claims and has not terminated. A pod that is being deleted counts as
+/// terminated once none of its containers is running.
 pub(super) fn uses_volumes(pod: &Item, extract: &PodExtract) -> bool {
     let is_deleting = pod.object.metadata.deletion_timestamp.is_some();
     !extract.claims.is_empty()
@@ -61,13 +61,13 @@ pub(super) fn uses_volumes(pod: &Item, extract: &PodExtract) -> bool {
         && (!is_deleting || extract.has_running_container)
 }
 
-/// Returns the nodes of the pods that use a claim.
+/// Returns the names of the nodes whose pods use a claim.
 pub(super) fn nodes_using(view: &View, claim: &NamespacedName) -> Vec<SmolStr> {
     let pods = view.of::<Pod>().in_namespace(&claim.namespace).filter_map(Item::extract::<PodExtract>);
     pods.filter(|pod| !pod.node.is_empty() && pod.claims.contains(&claim.name)).map(|pod| pod.node.clone()).collect()
 }
 
-/// Returns the volume of a claim if both are bound to each other.
+/// Returns a claim's PersistentVolume if the two are bound to each other.
 fn bound_volume<'a>(view: &'a View, namespace: &str, claim: &str) -> Option<(&'a Item, &'a VolumeExtract)> {
     let claim = view.get::<PersistentVolumeClaim>(namespace, claim)?;
     let name = &claim.extract::<ClaimExtract>().filter(|c| c.is_bound)?.volume;

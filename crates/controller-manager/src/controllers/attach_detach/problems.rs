@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Seconds after which an unresponsive external-attacher is reported. The report repeats at the same interval.
 const ATTACH_TIMEOUT_SECONDS: i64 = 120;
 
-/// The attachments of exclusive volumes to other nodes.
+/// For each volume, the VolumeAttachments that hold it on other nodes.
 pub(super) type Holders<'a> = HashMap<&'a CsiVolume, Vec<&'a Item>>;
 
 /// A problem with a volume.
@@ -40,7 +40,7 @@ impl Problem {
     }
 }
 
-/// Returns the attachments to other nodes by volume.
+/// Returns the VolumeAttachments for all nodes other than `node`, grouped by volume.
 pub(super) fn holders<'a>(view: &'a View, node: &str) -> Holders<'a> {
     let mut holders = Holders::new();
     for item in view.of::<VolumeAttachment>().iter() {
@@ -52,9 +52,9 @@ pub(super) fn holders<'a>(view: &'a View, node: &str) -> Holders<'a> {
     holders
 }
 
-/// Returns the attachments of the same exclusive volume to other nodes that are allowed to mount it. Returns nothing if
-/// the node of `attachment` is already allowed to mount it. Such conflicts arise if the outcome of one write was still
-/// unknown when the next write was planned.
+/// If `attachment` is for an exclusive volume, returns the VolumeAttachments through which other nodes are allowed to
+/// mount the same volume. Returns nothing if `attachment`'s own node is already allowed to mount it. Such conflicts
+/// arise if the outcome of one write was still unknown when the next write was planned.
 pub(super) fn conflicting_attachments<'a>(view: &'a View, attachment: &Attachment<'_>) -> Vec<&'a Item> {
     let volume = view.get::<PersistentVolume>("", &attachment.extract.volume).and_then(Item::extract::<VolumeExtract>);
     let Some(csi) = volume.filter(|v| !v.is_shared).and_then(|v| v.csi.as_ref()) else { return Vec::new() };
@@ -71,8 +71,8 @@ pub(super) fn conflicting_attachments<'a>(view: &'a View, attachment: &Attachmen
     others
 }
 
-/// Reports an exclusive volume that is attached to another node, unless it is being detached there. Reports nothing if
-/// `holders` is empty.
+/// Returns the Multi-Attach problem for an exclusive volume that `holders` attach to other nodes. Returns `None` if
+/// `holders` is empty or if all of them are being deleted.
 pub(super) fn multi_attach(view: &View, volume: &NeededVolume<'_>, holders: &[&Item]) -> Option<Problem> {
     if holders.iter().all(|item| item.object.metadata.deletion_timestamp.is_some()) {
         return None;
@@ -110,8 +110,8 @@ fn multi_attach_cause(namespace: &str, users: &BTreeSet<(&str, &str)>) -> String
     }
 }
 
-/// Reports the driver's error, or a timeout if the driver has not responded. While there is no response, requeues the
-/// key for the next timeout.
+/// Returns the driver's error as a problem, or a timeout if the driver has not responded in time. While there is no
+/// response, requeues the node for the time of the next timeout.
 pub(super) fn attach_failure(
     volume: &NeededVolume<'_>,
     attachment: &Attachment<'_>,

@@ -1,4 +1,4 @@
-//! Calculates the number of replicas for one metric from its current and its target values.
+//! Calculates the number of replicas for one metric from its current value and its target value.
 
 use super::limits::to_replicas;
 use crate::extracts::Phase;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// During this period after a pod starts, its CPU usage may be caused by the startup.
 const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(300);
-/// A pod that became unready within this time after its start counts as never ready.
+/// A pod that became unready within this time after its start is treated as never having been ready.
 const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 
 /// How far the usage ratio may deviate from 1 without causing scaling.
@@ -28,18 +28,18 @@ impl Tolerance {
     }
 }
 
-/// The result for a metric.
+/// The result of the calculation for one metric.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct MetricResult {
     /// Desired number of replicas.
     pub(super) replicas: i32,
-    /// Utilization in percent of the requests, for utilization targets.
+    /// Usage as a percentage of the pods' requests. Only set for utilization targets.
     pub(super) utilization: Option<i32>,
     /// Average value per pod, in milli-units.
     pub(super) average: i64,
 }
 
-/// A target for the usage of pods.
+/// The target value for the pods' usage.
 pub(super) enum UsageTarget {
     /// Average value per pod, in milli-units.
     Average(i64),
@@ -71,7 +71,8 @@ impl UsageTarget {
             }
         }
     }
-    /// Returns the assumed usage of a pod without metrics when scaling down: the full target.
+    /// Returns the usage to assume for a pod without metrics when scaling down: the target, or for utilization targets
+    /// at least 100% of the pod's request.
     fn assumed_usage(&self, pod: &SmolStr) -> i64 {
         match self {
             Self::Average(target) => *target,
@@ -135,7 +136,7 @@ pub(super) fn replicas_for_pods(
         return Ok(result(current));
     }
     let replicas = to_replicas((adjusted_ratio * f64::from(i32::try_from(usage.len()).unwrap_or(i32::MAX))).ceil());
-    // Never scale against the direction of the actual usage.
+    // Never scale up when the usage is below the target, or down when it is above.
     let is_wrong_direction =
         (adjusted_ratio < 1.0 && replicas > current) || (adjusted_ratio > 1.0 && replicas < current);
     Ok(result(if is_wrong_direction { current } else { replicas }))

@@ -11,7 +11,7 @@ const MAX_AGE: Duration = Duration::from_secs(3600);
 #[derive(Debug, Default)]
 pub(super) struct ScalingHistory {
     recommendations: Vec<(Timestamp, i32)>,
-    /// Changes of the target's size, negative when it was scaled down.
+    /// Changes in the scale target's replica count. Negative for a scale-down.
     changes: Vec<(Timestamp, i32)>,
     /// The old and new size of the last requested change, until the change is observed.
     expected: Option<(i32, i32)>,

@@ -6,7 +6,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 use std::time::Duration;
 
-/// Default stabilization window in seconds. A target is not scaled below the highest recommendation within it.
+/// Default scale-down stabilization window in seconds. A target is not scaled below the highest recommendation in this
+/// window.
 const DOWNSCALE_STABILIZATION_WINDOW: i32 = 300;
 
 /// The limits in an autoscaler's spec.
@@ -16,7 +17,7 @@ pub(super) struct Bounds<'a> {
     pub(super) behavior: Option<&'a HorizontalPodAutoscalerBehavior>,
 }
 
-/// A number of replicas, and the reason if it was limited.
+/// A replica count, with the condition reason and message that say whether and why it was limited.
 struct LimitedReplicas {
     replicas: i32,
     reason: &'static str,
@@ -110,7 +111,7 @@ fn stabilize_with_behavior(
     let down = history
         .recommendations(now, window(behavior.scale_down.as_ref(), DOWNSCALE_STABILIZATION_WINDOW))
         .fold(proposed, i32::max);
-    // `up` never exceeds `down`, because both include the recommendation.
+    // `up` never exceeds `down`, because `up` is at most `proposed` and `down` is at least `proposed`.
     let size = current.max(up).min(down);
     LimitedReplicas::new(size, if proposed >= current { SCALE_UP_STABILIZED } else { SCALE_DOWN_STABILIZED })
 }
@@ -172,7 +173,7 @@ fn scale_limit(
     (if use_highest { allowed.max() } else { allowed.min() }).unwrap_or(unlimited)
 }
 
-/// Converts a number to a number of replicas.
+/// Converts a float to a replica count, clamping it to the range from 0 to `i32::MAX`.
 pub(super) fn to_replicas(value: f64) -> i32 {
     #[expect(clippy::cast_possible_truncation, reason = "the value is clamped to the range of i32")]
     let n = value.clamp(0.0, f64::from(i32::MAX)) as i32;
@@ -188,8 +189,8 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    /// Runs the steps of one autoscaler. Each step consists of the seconds since the previous step, the recommendation
-    /// and the expected size.
+    /// Simulates one autoscaler and checks its replica count after each step. A step consists of the seconds since the
+    /// previous step, the recommendation and the expected replica count.
     fn check_steps(behavior: Value, (min, max): (i32, i32), mut current: i32, steps: &[(i64, i32, i32)]) {
         let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior).expect("a behavior");
         let bounds = Bounds { min_replicas: min, max_replicas: max, behavior: behavior.as_ref() };

@@ -1,9 +1,10 @@
-//! Scales workloads by their metrics (HorizontalPodAutoscaler).
+//! The HorizontalPodAutoscaler controller, which scales workloads based on their metrics.
 //!
-//! `target` finds the scaled object; `proposal` gets a recommendation for each metric from `calculate`; `limits`
-//! applies windows, policies and bounds, using the `history` of recommendations and changes; `status` collects the
-//! conditions. All of these are pure. Only the history outlives a plan. It is kept in memory, so a new leader starts
-//! with an empty history, like Kubernetes' controller after a restart.
+//! `target` finds the workload to scale. `proposal` uses `calculate` to get a recommended replica count for each
+//! metric. `limits` applies stabilization windows, scaling policies and bounds, using the `history` of recommendations
+//! and replica changes. `status` collects the conditions. All of these modules are pure. Only the history outlives a
+//! reconciliation. It is kept in memory, so a newly elected leader starts with an empty history, just as Kubernetes'
+//! controller does after a restart.
 
 mod calculate;
 mod history;
@@ -93,7 +94,8 @@ impl Autoscaler {
     }
 }
 
-/// Returns the autoscalers of a target that was created or resized.
+/// Returns the keys of the autoscalers that target a workload, if the workload was created or deleted or its spec has
+/// changed.
 fn keys_for_target(delta: &Delta, view: &View) -> Vec<Key> {
     let generation = |i: &Option<Item>| i.as_ref().map(|i| i.object.metadata.generation);
     let Some(latest) = delta.latest().filter(|_| generation(&delta.old) != generation(&delta.new)) else {
@@ -198,7 +200,7 @@ fn scale_action(target: &Target, size: i32) -> Action {
     }
 }
 
-/// Updates the status if it has changed, and records the events of that change.
+/// If the status has changed, adds the status update and the collected events to the plan.
 fn report_status(
     plan: &mut Plan,
     item: &Item,

@@ -38,7 +38,7 @@ pub(super) struct Proposal {
     pub(super) metric: String,
 }
 
-/// The recommendation of one metric.
+/// The recommendation based on a single metric.
 struct MetricProposal {
     size: i32,
     name: String,
@@ -50,7 +50,7 @@ struct MetricError {
     reason: &'static str,
     /// Text for the condition and the event.
     message: String,
-    /// Prefix of `message` in the event that summarizes all failures.
+    /// Text that precedes `message` in the event that summarizes all failures.
     prefix: String,
 }
 
@@ -298,8 +298,8 @@ fn compute_external_metric(
     Ok(MetricProposal { size, name, status: MetricStatus { external, ..status } })
 }
 
-/// Returns the number of replicas for an object or external metric, whose target is either a total or a per-pod
-/// average.
+/// Returns the number of replicas and the metric's status for an object or external metric, whose target is either a
+/// total or a per-pod average. Returns `None` if neither is set.
 fn replicas_for_total(
     input: &MetricContext<'_>,
     pods: &[&Item],
@@ -340,7 +340,7 @@ fn decode_pods(pods: &[&Item]) -> Result<Vec<Pod>, String> {
     pods.iter().map(|p| decode(p).map_err(|e| e.to_string())).collect()
 }
 
-/// Returns each pod's request for `resource` in milli-units, counting only `container_name` if it is set.
+/// Returns each pod's request for `resource` in milli-units. If `container_name` is set, only that container counts.
 fn pod_requests(pods: &[Pod], resource: &str, container_name: Option<&str>) -> Result<BTreeMap<SmolStr, i64>, String> {
     let mut requests = BTreeMap::new();
     for pod in pods {

@@ -1,4 +1,4 @@
-//! Collects the new status and the events of an evaluation.
+//! Collects an autoscaler's new status and events while its metrics are evaluated.
 
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
@@ -18,7 +18,7 @@ impl<'a> StatusBuilder<'a> {
     pub(super) fn from_stored(context: &'a PlanContext<'a>, stored: &HorizontalPodAutoscaler) -> Self {
         Self { context, status: stored.status.clone().unwrap_or_default(), events: Vec::new() }
     }
-    /// Sets a condition. Its transition time only changes with its status.
+    /// Sets a condition. `lastTransitionTime` only changes if the condition's status does.
     pub(super) fn set_condition(&mut self, condition_type: &str, is_true: bool, reason: &str, message: String) {
         let status = if is_true { "True" } else { "False" };
         let conditions = self.status.conditions.get_or_insert_default();
@@ -37,7 +37,7 @@ impl<'a> StatusBuilder<'a> {
             None => conditions.push(condition),
         }
     }
-    /// Adds an event, which is recorded if the status changes.
+    /// Adds an event. It is only recorded if the status has changed.
     pub(super) fn add_event(&mut self, warning: bool, reason: &'static str, message: String) {
         self.events.push((warning, reason, message));
     }

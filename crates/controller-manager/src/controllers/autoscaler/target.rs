@@ -1,4 +1,4 @@
-//! The target of an autoscaler.
+//! Finds the workload that an autoscaler scales.
 
 use crate::kinds::ServedKinds;
 use crate::scale::Scale;
@@ -9,7 +9,7 @@ use kybern_reconcile::view::View;
 use serde::Deserialize;
 use smol_str::SmolStr;
 
-/// The target with its scale.
+/// The workload that an autoscaler scales, and the contents of its `scale` subresource.
 pub(super) struct Target {
     pub(super) object: ObjectRef,
     pub(super) scale: Scale,
@@ -55,7 +55,7 @@ pub(super) fn target_name(autoscaler: &Item) -> Option<SmolStr> {
     autoscaler.object.deserialize::<AutoscalerView>().ok().map(|view| view.spec.scale_target_ref.name)
 }
 
-/// Returns other autoscalers in the namespace whose targets select some of these pods, as `namespace/name`.
+/// Returns the other autoscalers in the namespace whose targets select any of `pods`, as `namespace/name`.
 pub(super) fn conflicting_autoscalers<'a>(
     kinds: &ServedKinds,
     view: &'a View,

@@ -11,13 +11,13 @@ use std::cmp::Reverse;
 /// Annotation that holds a Job's scheduled time.
 pub(super) const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
-/// Returns the name of the Job for a scheduled time. It is the same for every attempt, so that the Job is created only
+/// Returns the name of the Job for a scheduled time. Every attempt uses the same name, so that the Job is created only
 /// once.
 pub(super) fn job_name(cron_job_name: &str, at: Timestamp) -> String {
     format!("{cron_job_name}-{}", at.as_second().div_euclid(60))
 }
 
-/// A Job with its decoded form.
+/// A Job that a CronJob controls, both as cached by the informer and decoded.
 pub(super) struct ChildJob<'a> {
     pub(super) item: &'a Item,
     pub(super) job: Job,
@@ -38,7 +38,7 @@ impl ChildJob<'_> {
     pub(super) fn name(&self) -> &str {
         &self.item.object.metadata.name
     }
-    /// Returns the condition of a finished Job.
+    /// Returns `Complete` or `Failed` if the Job has that condition, or `None` if it has not finished.
     pub(super) fn finished_condition(&self) -> Option<&'static str> {
         let conditions = self.job.status.iter().flat_map(|s| s.conditions.iter().flatten());
         let is_true =
@@ -50,7 +50,7 @@ impl ChildJob<'_> {
         let at: Timestamp = self.job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
         (self.name() == job_name(cron_job_name, at)).then_some(at)
     }
-    /// Returns a reference to the Job for the status.
+    /// Returns a reference to the Job, for the CronJob's `status.active`.
     pub(super) fn reference(&self) -> ObjectReference {
         kybern_reconcile::plan::reference::<Job>(&self.item.object)
     }

@@ -1,4 +1,4 @@
-//! Creates Jobs on a schedule (CronJob).
+//! The CronJob controller, which creates Jobs on a schedule.
 
 mod jobs;
 mod times;
@@ -19,7 +19,7 @@ use kybern_reconcile::view::{PlanContext, decode};
 use std::sync::Arc;
 use times::{DueTime, ScheduleError, Times};
 
-/// Delay after a scheduled time, which ensures that the time has passed.
+/// How long after a scheduled time the CronJob is reconciled again. The margin ensures that the time has passed.
 const REQUEUE_MARGIN: SignedDuration = SignedDuration::from_millis(100);
 
 /// Returns the controller's definition.
@@ -48,7 +48,7 @@ struct CronJobSync<'a> {
     status: CronJobStatus,
     events: Vec<EventRecord>,
     actions: Vec<Action>,
-    /// Scheduled time of the Job that is created now.
+    /// Scheduled time of the Job that this reconciliation creates, if any.
     new_job_scheduled_time: Option<Timestamp>,
     requeue_at: Option<Timestamp>,
 }
@@ -110,7 +110,7 @@ impl<'a> CronJobSync<'a> {
     fn sync_job(&mut self, child: &ChildJob<'_>) {
         let scheduled = child.scheduled_time(&self.owner.metadata.name);
         if let Some(at) = scheduled.filter(|at| self.last_schedule().is_none_or(|last| last < *at)) {
-            // A Job exists for this time, so the time counts as scheduled whatever the Job's result.
+            // A Job exists for this time, so update `lastScheduleTime` regardless of the Job's result.
             self.status.last_schedule_time = Some(Time(at));
         }
         match (self.is_active(child), child.finished_condition()) {
@@ -141,7 +141,7 @@ impl<'a> CronJobSync<'a> {
         self.status.last_schedule_time.as_ref().map(|t| t.0)
     }
 
-    /// Creates the Job that is due, and sets the time of the next plan.
+    /// Creates the Job that is due, if any, and sets the time of the next reconciliation.
     fn run_schedule(&mut self, context: &PlanContext<'_>) -> Result<(), Error> {
         let mut updated = self.cron.clone();
         updated.status = Some(self.status.clone());
@@ -251,8 +251,8 @@ impl<'a> CronJobSync<'a> {
         old.into_iter().for_each(|(name, uid)| self.delete_job(&name, uid));
     }
 
-    /// Builds the plan. Jobs are created and deleted before the status is updated. After a failure, the status is
-    /// updated first, so that a Job that cannot be created does not block the update.
+    /// Builds the plan. Normally, Jobs are created and deleted before the status is updated. If the previous plan
+    /// failed, the status is updated first, so that a Job that cannot be created does not block the update.
     fn finish(mut self, previous_plan_failed: bool) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         if !previous_plan_failed {

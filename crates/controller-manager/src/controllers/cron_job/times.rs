@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::CronJob;
 use kybern_api::cron::{self, Schedule};
 
-/// Number of missed times above which a warning is recorded, because the clock may be wrong.
+/// If more scheduled times than this were missed, a warning event is recorded, because the clock may be wrong.
 const MANY_MISSED_TIMES: i64 = 100;
 
 /// The schedule of a CronJob, and the time from which it is evaluated.
@@ -15,11 +15,11 @@ pub(super) struct Times {
     zone_name: String,
     /// The last scheduled time, or the creation time if the CronJob has not run yet.
     earliest_time: Timestamp,
-    /// Maximum delay of a Job's start.
+    /// How late a Job may start (`startingDeadlineSeconds`).
     deadline: Option<SignedDuration>,
 }
 
-/// An invalid schedule: the reason and the message of the event.
+/// An invalid schedule, with the reason and message for the event that reports it.
 #[derive(Debug)]
 pub(super) struct ScheduleError(pub(super) &'static str, pub(super) String);
 
@@ -49,10 +49,10 @@ impl Times {
         self.schedule.next(at, &self.zone)
     }
 
-    /// Returns the last scheduled time that has passed since the last run, if any.
+    /// Returns the most recent scheduled time between the last run and `now`, if any.
     ///
     /// # Errors
-    /// Fails if the schedule has no times.
+    /// Fails if the schedule never fires.
     pub(super) fn due_time(&self, now: Timestamp) -> Result<Option<DueTime>, String> {
         let deadline_start = self.deadline.and_then(|d| now.checked_sub(d).ok()).unwrap_or(self.earliest_time);
         self.most_recent_time(self.earliest_time.max(deadline_start), now)
@@ -68,8 +68,8 @@ impl Times {
         if now < second {
             return Ok(Some(DueTime { at: first, many_missed: false }));
         }
-        // Do not iterate over all missed times, which may span years. The interval between the first two times gives an
-        // estimate of the last one; start the search one interval earlier.
+        // Do not iterate over all missed times, which may span years. Use the interval between the first two to
+        // estimate the last missed time, and start the search one interval before that estimate.
         let interval = second.as_second() - first.as_second();
         if interval < 1 {
             return Err(invalid_schedule());
@@ -90,17 +90,17 @@ impl Times {
     pub(super) fn next(&self, now: Timestamp) -> Option<Timestamp> {
         let last =
             self.most_recent_time(self.earliest_time, now).ok().flatten().map_or(self.earliest_time, |due| due.at);
-        // The intervals of some schedules vary so much that the estimate finds no missed time. In that case, start from
-        // the current time.
+        // The intervals in some schedules vary so much that `most_recent_time`, which relies on an estimate, finds no
+        // missed time. In that case, start from the current time.
         self.next_after(last).filter(|next| *next > now).or_else(|| self.next_after(now))
     }
 
-    /// Returns true if the deadline for the Job scheduled `at` has passed.
+    /// Returns true if the starting deadline has passed for the Job whose scheduled time is `at`.
     pub(super) fn is_too_late(&self, at: Timestamp, now: Timestamp) -> bool {
         self.deadline.is_some_and(|d| at.checked_add(d).is_ok_and(|latest| latest < now))
     }
 
-    /// Formats a time in the CronJob's time zone, for the annotation of a Job.
+    /// Formats a time in the CronJob's time zone, for a Job's scheduled-timestamp annotation.
     pub(super) fn format_time(&self, at: Timestamp) -> String {
         if self.zone_name.is_empty() {
             return at.to_string();

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 const BOOTSTRAP_GROUP: &str = "system:bootstrappers";
 
-/// Returns the controller's definition. `service_cidrs` are the Service CIDRs. `signer` is also used to check the addresses
-/// of the servers.
+/// Returns the controller's definition. This controller signs nothing: it only uses `signer` to check whether an
+/// address belongs to one of the cluster's servers.
 pub(crate) fn def(service_cidrs: ClusterCidrs, signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "csr-approving-controller",
@@ -39,8 +39,8 @@ pub(crate) fn def(service_cidrs: ClusterCidrs, signer: Arc<dyn CertificateSigner
     }
 }
 
-/// Returns all requests if the Node was deleted or has released an address, because a new machine may be waiting for
-/// that name or address.
+/// Returns the keys of all requests if the Node was deleted or has released an address, because a new machine may be
+/// waiting for that name or address.
 fn requests_after_node_change(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(old) = &delta.old else { return Vec::new() };
     if delta.new.as_ref().is_some_and(|new| !frees_address(old, new, view)) {
@@ -110,8 +110,8 @@ fn review_request(
         }
         return Ok(match (is_own_request, in_group(BOOTSTRAP_GROUP)) {
             (true, _) => Approval::Approved("Auto approving self kubelet client certificate."),
-            // If this were approved, the holder of a join token could wait until any node is not ready, take it over,
-            // and read the Secrets of its pods.
+            // If this were approved, the holder of a join token could wait for any node to become not ready, take over
+            // its identity, and read its pods' Secrets.
             (false, true) if view.get::<Node>("", node).is_some() => {
                 let message = format!(
                     "Node {node} already exists, and a join token cannot replace it: \

@@ -11,7 +11,7 @@ use kybern_reconcile::view::{PlanContext, decode};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a request is kept after it was issued, denied or failed.
+/// How long a request is kept after its certificate was issued, or after the request was denied or failed.
 const FINISHED_RETENTION: Duration = Duration::from_secs(3600);
 /// How long a pending request is kept after its creation.
 const PENDING_RETENTION: Duration = Duration::from_secs(24 * 3600);

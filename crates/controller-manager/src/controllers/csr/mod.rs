@@ -1,4 +1,4 @@
-//! Certificate signing requests: approval for nodes, signing after the approval, and cleanup.
+//! CertificateSigningRequests: approves the requests from nodes, signs approved requests, and deletes old ones.
 //!
 //! `request` parses the requests, and `serving` checks which node owns the names in them. `approve`, `sign` and
 //! `cleaner` are the three controllers.
@@ -16,11 +16,11 @@ pub(crate) use sign::def as signer;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use kybern_reconcile::view::PlanContext;
 
-/// Signer of the client certificates of nodes.
+/// Signer name for node client certificates.
 const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-/// Signer of the serving certificates of nodes.
+/// Signer name for node serving certificates.
 const NODE_SERVING: &str = "kubernetes.io/kubelet-serving";
-/// Signer of the client certificates of other users, which an administrator approves.
+/// Signer name for all other client certificates. An administrator has to approve these requests.
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 
 fn has_condition(csr: &CertificateSigningRequest, condition_type: &str) -> bool {

@@ -1,7 +1,7 @@
 //! Determines whether a node owns the names and addresses that it requests for its serving certificate.
 //!
-//! Pods trust the same CA when they connect to the API server. A node must therefore never get a certificate for a name
-//! or address that pods use to reach another machine.
+//! The CA that signs these certificates is also the one that pods trust when they connect to the API server. A node
+//! must therefore never get a certificate for a name or address that pods use to reach another machine.
 
 use super::request::CertificateRequest;
 use crate::CertificateSigner;
@@ -81,8 +81,8 @@ fn other_nodes<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = (&'a I
 }
 
 /// Returns true if `other` has sent no heartbeat since the requesting node joined at `joined_at`, which means that the
-/// requesting node has taken over its address. Without the join time, a node that joined earlier could wait until
-/// `other` restarts and then claim its address.
+/// requesting node has taken over its address. If the join time were ignored, a node that joined earlier could wait
+/// until `other` restarts and then claim its address.
 fn is_gone_since(other: &Item, joined_at: Option<Timestamp>) -> Result<bool, Error> {
     let conditions = decode::<Node>(other)?.status.and_then(|status| status.conditions).unwrap_or_default();
     let lost = conditions.into_iter().find(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
@@ -93,8 +93,8 @@ fn is_gone_since(other: &Item, joined_at: Option<Timestamp>) -> Result<bool, Err
         .is_some_and(|(lost_at, joined_at)| lost_at.0 <= time_after(joined_at, NODE_MONITOR_GRACE_PERIOD)))
 }
 
-/// Returns true if this change may free an address that the node shares with another node, because the node was lost or
-/// its addresses changed.
+/// Returns true if a Node's change from `old` to `new` may free an address that it shares with another node, because
+/// the node was lost or its addresses changed.
 pub(super) fn frees_address(old: &Item, new: &Item, view: &View) -> bool {
     let (Some(before), Some(after)) = (old.extract::<NodeExtract>(), new.extract::<NodeExtract>()) else {
         return false;

@@ -1,4 +1,4 @@
-//! Signs approved requests.
+//! Signs approved CertificateSigningRequests.
 
 use super::request::{CertificateRequest, usages_are};
 use super::{CLIENT, NODE_CLIENT, NODE_SERVING, add_condition, has_condition};
@@ -12,7 +12,8 @@ use kybern_reconcile::plan::{Plan, patch_object};
 use kybern_reconcile::view::PlanContext;
 use std::sync::Arc;
 
-/// Returns the controller's definition. The caller provides the signer, because this crate has no keys.
+/// Returns the controller's definition. The caller provides the signer, because this crate has no access to private
+/// keys.
 pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "certificate-controller",
@@ -55,7 +56,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) ->
     Ok(plan)
 }
 
-/// Checks that the request matches its signer, and signs it.
+/// Checks that the request meets the requirements of its `signerName`, and signs it.
 fn sign(
     context: &PlanContext<'_>,
     spec: &CertificateSigningRequestSpec,

@@ -1,7 +1,8 @@
-//! Creates and deletes the pods of a DaemonSet, regardless of their template.
+//! Creates a DaemonSet's missing pods and deletes its unwanted ones. Replacing pods that have an outdated template is
+//! left to `update`.
 //!
-//! A failed pod is replaced, first immediately, then after a delay that doubles each time. Otherwise a node that
-//! rejects the pod would get an endless series of pods.
+//! The first failed pod on a node is replaced immediately, and later ones after a delay that doubles each time.
+//! Otherwise a node that rejects the pod would get an endless series of pods.
 
 use super::nodes::NodePods;
 use super::{DaemonSetSync, pod};
@@ -14,7 +15,7 @@ use kybern_reconcile::Error;
 use kybern_reconcile::plan::{Action, EventRecord, Plan, Spacing, create, reference, time_after};
 use std::time::Duration;
 
-/// Maximum number of pods that one plan creates or deletes.
+/// Maximum number of pods that one reconciliation creates or deletes.
 const BURST_REPLICAS: usize = 250;
 /// Maximum delay before a failed pod is replaced.
 const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
@@ -60,7 +61,7 @@ impl<'a> DaemonSetSync<'a> {
     }
 
     /// Returns all actions for a node whose pod has failed. They must run together, because the failure count is stored
-    /// on the pod that is deleted.
+    /// on the failed pod and would be lost if that pod were deleted without a replacement.
     fn replacement(&self, node: &NodePods<'a>, changes: NodeChanges<'a>) -> Result<Vec<Action>, Error> {
         let mut actions: Vec<Action> = changes.events.into_iter().map(Action::Event).collect();
         actions.extend(changes.delete.iter().map(|p| self.delete(p)));
@@ -78,8 +79,8 @@ impl<'a> DaemonSetSync<'a> {
     fn plan_node(&self, node: &NodePods<'a>) -> Result<NodeChanges<'a>, Error> {
         let mut changes = NodeChanges::default();
         if !node.exists {
-            // Delete unscheduled pods whose node no longer exists. The pod garbage collector deletes the pods that were
-            // bound to it.
+            // Delete unscheduled pods whose target node no longer exists. Pods that were already bound to the node are
+            // deleted by the pod garbage collector.
             changes.delete =
                 node.pods.iter().copied().filter(|p| p.extract.node.is_empty() && !p.is_deleting()).collect();
         } else if node.should_run && node.pods.is_empty() {
@@ -158,8 +159,8 @@ impl<'a> DaemonSetSync<'a> {
     }
 
     /// Returns the pods to delete. During a surge, a node may have two pods: an old one that is ready and a new one
-    /// that is not available yet. If repeated template changes have left several old pods, an available one is kept, or
-    /// else the first in `running`.
+    /// that is not available yet. If repeated template changes have left several old pods, this keeps one that is
+    /// available, or the first in `running` if none is.
     fn surplus_pods(&self, running: &[OwnedPod<'a>]) -> Vec<OwnedPod<'a>> {
         let (new, mut old): (Vec<OwnedPod<'a>>, Vec<OwnedPod<'a>>) = running.iter().partition(|p| self.is_updated(p));
         old.sort_by_key(|p| !self.is_available(p));

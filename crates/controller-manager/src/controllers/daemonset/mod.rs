@@ -1,8 +1,8 @@
-//! Runs one pod on each node that matches its template (DaemonSet).
+//! The DaemonSet controller, which runs one pod on each node that the pod template allows.
 //!
 //! `nodes` determines which nodes need a pod; `pod` builds the pod for a node, with an affinity that makes the
-//! scheduler bind it there; `manage` creates and deletes pods; `update` replaces pods of older templates; `status`
-//! calculates the status. The history of templates is in [`crate::revisions`].
+//! scheduler bind it there; `manage` creates and deletes pods; `update` replaces pods that have an outdated template;
+//! `status` calculates the status. The history of templates is in [`crate::revisions`].
 
 mod manage;
 mod nodes;
@@ -54,8 +54,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Watches ControllerRevisions, but ignores new ones that have an owner: the controller created them itself, and the
-/// next change of the DaemonSet triggers the next plan.
+/// Watches ControllerRevisions, but ignores the creation of one that has an owner. This controller created such a
+/// revision itself, so the DaemonSet need not be reconciled until it next changes.
 fn watch_revisions() -> Watch {
     let claimed = watch_claimed::<ControllerRevision, DaemonSet>();
     Watch::mapped::<ControllerRevision>(move |delta, view| {
@@ -65,8 +65,8 @@ fn watch_revisions() -> Watch {
     })
 }
 
-/// Returns all DaemonSets if a node was created or deleted, or if its labels or taints have changed. Ignores
-/// heartbeats.
+/// Returns the keys of all DaemonSets if a node was created or deleted, or if its labels or taints have changed.
+/// Ignores heartbeats.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let labels_and_taints =
         |i: &Item| (i.object.metadata.labels.clone(), i.extract::<NodeExtract>().map(|node| node.taints.clone()));
@@ -126,7 +126,7 @@ fn warn_selecting_all(owner: &Object) -> Plan {
     plan
 }
 
-/// The state of one DaemonSet, its pods and the nodes during a plan.
+/// The state of one DaemonSet, its pods and the nodes during a reconciliation.
 struct DaemonSetSync<'a> {
     context: &'a PlanContext<'a>,
     owner: &'a Object,
@@ -145,7 +145,7 @@ impl<'a> DaemonSetSync<'a> {
         plan.add_action(update_status::<DaemonSet>(self.owner, self.set.status.as_ref(), &self.status())?);
         plan.extend(self.dedup_revisions());
         let manage_plan = self.manage()?;
-        // Updates depend on the result of manage(), so they follow in a later plan.
+        // A rolling update depends on the result of `manage`, so it waits until `manage` has nothing left to change.
         let is_in_sync = manage_plan.is_empty();
         plan.extend(manage_plan);
         if is_in_sync && self.is_rolling() {
@@ -183,7 +183,8 @@ impl<'a> DaemonSetSync<'a> {
         let surge = self.rolling_update().and_then(|r| r.max_surge.as_ref());
         surge.map_or(0, |v| scaled_value(v, self.desired_number_scheduled(), Rounding::Up))
     }
-    /// Returns the number of nodes that may be without an available pod, or 1 if both limits are 0.
+    /// Returns the number of nodes that may be without an available pod. Returns 1 if `maxUnavailable` and `maxSurge`
+    /// are both 0.
     fn max_unavailable(&self) -> i32 {
         let limit = self.rolling_update().and_then(|r| r.max_unavailable.as_ref());
         let limit = limit.map_or(1, |v| scaled_value(v, self.desired_number_scheduled(), Rounding::Up));
@@ -194,7 +195,8 @@ impl<'a> DaemonSetSync<'a> {
         delete(&typed::resource::<Pod>(), pod.object, Some(events))
     }
 
-    /// Merges duplicate revisions of the current template, which adoption can produce, and relabels their pods.
+    /// Deletes duplicate revisions of the current template, which adoption can produce, and relabels their pods with
+    /// the hash of the revision that is kept.
     fn dedup_revisions(&self) -> Plan {
         let mut plan = Plan::none();
         for revision in self.history.duplicates() {

@@ -1,4 +1,4 @@
-//! Determines which nodes need a pod of a DaemonSet.
+//! Determines which nodes should run a DaemonSet's pod.
 
 use super::pod;
 use crate::extracts::NodeExtract;
@@ -21,7 +21,7 @@ pub(super) struct NodePods<'a> {
     pub(super) should_run: bool,
     /// True if the node may keep its existing pod.
     pub(super) should_continue: bool,
-    /// Bound pods first, then by age, oldest first. Excludes terminated pods that are being deleted, which need no
+    /// Sorted with bound pods first, then oldest first. Excludes terminated pods that are being deleted, which need no
     /// action, and pods without a target node.
     pub(super) pods: Vec<OwnedPod<'a>>,
 }

@@ -1,4 +1,5 @@
-//! Creates the pod for a node: the template with tolerations for node conditions and an affinity for the node.
+//! Builds a DaemonSet's pod for a node: the pod template, plus tolerations for node conditions and an affinity for that
+//! node.
 
 use super::HASH_LABEL;
 use crate::owned_pods::OwnedPod;
@@ -25,14 +26,15 @@ const DAEMON_TOLERATIONS: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", NO_SCHEDULE),
     ("node.kubernetes.io/unschedulable", NO_SCHEDULE),
 ];
-/// Tolerated by pods in the host network, which may set up the pod network.
+/// This taint is only tolerated by pods that use the host network, because they may be the ones that set up the pod
+/// network.
 const NETWORK_UNAVAILABLE: (&str, &str) = ("node.kubernetes.io/network-unavailable", NO_SCHEDULE);
 
-/// Annotation with the number of consecutive failures on the node before this pod. It is stored on the pod so that the
-/// backoff survives a leader change.
+/// Annotation that counts how many of the DaemonSet's pods failed in a row on the node before this pod was created. It
+/// is stored on the pod so that the backoff survives a leader change.
 const FAILURES_ANNOTATION: &str = "kybern.io/failed-before";
 
-/// The template's spec plus the tolerations that every daemon pod gets. Used to match nodes.
+/// The template's spec plus the tolerations that every daemon pod gets. Used to decide which nodes can run the pod.
 pub(super) struct SchedulingSpec {
     pub(super) spec: PodSpec,
 }
@@ -80,8 +82,8 @@ fn add_tolerations(spec: &mut PodSpec) {
     }
 }
 
-/// Pins the pod to `node` with a node affinity. This replaces the template's required node affinity, which has already
-/// been checked.
+/// Pins the pod to `node` with a node affinity. This replaces the template's required node affinity, which `node` is
+/// already known to satisfy.
 fn require_node(spec: &mut PodSpec, node: &str) {
     let name = NodeSelectorRequirement {
         key: "metadata.name".into(),
@@ -94,7 +96,7 @@ fn require_node(spec: &mut PodSpec, node: &str) {
         Some(NodeSelector { node_selector_terms: vec![term] });
 }
 
-/// Returns the node that a pod is bound to or created for, or an empty name.
+/// Returns the name of the node that a pod is bound to or was created for. The name is empty if there is no such node.
 pub(super) fn target_node(daemon_pod: &OwnedPod<'_>) -> Result<SmolStr, Error> {
     if !daemon_pod.extract.node.is_empty() {
         return Ok(daemon_pod.extract.node.clone());
@@ -111,7 +113,7 @@ pub(super) fn target_node(daemon_pod: &OwnedPod<'_>) -> Result<SmolStr, Error> {
     Ok(name.map(SmolStr::from).unwrap_or_default())
 }
 
-/// Returns the number of consecutive failures on the node before this pod.
+/// Returns how many of the DaemonSet's pods failed in a row on the node before this pod was created.
 pub(super) fn previous_failures(daemon_pod: &OwnedPod<'_>) -> Result<u32, Error> {
     let annotations = decode(daemon_pod)?.metadata.annotations.unwrap_or_default();
     Ok(annotations.get(FAILURES_ANNOTATION).and_then(|n| n.parse().ok()).unwrap_or(0))
@@ -121,7 +123,7 @@ fn decode(daemon_pod: &OwnedPod<'_>) -> Result<Pod, Error> {
     daemon_pod.object.deserialize().map_err(|e| Error::Decode(daemon_pod.object.metadata.key(), e))
 }
 
-/// Assigns a pod to another revision with the same template.
+/// Returns an action that relabels a pod with the hash of another revision that has the same template.
 pub(super) fn relabel(pod: &Object, hash: &str) -> Action {
     Action::Patch {
         to: ObjectRef::to(&typed::resource::<Pod>(), pod),

@@ -1,4 +1,4 @@
-//! Rolling updates: replaces pods of older templates node by node.
+//! Rolling updates: replaces pods that have an outdated template, node by node.
 
 use super::DaemonSetSync;
 use super::nodes::NodePods;
@@ -18,7 +18,7 @@ impl<'a> DaemonSetSync<'a> {
         if self.max_surge() == 0 { Ok(self.roll_by_deleting()) } else { self.roll_by_surging() }
     }
 
-    /// Returns None if the node has more than one new or more than one old pod.
+    /// Returns the node's new and old pod, or None if it has more than one of either.
     fn pod_pair<'p>(&self, node: &'p NodePods<'a>) -> Option<PodPair<'p, 'a>> {
         let active = node.pods.iter().filter(|p| !p.is_deleting());
         let (new, old): (Vec<_>, Vec<_>) = active.partition(|p| self.is_updated(p));
@@ -30,14 +30,15 @@ impl<'a> DaemonSetSync<'a> {
         self.node_pods.iter().filter(|n| n.should_run || !n.pods.is_empty())
     }
 
-    /// Deletes old pods as far as `maxUnavailable` allows. manage() creates their replacements.
+    /// Deletes as many old pods as `maxUnavailable` allows. `manage` creates their replacements.
     fn roll_by_deleting(&self) -> Plan {
         let (mut unavailable, mut unavailable_old_pods, mut candidates) = (0_usize, Vec::new(), Vec::new());
         for node in self.relevant_nodes() {
             match self.pod_pair(node) {
                 Some(PodPair { new: Some(new), old: None }) if self.is_available(new) => {}
                 Some(PodPair { new: None, old: Some(old) }) if self.is_available(old) => candidates.push(old),
-                // The pod is already unavailable. Replacing it costs nothing, but it counts as unavailable.
+                // The pod is already unavailable, so it can always be replaced. It still counts towards
+                // `maxUnavailable`.
                 Some(PodPair { new: None, old: Some(old) }) => unavailable_old_pods.push(old),
                 _ => unavailable += 1,
             }
@@ -55,8 +56,8 @@ impl<'a> DaemonSetSync<'a> {
         plan
     }
 
-    /// Creates new pods next to the old ones, as far as `maxSurge` allows. Deletes the old pod of a node when its new
-    /// pod is available.
+    /// Creates as many new pods alongside the old ones as `maxSurge` allows. Deletes a node's old pod once its new pod
+    /// is available.
     fn roll_by_surging(&self) -> Result<Plan, Error> {
         let (mut surging, mut available) = (0_usize, 0_usize);
         let (mut to_delete, mut obsolete, mut unavailable_nodes, mut candidates) =
@@ -82,7 +83,7 @@ impl<'a> DaemonSetSync<'a> {
         let desired = usize::try_from(self.desired_number_scheduled()).unwrap_or(0);
         let spare = available.saturating_sub(desired);
         let (available_obsolete, unavailable_obsolete): (Vec<_>, Vec<_>) =
-            obsolete.into_iter().partition(|(available_obsolete, _)| *available_obsolete);
+            obsolete.into_iter().partition(|(is_available, _)| *is_available);
         to_delete
             .extend(unavailable_obsolete.into_iter().chain(available_obsolete.into_iter().take(spare)).map(|(_, p)| p));
         let remaining_surge = usize::try_from(self.max_surge()).unwrap_or(0).saturating_sub(surging);

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 /// Revision of a ReplicaSet. On the Deployment, it holds the revision of the newest ReplicaSet.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
-/// Earlier revisions of a ReplicaSet after rollbacks, separated by commas.
+/// The revisions that a ReplicaSet had before a rollback gave it a new one, separated by commas.
 pub(super) const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 /// The Deployment's number of replicas when the ReplicaSet was last scaled.
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 /// The Deployment's number of replicas plus the maximum surge when the ReplicaSet was last scaled.
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
-/// The label that distinguishes the pods of the ReplicaSets.
+/// The label that tells the pods of a Deployment's ReplicaSets apart.
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
 
 /// Annotations that are not copied to ReplicaSets.
@@ -31,7 +31,7 @@ pub(super) fn revision(annotations: Option<&BTreeMap<String, String>>) -> i64 {
     annotations.and_then(|a| a.get(REVISION)).and_then(|r| r.parse().ok()).unwrap_or(0)
 }
 
-/// Records the Deployment's size in a ReplicaSet.
+/// Records the Deployment's desired and maximum replica counts in a ReplicaSet's annotations.
 pub(super) fn set_replicas_annotations(set: &mut ReplicaSet, desired: i32, max: i32) {
     let annotations = set.metadata.annotations.get_or_insert_with(BTreeMap::new);
     annotations.insert(DESIRED_REPLICAS.into(), desired.to_string());

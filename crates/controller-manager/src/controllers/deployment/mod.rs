@@ -1,8 +1,9 @@
 //! Moves a Deployment's pods from one template to the next by scaling its ReplicaSets.
 //!
 //! `sets` distinguishes the new ReplicaSet from the old ones; `revision` creates the new one and maintains the
-//! annotations for `kubectl rollout`; `rollout` and `proportion` calculate the sizes; `status` calculates the status;
-//! `annotations` has the names of the annotations. Rollbacks are done by kubectl, which restores an old template.
+//! annotations for `kubectl rollout`; `rollout` and `proportion` calculate the ReplicaSets' sizes; `status` calculates
+//! the status; `annotations` defines and sets the annotations. Rollbacks are done by kubectl, which restores an old
+//! template.
 
 mod annotations;
 mod proportion;
@@ -43,7 +44,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the Deployment of a deleted pod, because a Recreate rollout may be waiting for the deletion.
+/// When a pod is deleted, returns the key of its Deployment, because a Recreate rollout may be waiting for the
+/// deletion.
 fn keys_for_pod(delta: &kybern_client::store::Delta, view: &kybern_reconcile::view::View) -> Vec<Key> {
     let (Some(old), None) = (&delta.old, &delta.new) else { return Vec::new() };
     let metadata = &old.object.metadata;
@@ -76,7 +78,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Rollout { context, item, sets: Sets::partition(&deployment, sets), deployment }.plan()
 }
 
-/// The state of one Deployment and its ReplicaSets during a plan.
+/// The state of one Deployment and its ReplicaSets during a reconciliation.
 struct Rollout<'a> {
     context: &'a PlanContext<'a>,
     item: &'a kybern_client::store::Item,
@@ -97,7 +99,7 @@ impl Rollout<'_> {
         }
         let mut plan = self.update_new_set()?;
         if !plan.is_empty() {
-            // Scaling happens in a later plan, once the view contains the updated ReplicaSet.
+            // Scaling happens in a later reconciliation, once the cache contains the updated ReplicaSet.
             plan.extend(self.update_status(&status::Progress::Found)?);
             plan.extend(self.update_revision());
             return Ok(plan);
@@ -130,7 +132,8 @@ impl Rollout<'_> {
         self.deployment.spec.as_ref().and_then(|s| s.paused).unwrap_or(false)
     }
 
-    /// Returns true if an active ReplicaSet was last scaled for a different size of the Deployment.
+    /// Returns true if the Deployment's `spec.replicas` has changed since one of its active ReplicaSets was last
+    /// scaled.
     fn is_scaling(&self) -> bool {
         let desired = self.desired();
         self.sets
@@ -139,7 +142,7 @@ impl Rollout<'_> {
             .any(|s| s.annotation_number(annotations::DESIRED_REPLICAS).is_some_and(|n| n != desired))
     }
 
-    /// Scales a ReplicaSet, records the Deployment's size in it, and records an event.
+    /// Scales a ReplicaSet, stores the Deployment's size in its annotations, and records an event.
     fn scale(&self, set: &DecodedSet<'_>, replicas: i32) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         let mut updated = set.object.clone();

@@ -33,12 +33,12 @@ impl Rollout<'_> {
         })
     }
 
-    /// Returns the new size of each active ReplicaSet. Each gets its share of the change; the largest one gets the
-    /// rounding difference.
+    /// Returns the new size of each active ReplicaSet. Each gets its share of the change, and the largest one also gets
+    /// whatever is left after rounding.
     fn proportional_sizes<'s>(&self, mut active: Vec<&'s DecodedSet<'s>>) -> Vec<(&'s DecodedSet<'s>, i32)> {
         let allowed_size = if self.desired() > 0 { self.max_replicas() } else { 0 };
         let change = allowed_size.saturating_sub(active.iter().map(|s| s.replicas()).fold(0, i32::saturating_add));
-        // When scaling up, newer ReplicaSets come first; when scaling down, older ones.
+        // Among ReplicaSets of equal size, newer ones come first when scaling up, and older ones when scaling down.
         let creation_order = |s: &DecodedSet<'_>| {
             if change > 0 {
                 -s.item.object.metadata.creation_timestamp

@@ -1,4 +1,4 @@
-//! The new ReplicaSet: creation, updates and revision numbers.
+//! Creates and updates a Deployment's new ReplicaSet (the one with the current template), and assigns revision numbers.
 
 use super::status::Progress;
 use super::{Rollout, annotations};
@@ -116,7 +116,7 @@ impl Rollout<'_> {
     fn create_events(&self, name: &str) -> OutcomeEvents {
         OutcomeEvents {
             involved_object: reference::<Deployment>(&self.item.object),
-            // The first scaling event reports the creation.
+            // Success needs no event of its own, because the first ScalingReplicaSet event reports the creation.
             done: ("", String::new()),
             failed: ("ReplicaSetCreateError", format!("Failed to create new replica set \"{name}\": ")),
         }

@@ -23,7 +23,8 @@ impl Rollout<'_> {
     pub(super) fn max_replicas(&self) -> i32 {
         self.desired().saturating_add(self.max_surge())
     }
-    /// Returns the maximum number of unavailable pods, or 1 if both limits are 0. Percentages are rounded down.
+    /// Returns the maximum number of unavailable pods. Percentages are rounded down. If `maxSurge` and `maxUnavailable`
+    /// are both 0, one pod may be unavailable.
     pub(super) fn max_unavailable(&self) -> i32 {
         self.surge_and_unavailable().map_or(0, |(_, unavailable)| unavailable.min(self.desired()))
     }
@@ -35,7 +36,7 @@ impl Rollout<'_> {
             scaled_value(&rolling.max_unavailable.unwrap_or_else(quarter), self.desired(), Rounding::Down);
         Some(if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) })
     }
-    /// Returns the parameters of a rolling update, or None for the strategy Recreate.
+    /// Returns the rolling update parameters, or None if the strategy is Recreate.
     pub(super) fn rolling_update(&self) -> Option<RollingUpdateDeployment> {
         let strategy = self.deployment.spec.as_ref()?.strategy.clone().unwrap_or_default();
         (strategy.type_.as_deref() != Some("Recreate")).then(|| strategy.rolling_update.unwrap_or_default())
@@ -85,8 +86,8 @@ impl Rollout<'_> {
         })
     }
 
-    /// RollingUpdate: scales up the new ReplicaSet as far as the surge allows, otherwise scales down old ones as far as
-    /// the availability allows.
+    /// RollingUpdate: scales up the new ReplicaSet as far as `maxSurge` allows. If its size cannot change, scales down
+    /// the old ones as far as `maxUnavailable` allows.
     fn rolling_step(&self) -> Result<Plan, Error> {
         let Some(new) = &self.sets.new else { return Ok(Plan::none()) };
         let size = if new.replicas() > self.desired() { self.desired() } else { self.new_set_replicas() };
@@ -106,7 +107,7 @@ impl Rollout<'_> {
         if spare <= 0 {
             return Vec::new();
         }
-        // Unavailable pods of old ReplicaSets are removed first, because this does not reduce the availability.
+        // Unavailable pods in old ReplicaSets are removed first, because removing them does not reduce availability.
         for (set, size) in &mut sizes {
             let unavailable = (*size - set.available()).clamp(0, spare);
             *size -= unavailable;

@@ -8,7 +8,7 @@ use kybern_client::store::Item;
 use kybern_reconcile::Error;
 use kybern_reconcile::view::decode;
 
-/// A ReplicaSet, decoded during a plan.
+/// A ReplicaSet, both as cached by the informer and decoded.
 pub(super) struct DecodedSet<'a> {
     pub(super) item: &'a Item,
     pub(super) object: ReplicaSet,
@@ -43,7 +43,7 @@ impl<'a> DecodedSet<'a> {
     pub(super) fn revision(&self) -> i64 {
         revision(self.object.metadata.annotations.as_ref())
     }
-    /// Returns the number in an annotation.
+    /// Returns the value of the annotation `key`, parsed as a number.
     pub(super) fn annotation_number(&self, key: &str) -> Option<i32> {
         self.object.metadata.annotations.as_ref()?.get(key)?.parse().ok()
     }
@@ -59,7 +59,7 @@ impl<'a> DecodedSet<'a> {
 
 /// All ReplicaSets of a Deployment.
 pub(super) struct Sets<'a> {
-    /// The oldest ReplicaSet with the Deployment's template.
+    /// The ReplicaSet with the Deployment's current template. If there are several, this is the oldest.
     pub(super) new: Option<DecodedSet<'a>>,
     /// The other ReplicaSets, oldest first.
     pub(super) old: Vec<DecodedSet<'a>>,
@@ -70,7 +70,8 @@ impl<'a> Sets<'a> {
         all.sort_by_key(|s| (s.item.object.metadata.creation_timestamp, s.item.object.metadata.name.clone()));
         let desired = deployment.spec.as_ref().map(|s| &s.template);
         let position = all.iter().position(|s| same_template(s.template(), desired)).or_else(|| {
-            // A template that was stored by an older release may have a different form.
+            // An older Kybern release may have stored the same template in a different form, so compare the normalized
+            // templates.
             let desired = normalize_template(desired?);
             all.iter().position(|s| same_template(s.template().and_then(normalize_template).as_ref(), desired.as_ref()))
         });
@@ -94,13 +95,15 @@ impl<'a> Sets<'a> {
     }
 }
 
-/// Returns true if two templates are equal except for the hash label. Both must already be defaulted.
+/// Returns true if two templates are equal except for the `pod-template-hash` label. Defaults must already have been
+/// applied to both.
 pub(super) fn same_template(a: Option<&PodTemplateSpec>, b: Option<&PodTemplateSpec>) -> bool {
     let (Some(a), Some(b)) = (a, b) else { return false };
     a.spec == b.spec && metadata_without_hash(a) == metadata_without_hash(b)
 }
 
-/// Returns the template's metadata without the hash label. Missing and empty maps are equal.
+/// Returns the template's metadata without the `pod-template-hash` label. Empty maps become `None`, so that they
+/// compare equal to missing ones.
 fn metadata_without_hash(template: &PodTemplateSpec) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
     let mut meta = template.metadata.clone().unwrap_or_default();
     if let Some(labels) = meta.labels.as_mut() {

@@ -12,12 +12,12 @@ use std::time::Duration;
 const AVAILABLE: &str = "Available";
 const PROGRESSING: &str = "Progressing";
 const REPLICA_FAILURE: &str = "ReplicaFailure";
-/// Reason of a completed rollout. A later loss of pods does not restart the deadline.
+/// Condition reason for a completed rollout. Losing pods afterwards does not restart the progress deadline.
 const NEW_SET_AVAILABLE: &str = "NewReplicaSetAvailable";
-/// Reason of a rollout that has exceeded its deadline.
+/// Condition reason for a rollout that has exceeded its progress deadline.
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
-/// The progress of the current plan, for the Progressing condition.
+/// The progress made in the current reconciliation, which determines the Progressing condition.
 pub(super) enum Progress {
     /// No progress.
     Unchanged,
@@ -25,14 +25,14 @@ pub(super) enum Progress {
     Found,
     /// The new ReplicaSet with this name is being created.
     Created(String),
-    /// The new ReplicaSet could not be created: name and error.
+    /// The new ReplicaSet could not be created. Holds its name and the error.
     CreateFailed(String, String),
     /// Pods are moving from old ReplicaSets to the new one.
     Rolling,
 }
 
 impl Rollout<'_> {
-    /// Updates the status if it has changed, and schedules a plan for the progress deadline.
+    /// Updates the status if it has changed, and requeues the Deployment for the time of its progress deadline.
     pub(super) fn update_status(&self, progress: &Progress) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         let mut status = self.current_status();
@@ -165,7 +165,8 @@ impl Rollout<'_> {
             || or_zero(status.available_replicas) > or_zero(old_status.available_replicas)
     }
 
-    /// Returns the time of the progress deadline during a rollout.
+    /// Returns the time at which the progress deadline expires, if a rollout is in progress and that time is still
+    /// ahead.
     fn next_progress_deadline(&self, conditions: &[DeploymentCondition]) -> Option<Timestamp> {
         let current = conditions.iter().find(|c| c.type_ == PROGRESSING)?;
         let reason = current.reason.as_deref().unwrap_or_default();
@@ -178,13 +179,14 @@ impl Rollout<'_> {
         Some(time_after(since, self.progress_deadline()?))
     }
 
-    /// Returns None if the Deployment has no deadline.
+    /// Returns `progressDeadlineSeconds`, or None if it is `i32::MAX`, which means no deadline.
     fn progress_deadline(&self) -> Option<Duration> {
         let seconds = self.deployment.spec.as_ref()?.progress_deadline_seconds.unwrap_or(600);
         (seconds != i32::MAX).then(|| Duration::from_secs(seconds.max(0).unsigned_abs().into()))
     }
 
-    /// Copies the ReplicaFailure condition of a ReplicaSet.
+    /// Copies a ReplicaSet's ReplicaFailure condition to the Deployment, or removes the condition if no ReplicaSet has
+    /// it.
     fn update_replica_failure(&self, conditions: &mut Vec<DeploymentCondition>) {
         let failure = self.sets.new.iter().chain(&self.sets.old).find_map(|set| {
             set.object.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == REPLICA_FAILURE)
@@ -222,7 +224,7 @@ impl Rollout<'_> {
     }
 
     /// Sets a condition. If its status and reason are unchanged, the old condition is kept with its timestamps. The
-    /// exception is `ReplicaSetUpdated`, whose update time restarts the progress deadline.
+    /// exception is the reason `ReplicaSetUpdated`, where a new `lastUpdateTime` has to restart the progress deadline.
     fn set_condition(&self, conditions: &mut Vec<DeploymentCondition>, mut new: DeploymentCondition) {
         match conditions.iter_mut().find(|c| c.type_ == new.type_) {
             None => conditions.push(new),

@@ -28,7 +28,7 @@ pub(super) struct ExpectedPods {
 /// Calculates the requirements of a budget.
 ///
 /// # Errors
-/// Returns the reason why the scale of a pod's controller is unknown.
+/// Fails if the scale of a pod's controller cannot be determined. The message says why.
 pub(super) fn expected_pods(
     kinds: &ServedKinds,
     view: &View,
@@ -55,7 +55,7 @@ pub(super) fn expected_pods(
     }
 }
 
-/// The total scale of the pods' controllers, each of which counts once.
+/// The sum of the desired replica counts of the pods' controllers. Each controller counts once.
 struct OwnerScale {
     total: i32,
     unmanaged: bool,
@@ -83,8 +83,8 @@ impl OwnerScale {
     }
 }
 
-/// Returns the UID and the scale of the pod's controller. If that controller is itself controlled by a scalable object
-/// of a built-in kind, such as a Deployment, returns that object's UID and scale instead.
+/// Returns the UID and the desired replica count of the pod's controller. If that controller is itself controlled by a
+/// scalable object of a built-in kind, such as a Deployment, returns that object's UID and replica count instead.
 fn owner_scale(kinds: &ServedKinds, view: &View, pod: &ObjectMeta, owner: &OwnerRef) -> Result<(SmolStr, i32), String> {
     let missing = || format!("found no controllers for pod {:?}", pod.name.as_str());
     let resource = kinds.by_owner(&owner.api_version, &owner.kind).ok_or_else(missing)?.resource;

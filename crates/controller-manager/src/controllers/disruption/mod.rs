@@ -1,4 +1,4 @@
-//! Calculates how many pods of each PodDisruptionBudget may be evicted.
+//! Calculates how many pods each PodDisruptionBudget allows to be evicted.
 //!
 //! `expected_pods` determines the expected number of pods from their controllers, `status` calculates the status, and
 //! `stale_disruption` resets the DisruptionTarget condition of pods that were not deleted after all. The eviction
@@ -46,8 +46,8 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     }
 }
 
-/// Returns the budgets that select or selected a pod if a relevant property has changed, and the pod itself while it
-/// has a disruption condition.
+/// If a pod has changed in a way that affects budgets, returns the keys of the budgets that select it or used to select
+/// it. Also returns the pod's own key while it has the DisruptionTarget condition.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     if let (Some(old), Some(new)) = (&delta.old, &delta.new)
         && has_same_budget_state(old, new)
@@ -73,7 +73,8 @@ fn has_same_budget_state(old: &Item, new: &Item) -> bool {
         && budget_state(old) == budget_state(new)
 }
 
-/// Returns all budgets in the namespace, because a scale change does not identify the affected pods.
+/// If a scalable workload has changed, returns the keys of all budgets in its namespace, because the change does not
+/// identify the affected pods.
 fn keys_for_scale(delta: &Delta, view: &View) -> Vec<Key> {
     let generation =
         |i: &Option<Item>| i.as_ref().map(|i| (i.object.metadata.generation, i.object.metadata.uid.clone()));

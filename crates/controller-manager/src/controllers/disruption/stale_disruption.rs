@@ -1,4 +1,4 @@
-//! Resets the DisruptionTarget condition of pods that were not deleted.
+//! Resets the DisruptionTarget condition on pods that were marked for disruption but then not deleted.
 
 use super::DELETION_TIMEOUT;
 use crate::extracts::PodExtract;

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
-/// Updates the status.
+/// Updates a budget's status from the pods that it selects.
 pub(super) fn update_status(
     kinds: &ServedKinds,
     context: &PlanContext<'_>,
@@ -79,11 +79,11 @@ fn not_deleted_event(budget: &Item, pod: &Item) -> EventRecord {
     EventRecord { involved_object: reference::<Pod>(&pod.object), warning: true, reason: "NotDeleted".into(), message }
 }
 
-/// Allowed evictions that have not started yet.
+/// Evictions that the budget has allowed, but whose pods are not being deleted yet.
 #[derive(Default)]
 struct PendingDisruptions<'a> {
     pods: BTreeMap<String, Time>,
-    /// Next time at which one of them times out.
+    /// The next time at which one of the evictions in `pods` times out.
     next_timeout: Option<Timestamp>,
     overdue: Vec<&'a Item>,
 }
@@ -144,7 +144,8 @@ fn failed_status(context: &PlanContext<'_>, budget: &PodDisruptionBudget, error:
     }
 }
 
-/// Returns the conditions with an updated DisruptionAllowed. Its transition time only changes with its status.
+/// Returns the budget's conditions with DisruptionAllowed updated. Its `lastTransitionTime` only changes if its status
+/// does.
 fn conditions(
     context: &PlanContext<'_>,
     budget: &PodDisruptionBudget,

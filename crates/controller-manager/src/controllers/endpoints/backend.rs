@@ -1,4 +1,4 @@
-//! The pods behind a Service, for EndpointSlices and Endpoints.
+//! Finds the pods behind a Service, from which both its EndpointSlices and its Endpoints are built.
 
 use crate::extracts::{PodExtract, SelectorExtract};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodSpec, Service, ServicePort};
@@ -26,7 +26,7 @@ pub(super) struct Backend {
     pub(super) serving: bool,
     pub(super) terminating: bool,
     pub(super) node: Option<String>,
-    /// Host name of a pod whose subdomain is the name of the Service.
+    /// The pod's hostname. Only set if the pod's subdomain is the name of the Service.
     pub(super) hostname: Option<String>,
     pub(super) target_ref: ObjectReference,
 }
@@ -36,7 +36,7 @@ impl Backend {
     pub(super) fn is_ready(&self, publish_not_ready: bool) -> bool {
         publish_not_ready || (self.serving && !self.terminating)
     }
-    /// Returns the address of an IP family.
+    /// Returns the backend's IPv6 address if `is_ipv6`, and its IPv4 address otherwise.
     pub(super) fn address(&self, is_ipv6: bool) -> Option<&SmolStr> {
         self.ips.iter().find(|ip| ip.contains(':') == is_ipv6)
     }
@@ -89,7 +89,7 @@ fn pod_spec(pod: &Item) -> Result<PodSpec, Error> {
     decode::<PodView>(pod).map(|p| p.spec)
 }
 
-/// Resolves the Service's ports for this pod. Omits named ports that the pod does not have.
+/// Resolves the Service's target ports for the pod with `spec`. Omits named ports that the pod does not have.
 fn resolve_ports(ports: &[ServicePort], spec: Option<&PodSpec>) -> Vec<Port> {
     let resolve = |p: &ServicePort| {
         let protocol = p.protocol.clone().unwrap_or_else(|| "TCP".into());

@@ -1,4 +1,4 @@
-//! The Endpoints object of a Service.
+//! Maintains a Service's Endpoints object, the legacy predecessor of EndpointSlices.
 
 use super::backend::{Backend, Port, backends};
 use super::slices::families;
@@ -54,7 +54,7 @@ fn with_backends(mut endpoints: Endpoints, service: &Service, backends: &[Backen
         |backend: &&Backend| (publish_not_ready || !backend.terminating) && backend.address(is_ipv6).is_some();
     let mut usable: Vec<&Backend> = backends.iter().filter(is_usable).collect();
     if usable.len() > MAX_ADDRESSES {
-        // Keep ready backends first.
+        // Put ready backends first, so that they survive the truncation.
         usable.sort_by_key(|b| !b.is_ready(publish_not_ready));
     }
     let subsets = subsets(&usable[..usable.len().min(MAX_ADDRESSES)], is_ipv6, publish_not_ready);

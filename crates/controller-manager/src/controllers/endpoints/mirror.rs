@@ -1,4 +1,5 @@
-//! Creates EndpointSlices for Endpoints that users or older programs maintain, for Services without a selector.
+//! Mirrors Endpoints to EndpointSlices for Services without a selector, whose Endpoints are maintained by users or by
+//! older programs.
 
 use super::backend::Port;
 use super::slices::{ExistingSlice, MANAGED_BY_LABEL, SERVICE_NAME_LABEL, SliceGroup, SliceWriter, delete_slice};
@@ -13,14 +14,14 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 const CONTROLLER_NAME: &str = "endpointslicemirroring-controller.k8s.io";
-/// Label of Endpoints whose EndpointSlices are maintained by other clients.
+/// Label on Endpoints whose EndpointSlices are maintained by other clients.
 const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// Annotation of Endpoints that are used as a leader election lock.
+/// Annotation on Endpoints that are used as a leader election lock.
 const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that are not copied to EndpointSlices.
 const ANNOTATIONS_TO_SKIP: [&str; 2] =
     ["endpoints.kubernetes.io/last-change-trigger-time", "kubectl.kubernetes.io/last-applied-configuration"];
-/// Maximum number of mirrored addresses of each subset.
+/// Maximum number of addresses that are mirrored from each subset.
 const MAX_ADDRESSES_PER_SUBSET: usize = 1000;
 
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
@@ -66,7 +67,7 @@ fn add_events(plan: &mut Plan, item: &Item, (invalid, skipped): (usize, usize)) 
     }
 }
 
-/// Returns the EndpointSlices that this controller maintains for the Endpoints of this name.
+/// Returns the EndpointSlices that this controller maintains for the Endpoints object that `key` names.
 fn mirrored_slices<'a>(view: &'a View, key: &'a Key) -> impl Iterator<Item = &'a Item> {
     let all = view.of::<EndpointSlice>().in_namespace(&key.namespace);
     all.filter(|i| {

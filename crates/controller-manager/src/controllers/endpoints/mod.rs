@@ -1,7 +1,7 @@
 //! Publishes the pods behind a Service: EndpointSlices and, for older clients, Endpoints.
 //!
-//! `backend` reads the pods for both; `slices` and `legacy` create the objects. `mirror` creates EndpointSlices for
-//! manually maintained Endpoints.
+//! `backend` finds a Service's pods, from which `slices` builds the EndpointSlices and `legacy` builds the Endpoints.
+//! `mirror` creates EndpointSlices for manually maintained Endpoints.
 
 mod backend;
 mod legacy;
@@ -19,7 +19,7 @@ use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Label of the EndpointSlices and Endpoints of a Service without a cluster IP.
+/// Label on the EndpointSlices and Endpoints of a headless Service.
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
 /// The EndpointSlice controller.
@@ -73,7 +73,7 @@ pub(crate) fn mirroring() -> ControllerDef {
     }
 }
 
-/// Returns the Services that select or selected a pod, if the change affects the pod's endpoints.
+/// Returns the keys of the Services that select a pod or used to select it, if the change affects the pod's endpoints.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     if let (Some(old), Some(new)) = (&delta.old, &delta.new)
         && has_equal_endpoints(old, new)
@@ -90,7 +90,8 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns true if both states of a pod result in the same endpoints. Its ports are immutable.
+/// Returns true if the old and new state of a pod result in the same endpoints. Ports are not compared, because they
+/// are immutable.
 fn has_equal_endpoints(old: &Item, new: &Item) -> bool {
     let endpoint_state = |i: &Item| {
         i.extract::<PodExtract>().map(|pod| (pod.ready, pod.phase.is_terminal(), pod.node.clone(), pod.ips.clone()))
@@ -111,8 +112,8 @@ fn keys_for_slice(delta: &Delta, _: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns true if this controller maintains the endpoints of the Service. Services without a selector are managed by
-/// users.
+/// Returns true if the EndpointSlice and Endpoints controllers maintain the Service's endpoints. Users manage the
+/// endpoints of Services without a selector.
 fn is_managed(service: &Service, namespace: &SmolStr) -> bool {
     let spec = service.spec.clone().unwrap_or_default();
     let has_selector = spec.selector.is_some_and(|s| !s.is_empty());

@@ -22,10 +22,10 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Maximum number of endpoints in a slice.
 const MAX_ENDPOINTS_PER_SLICE: usize = 100;
 
-/// The properties that all endpoints of a slice share: the IP family (true for IPv6) and the ports.
+/// The properties that all endpoints in a slice share: the IP family (true for IPv6) and the ports.
 pub(super) type SliceGroup = (bool, Vec<Port>);
 
-/// An existing slice and its new endpoints.
+/// An existing slice and the endpoints that it should contain.
 pub(super) struct ExistingSlice<'a> {
     pub(super) item: &'a Item,
     slice: EndpointSlice,
@@ -33,7 +33,7 @@ pub(super) struct ExistingSlice<'a> {
 }
 
 impl<'a> ExistingSlice<'a> {
-    /// Reads a slice, and returns it with its group.
+    /// Decodes a slice, and returns it with its `SliceGroup`.
     pub(super) fn from_item(item: &'a Item) -> Result<(SliceGroup, Self), Error> {
         let slice: EndpointSlice = decode(item)?;
         Ok((group_of(&slice), Self { item, slice, endpoints: Vec::new() }))
@@ -52,7 +52,8 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         existing.entry(group).or_default().push(existing_slice);
     }
     let mut desired = desired_endpoints(context.view, item, &service)?;
-    // A Service without endpoints has one empty slice, so that clients can distinguish this from missing data.
+    // A Service without endpoints gets one empty slice, so that clients can tell that it has no endpoints rather than
+    // that its slices are missing.
     if desired.is_empty() {
         let group = existing.keys().next().cloned().unwrap_or_else(|| (families(&service)[0], Vec::new()));
         desired.insert(group, Vec::new());
@@ -76,7 +77,7 @@ fn slices_of<'a>(view: &'a View, service: &'a Item) -> impl Iterator<Item = &'a 
     })
 }
 
-/// Writes the slices of one owner.
+/// Plans the writes to the EndpointSlices of one owner: a Service or an Endpoints object.
 pub(super) struct SliceWriter<'a> {
     item: &'a Item,
     owner: OwnerReference,
@@ -94,8 +95,9 @@ impl<'a> SliceWriter<'a> {
         Self { annotations: Some(annotations), ..self }
     }
 
-    /// Distributes the endpoints of one group over the existing slices, then over new ones. Existing endpoints stay in
-    /// their slice. New ones fill slices that change anyway, then the slices with the fewest endpoints.
+    /// Distributes one group's endpoints over the existing slices, then over new ones. Existing endpoints stay in their
+    /// slice. New endpoints first fill slices that have to be written anyway, then the slices with the fewest
+    /// endpoints.
     pub(super) fn reconcile(
         &self,
         group: &SliceGroup,
@@ -198,7 +200,7 @@ fn endpoint(backend: &Backend, address: &str, publish_not_ready: bool, zone: Opt
     }
 }
 
-/// Returns the topology hints of an endpoint if the Service has a traffic distribution. Only ready endpoints have
+/// Returns the topology hints for an endpoint if the Service sets `trafficDistribution`. Only ready endpoints have
 /// hints.
 fn hints(service: &Service, endpoint: &Endpoint) -> Option<EndpointHints> {
     let distribution = service.spec.as_ref()?.traffic_distribution.as_deref()?;
@@ -246,7 +248,7 @@ fn group_of(slice: &EndpointSlice) -> SliceGroup {
     (slice.address_type == "IPv6", ports)
 }
 
-/// Returns the Service's IP families; true for IPv6.
+/// Returns the Service's IP families, primary family first. True stands for IPv6 and false for IPv4.
 pub(super) fn families(service: &Service) -> Vec<bool> {
     let families = service.spec.as_ref().and_then(|s| s.ip_families.clone()).filter(|f| !f.is_empty());
     families.map_or_else(|| vec![false], |f| f.iter().map(|f| f == "IPv6").collect())

@@ -10,21 +10,21 @@ use kybern_reconcile::plan::ObjectRef;
 use kybern_reconcile::view::View;
 use smol_str::SmolStr;
 
-/// The state of the owner in an owner reference.
+/// The state of the owner that an owner reference points to.
 pub(super) enum OwnerState {
     /// The owner exists ("solid" in Kubernetes' garbage collector), or its kind is unknown. An object whose owner has
     /// an unknown kind must not be deleted.
     Solid,
     /// The owner is being deleted in the foreground and waits for this dependent.
     WaitingForDependents,
-    /// The owner is not in the view. Its absence is confirmed with the API server before anything is deleted.
-    /// `in_other_namespace` is true if the owner exists in another namespace, where it cannot own this object.
+    /// The owner is not in the cache. Its absence is confirmed with the API server before anything is deleted.
+    /// `in_other_namespace` is true if the owner exists in another namespace, from which it cannot own the dependent.
     Absent { object: ObjectRef, in_other_namespace: bool },
     /// A cluster-scoped object refers to a namespaced owner, whose state cannot be determined.
     Unresolvable,
 }
 
-/// Returns true if the object is being deleted and has a finalizer of the garbage collector.
+/// Returns true if the object is being deleted and has the `foregroundDeletion` or `orphan` finalizer.
 pub(super) fn has_gc_finalizer(metadata: &ObjectMeta) -> bool {
     metadata.deletion_timestamp.is_some()
         && metadata.finalizers.iter().any(|f| f == FOREGROUND_FINALIZER || f == ORPHAN_FINALIZER)
@@ -51,7 +51,7 @@ fn is_namespaced(kinds: &ServedKinds, owner: &OwnerRef) -> bool {
     kinds.by_owner(&owner.api_version, &owner.kind).is_some_and(|c| c.namespaced)
 }
 
-/// Returns the state of the owner of an object in `namespace`.
+/// Returns the state of `owner`. `namespace` is the dependent's namespace.
 pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, namespace: &SmolStr) -> OwnerState {
     let Some(object_ref) = owner_object_ref(kinds, owner, namespace) else { return OwnerState::Solid };
     if object_ref.namespace.is_empty() && is_namespaced(kinds, owner) {
@@ -77,7 +77,8 @@ pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, na
     }
 }
 
-/// Returns the keys of an object's owners that wait for a finalizer of the garbage collector.
+/// Returns the keys of those owners of `item` that are being deleted and still have the `foregroundDeletion` or
+/// `orphan` finalizer.
 pub(super) fn owner_keys(kinds: &ServedKinds, view: &View, item: &Item) -> Vec<Key> {
     let metadata = &item.object.metadata;
     let waiting_owner_key = |owner: &OwnerRef| {

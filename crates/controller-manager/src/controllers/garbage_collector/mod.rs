@@ -1,7 +1,7 @@
 //! Garbage collection by owner references, for every served kind.
 //!
-//! The ownership graph is the informers' index by owner UID; there is no other state. A key refers to an object of any
-//! kind. `graph` reads the ownership, and `plan` makes the decisions.
+//! The informers' index by owner UID serves as the ownership graph; there is no other state. A work queue key can refer
+//! to an object of any kind. `graph` looks up owners and dependents, and `plan` decides what to change or delete.
 
 mod graph;
 mod plan;
@@ -50,8 +50,10 @@ fn object_key(resource: &Resource, item: &Item) -> Key {
     }
 }
 
-/// Returns the keys that a change affects: the object itself if it has owners or a finalizer of the garbage collector;
-/// its dependents if it was deleted or marked for deletion; its owners if it was deleted, because they may wait for it.
+/// Returns the keys that a change to an object affects:
+/// - the object itself, if its owners changed and it still has any, or if it waits for the garbage collector;
+/// - its dependents, if it was deleted or marked for deletion, or if its owners changed;
+/// - in the same cases, its owners that are being deleted, because they may be waiting for it.
 fn affected_keys(kinds: &ServedKinds, resource: &Resource, delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys = Vec::new();
     let was_deleting = delta.old.as_ref().is_some_and(|i| i.object.metadata.deletion_timestamp.is_some());

@@ -81,7 +81,7 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
     if has_cycle && metadata.owner_references.iter().any(|o| o.block_owner_deletion) {
         let unblock = |o: &OwnerRef| OwnerReference { block_owner_deletion: Some(false), ..owner_reference(o) };
         let unblocked: Vec<Value> = metadata.owner_references.iter().map(|o| json!(unblock(o))).collect();
-        // The object is deleted in a later plan, once the view contains this change.
+        // The object is deleted in a later reconciliation, once the cache contains this change.
         plan.add_action(patch_metadata(resource, &item.object, json!({"ownerReferences": unblocked})));
         return plan;
     }
@@ -119,7 +119,7 @@ fn invalid_namespace_event(kinds: &ServedKinds, resource: &Resource, item: &Item
     EventRecord { involved_object, warning: true, reason: "OwnerRefInvalidNamespace".into(), message }
 }
 
-/// Returns the propagation policy according to the object's finalizers.
+/// Returns the propagation policy that the object's finalizers imply.
 fn finalizer_policy(metadata: &ObjectMeta) -> Propagation {
     let has = |name: &str| metadata.finalizers.iter().any(|f| f == name);
     if has(ORPHAN_FINALIZER) {

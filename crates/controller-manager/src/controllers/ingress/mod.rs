@@ -1,7 +1,7 @@
-//! Updates the status of the Ingresses of Kybern's own classes, and reports their problems as events.
+//! Updates the status of the Ingresses whose IngressClass Kybern serves itself, and reports their problems as events.
 //!
-//! The Ingress proxies on the nodes apply the same rules ([`kybern_api::ingress_addresses`]). This controller writes
-//! the results, so that they are written once and not by every node.
+//! The Ingress proxies on the nodes apply the same rules ([`kybern_api::ingress`]). Only this controller writes the
+//! status and events, so that they are written once and not by every node.
 
 mod problems;
 
@@ -21,15 +21,15 @@ use smol_str::SmolStr;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// The `kind` of the key that updates the addresses of all Ingresses. Every other key refers to one Ingress, whose
-/// problems are reported.
+/// The `kind` of the work queue key that triggers an update of all Ingresses' addresses. Every other key refers to one
+/// Ingress, whose problems are then reported.
 const ADDRESSES_KEY_KIND: &str = "addresses";
 
 /// An Ingress in the form that the proxies use, or None if it cannot be parsed.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct IngressExtract(Option<ingress_api::Ingress>);
 
-/// Returns the extract of an Ingress.
+/// Parses an Ingress into an `IngressExtract`, which the informer caches.
 pub(crate) fn extract(object: &Object) -> Extract {
     Arc::new(IngressExtract(ingress_api::Ingress::from_object(object).ok()))
 }
@@ -43,7 +43,8 @@ pub(crate) fn class_of(item: &Item) -> Option<&SmolStr> {
     parsed_ingress(item).map(|ingress| &ingress.class)
 }
 
-/// Returns Kybern's classes that at least one Ingress uses. The proxies listen on the nodes of these classes.
+/// Returns the IngressClasses that Kybern serves and that at least one Ingress uses. The Ingress proxies listen on the
+/// nodes that serve these classes.
 pub(crate) fn classes_in_use(view: &View) -> Vec<ServedClass> {
     let mut all = classes(view);
     all.retain(|class| view.of::<Ingress>().iter().filter_map(class_of).any(|name| *name == class.name));
@@ -76,7 +77,8 @@ fn addresses_key() -> Key {
     Key { kind: ADDRESSES_KEY_KIND.into(), ..Key::default() }
 }
 
-/// Returns the key for the addresses, the Ingress itself, and all Ingresses that share a host with it.
+/// Returns the key that updates all addresses, the key of the changed Ingress, and the keys of all Ingresses that share
+/// a host with it.
 fn keys_for_ingress(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys = vec![addresses_key()];
     let parsed = |item: &Option<Item>| item.as_ref().and_then(parsed_ingress).cloned();
@@ -109,7 +111,7 @@ fn keys_for_node(delta: &Delta, _: &View) -> Vec<Key> {
     if node_state(&delta.old) == node_state(&delta.new) { Vec::new() } else { vec![addresses_key()] }
 }
 
-/// Returns the Ingresses in the namespace that refer to the object.
+/// Returns the keys of the Ingresses that refer to the changed Service or Secret.
 fn keys_for_referenced_object(
     delta: &Delta,
     view: &View,

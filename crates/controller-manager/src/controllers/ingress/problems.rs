@@ -1,4 +1,4 @@
-//! Finds the problems of an Ingress, and returns them as event reasons and messages.
+//! Finds problems with an Ingress, and returns them as event reasons and messages.
 
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kybern_api::ingress::{Backend, HostOwnership, Ingress, Port, Settings, compare_age};
@@ -18,7 +18,7 @@ pub(super) fn share_host(a: &Ingress, b: &Ingress) -> bool {
         || a.hosts().any(|host| b.hosts().any(|other| host == other))
 }
 
-/// Returns all problems of an Ingress. `served_ingresses` may include `ingress` itself.
+/// Returns all problems with an Ingress. `served_ingresses` may include `ingress` itself.
 pub(super) fn find_problems<'a>(
     ingress: &Ingress,
     served_ingresses: impl Iterator<Item = &'a Ingress>,

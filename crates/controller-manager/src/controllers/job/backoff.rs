@@ -1,6 +1,6 @@
-//! The backoff of a Job after failures of its pods.
+//! How long a Job waits before it creates new pods after some have failed.
 //!
-//! It is calculated from the pods, so that it survives a restart of the controller.
+//! The backoff is calculated from the pods, so that it survives a restart of the controller.
 
 use super::pods::TrackedPod;
 use super::spec::JobSpecView;
@@ -35,7 +35,8 @@ pub(super) fn job_backoff(spec: JobSpecView<'_>, pods: &[TrackedPod<'_>], now: T
     backoff_end(count, last).filter(|at| *at > now)
 }
 
-/// Returns the time until which an index is not retried after the failure of its last pod.
+/// Returns the earliest time at which a completion index may be retried, given its last failed pod. Returns None if
+/// there is no need to wait.
 pub(super) fn index_backoff(last_failed_pod: Option<&TrackedPod<'_>>, now: Timestamp) -> Option<Timestamp> {
     let pod = last_failed_pod?;
     backoff_end(pod.job_data.failures_of_index() + 1, pod.job_data.finish_time).filter(|at| *at > now)

@@ -1,4 +1,4 @@
-//! Evaluates the failures of pods according to the Job's podFailurePolicy.
+//! Evaluates pod failures according to the Job's podFailurePolicy.
 
 use super::pods::TrackedPod;
 use super::spec::JobSpecView;
@@ -11,22 +11,23 @@ use std::collections::HashMap;
 /// The action of the first rule that matches a failed pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FailureAction {
-    /// The failure counts. Also applies if no rule matches.
+    /// The failure counts towards the backoff limit. This is also the action if no rule matches.
     Count,
     /// The failure does not count.
     Ignore,
-    /// The index is not retried.
+    /// The pod's completion index fails and is not retried.
     FailIndex,
-    /// The job fails, with this message.
+    /// The Job fails, with this message.
     FailJob(String),
 }
 
-/// The actions for failed pods that are not fully counted yet, keyed by pod UID.
+/// The actions for failed pods that still have the tracking finalizer, keyed by pod UID.
 #[derive(Default)]
 pub(super) struct FailureActions<'a>(HashMap<&'a str, FailureAction>);
 
 impl<'a> FailureActions<'a> {
-    /// Evaluates the pods. Without a policy, all failures count, and no pod needs to be decoded.
+    /// Matches the failed pods against the policy. Without a policy, all failures count, and no pod needs to be
+    /// decoded.
     pub(super) fn evaluate(spec: JobSpecView<'_>, pods: &[TrackedPod<'a>]) -> Result<Self, Error> {
         let Some(policy) = &spec.0.pod_failure_policy else { return Ok(Self::default()) };
         let mut actions = HashMap::new();
@@ -41,7 +42,7 @@ impl<'a> FailureActions<'a> {
     pub(super) fn is_counted(&self, pod: &TrackedPod<'_>) -> bool {
         *self.action(pod) != FailureAction::Ignore
     }
-    /// Returns the message of the first pod whose failure fails the Job.
+    /// Returns the failure message for the first pod that matches a `FailJob` rule.
     pub(super) fn job_failure_message(&self, pods: &[TrackedPod<'_>]) -> Option<&str> {
         pods.iter().find_map(|p| match self.action(p) {
             FailureAction::FailJob(message) => Some(message.as_str()),

@@ -1,4 +1,4 @@
-//! The indexes of an Indexed Job: succeeded, failed, or waiting for a retry.
+//! The completion indexes of an Indexed Job: succeeded, failed, or waiting for a retry.
 
 use super::failure::{FailureAction, FailureActions};
 use super::pods::TrackedPod;
@@ -12,12 +12,12 @@ use std::collections::HashMap;
 pub(super) struct IndexState<'a> {
     /// Indexes that have succeeded according to the Job's status.
     pub(super) counted: Indexes,
-    /// Indexes that have succeeded, including pods that are not in the status yet.
+    /// Indexes that have succeeded, including those that the status does not list yet.
     pub(super) succeeded: Indexes,
     /// Indexes that have failed permanently. None if failures are not counted per index.
     pub(super) failed: Option<Indexes>,
-    /// The last failed pod of each index that can be retried. It keeps its finalizer until its replacement exists,
-    /// because its annotation contains the index's number of failures.
+    /// For each index that can be retried, its last failed pod. That pod keeps its finalizer until its replacement
+    /// exists, because the index's failure count is stored in an annotation on the pod.
     pub(super) retryable: HashMap<u32, TrackedPod<'a>>,
 }
 

@@ -1,4 +1,4 @@
-//! Runs pods until enough of them have succeeded, and counts the results (Job).
+//! The Job controller, which runs pods until enough of them have succeeded, and counts the results.
 
 mod backoff;
 mod failure;
@@ -44,15 +44,15 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the Job itself and its pods that still have the tracking finalizer. If the Job was deleted or has finished,
-/// these pods must be released.
+/// Returns the keys of the Job itself and of its pods that still have the tracking finalizer. If the Job was deleted or
+/// has finished, the finalizer must be removed from these pods.
 fn keys_for_job(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(job) = delta.latest() else { return Vec::new() };
     let pods = view.of::<Pod>().owned(&job.object.metadata.uid).filter_map(orphan::orphan_key);
     std::iter::once(Key::of(job)).chain(pods).collect()
 }
 
-/// Maps a pod to its Job, or to the pod itself if no Job will count it.
+/// Returns a function that maps a pod to its Job's key, or to the pod's own key if no Job will count it.
 fn keys_for_pod() -> impl Fn(&Delta, &View) -> Vec<Key> + Send + Sync + 'static {
     let claimed = watch_claimed::<Pod, Job>();
     move |delta, view| {
@@ -79,14 +79,15 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     }
     let (owned, mut ownership_changes) = claim_objects::<Pod, Job>(context.view, &item.object, selector);
     if !ownership_changes.is_empty() {
-        // Adopt pods first. They are counted once the view contains their new owner reference.
+        // Adopt pods first. They are counted once the cache contains their new owner reference.
         set_tracking_finalizers(context.view, &item.object.metadata.uid, &mut ownership_changes);
         return Ok(ownership_changes);
     }
     JobSync::new(context, &item.object, (&job, spec), owned)?.plan(context.failure.is_some())
 }
 
-/// Adds the tracking finalizer to adopted pods, and removes it from released ones.
+/// Extends the patches in `ownership_changes` so that they add the tracking finalizer to adopted pods and remove it
+/// from released ones.
 fn set_tracking_finalizers(view: &View, job_uid: &str, ownership_changes: &mut Plan) {
     for step in &mut ownership_changes.steps {
         let PlanStep::Do(Action::Patch { to, patch, .. }) = step else { continue };

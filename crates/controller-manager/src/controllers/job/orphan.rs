@@ -20,13 +20,13 @@ pub(super) fn is_key(key: &Key) -> bool {
     key.kind == POD_KEY_KIND
 }
 
-/// Returns the key of a pod with the tracking finalizer.
+/// Returns the pod's key if it has the tracking finalizer.
 pub(super) fn orphan_key(pod: &Item) -> Option<Key> {
     let tracked = pod.object.metadata.finalizers.iter().any(|f| f == TRACKING_FINALIZER);
     tracked.then(|| Key { kind: POD_KEY_KIND.into(), ..Key::of(pod) })
 }
 
-/// Returns true if the pod's Job does not exist in the view.
+/// Returns true if the pod's Job is not in the cache or, for a pod without a controller, if no Job selects it.
 pub(super) fn is_orphan(pod: &Item, view: &View) -> bool {
     let metadata = &pod.object.metadata;
     match metadata.controller() {
@@ -46,7 +46,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     };
     if is_orphan(pod, context.view) {
         if let Some(owner) = pod.object.metadata.controller() {
-            // The view may not yet contain a Job that was just created, so check with the API server.
+            // The cache may not yet contain a Job that was just created, so check with the API server.
             let object = ObjectRef::typed::<Job>(key.namespace.clone(), owner.name.clone());
             plan.require(Precondition::Absent { object, uid: owner.uid.clone() });
         }

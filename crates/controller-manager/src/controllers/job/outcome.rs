@@ -6,8 +6,8 @@ use k8s_openapi::api::batch::v1::{JobCondition, JobStatus, SuccessPolicy};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kybern_api::completion_indexes::Indexes;
 
-/// The outcome of a Job. An interim condition reports it first. The terminal condition follows once all pods have
-/// terminated and are counted.
+/// The outcome of a Job. It is first reported by an interim condition (SuccessCriteriaMet or FailureTarget). The
+/// terminal condition (Complete or Failed) follows once all pods have terminated and are counted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct JobOutcome {
     pub(super) is_success: bool,
@@ -22,7 +22,7 @@ impl JobOutcome {
     fn success(reason: &str, message: impl Into<String>) -> Self {
         Self { is_success: true, reason: reason.into(), message: message.into() }
     }
-    /// Returns the outcome of a Job with the expected number of successes.
+    /// Returns the outcome for a Job that has reached the required number of successful pods.
     pub(super) fn completed() -> Self {
         Self::success("CompletionsReached", "Reached expected number of succeeded pods")
     }
@@ -58,7 +58,8 @@ fn condition<'a>(status: &'a JobStatus, condition_type: &str) -> Option<&'a JobC
     status.conditions.iter().flatten().find(|c| c.type_ == condition_type)
 }
 
-/// Sets a condition. Returns true if it has changed. A condition with status False is only set if it exists already.
+/// Sets a condition, and returns true if it has changed. A status of False only updates an existing condition; it never
+/// adds one.
 pub(super) fn set_condition(
     status: &mut JobStatus,
     (condition_type, condition_status): (&str, &str),
@@ -89,7 +90,7 @@ pub(super) fn set_condition(
     }
 }
 
-/// Returns the Job's outcome if it is already decided, regardless of which pods this plan creates or deletes.
+/// Returns the Job's outcome if it is already decided, regardless of which pods this reconciliation creates or deletes.
 pub(super) fn determine_outcome(sync: &JobSync<'_>) -> Option<JobOutcome> {
     JobOutcome::from_status(&sync.status)
         .or_else(|| {
@@ -112,12 +113,12 @@ fn check_backoff_limit(sync: &JobSync<'_>) -> Option<JobOutcome> {
 /// With restartPolicy OnFailure, container restarts count as failures.
 fn exceeds_restart_limit(sync: &JobSync<'_>, limit: i32) -> bool {
     let running = sync.pods.iter().filter(|p| !p.inner.extract.phase.is_terminal());
-    let restarts: i32 = running.map(|p| p.inner.extract.restarts + p.job.init_restarts).sum();
+    let restarts: i32 = running.map(|p| p.inner.extract.restarts + p.job_data.init_restarts).sum();
     if limit == 0 { restarts > 0 } else { restarts >= limit }
 }
 
-/// Returns the deadline of a running Job with a time limit. Suspended Jobs have none, because their start time is set
-/// when they resume.
+/// Returns the deadline of a running Job that sets `activeDeadlineSeconds`. Suspended Jobs have no deadline, because
+/// their start time is only set when they resume.
 pub(super) fn deadline(sync: &JobSync<'_>) -> Option<Timestamp> {
     let is_suspended =
         sync.spec.is_suspended() || condition(&sync.status, "Suspended").is_some_and(|c| c.status == "True");

@@ -1,4 +1,4 @@
-//! Determines which pods of a running Job are created and deleted.
+//! Determines which pods to create and delete for a running Job.
 
 use super::backoff;
 use super::pods::TrackedPod;
@@ -14,10 +14,10 @@ use kybern_reconcile::plan::{Action, Plan, delete};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Maximum number of pods that one plan creates or deletes.
+/// Maximum number of pods that are created or deleted in one reconciliation.
 const MAX_CHANGES_PER_PLAN: usize = 500;
 
-/// Pods to create and to delete, and the time of the next plan.
+/// Pods to create and to delete, and when to reconcile the Job again.
 #[derive(Default)]
 pub(super) struct PodChanges {
     create: Vec<Action>,
@@ -48,14 +48,14 @@ impl PodChanges {
     }
 }
 
-/// Deletes all active pods of a Job whose outcome is decided. These pods are still counted, so `tracking` removes their
-/// finalizers.
+/// Deletes all active pods of a Job whose outcome is decided. These pods still have to be counted, so removing their
+/// finalizers is left to the `tracking` module.
 pub(super) fn delete_active_pods(sync: &JobSync<'_>) -> PodChanges {
     let active: Vec<TrackedPod<'_>> = active_pods(sync).collect();
     PodChanges { remove_finalizers: Vec::new(), ..delete_pods(sync, &active) }
 }
 
-/// Creates missing pods or deletes surplus ones, but never both in one plan.
+/// Creates missing pods or deletes surplus ones, but never both in one reconciliation.
 pub(super) fn manage_pods(sync: &JobSync<'_>) -> Result<PodChanges, Error> {
     let running: Vec<TrackedPod<'_>> = active_pods(sync).collect();
     let desired = if sync.spec.is_suspended() { 0 } else { desired_active(sync, to_i32(running.len())) };
@@ -64,7 +64,7 @@ pub(super) fn manage_pods(sync: &JobSync<'_>) -> Result<PodChanges, Error> {
     if !victims.is_empty() {
         return Ok(delete_pods(sync, &victims[..victims.len().min(MAX_CHANGES_PER_PLAN)]));
     }
-    // If only failed pods are replaced, terminating pods count until they have failed.
+    // If terminating pods are only replaced after they have failed, they still take up a slot until then.
     let terminating =
         if sync.spec.only_replaces_failed() { count(&sync.pods, |p| p.inner.is_terminating()) } else { 0 };
     let missing = usize::try_from(desired - terminating - to_i32(running.len())).unwrap_or(0).min(MAX_CHANGES_PER_PLAN);
@@ -85,15 +85,15 @@ fn active_pods<'a>(sync: &JobSync<'a>) -> impl Iterator<Item = TrackedPod<'a>> {
 /// Returns the desired number of active pods.
 fn desired_active(sync: &JobSync<'_>, active: i32) -> i32 {
     match sync.spec.completions() {
-        // After the first success, the remaining pods run to completion.
+        // Without `completions`, no new pods start after the first success. The remaining pods run to completion.
         None if sync.succeeded > 0 => active,
         None => sync.spec.parallelism(),
         Some(completions) => (completions - sync.succeeded).clamp(0, sync.spec.parallelism().max(0)),
     }
 }
 
-/// Returns the pods to delete: those without a valid index, duplicates of an index, and up to `surplus` pods with the
-/// least progress.
+/// Returns the pods to delete. In an Indexed Job, these include all pods without a valid index and all but one of the
+/// pods that share an index. If that makes fewer than `surplus`, the pods with the least progress are added.
 fn pods_to_delete<'a>(sync: &JobSync<'a>, running: Vec<TrackedPod<'a>>, surplus: usize) -> Vec<TrackedPod<'a>> {
     let (mut victims, mut rest) = (Vec::new(), Vec::new());
     if sync.spec.is_indexed() {
@@ -120,7 +120,8 @@ fn pods_to_delete<'a>(sync: &JobSync<'a>, running: Vec<TrackedPod<'a>>, surplus:
     victims
 }
 
-/// Sorts by progress: unassigned, not running, not ready, recently ready, often restarted and young pods come first.
+/// Returns a sort key that puts the pods with the least progress first. In order of precedence, these are pods that are
+/// unscheduled, not running, not ready, ready only recently, often restarted, or young.
 fn deletion_rank(pod: &TrackedPod<'_>) -> impl Ord + use<> {
     let extract = pod.inner.extract;
     let ready_since = if extract.ready { extract.ready_since } else { 0 };

@@ -12,28 +12,28 @@ pub(super) const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 #[derive(Clone, Copy)]
 pub(super) struct TrackedPod<'a> {
     pub(super) inner: OwnedPod<'a>,
-    pub(super) job: &'a JobPodExtract,
+    pub(super) job_data: &'a JobPodExtract,
     pub(super) item: &'a Item,
 }
 
 impl<'a> TrackedPod<'a> {
-    /// Returns None if the pod's extract has no Job data.
+    /// Returns None if the fields that the informer decoded for the pod include no `JobPodExtract`.
     pub(super) fn from_item(item: &'a Item) -> Option<Self> {
         let inner = OwnedPod::from_item(item)?;
-        Some(Self { inner, job: inner.extract.job.as_deref()?, item })
+        Some(Self { inner, job_data: inner.extract.job.as_deref()?, item })
     }
     pub(super) fn uid(&self) -> &'a str {
         &self.inner.object.metadata.uid
     }
-    /// Returns true if the pod is not fully counted yet.
+    /// Returns true if the pod still has the tracking finalizer, which means that it is not fully counted yet.
     pub(super) fn is_tracked(&self) -> bool {
         self.inner.object.metadata.finalizers.iter().any(|f| f == TRACKING_FINALIZER)
     }
     pub(super) fn has_succeeded(&self) -> bool {
         self.inner.extract.phase == Phase::Succeeded
     }
-    /// Returns true if the pod counts as failed. This includes pods that are being deleted, whose result may never be
-    /// reported, unless only failed pods are replaced.
+    /// Returns true if the pod counts as failed. A pod that is being deleted counts too, because its result may never
+    /// be reported. The exception is a Job that only replaces terminating pods after they have failed.
     pub(super) fn has_failed(&self, spec: &JobSpecView<'_>) -> bool {
         match self.inner.extract.phase {
             Phase::Failed => true,
@@ -41,11 +41,11 @@ impl<'a> TrackedPod<'a> {
             _ => self.inner.is_deleting() && !spec.only_replaces_failed(),
         }
     }
-    /// Returns the pod's index if it is valid for the Job.
+    /// Returns the pod's completion index if it is valid for the Job.
     pub(super) fn index(&self, spec: &JobSpecView<'_>) -> Option<u32> {
-        self.job.index.filter(|i| *i < spec.index_count())
+        self.job_data.index.filter(|i| *i < spec.index_count())
     }
-    /// Returns true if the pod counts towards the Job's status. Pods of an Indexed Job without a valid index do not.
+    /// Returns true if the pod counts towards the Job's status. In an Indexed Job, pods without a valid index do not.
     pub(super) fn is_valid(&self, spec: &JobSpecView<'_>) -> bool {
         !spec.is_indexed() || self.index(spec).is_some()
     }

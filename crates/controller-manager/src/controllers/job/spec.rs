@@ -1,4 +1,4 @@
-//! The spec of a Job, with the API's defaults.
+//! Accessors for a Job's spec that apply the API's defaults.
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 
@@ -31,7 +31,7 @@ impl<'a> JobSpecView<'a> {
     pub(super) fn completions(self) -> Option<i32> {
         self.0.completions
     }
-    /// Returns the number of indexes.
+    /// Returns the number of completion indexes.
     pub(super) fn index_count(self) -> u32 {
         u32::try_from(self.0.completions.unwrap_or(0)).unwrap_or(0)
     }
@@ -41,7 +41,7 @@ impl<'a> JobSpecView<'a> {
     pub(super) fn backoff_limit(self) -> i32 {
         self.0.backoff_limit.unwrap_or(6)
     }
-    /// Returns the maximum number of failures of each index, if failures are counted per index.
+    /// Returns the maximum number of failures per index, if failures are counted per index.
     pub(super) fn backoff_limit_per_index(self) -> Option<i32> {
         self.0.backoff_limit_per_index.filter(|_| self.is_indexed())
     }

@@ -17,7 +17,7 @@ use kybern_reconcile::Error;
 use kybern_reconcile::plan::{EventRecord, Plan, reference};
 use kybern_reconcile::view::{PlanContext, whole_seconds};
 
-/// A Job, its pods and its status, which is updated during the plan.
+/// A Job, its pods and its status during one reconciliation, which updates the status.
 pub(super) struct JobSync<'a> {
     pub(super) now: Timestamp,
     pub(super) owner: &'a Object,
@@ -124,7 +124,7 @@ impl<'a> JobSync<'a> {
         self.status.start_time = (condition_status == "False").then_some(Time(now));
     }
 
-    /// Updates the pod counts. They include the planned changes, unless the last plan has failed.
+    /// Updates the pod counts in the status. They include the planned changes, unless the previous plan failed.
     fn update_pod_counts(&mut self, changes: &PodChanges, previous_plan_failed: bool) {
         let (created, deleted) =
             if previous_plan_failed { (0, 0) } else { (changes.created_count(), changes.deleted_count()) };
@@ -136,7 +136,8 @@ impl<'a> JobSync<'a> {
         self.status.terminating = Some(terminating + deleted);
     }
 
-    /// Sets the interim condition, or the terminal one if the interim condition is stored and all pods are counted.
+    /// Sets the interim condition (SuccessCriteriaMet or FailureTarget). If that condition is already stored and all
+    /// pods are counted, also sets the terminal one (Complete or Failed).
     fn set_outcome_conditions(
         &mut self,
         job_outcome: &JobOutcome,

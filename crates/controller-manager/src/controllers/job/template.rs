@@ -9,16 +9,16 @@ use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSel
 use kybern_reconcile::Error;
 use kybern_reconcile::plan::{Action, create as create_action};
 
-/// Annotation and label with the pod's index.
+/// Key of both the annotation and the label that hold the pod's completion index.
 const COMPLETION_INDEX_KEY: &str = "batch.kubernetes.io/job-completion-index";
 const FAILURE_COUNT_ANNOTATION: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED_FAILURE_COUNT_ANNOTATION: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
-/// Environment variable with the index.
+/// Environment variable that holds the pod's completion index.
 const COMPLETION_INDEX_ENV: &str = "JOB_COMPLETION_INDEX";
-/// Maximum length of the prefix of generated names, so that the names are valid label values.
+/// Maximum length of `generateName`, so that the generated names are valid label values.
 const MAX_NAME_PREFIX_LENGTH: usize = 58;
 
-/// Returns an action that creates a pod, with an index if one is given.
+/// Returns an action that creates a pod, with a completion index if one is given.
 pub(super) fn create_pod(sync: &JobSync<'_>, index: Option<u32>) -> Result<Action, Error> {
     let mut pod = pod_from_template::<Job>(sync.owner, sync.spec.0.template.clone());
     let finalizers = pod.metadata.finalizers.get_or_insert_default();
@@ -61,11 +61,11 @@ fn add_index_env(container: &mut Container) {
     env.push(EnvVar { name: COMPLETION_INDEX_ENV.to_owned(), value_from: Some(source), ..EnvVar::default() });
 }
 
-/// Returns the numbers of counted and ignored failures of an index, including the failure of the pod that is being
-/// replaced.
+/// Returns how many failures were counted and how many were ignored for an index, including the failure of the pod that
+/// is being replaced.
 fn previous_failures(sync: &JobSync<'_>, index: u32) -> (i32, i32) {
     let Some(replaced) = sync.indexes.retryable.get(&index) else { return (0, 0) };
-    let (counted, ignored) = replaced.job.index_failures;
+    let (counted, ignored) = replaced.job_data.index_failures;
     match sync.failure_actions.action(replaced) {
         FailureAction::Ignore => (counted, ignored + 1),
         _ => (counted + 1, ignored),

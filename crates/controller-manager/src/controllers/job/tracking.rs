@@ -3,7 +3,7 @@
 //! This takes three steps, and each starts from the stored state:
 //! 1. The pod's UID is added to `status.uncountedTerminatedPods`.
 //! 2. The pod's finalizer is removed.
-//! 3. Once the view contains the pod without its finalizer, one write removes the UID and increments the counter.
+//! 3. Once the cache contains the pod without its finalizer, one write removes the UID and increments the counter.
 //!
 //! Succeeded pods of an Indexed Job need no UID, because the index itself is recorded.
 
@@ -47,8 +47,8 @@ pub(super) fn is_everything_counted(sync: &JobSync<'_>) -> bool {
     uncounted.succeeded.is_empty() && uncounted.failed.is_empty() && !sync.pods.iter().any(TrackedPod::is_tracked)
 }
 
-/// Updates the counters and lists in the status. Returns the actions that remove the finalizers of the pods that the
-/// new status accounts for.
+/// Updates the counters and lists in the status. Returns actions that remove the finalizer from each pod that the new
+/// status accounts for.
 pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOutcome>) -> Vec<Action> {
     let mut status = std::mem::take(&mut sync.status);
     count_pods_without_finalizer(&mut status, &sync.pods);
@@ -56,10 +56,10 @@ pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOu
     let mut entries = NewlyUncounted::from_status(&status);
     let mut finalizer_removals = Vec::new();
     let mut pods: Vec<&TrackedPod<'_>> = sync.pods.iter().filter(|p| p.is_tracked()).collect();
-    pods.sort_by_key(|p| p.job.index);
+    pods.sort_by_key(|p| p.job_data.index);
     for pod in pods.into_iter().filter(|p| can_remove_finalizer(sync, p, outcome)) {
         // A pod that is already listed stays in its list: a pod that was recorded as failed remains failed. Remove its
-        // finalizer regardless of the limit, because this makes room for others.
+        // finalizer even if `MAX_UNCOUNTED_PODS` has been reached, because this makes room for other pods.
         if !uncounted.contains(pod) {
             if entries.len() >= MAX_UNCOUNTED_PODS {
                 continue;
@@ -73,7 +73,8 @@ pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOu
     finalizer_removals
 }
 
-/// Increments the counters by the number of listed pods that have lost their finalizer or no longer exist.
+/// Moves the pods that have lost their finalizer or no longer exist from `uncountedTerminatedPods` to the `succeeded`
+/// and `failed` counters.
 fn count_pods_without_finalizer(status: &mut JobStatus, pods: &[TrackedPod<'_>]) {
     let tracked: HashSet<&str> = pods.iter().filter(|p| p.is_tracked()).map(TrackedPod::uid).collect();
     let Some(uncounted) = &mut status.uncounted_terminated_pods else { return };
@@ -134,7 +135,7 @@ impl NewlyUncounted {
             }
             return;
         }
-        // If a Job fails, its running pods have failed too.
+        // If a Job fails, its running pods count as failed too.
         let job_failed = outcome.is_some_and(|o| !o.is_success);
         if (pod.has_failed(&sync.spec) || job_failed) && sync.failure_actions.is_counted(pod) {
             self.failed.push(uid.to_owned());
@@ -155,7 +156,8 @@ impl NewlyUncounted {
     }
 }
 
-/// Removes the finalizer of a pod, unless the pod has changed.
+/// Returns an action that removes the tracking finalizer from a pod. The action fails if the pod has changed in the
+/// meantime.
 pub(super) fn remove_finalizer(pod: &Object) -> Action {
     let other_finalizers: Vec<&str> =
         pod.metadata.finalizers.iter().map(|f| f.as_str()).filter(|f| *f != TRACKING_FINALIZER).collect();
@@ -185,7 +187,7 @@ mod tests {
                 "labels": {"job": "work"}, "ownerReferences": owner, "finalizers": [TRACKING_FINALIZER]});
             json!({"kind": "Pod", "metadata": metadata, "status": {"phase": "Succeeded"}})
         };
-        // The listed pods are not the first ones in the order of processing.
+        // The first three pods to be processed are not in the list, and there is no room to add them.
         let listed_uids: Vec<String> = (3..3 + MAX_UNCOUNTED_PODS).map(|i| format!("u{i}")).collect();
         let template = json!({"metadata": {"labels": {"job": "work"}}, "spec": {"containers": [{"name": "c"}]}});
         let job = json!({"kind": "Job", "apiVersion": "batch/v1",

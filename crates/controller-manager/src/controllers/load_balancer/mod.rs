@@ -23,7 +23,8 @@ use std::sync::Arc;
 /// Name of the controller.
 pub const NAME: &str = "service-controller";
 
-/// The `kind` of the key for the ConfigMap with the pools. Other keys refer to Services.
+/// The `kind` of the work queue key that refers to the ConfigMap with the address pools. All other keys refer to
+/// Services.
 const CONFIG_KEY_KIND: &str = "config";
 
 /// The addresses of a Service, or the reason why it has none.
@@ -49,7 +50,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the Service itself and all other load balancers, which may be waiting for its ports or addresses.
+/// Returns the keys of the Service itself and of all other load balancers, which may be waiting for its ports or
+/// addresses.
 fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
     let is_managed_item = |i: &Item| decode::<Service>(i).is_ok_and(|s| is_managed(&s));
     if ![&delta.old, &delta.new].into_iter().flatten().any(is_managed_item) {
@@ -60,8 +62,8 @@ fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns all load balancers if a node's addresses, kubelet port or labels have changed. The labels determine which
-/// nodes serve Ingresses.
+/// Returns the keys of all load balancers if a node's addresses, kubelet port or labels have changed. The labels
+/// determine which nodes serve Ingresses.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let addresses_and_port = |item: &Item| {
         let node = decode::<Node>(item).ok()?;
@@ -71,8 +73,8 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     if node_state(&delta.old) == node_state(&delta.new) { Vec::new() } else { managed_service_keys(view) }
 }
 
-/// Returns all load balancers if an Ingress was created, deleted or moved to another class. The first Ingress of a
-/// class occupies ports on the nodes, and deleting the last one releases them.
+/// Returns the keys of all load balancers if an Ingress was created, deleted or moved to another class. The first
+/// Ingress in a class makes the Ingress proxy occupy ports on the nodes, and deleting the last one releases them.
 fn keys_for_ingress(delta: &Delta, view: &View) -> Vec<Key> {
     let class = |i: &Option<Item>| i.as_ref().and_then(ingress_proxy::class_of).cloned();
     if class(&delta.old) == class(&delta.new) { Vec::new() } else { managed_service_keys(view) }
@@ -191,7 +193,7 @@ fn conditions(service: &Service, announced: bool, context: &PlanContext<'_>) -> 
     Some(updated)
 }
 
-/// Returns the current addresses of a Service.
+/// Returns a Service's current load balancer addresses, from `status.loadBalancer.ingress`.
 fn ingress_addresses(service: &Service) -> Vec<IpAddr> {
     let entries = service.status.as_ref().and_then(|s| s.load_balancer.as_ref()).and_then(|l| l.ingress.as_ref());
     entries.into_iter().flatten().filter_map(|i| i.ip.as_ref()?.parse().ok()).collect()

@@ -1,6 +1,6 @@
 //! Assigns the nodes' own addresses to a Service. All ready nodes are used or, with externalTrafficPolicy Local, only
-//! the nodes that have an endpoint. Each port on the nodes can be used by one Service, unless the nodes need it
-//! themselves.
+//! the nodes that have an endpoint. Each port on the nodes can be used by at most one Service, and by none if the nodes
+//! need it themselves.
 
 use super::{
     AddressResult, has_ip_family, has_local_traffic_policy, ingress_addresses, is_managed, pools, reserved_ports,
@@ -16,7 +16,7 @@ use kybern_reconcile::view::{View, decode};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Label of nodes that load balancers must not use.
+/// Label on nodes that load balancers must not use.
 const EXCLUDE_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// Returns the sorted addresses of the nodes that serve a Service. Excludes nodes on which the Ingress proxy uses one
@@ -49,8 +49,8 @@ pub(super) fn addresses(view: &View, item: &Item, service: &Service, pools: &Poo
     Ok(Ok(node_addresses.into_iter().filter(|ip| has_ip_family(service, *ip)).collect()))
 }
 
-/// If another Service owns one of this Service's ports, returns the port and that Service. Services with addresses take
-/// precedence, then older ones.
+/// If another Service owns one of this Service's ports, returns the port and that Service. Services that already have
+/// addresses take precedence, then older ones.
 fn port_owner(view: &View, item: &Item, service: &Service, pools: &Pools) -> Result<Option<(String, String)>, Error> {
     let rank = |i: &Item, s: &Service| {
         let created = s.metadata.creation_timestamp.as_ref().map(|t| t.0);

@@ -1,6 +1,6 @@
-//! Assigns addresses from the pools in the ConfigMap [`POOLS_CONFIG_MAP`]: the requested address, the current one, or
-//! the first free one. An address belongs to one Service. Several Services that request the same address share it if
-//! their ports differ.
+//! Assigns addresses from the pools in the ConfigMap [`POOLS_CONFIG_MAP`]. A Service gets the address that it requests,
+//! or else keeps its current one, or else gets the first free one. An address normally belongs to one Service, but
+//! Services that all request the same address share it if their ports differ.
 
 use super::{AddressResult, has_ip_family, has_local_traffic_policy, ingress_addresses, is_managed, service_ports};
 use crate::extracts::NodeExtract;
@@ -31,7 +31,7 @@ pub(super) fn read_pools(view: &View) -> Result<(Pools, Vec<String>), Error> {
     Ok(map.map(|m| Pools::parse(&m.data.unwrap_or_default())).unwrap_or_default())
 }
 
-/// Records an event for each invalid line.
+/// Records an event for each invalid line in the ConfigMap with the pools.
 pub(super) fn plan_pool_events(view: &View) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(map) = view.get::<ConfigMap>(POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1) else { return Ok(plan) };
@@ -95,7 +95,7 @@ impl Claimant {
         })
     }
 
-    /// Returns true if both Services can share the address. One node then serves both, so neither may have
+    /// Returns true if both Services can share the address. A single node would serve both, so neither may have
     /// externalTrafficPolicy Local.
     fn can_share(&self, other: &Self, address: IpAddr) -> bool {
         let ports_differ = || !service_ports(&self.service).any(|own| service_ports(&other.service).any(|p| p == own));
@@ -111,7 +111,7 @@ impl Claimant {
     }
 }
 
-/// Returns the addresses from pools for a Service: one for each of its IP families, if available.
+/// Returns a Service's addresses from the pools: one for each of its IP families, if available.
 pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>)) -> Result<AddressResult, Error> {
     let this_claimant = Claimant::from_item(item)?;
     let mut others = Vec::new();
@@ -149,9 +149,10 @@ fn choose_addresses(
     let Some(ranges) = pools.ranges(name) else {
         return Err(format!("there is no pool {} in {config_map}", name.unwrap_or_default()));
     };
-    // While the ConfigMap has errors, Services keep their addresses, because the address may be on an invalid line.
+    // While the ConfigMap has errors, Services keep their addresses, because an address may come from one of the
+    // invalid lines.
     let is_usable = |a: IpAddr| ranges.iter().any(|r| r.contains(a)) || !problems.is_empty();
-    let claimed = other_services.iter().flat_map(|r| r.assigned.iter().chain(&r.requested));
+    let claimed = other_services.iter().flat_map(|other| other.assigned.iter().chain(&other.requested));
     let taken: BTreeSet<IpAddr> = claimed.chain(node_addresses).copied().collect();
     for is_ipv6 in [false, true] {
         if addresses.iter().any(|a| a.is_ipv6() == is_ipv6) {

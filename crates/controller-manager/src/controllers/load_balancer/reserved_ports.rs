@@ -1,4 +1,4 @@
-//! Ports of the nodes that no Service can use. A load balancer's port takes precedence over the node's own listeners,
+//! Ports on the nodes that no Service may use. A load balancer's port takes precedence over the node's own listeners,
 //! so any user who can create Services could otherwise take over these ports.
 
 use super::service_ports;
@@ -9,14 +9,15 @@ use kybern_api::ingress::ServedClass;
 use kybern_reconcile::Error;
 use kybern_reconcile::view::{View, decode};
 
-/// Default ports of services that nodes and servers need: ssh, the store's peers, the pod network (VXLAN).
+/// Default ports that nodes and servers need: SSH, peer traffic between the members of the datastore, and the pod
+/// network (VXLAN).
 const RESERVED_PORTS: [(i32, &str); 3] = [(22, "TCP"), (2380, "TCP"), (8472, "UDP")];
 /// Default ports of the Ingress proxies.
 const INGRESS_PORTS: [(i32, &str); 2] = [(80, "TCP"), (443, "TCP")];
 /// The EndpointSlice with the addresses of the API servers.
 pub(super) const API_SERVER_SLICE: (&str, &str) = ("default", "kubernetes");
 
-/// Returns the first port of the Service that the nodes need themselves.
+/// Returns the first of the Service's ports that the nodes need for themselves.
 pub(super) fn reserved_port(view: &View, service: &Service) -> Result<Option<String>, Error> {
     let slice: Option<EndpointSlice> = view.find(API_SERVER_SLICE.0, API_SERVER_SLICE.1)?;
     let mut api_ports: Vec<i32> = slice.and_then(|s| s.ports).into_iter().flatten().filter_map(|p| p.port).collect();
@@ -33,8 +34,8 @@ pub(super) fn kubelet_port(node: &Node) -> Option<i32> {
     Some(node.status.as_ref()?.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port)
 }
 
-/// Returns the Ingress classes whose proxies use one of these ports on their nodes. The proxies only listen while there
-/// is an Ingress.
+/// Returns the IngressClasses whose proxies occupy one of the Service's ports on their nodes. A class's proxies only
+/// listen while an Ingress uses that class.
 pub(super) fn conflicting_ingress_classes(view: &View, service: &Service) -> Vec<ServedClass> {
     if service_ports(service).any(|port| INGRESS_PORTS.contains(&port)) {
         ingress::classes_in_use(view)

@@ -11,8 +11,8 @@ use kybern_reconcile::plan::{Action, ObjectRef};
 use kybern_reconcile::view::View;
 use smol_str::SmolStr;
 
-/// Returns all terminating namespaces when a server becomes available or unavailable, or when its APIService is
-/// deleted.
+/// Returns the keys of all terminating namespaces when an extension API server becomes available or unavailable, or
+/// when the APIService of an unavailable one is deleted.
 pub(super) fn keys_for_api_service(delta: &Delta, view: &View) -> Vec<Key> {
     let is_unavailable =
         |item: &Option<Item>| item.as_ref().and_then(extension_version).is_some_and(|(_, is_available)| !is_available);
@@ -28,15 +28,15 @@ pub(super) fn keys_for_api_service(delta: &Delta, view: &View) -> Vec<Key> {
 fn extension_version(item: &Item) -> Option<(String, bool)> {
     let APIService { spec: Some(spec), status, .. } = item.object.deserialize().ok()? else { return None };
     spec.service.as_ref()?;
-    // The API server always serves these groups itself.
+    // The main API server always serves the core group and `apiregistration.k8s.io` itself.
     let group = spec.group.filter(|group| !group.is_empty() && group != "apiregistration.k8s.io")?;
     let conditions = status.and_then(|status| status.conditions).unwrap_or_default();
     let is_available = conditions.iter().any(|c| c.type_ == "Available" && c.status == "True");
     Some((format!("{group}/{}", spec.version.unwrap_or_default()), is_available))
 }
 
-/// Returns the message of the condition `NamespaceDeletionDiscoveryFailure`, or `None` if all servers are available and
-/// their resources are known.
+/// Returns the message for the `NamespaceDeletionDiscoveryFailure` condition, or `None` if all extension API servers
+/// are available and their resources are known.
 pub(super) fn discovery_failure(view: &View, remote: &AggregatedResources) -> Option<String> {
     let versions = view.of::<APIService>().iter().filter_map(extension_version);
     let is_known = |(version, is_available): &(String, bool)| *is_available && remote.known_versions.contains(version);

@@ -82,7 +82,7 @@ fn deletion_problems(context: &PlanContext<'_>, namespace: &str, resources: &[Re
     problems
 }
 
-/// Sets a condition. Its transition time only changes with its status.
+/// Sets a condition. `lastTransitionTime` only changes if the condition's status does.
 fn set_condition(
     context: &PlanContext<'_>,
     conditions: &mut Vec<NamespaceCondition>,
