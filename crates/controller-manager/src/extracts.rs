@@ -262,7 +262,7 @@ struct ClaimSourceView {
 
 impl VolumeView {
     /// Returns the claim of the volume. The claim of an ephemeral volume is named after the pod and the volume.
-    fn claim(&self, pod: &str) -> Option<SmolStr> {
+    fn claim_name_for_pod(&self, pod: &str) -> Option<SmolStr> {
         let ephemeral = || self.ephemeral.as_ref().map(|_| format_smolstr!("{pod}-{}", self.name));
         self.persistent_volume_claim.as_ref().map(|c| c.claim_name.clone()).or_else(ephemeral)
     }
@@ -315,8 +315,10 @@ impl ContainerStatusView {
     fn finished_at(&self) -> Option<i64> {
         self.state.terminated.as_ref()?.finished_at.map(Timestamp::as_second)
     }
-    fn has_run(&self) -> bool {
-        let duration = |end: &TerminatedStateView| Some(end.finished_at?.as_second() - end.started_at?.as_second());
+    fn got_past_startup(&self) -> bool {
+        let duration = |terminated: &TerminatedStateView| {
+            Some(terminated.finished_at?.as_second() - terminated.started_at?.as_second())
+        };
         let ran_long_enough =
             self.state.terminated.as_ref().and_then(duration).is_some_and(|seconds| seconds >= EARLY_FAILURE_SECONDS);
         ran_long_enough || self.restart_count > 0 || self.state.running.is_some()
@@ -344,7 +346,7 @@ impl PodExtract {
         let mut containers = view.status.init_container_statuses.iter().chain(&view.status.container_statuses);
         Self {
             phase,
-            failed_early: phase == Phase::Failed && !containers.any(ContainerStatusView::has_run),
+            failed_early: phase == Phase::Failed && !containers.any(ContainerStatusView::got_past_startup),
             ready: ready.is_some_and(|c| c.status == "True"),
             ready_since: ready.and_then(|c| c.last_transition_time).map_or(0, |t| t.as_second()),
             node: node_name,
@@ -363,7 +365,7 @@ impl PodExtract {
                 .chain(view.status.extended_resource_claim_status)
                 .filter_map(|claim| claim.resource_claim_name)
                 .collect(),
-            claims: volumes.iter().filter_map(|v| v.claim(&object.metadata.name)).collect(),
+            claims: volumes.iter().filter_map(|v| v.claim_name_for_pod(&object.metadata.name)).collect(),
             job,
             disruption_time,
         }
@@ -434,8 +436,8 @@ struct NodeAddressView {
     address: SmolStr,
 }
 
-fn addresses_of(kind: &str, all: &[NodeAddressView]) -> Vec<SmolStr> {
-    all.iter().filter(|a| a.kind == kind).map(|a| a.address.clone()).collect()
+fn addresses_of_type(address_type: &str, all: &[NodeAddressView]) -> Vec<SmolStr> {
+    all.iter().filter(|a| a.kind == address_type).map(|a| a.address.clone()).collect()
 }
 
 /// Taints of unhealthy nodes.
@@ -457,8 +459,8 @@ impl NodeExtract {
         let label = |key: &str| object.metadata.label(key).unwrap_or_default();
         let (region, zone) = (label("topology.kubernetes.io/region"), label("topology.kubernetes.io/zone"));
         let is_eviction_taint = |t: &&Taint| t.effect == "NoExecute" && NOT_READY_TAINTS.contains(&t.key.as_str());
-        let internal_addresses = addresses_of("InternalIP", &view.status.addresses);
-        let external_addresses = addresses_of("ExternalIP", &view.status.addresses);
+        let internal_addresses = addresses_of_type("InternalIP", &view.status.addresses);
+        let external_addresses = addresses_of_type("ExternalIP", &view.status.addresses);
         let taint_times = view
             .spec
             .taints
@@ -501,7 +503,7 @@ pub struct LeaseExtract {
 pub fn extract_fns(steady: &SteadyClock) -> HashMap<Resource, ExtractFn> {
     let steady = steady.clone();
     let label_selector: ExtractFn = Arc::new(|o| Arc::new(SelectorExtract(read_selector(o, Selector::from_object))));
-    let plain_selector: ExtractFn =
+    let map_selector: ExtractFn =
         Arc::new(|o| Arc::new(SelectorExtract(read_selector(o, |s| Ok(Selector::from_map(s))))));
     HashMap::from([
         (
@@ -515,8 +517,8 @@ pub fn extract_fns(steady: &SteadyClock) -> HashMap<Resource, ExtractFn> {
         (typed::resource::<Deployment>(), Arc::clone(&label_selector)),
         (typed::resource::<Job>(), Arc::clone(&label_selector)),
         (typed::resource::<PodDisruptionBudget>(), label_selector),
-        (typed::resource::<ReplicationController>(), Arc::clone(&plain_selector)),
-        (typed::resource::<Service>(), plain_selector),
+        (typed::resource::<ReplicationController>(), Arc::clone(&map_selector)),
+        (typed::resource::<Service>(), map_selector),
         (typed::resource::<PersistentVolume>(), Arc::new(storage::volume_extract) as ExtractFn),
         (typed::resource::<PersistentVolumeClaim>(), Arc::new(storage::claim_extract) as ExtractFn),
         (typed::resource::<StorageClass>(), Arc::new(storage::class_extract) as ExtractFn),

@@ -197,10 +197,11 @@ async fn run_for_all_kinds(
 ) {
     while !cancel.is_cancelled() {
         let custom_kinds = custom.borrow_and_update().clone();
-        let (resources, initial_kinds) = (collections_of(&custom_kinds), kinds_and_scopes(&custom_kinds));
+        let (resources, initial_properties) =
+            (resources_of_kinds(&custom_kinds), properties_by_resource(&custom_kinds));
         runtime.informers.retain(|resource| !is_custom(resource) || resources.contains(resource));
-        let remote = aggregated.borrow_and_update().clone();
-        let (kinds, stop) = (ServedKinds::new(custom_kinds, remote), cancel.child_token());
+        let aggregated_resources = aggregated.borrow_and_update().clone();
+        let (kinds, stop) = (ServedKinds::new(custom_kinds, aggregated_resources), cancel.child_token());
         let mut tasks = JoinSet::new();
         for def in for_all_kinds(&kinds, &autoscaler) {
             let (runtime, stop) = (runtime.clone(), stop.clone());
@@ -209,7 +210,7 @@ async fn run_for_all_kinds(
         let custom_kinds_changed = async {
             while custom.changed().await.is_ok() {
                 tokio::time::sleep(CUSTOM_KINDS_DEBOUNCE).await;
-                if kinds_and_scopes(&custom.borrow_and_update()) != initial_kinds {
+                if properties_by_resource(&custom.borrow_and_update()) != initial_properties {
                     return;
                 }
             }
@@ -228,17 +229,17 @@ async fn run_for_all_kinds(
 }
 
 /// The kind, whether it is namespaced, and its scale paths.
-type ControlledKind = (String, bool, Option<ScalePaths>);
+type KindProperties = (String, bool, Option<ScalePaths>);
 
-fn collections_of(custom: &[Arc<KindDef>]) -> Vec<Resource> {
+fn resources_of_kinds(custom: &[Arc<KindDef>]) -> Vec<Resource> {
     custom.iter().map(|def| Resource::new(&def.group, &def.served[0].version, &def.plural)).collect()
 }
 
 /// Returns the resource, kind, scope and scale paths of each custom resource. Everything but the resource may change
 /// when a definition is updated or replaced.
-fn kinds_and_scopes(custom: &[Arc<KindDef>]) -> Vec<(Resource, ControlledKind)> {
+fn properties_by_resource(custom: &[Arc<KindDef>]) -> Vec<(Resource, KindProperties)> {
     let kinds = custom.iter().map(|def| (def.kind.to_string(), def.namespaced(), def.scale.clone()));
-    collections_of(custom).into_iter().zip(kinds).collect()
+    resources_of_kinds(custom).into_iter().zip(kinds).collect()
 }
 
 fn is_custom(resource: &Resource) -> bool {

@@ -34,14 +34,17 @@ impl<'a> OwnedPod<'a> {
         self.extract.phase == Phase::Running && self.extract.ready
     }
     /// Returns when the pod becomes available, which may be in the past or the future. Returns None if it is not ready.
-    pub(crate) fn available_time(&self, min_ready: i32) -> Option<Timestamp> {
+    pub(crate) fn available_time(&self, min_ready_seconds: i32) -> Option<Timestamp> {
         let since = Timestamp::from_second(self.extract.ready_since).ok()?;
-        self.extract.ready.then(|| time_after(since, Duration::from_secs(min_ready.max(0).unsigned_abs().into())))
+        self.extract
+            .ready
+            .then(|| time_after(since, Duration::from_secs(min_ready_seconds.max(0).unsigned_abs().into())))
     }
-    /// Returns true if the pod is available. If `min_ready` is 0, every ready pod is available, regardless of the
+    /// Returns true if the pod is available. If `min_ready_seconds` is 0, every ready pod is available, regardless of the
     /// node's clock.
-    pub(crate) fn is_available(&self, min_ready: i32, now: Timestamp) -> bool {
-        self.extract.ready && (min_ready <= 0 || self.available_time(min_ready).is_some_and(|at| at <= now))
+    pub(crate) fn is_available(&self, min_ready_seconds: i32, now: Timestamp) -> bool {
+        self.extract.ready
+            && (min_ready_seconds <= 0 || self.available_time(min_ready_seconds).is_some_and(|at| at <= now))
     }
     /// Returns the value of a label, or an empty string.
     pub(crate) fn label(&self, key: &str) -> &'a str {
@@ -52,18 +55,18 @@ impl<'a> OwnedPod<'a> {
 /// Returns the next time at which one of the pods becomes available without further changes.
 pub(crate) fn next_available_time<'a>(
     pods: impl Iterator<Item = OwnedPod<'a>>,
-    min_ready: i32,
+    min_ready_seconds: i32,
     now: Timestamp,
 ) -> Option<Timestamp> {
-    if min_ready <= 0 {
+    if min_ready_seconds <= 0 {
         return None;
     }
-    pods.filter_map(|pod| pod.available_time(min_ready)).filter(|at| *at > now).min()
+    pods.filter_map(|pod| pod.available_time(min_ready_seconds)).filter(|at| *at > now).min()
 }
 
 /// Counts the matching items, as a number for a status.
-pub(crate) fn count<T>(items: impl IntoIterator<Item = T>, test: impl Fn(&T) -> bool) -> i32 {
-    i32::try_from(items.into_iter().filter(|i| test(i)).count()).unwrap_or(i32::MAX)
+pub(crate) fn count<T>(items: impl IntoIterator<Item = T>, predicate: impl Fn(&T) -> bool) -> i32 {
+    i32::try_from(items.into_iter().filter(|i| predicate(i)).count()).unwrap_or(i32::MAX)
 }
 
 /// Omits a count of zero, as Kubernetes does.

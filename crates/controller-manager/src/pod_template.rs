@@ -7,12 +7,12 @@ use kybern_api::object::Object;
 use kybern_reconcile::plan::{OutcomeEvents, controller_reference, reference};
 
 /// Maximum length of the `generateName` prefix, as in Kubernetes, so that the generated name is valid.
-const MAX_PREFIX: usize = 248;
+const MAX_PREFIX_LEN: usize = 248;
 
 /// Returns a pod of `owner` (of the kind `K`). The server or the caller sets its name.
 pub(crate) fn pod_from_template<K: Kind>(owner: &Object, template: PodTemplateSpec) -> Pod {
     let meta = template.metadata.unwrap_or_default();
-    let prefix: String = format!("{}-", owner.metadata.name).chars().take(MAX_PREFIX).collect();
+    let prefix: String = format!("{}-", owner.metadata.name).chars().take(MAX_PREFIX_LEN).collect();
     let metadata = ObjectMeta {
         generate_name: Some(prefix),
         namespace: Some(owner.metadata.namespace.to_string()),

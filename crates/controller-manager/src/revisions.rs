@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Maximum length of the owner's name in the name of a revision.
-const MAX_PREFIX: usize = 223;
+const MAX_PREFIX_LEN: usize = 223;
 
 /// An object with a template history.
 pub(crate) struct RevisionedSet<'a> {
@@ -100,9 +100,9 @@ pub(crate) fn sync_history<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>)
 }
 
 fn sync_revisions<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>) -> Result<HistoryState<'a>, Error> {
-    let (owned, claims) = claim_objects::<ControllerRevision, O>(view, set.owner, set.selector);
-    if !claims.is_empty() {
-        return Ok(HistoryState::Pending(claims));
+    let (owned, ownership_changes) = claim_objects::<ControllerRevision, O>(view, set.owner, set.selector);
+    if !ownership_changes.is_empty() {
+        return Ok(HistoryState::Pending(ownership_changes));
     }
     let read = |item: &'a Item| Ok::<_, Error>(Revision { item, object: decode(item)? });
     let mut revisions = owned.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
@@ -177,7 +177,7 @@ fn template_patch(template: &PodTemplateSpec) -> Result<Value, Error> {
 fn create_revision<O: Kind>(view: &View, set: &RevisionedSet<'_>, data: Value, number: i64) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let (owner, hash) = (&set.owner.metadata, short_hash(&data, set.collision_count));
-    let prefix: String = owner.name.chars().take(MAX_PREFIX).collect();
+    let prefix: String = owner.name.chars().take(MAX_PREFIX_LEN).collect();
     let name = format!("{prefix}-{hash}");
     if view.get::<ControllerRevision>(&owner.namespace, &name).is_some() {
         let count = set.collision_count.unwrap_or(0).saturating_add(1);

@@ -53,8 +53,9 @@ fn built_in_scale(item: &Item) -> Result<Scale, String> {
     let WorkloadView { spec, status } = item.object.deserialize().map_err(|e| e.to_string())?;
     // A LabelSelector, or a plain map of labels, which older kinds have.
     let selector = spec.selector.as_ref();
-    let is_object = selector.is_some_and(|s| s.get("matchLabels").is_some() || s.get("matchExpressions").is_some());
-    let selector = if is_object { Selector::from_object(selector)? } else { Selector::from_map(selector) };
+    let is_label_selector =
+        selector.is_some_and(|s| s.get("matchLabels").is_some() || s.get("matchExpressions").is_some());
+    let selector = if is_label_selector { Selector::from_object(selector)? } else { Selector::from_map(selector) };
     // The default is one replica.
     Ok(Scale { replicas: spec.replicas.unwrap_or(1), current_replicas: status.replicas, selector })
 }

@@ -185,10 +185,10 @@ impl Cluster {
 
 fn is_available(store: &Store) -> bool {
     let web = store.get(&NamespacedName::new("default", "web")).and_then(|i| i.object.tree().ok()).unwrap_or_default();
-    let progressing = web["status"]["conditions"]
+    let is_rolled_out = web["status"]["conditions"]
         .as_array()
         .is_some_and(|c| c.iter().any(|c| c["reason"] == "NewReplicaSetAvailable"));
-    web["status"]["availableReplicas"] == 3 && progressing
+    web["status"]["availableReplicas"] == 3 && is_rolled_out
 }
 
 #[tokio::test]
@@ -199,12 +199,12 @@ async fn a_deployment_and_its_service_converge() {
     )
     .await;
     c.deploy().await;
-    let addresses = |store: &Store, pointer: &str| {
+    let count_addresses = |store: &Store, pointer: &str| {
         let count = |i: &kybern_client::store::Item| i.object.tree().ok()?.pointer(pointer)?.as_array().map(Vec::len);
         store.iter().filter(|i| i.object.metadata.name.starts_with("web")).filter_map(count).sum::<usize>()
     };
-    c.wait_until::<EndpointSlice>("three endpoints in slices", |s| addresses(s, "/endpoints") == 3).await;
-    c.wait_until::<Endpoints>("three addresses", |s| addresses(s, "/subsets/0/addresses") == 3).await;
+    c.wait_until::<EndpointSlice>("three endpoints in slices", |s| count_addresses(s, "/endpoints") == 3).await;
+    c.wait_until::<Endpoints>("three addresses", |s| count_addresses(s, "/subsets/0/addresses") == 3).await;
 
     // Every committed write increments the revision, so it must not change.
     let revision = || c.server.store.view().revision();
@@ -292,8 +292,9 @@ async fn custom_resources_are_established_garbage_collected_and_deleted_with_the
 
     c.writer.create(path, &foo).await.expect("a custom resource");
     let definitions = typed::resource::<CustomResourceDefinition>();
-    let name = ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
-    c.writer.delete(name, &Default::default()).await.expect("delete");
+    let definition_path =
+        ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
+    c.writer.delete(definition_path, &Default::default()).await.expect("delete");
     c.wait_until::<CustomResourceDefinition>("it is gone", |s| {
         s.get(&NamespacedName::new("", "foos.example.com")).is_none()
     })
@@ -333,14 +334,15 @@ async fn objects_are_deleted_with_a_definition_that_was_just_established() {
     let (foos, definitions) =
         (Resource::new("example.com", "v1", "foos"), typed::resource::<CustomResourceDefinition>());
     let path = ObjectPath { resource: &foos, namespace: "default", name: "", subresource: "" };
-    let name = ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
+    let definition_path =
+        ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
     let foo = json!({"apiVersion": "example.com/v1", "kind": "Foo", "metadata": {"name": "a"}});
     for _ in 0..2 {
         c.create_global::<CustomResourceDefinition>(definition("foos", "Foo")).await;
         let is_established = |s: &Store| has_condition(s, "foos.example.com", "Established");
         c.wait_until::<CustomResourceDefinition>("it is established", is_established).await;
         c.writer.create(path, &foo).await.expect("the earlier definition's object was deleted");
-        c.writer.delete(name, &Default::default()).await.expect("delete");
+        c.writer.delete(definition_path, &Default::default()).await.expect("delete");
         let is_gone = |s: &Store| s.get(&NamespacedName::new("", "foos.example.com")).is_none();
         c.wait_until::<CustomResourceDefinition>("it is gone", is_gone).await;
     }
@@ -354,9 +356,9 @@ fn definition(plural: &str, kind: &str) -> Value {
 }
 
 /// Returns true if a definition has a condition with the status True.
-fn has_condition(store: &Store, name: &str, kind: &str) -> bool {
+fn has_condition(store: &Store, name: &str, condition_type: &str) -> bool {
     let conditions = value_at(store, "", name, "/status/conditions");
-    conditions.as_array().is_some_and(|all| all.iter().any(|c| c["type"] == kind && c["status"] == "True"))
+    conditions.as_array().is_some_and(|all| all.iter().any(|c| c["type"] == condition_type && c["status"] == "True"))
 }
 
 fn template(image: &str) -> Value {
@@ -393,9 +395,9 @@ async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
 
     let path =
         ObjectPath { resource: &typed::resource::<StatefulSet>(), namespace: "default", name: "web", subresource: "" };
-    let mut new = old_template.clone();
-    new["spec"]["containers"][0]["image"] = json!("web:2");
-    c.writer.patch(path, MERGE_PATCH, &json!({"spec": {"template": new}})).await.expect("patch");
+    let mut new_template = old_template.clone();
+    new_template["spec"]["containers"][0]["image"] = json!("web:2");
+    c.writer.patch(path, MERGE_PATCH, &json!({"spec": {"template": new_template}})).await.expect("patch");
     for pod in ["web-1", "web-0"] {
         c.wait_until::<Pod>("the next pod is updated", |s| image(s, pod) == "web:2").await;
         c.run_pods(2).await;
@@ -412,12 +414,12 @@ async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
         c.wait_until::<Pod>("the next pod is rolled back", |s| image(s, pod) == "web:1").await;
         c.run_pods(2).await;
     }
-    let numbers = |s: &Store| {
+    let revision_numbers = |s: &Store| {
         let mut all: Vec<i64> = s.iter().filter_map(|i| i.object.tree().ok()?["revision"].as_i64()).collect();
         all.sort_unstable();
         all
     };
-    c.wait_until::<ControllerRevision>("revision 1 is renumbered to 3", |s| numbers(s) == [2, 3]).await;
+    c.wait_until::<ControllerRevision>("revision 1 is renumbered to 3", |s| revision_numbers(s) == [2, 3]).await;
 
     c.wait_until::<StatefulSet>("the rollback is complete", |s| status(s, "readyReplicas") == 2 && is_updated(s)).await;
     let scale = ObjectPath { subresource: "scale", ..path };
@@ -582,7 +584,7 @@ async fn a_converged_cluster_has_only_lease_renewals_and_few_plans() {
 /// Simulates the scheduler and a node: a volume is provisioned for a claim on the pod's node, and removed through the
 /// node.
 #[tokio::test]
-async fn a_volume_is_provisioned_for_a_claim_and_removed_through_the_node() {
+async fn a_volume_is_provisioned_for_a_claim_and_later_removed_by_the_node() {
     let c = Cluster::start().await;
     let tree =
         |store: &Store, name: &NamespacedName| store.get(name).and_then(|i| i.object.tree().ok()).unwrap_or_default();
@@ -624,7 +626,7 @@ async fn a_volume_is_provisioned_for_a_claim_and_removed_through_the_node() {
 }
 
 #[tokio::test]
-async fn policies_are_checked_against_schemas() {
+async fn validating_admission_policies_are_type_checked_against_schemas() {
     let c = Cluster::start().await;
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["*"]});
     let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "object.a == 1"}]});

@@ -188,17 +188,17 @@ async fn a_rollout_and_its_rollback_keep_revisions() {
     c.deploy().await;
     c.finish_rollout().await;
     let deployments = typed::resource::<Deployment>();
-    let image = |image: &str| json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": image}]}}}});
+    let image_patch = |image_patch: &str| json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": image_patch}]}}}});
     for (tag, revision) in [("web:2", "2"), ("web:1", "3")] {
-        c.patch(&deployments, "web", "", image(tag)).await;
+        c.patch(&deployments, "web", "", image_patch(tag)).await;
         c.finish_rollout().await;
-        let running: Vec<Value> = c
+        let images: Vec<Value> = c
             .api
             .trees(&typed::resource::<Pod>())
             .iter()
             .map(|p| p["spec"]["containers"][0]["image"].clone())
             .collect();
-        assert_eq!(running, [tag, tag, tag]);
+        assert_eq!(images, [tag, tag, tag]);
         let d = c.deployment();
         assert_eq!(d["metadata"]["annotations"]["deployment.kubernetes.io/revision"], revision);
         let progressing =
@@ -275,7 +275,7 @@ async fn dependents_of_a_deleted_deployment_are_garbage_collected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_revision_of_a_template_does_not_trigger_a_plan() {
+async fn a_duplicate_controller_revision_does_not_requeue_its_owner() {
     for (set, expected_revisions) in [(typed::resource::<DaemonSet>(), 1), (typed::resource::<StatefulSet>(), 2)] {
         let c = Cluster::start();
         let template =
@@ -325,7 +325,7 @@ async fn a_namespace_gets_its_default_objects_and_is_emptied_when_deleted() {
 }
 
 #[test]
-fn every_controller_has_a_role_that_can_read_its_watched_resources() {
+fn the_deployment_controller_role_allows_only_what_it_needs() {
     let roles = roles();
     let deployment = roles.iter().find(|r| r.name == "deployment-controller").expect("role");
     let is_allowed = |verb: &str, resource: &str| {

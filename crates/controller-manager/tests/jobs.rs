@@ -52,7 +52,7 @@ impl Cluster {
             _stop: cancel.drop_guard(),
         }
     }
-    fn controllers(&self) -> Controllers {
+    fn start_controllers(&self) -> Controllers {
         let server = self.server.clone();
         let config = Config {
             clock: self.server.clock.clone(),
@@ -123,14 +123,14 @@ fn count_active(store: &Store) -> usize {
     store.iter().filter(|p| is_active(p)).count()
 }
 
-fn has_condition(store: &Store, job: &str, kind: &str) -> bool {
+fn has_condition(store: &Store, job: &str, condition_type: &str) -> bool {
     let tree = store.get(&NamespacedName::new("default", job)).and_then(|i| i.object.tree().ok()).unwrap_or_default();
     let conditions = tree["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    conditions.iter().any(|c| c["type"] == kind && c["status"] == "True")
+    conditions.iter().any(|c| c["type"] == condition_type && c["status"] == "True")
 }
 
 #[tokio::test]
-async fn a_job_counts_every_pod_once_although_its_controller_is_killed_repeatedly() {
+async fn a_job_counts_every_pod_once_even_if_its_controller_is_killed_repeatedly() {
     const COMPLETIONS: usize = 24;
     let c = Cluster::start().await;
     c.create::<Job>(json!({"metadata": {"name": "work"}, "spec":
@@ -138,7 +138,7 @@ async fn a_job_counts_every_pod_once_although_its_controller_is_killed_repeatedl
         .await;
     let mut pod_uids: BTreeSet<String> = BTreeSet::new();
     for round in 0..COMPLETIONS {
-        let controllers = c.controllers();
+        let controllers = c.start_controllers();
         // The number of writes before the kill is different in each round.
         let expected = 4.min(COMPLETIONS - round);
         c.wait_until::<Pod>("the active pods", |s| count_active(s) == expected).await;
@@ -149,7 +149,7 @@ async fn a_job_counts_every_pod_once_although_its_controller_is_killed_repeatedl
         drop(controllers);
         pod_uids.extend(c.informer::<Pod>().list().iter().map(|p| p.object.metadata.uid.to_string()));
     }
-    let _controllers = c.controllers();
+    let _controllers = c.start_controllers();
     c.wait_until::<Job>("the job is complete", |s| has_condition(s, "work", "Complete")).await;
     let status = c.job("work")["status"].clone();
     assert_eq!(status["succeeded"], COMPLETIONS, "{status}");
@@ -161,9 +161,9 @@ async fn a_job_counts_every_pod_once_although_its_controller_is_killed_repeatedl
 }
 
 #[tokio::test]
-async fn an_indexed_job_runs_every_index_and_its_orphans_lose_their_finalizer() {
+async fn an_indexed_job_runs_every_index_and_orphaned_pods_lose_their_finalizer() {
     let c = Cluster::start().await;
-    let controllers = c.controllers();
+    let controllers = c.start_controllers();
     c.create::<Job>(json!({"metadata": {"name": "parts"}, "spec":
         {"parallelism": 3, "completions": 5, "completionMode": "Indexed", "template": template()}}))
         .await;
@@ -187,14 +187,14 @@ async fn an_indexed_job_runs_every_index_and_its_orphans_lose_their_finalizer() 
     drop(controllers);
     let path = ObjectPath { resource: &typed::resource::<Job>(), namespace: "default", name: "lost", subresource: "" };
     c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
-    let _controllers = c.controllers();
+    let _controllers = c.start_controllers();
     c.wait_until::<Pod>("no pod has a finalizer", |s| s.iter().all(|p| p.object.metadata.finalizers.is_empty())).await;
 }
 
 #[tokio::test]
 async fn cron_job_uses_the_controller_clock_and_runs_once_per_scheduled_time() {
     let c = Cluster::start().await;
-    let controllers = c.controllers();
+    let controllers = c.start_controllers();
     let spec = json!({"schedule": "0 * * * *", "jobTemplate": {"spec": {"template": template()}}});
     c.create::<CronJob>(json!({"metadata": {"name": "tick"}, "spec": spec})).await;
     c.wait_until::<CronJob>("the CronJob exists", |s| s.len() == 1).await;
@@ -206,7 +206,7 @@ async fn cron_job_uses_the_controller_clock_and_runs_once_per_scheduled_time() {
     drop(controllers);
     // The controllers are down for the fourth and fifth scheduled times. Only the later run is started afterwards.
     c.server.clock.advance(Duration::from_secs(2 * 3600));
-    let _controllers = c.controllers();
+    let _controllers = c.start_controllers();
     c.wait_until::<Job>("the Job for the fifth scheduled time", |s| s.len() == 4).await;
     let cron_job = |s: &Store| s.iter().next().and_then(|i| i.object.tree().ok()).unwrap_or_default();
     c.wait_until::<CronJob>("all are active", |s| cron_job(s)["status"]["active"].as_array().map(Vec::len) == Some(4))

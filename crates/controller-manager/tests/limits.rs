@@ -230,7 +230,7 @@ impl Cluster {
     }
 
     /// Counts the writes within a minute.
-    async fn count_minute(&self) -> BTreeMap<String, WriteCounts> {
+    async fn count_writes_for_a_minute(&self) -> BTreeMap<String, WriteCounts> {
         self.shared.counts.lock().clear();
         tokio::time::sleep(Duration::from_secs(60)).await;
         self.shared.counts.lock().clone()
@@ -254,14 +254,14 @@ async fn controllers_slow_down_when_their_writes_are_rejected() {
         let c = Cluster::new(rejected);
         c.create_objects().await;
         c.run();
-        let first = c.count_minute().await;
+        let first = c.count_writes_for_a_minute().await;
         assert_limits(&first, &format!("{rejected:?}, the first minute"));
         let idle = |name: &&str| rejected == RejectedWrites::All && !first.contains_key(*name);
         // Skip controllers that have no write permissions.
         let writers = definitions().into_iter().filter(|def| !def.writes.is_empty()).map(|def| def.name);
         let idle: Vec<&str> = writers.filter(idle).collect();
         assert!(idle.is_empty(), "these controllers attempted no writes: {idle:?}");
-        let second = c.count_minute().await;
+        let second = c.count_writes_for_a_minute().await;
         let total =
             |counts: &BTreeMap<String, WriteCounts>| counts.values().map(|c| c.writes + c.events).sum::<usize>();
         assert!(total(&second) * 3 < total(&first), "{rejected:?}: {first:?}, then {second:?}");
@@ -277,7 +277,7 @@ async fn workloads_slow_down_when_nodes_reject_their_pods() {
     c.create_objects().await;
     c.run();
     let pod_uids = c.reject_pods(Duration::from_millis(10));
-    assert_limits(&c.count_minute().await, "rejected pods");
+    assert_limits(&c.count_writes_for_a_minute().await, "rejected pods");
     let pod_uids = pod_uids.lock();
     for app in WORKLOADS {
         let count = pod_uids.get(app).map_or(0, BTreeSet::len);
@@ -304,8 +304,8 @@ async fn pods_are_created_soon_after_their_quota_is_raised() {
     let c = Cluster::new(RejectedWrites::Creates);
     c.create_objects().await;
     c.run();
-    c.count_minute().await;
-    c.count_minute().await;
+    c.count_writes_for_a_minute().await;
+    c.count_writes_for_a_minute().await;
     let is_replica_set_pod = |p: &&Value| p["metadata"]["labels"]["app"] == "replicaset";
     assert_eq!(c.pods().iter().filter(is_replica_set_pod).count(), 0);
     let events = c.shared.api.trees(&typed::resource::<Event>());

@@ -34,7 +34,7 @@ fn image_changes(rng: &mut SeededRng) -> Vec<&'static str> {
     }
 }
 
-fn new_template(image: &str) -> Value {
+fn image_patch(image: &str) -> Value {
     json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": image}]}}}})
 }
 
@@ -58,7 +58,7 @@ async fn deployments_respect_max_surge_and_max_unavailable() {
             assert!(available >= replicas - unavailable, "seed {seed}: {available} of {replicas}-{unavailable}");
         };
         for image in image_changes(&mut sim.rng) {
-            sim.patch::<Deployment>("web", new_template(image)).await;
+            sim.patch::<Deployment>("web", image_patch(image)).await;
             sim.run_random_steps(30, &check).await;
         }
         sim.run_until_idle(&check).await;
@@ -69,7 +69,7 @@ async fn deployments_respect_max_surge_and_max_unavailable() {
 }
 
 #[tokio::test]
-async fn recreated_deployments_never_mix_templates() {
+async fn deployments_with_the_recreate_strategy_never_mix_templates() {
     for seed in seeds() {
         let mut sim = Sim::new(seed, &["deployment-controller", "replicaset-controller"]);
         let spec = json!({"replicas": 3, "selector": {"matchLabels": {"app": "web"}}, "template": template("web:1"),
@@ -81,7 +81,7 @@ async fn recreated_deployments_never_mix_templates() {
             assert!(pods.iter().all(|p| image(p) == image(&pods[0])), "seed {seed}: {pods:#?}");
         };
         for image in image_changes(&mut sim.rng) {
-            sim.patch::<Deployment>("web", new_template(image)).await;
+            sim.patch::<Deployment>("web", image_patch(image)).await;
             sim.run_random_steps(30, &check).await;
         }
         sim.run_until_idle(&check).await;
@@ -169,7 +169,7 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
             let below_partition = pods_by_ordinal(api).into_iter().filter(|(o, _)| *o < start + partition);
             assert!(below_partition.into_iter().all(|(_, p)| image(&p) == "web:1"), "seed {seed}: below the partition");
         };
-        sim.patch::<StatefulSet>("web", new_template("web:2")).await;
+        sim.patch::<StatefulSet>("web", image_patch("web:2")).await;
         sim.run_until_idle(&check).await;
         for (ordinal, pod) in pods_by_ordinal(&sim.api) {
             let expected = if ordinal < start + partition { "web:1" } else { "web:2" };
@@ -178,7 +178,7 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
         assert_eq!(sim.api.trees(&typed::resource::<ControllerRevision>()).len(), 2, "seed {seed}");
 
         // Restore the old template and scale down, which deletes the highest ordinals.
-        sim.patch::<StatefulSet>("web", new_template("web:1")).await;
+        sim.patch::<StatefulSet>("web", image_patch("web:1")).await;
         sim.patch::<StatefulSet>("web", json!({"spec": {"replicas": replicas - 1}})).await;
         sim.run_until_idle(&|_| {}).await;
         let final_pods = pods_by_ordinal(&sim.api);
@@ -219,7 +219,7 @@ async fn daemon_sets_update_node_by_node() {
             );
         };
         for image in image_changes(&mut sim.rng) {
-            sim.patch::<DaemonSet>("web", new_template(image)).await;
+            sim.patch::<DaemonSet>("web", image_patch(image)).await;
             sim.run_random_steps(30, &check).await;
         }
         sim.run_until_idle(&check).await;

@@ -65,7 +65,7 @@ pub struct Snapshot {
 pub struct Store {
     dir: PathBuf,
     /// Locked during changes.
-    changes: Mutex<()>,
+    change_lock: Mutex<()>,
 }
 
 /// Returns the ID for a name.
@@ -83,7 +83,7 @@ impl Store {
     pub fn open(dir: &Path) -> io::Result<Self> {
         create_dir_all(dir.join("volumes"))?;
         create_dir_all(dir.join("snapshots"))?;
-        Ok(Self { dir: dir.into(), changes: Mutex::new(()) })
+        Ok(Self { dir: dir.into(), change_lock: Mutex::new(()) })
     }
 
     /// Returns the store's root directory.
@@ -95,16 +95,16 @@ impl Store {
     ///
     /// # Errors
     /// When the ID does not have this driver's format. This prevents path traversal.
-    fn item_dir(&self, kind: &str, id: &str) -> Result<PathBuf, Status> {
+    fn item_dir(&self, subdir: &str, id: &str) -> Result<PathBuf, Status> {
         let is_valid = id.len() == ID_LENGTH && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let not_found = || Status::not_found(format!("{id:?} was not found in {kind}"));
-        is_valid.then(|| self.dir.join(kind).join(id)).ok_or_else(not_found)
+        let not_found = || Status::not_found(format!("{id:?} was not found in {subdir}"));
+        is_valid.then(|| self.dir.join(subdir).join(id)).ok_or_else(not_found)
     }
 
-    fn read<T: DeserializeOwned>(&self, kind: &str, id: &str) -> Result<T, Status> {
-        let file = self.item_dir(kind, id)?.join(PROPERTIES);
+    fn read<T: DeserializeOwned>(&self, subdir: &str, id: &str) -> Result<T, Status> {
+        let file = self.item_dir(subdir, id)?.join(PROPERTIES);
         let text = std::fs::read(&file).map_err(|e| match e.kind() {
-            ErrorKind::NotFound => Status::not_found(format!("{id:?} was not found in {kind}")),
+            ErrorKind::NotFound => Status::not_found(format!("{id:?} was not found in {subdir}")),
             _ => io_error("read", &file)(e),
         })?;
         serde_json::from_slice(&text).map_err(|e| io_error("read", &file)(e.into()))
@@ -119,23 +119,23 @@ impl Store {
     }
 
     /// Returns all volumes or all snapshots, ordered by ID.
-    fn list<T: DeserializeOwned>(&self, kind: &str) -> Result<BTreeMap<String, T>, Status> {
-        let dir = self.dir.join(kind);
+    fn list<T: DeserializeOwned>(&self, subdir: &str) -> Result<BTreeMap<String, T>, Status> {
+        let dir = self.dir.join(subdir);
         let entries = std::fs::read_dir(&dir).map_err(io_error("list", &dir))?;
         let ids = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
         // Unreadable entries are incomplete or have just been deleted.
-        Ok(ids.filter_map(|id| Some((id.clone(), self.read(kind, &id).ok()?))).collect())
+        Ok(ids.filter_map(|id| Some((id.clone(), self.read(subdir, &id).ok()?))).collect())
     }
 
     /// Creates a volume or snapshot. It appears atomically, even if the driver crashes.
     fn create<T: Serialize>(
         &self,
-        kind: &str,
+        subdir: &str,
         id: &str,
         properties: &T,
         fill: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<(), Status> {
-        let (dir, temp_dir) = (self.item_dir(kind, id)?, self.dir.join(kind).join(format!("{id}.new")));
+        let (dir, temp_dir) = (self.item_dir(subdir, id)?, self.dir.join(subdir).join(format!("{id}.new")));
         remove(&temp_dir)?;
         create_dir_all(&temp_dir)
             .and_then(|()| fill(&temp_dir.join(CONTENT)))
@@ -173,7 +173,7 @@ impl Store {
     /// # Errors
     /// When the existing volume has different properties, or the source is too large or has a different volume mode.
     pub fn create_volume(&self, name: &str, desired: Volume) -> Result<(String, Volume), Status> {
-        let (id, _guard) = (id_of(name), self.changes.lock());
+        let (id, _guard) = (id_of(name), self.change_lock.lock());
         if let Ok(existing) = self.volume(&id) {
             let is_same = existing.block == desired.block && existing.source == desired.source;
             if is_same && existing.capacity >= desired.capacity {
@@ -196,7 +196,7 @@ impl Store {
 
     /// Returns the path of the data to copy into a new volume, if it has a source.
     fn source(&self, desired: &Volume) -> Result<Option<PathBuf>, Status> {
-        let (kind, id, capacity, block) = match &desired.source {
+        let (subdir, id, capacity, block) = match &desired.source {
             None => return Ok(None),
             Some(Source::Volume(id)) => {
                 let volume = self.volume(id)?;
@@ -211,7 +211,7 @@ impl Store {
             let message = "the volume is smaller than its source, or only one of them is a raw block device";
             return Err(Status::invalid_argument(message));
         }
-        Ok(Some(self.item_dir(kind, id)?.join(CONTENT)))
+        Ok(Some(self.item_dir(subdir, id)?.join(CONTENT)))
     }
 
     /// Updates a volume's properties.
@@ -223,7 +223,7 @@ impl Store {
         id: &str,
         change: impl FnOnce(&mut Volume) -> Result<(), Status>,
     ) -> Result<Volume, Status> {
-        let _guard = self.changes.lock();
+        let _guard = self.change_lock.lock();
         let old = self.volume(id)?;
         let mut volume = old.clone();
         change(&mut volume)?;
@@ -241,7 +241,7 @@ impl Store {
     /// # Errors
     /// When the volume is attached to a node.
     pub fn delete_volume(&self, id: &str) -> Result<(), Status> {
-        let _guard = self.changes.lock();
+        let _guard = self.change_lock.lock();
         let Ok(volume) = self.volume(id) else { return Ok(()) };
         if let Some(node) = volume.nodes.keys().next() {
             return Err(Status::failed_precondition(format!("the volume is attached to the node {node}")));
@@ -270,7 +270,7 @@ impl Store {
     /// # Errors
     /// When the existing snapshot belongs to another volume.
     pub fn create_snapshot(&self, name: &str, volume: &str) -> Result<(String, Snapshot), Status> {
-        let (id, _guard) = (id_of(name), self.changes.lock());
+        let (id, _guard) = (id_of(name), self.change_lock.lock());
         match self.snapshot(&id) {
             Ok(existing) if existing.volume == volume => return Ok((id, existing)),
             Ok(_) => return Err(Status::already_exists(format!("the snapshot {name:?} belongs to another volume"))),
@@ -296,7 +296,7 @@ impl Store {
     /// # Errors
     /// When its files cannot be removed.
     pub fn delete_snapshot(&self, id: &str) -> Result<(), Status> {
-        let _guard = self.changes.lock();
+        let _guard = self.change_lock.lock();
         self.item_dir("snapshots", id).map_or(Ok(()), |dir| remove(&dir))
     }
 }

@@ -101,7 +101,7 @@ async fn a_volume_keeps_its_files_until_it_is_deleted() {
 }
 
 #[tokio::test]
-async fn snapshots_and_clones_have_the_content_at_their_creation() {
+async fn snapshots_and_clones_keep_the_content_from_when_they_were_created() {
     let driver = Fixture::new();
     let (id, target) = (driver.create("v", None).await.unwrap(), driver.path("target"));
     driver.publish(&id, &target).await.unwrap();

@@ -14,14 +14,14 @@ const META_PAGES: u64 = 2;
 const PAGE_SIZES: [u32; 8] = [512, 1024, 2048, 4096, 8192, 16_384, 32_768, 65_536];
 /// Maximum size of a leaf, including its overflow pages. A leaf with large values holds only a few of them, and by
 /// default etcd rejects requests of more than 1.5 MiB.
-const MAX_LEAF: u64 = 256 << 20;
+const MAX_LEAF_SIZE: u64 = 256 << 20;
 /// Maximum size of a branch, including its overflow pages.
-const MAX_BRANCH: u64 = 1 << 20;
+const MAX_BRANCH_SIZE: u64 = 1 << 20;
 /// Maximum depth of a tree. Even with only two children per branch, a deeper tree would need more pages than any file
 /// has.
 const MAX_DEPTH: usize = 32;
 /// The size of the header in a bucket's value: the root page and the sequence number.
-const BUCKET_HEADER: usize = 16;
+const BUCKET_HEADER_SIZE: usize = 16;
 
 /// The pages of a file.
 pub(crate) struct Pages<F> {
@@ -64,11 +64,11 @@ impl<F: Read + Seek> Pages<F> {
     /// Returns a walk through a bucket, given the bucket's value in its parent.
     pub(crate) fn bucket(&mut self, value: &Bytes) -> Result<Walk, ReadError> {
         let root = array(value, 0).map(u64::from_le_bytes).ok_or(ReadError::Damaged)?;
-        if root != 0 || value.len() < BUCKET_HEADER {
+        if root != 0 || value.len() < BUCKET_HEADER_SIZE {
             return self.walk(root);
         }
         // A small bucket is stored inline: its value contains its only page.
-        let page = Page::new(value.slice(BUCKET_HEADER..))?;
+        let page = Page::new(value.slice(BUCKET_HEADER_SIZE..))?;
         Ok(Walk { levels: vec![Level::new(page)], remaining: 0 })
     }
 
@@ -87,7 +87,7 @@ impl<F: Read + Seek> Pages<F> {
         self.file.read_exact(&mut bytes)?;
         let header = PageHeader::decode(&bytes).filter(|header| header.id == id).ok_or(ReadError::Damaged)?;
         let pages = 1 + u64::from(header.overflow);
-        let limit = if header.page_type == page_type::BRANCH { MAX_BRANCH } else { MAX_LEAF };
+        let limit = if header.page_type == page_type::BRANCH { MAX_BRANCH_SIZE } else { MAX_LEAF_SIZE };
         if pages > self.count - id || pages * self.page_size > limit {
             return Err(ReadError::Damaged);
         }

@@ -189,7 +189,7 @@ mod fuzz {
     use kybern_fuzz::{ExecutionGuard, Run, mutate, result_text};
 
     #[test]
-    fn malformed_databases_are_refused_or_read() {
+    fn reading_a_malformed_database_never_panics_or_hangs() {
         let mut several_levels = snapshot(&many_keys(), 40);
         several_levels.truncate(several_levels.len() - CHECKSUM_SIZE);
         let small = database(&[(2, 0, kv("a", b"1", 2)), (3, 0, kv("a", b"2", 3))]);

@@ -8,7 +8,7 @@ const FREELIST: u64 = 2;
 /// The first page that is available for trees.
 const FIRST_TREE_PAGE: u64 = 3;
 /// Buckets up to this size are stored inline in their parent, as in bbolt.
-const MAX_INLINE: usize = PAGE_SIZE / 4;
+const MAX_INLINE_SIZE: usize = PAGE_SIZE / 4;
 
 /// Appends pages to a file.
 pub(crate) struct PageWriter<F: Write> {
@@ -182,7 +182,7 @@ impl Tree {
     /// Writes the rest of the tree, and returns the value that represents the bucket in its parent.
     pub(crate) fn finish_bucket<F: Write>(self, pages: &mut PageWriter<F>) -> io::Result<Vec<u8>> {
         let inline = match &self.levels[..] {
-            [leaf] if leaf.size() <= MAX_INLINE => Some([leaf.header(0).encode(), leaf.body()].concat()),
+            [leaf] if leaf.size() <= MAX_INLINE_SIZE => Some([leaf.header(0).encode(), leaf.body()].concat()),
             _ => None,
         };
         let root = if inline.is_some() { 0 } else { self.finish(pages)? };

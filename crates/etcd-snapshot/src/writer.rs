@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 /// Maximum combined size of a key and its value. bbolt's limit is twice as high; etcd's default limit is 1.5 MiB.
-const MAX_VALUE: usize = 1 << 30;
+const MAX_KEY_VALUE_SIZE: usize = 1 << 30;
 
 /// The revision of an empty store.
 const FIRST_REVISION: i64 = 1;
@@ -82,7 +82,7 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
             Ordering::Equal if revision > 0 => (revision, position + 1),
             _ => return Err(WriteError::Order),
         };
-        if kv.key.len().saturating_add(kv.value.len()) > MAX_VALUE {
+        if kv.key.len().saturating_add(kv.value.len()) > MAX_KEY_VALUE_SIZE {
             return Err(WriteError::TooLarge);
         }
         let key = Version { revision: self.last, is_deleted: false }.encode();

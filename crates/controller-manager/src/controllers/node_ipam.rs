@@ -15,16 +15,16 @@ use std::sync::Arc;
 /// Prefix length of a node's IPv4 pod CIDR, which gives it 254 addresses.
 const NODE_CIDR_MASK_SIZE: u8 = 24;
 
-/// Returns the controller's definition. `cluster` holds the cluster CIDRs. There is a single worker, because two
+/// Returns the controller's definition. `cluster_cidrs` holds the cluster CIDRs. There is a single worker, because two
 /// concurrent plans could choose the same range.
-pub(crate) fn def(cluster: ClusterCidrs) -> ControllerDef {
+pub(crate) fn def(cluster_cidrs: ClusterCidrs) -> ControllerDef {
     ControllerDef {
         name: "node-ipam-controller",
         watches: vec![Watch::mapped::<Node>(keys_for_node)],
         writes: vec![Access::to::<Node>(&["update", "patch"])],
         seeds: Vec::new(),
         workers: 1,
-        plan: Arc::new(move |context, key| plan(context, key, cluster)),
+        plan: Arc::new(move |context, key| plan(context, key, cluster_cidrs)),
     }
 }
 
@@ -39,15 +39,15 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
 
 /// Returns true if the node has a pod CIDR. Once assigned, it never changes.
 fn has_pod_cidrs(item: &Item) -> bool {
-    item.extract::<NodeExtract>().is_some_and(|r| r.pod_cidrs.iter().any(Option::is_some))
+    item.extract::<NodeExtract>().is_some_and(|node| node.pod_cidrs.iter().any(Option::is_some))
 }
 
-fn plan(context: &PlanContext<'_>, key: &Key, cluster: ClusterCidrs) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, cluster_cidrs: ClusterCidrs) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<Node>("", &key.name).filter(|i| !has_pod_cidrs(i)) else { return Ok(plan) };
     let nodes = context.view.of::<Node>().iter().filter_map(Item::extract::<NodeExtract>);
     let taken: HashSet<IpNet> = nodes.flat_map(|r| r.pod_cidrs).flatten().collect();
-    let free_cidrs: Option<Vec<String>> = cluster
+    let free_cidrs: Option<Vec<String>> = cluster_cidrs
         .ranges()
         .map(|cluster_cidr| node_cidrs(cluster_cidr).find(|r| !taken.contains(r)).map(|r| r.to_string()))
         .collect();
@@ -77,8 +77,8 @@ fn plan(context: &PlanContext<'_>, key: &Key, cluster: ClusterCidrs) -> Result<P
 }
 
 /// Divides a cluster CIDR into node ranges. IPv6 ranges are /64, as is customary.
-fn node_cidrs(cluster: IpNet) -> Box<dyn Iterator<Item = IpNet>> {
-    match cluster {
+fn node_cidrs(cluster_cidr: IpNet) -> Box<dyn Iterator<Item = IpNet>> {
+    match cluster_cidr {
         IpNet::V4(net) => {
             Box::new(net.subnets(NODE_CIDR_MASK_SIZE.max(net.prefix_len())).into_iter().flatten().map(IpNet::V4))
         }

@@ -68,16 +68,16 @@ fn deletion_reason(item: &Item, view: &View) -> Option<DeletionReason> {
     (deleting && is_out_of_service).then_some(DeletionReason::OutOfService)
 }
 
-fn terminated_key() -> Key {
+fn terminated_pods_key() -> Key {
     Key { kind: SmolStr::new_static(TERMINATED_KEY_KIND), ..Key::default() }
 }
 
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.new.iter().filter(|i| deletion_reason(i, view).is_some()).map(Key::of).collect();
-    let has_ended =
-        |i: &Option<Item>| i.as_ref().and_then(Item::extract::<PodExtract>).is_some_and(|r| r.phase.is_terminal());
-    if has_ended(&delta.new) && !has_ended(&delta.old) && view.of::<Pod>().len() > TERMINATED_POD_THRESHOLD {
-        keys.push(terminated_key());
+    let is_terminated =
+        |i: &Option<Item>| i.as_ref().and_then(Item::extract::<PodExtract>).is_some_and(|pod| pod.phase.is_terminal());
+    if is_terminated(&delta.new) && !is_terminated(&delta.old) && view.of::<Pod>().len() > TERMINATED_POD_THRESHOLD {
+        keys.push(terminated_pods_key());
     }
     keys
 }
@@ -93,11 +93,11 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     else {
         return Vec::new();
     };
-    let is_on_node = |i: &&Item| i.extract::<PodExtract>().is_some_and(|r| r.node == node.object.metadata.name);
+    let is_on_node = |i: &&Item| i.extract::<PodExtract>().is_some_and(|pod| pod.node == node.object.metadata.name);
     view.of::<Pod>().iter().filter(is_on_node).filter(|i| deletion_reason(i, view).is_some()).map(Key::of).collect()
 }
 
-fn plan(context: &PlanContext<'_>, key: &Key, missing: &MissingNodes) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, missing_nodes: &MissingNodes) -> Result<Plan, Error> {
     if key.kind == TERMINATED_KEY_KIND {
         return Ok(collect_terminated_pods(context.view, TERMINATED_POD_THRESHOLD));
     }
@@ -105,8 +105,8 @@ fn plan(context: &PlanContext<'_>, key: &Key, missing: &MissingNodes) -> Result<
     let Some(item) = context.view.get::<Pod>(&key.namespace, &key.name) else { return Ok(plan) };
     let Some(reason) = deletion_reason(item, context.view) else { return Ok(plan) };
     if reason == DeletionReason::Orphaned {
-        let node = item.extract::<PodExtract>().map(|r| r.node.clone()).unwrap_or_default();
-        let due = time_after(missing.missing_since(&node, context.steady), QUARANTINE_TIME);
+        let node = item.extract::<PodExtract>().map(|pod| pod.node.clone()).unwrap_or_default();
+        let due = time_after(missing_nodes.missing_since(&node, context.steady), QUARANTINE_TIME);
         if context.steady < due {
             plan.requeue_at(due, context.steady);
             return Ok(plan);
@@ -127,7 +127,7 @@ fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
     let mut plan = Plan::none();
     let is_terminated = |i: &&Item| {
         i.object.metadata.deletion_timestamp.is_none()
-            && i.extract::<PodExtract>().is_some_and(|r| r.phase.is_terminal())
+            && i.extract::<PodExtract>().is_some_and(|pod| pod.phase.is_terminal())
     };
     let mut terminated: Vec<&Item> = view.of::<Pod>().iter().filter(is_terminated).collect();
     let surplus = terminated.len().saturating_sub(limit).min(MAX_DELETIONS_PER_PLAN);
@@ -140,7 +140,7 @@ fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
 /// Marks a pod as failed if it has not terminated, so that clients waiting for it see a terminal phase.
 fn mark_failed(context: &PlanContext<'_>, item: &Item, reason: DeletionReason) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    if item.extract::<PodExtract>().is_some_and(|r| r.phase.is_terminal()) {
+    if item.extract::<PodExtract>().is_some_and(|extract| extract.phase.is_terminal()) {
         return Ok(plan);
     }
     let pod: Pod = decode(item)?;

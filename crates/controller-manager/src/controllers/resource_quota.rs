@@ -22,15 +22,19 @@ use std::sync::Arc;
 /// Returns the controller's definition.
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let collections = kinds.collections();
-    let defs = collections.iter().filter_map(|k| Some((k, Arc::new(kinds.find(&k.resource)?.clone()))));
+    let defs = collections
+        .iter()
+        .filter_map(|collection| Some((collection, Arc::new(kinds.find(&collection.resource)?.clone()))));
     let defs: Vec<_> = defs.collect();
     let countable_kinds: Arc<[Arc<KindDef>]> =
         defs.iter().filter(|(_, def)| quota::is_countable(def)).map(|(_, def)| Arc::clone(def)).collect();
     let mut watches = vec![Watch::mapped::<ResourceQuota>(keys_for_quota)];
-    let others = defs.into_iter().filter(|(k, _)| k.namespaced && k.resource.plural != ResourceQuota::URL_PATH_SEGMENT);
-    watches.extend(others.map(|(k, def)| {
+    let others = defs.into_iter().filter(|(collection, _)| {
+        collection.namespaced && collection.resource.plural != ResourceQuota::URL_PATH_SEGMENT
+    });
+    watches.extend(others.map(|(collection, def)| {
         let keys = Arc::new(move |delta: &Delta, view: &View| keys_for_object(&def, delta, view));
-        Watch { resource: k.resource.clone(), keys }
+        Watch { resource: collection.resource.clone(), keys }
     }));
     ControllerDef {
         name: "resourcequota-controller",
@@ -89,9 +93,9 @@ fn plan(context: &PlanContext<'_>, key: &Key, kinds: &[Arc<KindDef>]) -> Result<
 }
 
 fn calculate_usage(view: &View, namespace: &str, quota: &Quota, kinds: &[Arc<KindDef>]) -> Result<ResourceList, Error> {
-    let counts: BTreeSet<_> = kinds.iter().map(|def| quota::object_count_name(def)).collect();
+    let served_count_names: BTreeSet<_> = kinds.iter().map(|def| quota::object_count_name(def)).collect();
     // Counts of kinds that are not served are not reported.
-    let mut used = quota.zero_usage(|name| !name.starts_with("count/") || counts.contains(name));
+    let mut used = quota.zero_usage(|name| !name.starts_with("count/") || served_count_names.contains(name));
     for def in kinds {
         let objects = view.store(&def.group, &def.plural).in_namespace(namespace);
         if def.strategy.usage_varies() {
@@ -99,8 +103,9 @@ fn calculate_usage(view: &View, namespace: &str, quota: &Quota, kinds: &[Arc<Kin
                 quota::add(&mut used, &quota.limited_usage(def, &decode::<Value>(item)?));
             }
         } else if quota.scopes.is_empty() {
-            let number = i64::try_from(objects.count()).unwrap_or(i64::MAX);
-            let amounts = quota::usage(def, &Value::Null).into_keys().map(|name| (name, Quantity::from_int(number)));
+            let object_count = i64::try_from(objects.count()).unwrap_or(i64::MAX);
+            let amounts =
+                quota::usage(def, &Value::Null).into_keys().map(|name| (name, Quantity::from_int(object_count)));
             let limited_amounts: BTreeMap<_, _> = amounts.filter(|(name, _)| quota.hard.contains_key(name)).collect();
             quota::add(&mut used, &limited_amounts);
         }

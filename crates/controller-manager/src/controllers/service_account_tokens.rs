@@ -55,9 +55,10 @@ fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) ->
     else {
         return Ok(plan);
     };
-    let account = context.view.get::<ServiceAccount>(&key.namespace, &name).map(|i| i.object.metadata.uid.to_string());
+    let account_uid =
+        context.view.get::<ServiceAccount>(&key.namespace, &name).map(|i| i.object.metadata.uid.to_string());
     let expected_uid = annotation(SERVICE_ACCOUNT_UID_KEY);
-    let Some(uid) = account.filter(|uid| expected_uid.as_ref().is_none_or(|expected| expected == uid)) else {
+    let Some(uid) = account_uid.filter(|uid| expected_uid.as_ref().is_none_or(|expected| expected == uid)) else {
         // The view may not yet contain the service account, so check with the API server.
         let object = ObjectRef::typed::<ServiceAccount>(key.namespace.clone(), name);
         plan.require(Precondition::Absent { object, uid: expected_uid.unwrap_or_default().into() });

@@ -23,7 +23,10 @@ const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(2);
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "service-cidrs-controller",
-        watches: vec![Watch::mapped::<ServiceCIDR>(keys_for_range), Watch::mapped::<IPAddress>(keys_for_address)],
+        watches: vec![
+            Watch::mapped::<ServiceCIDR>(keys_for_service_cidr),
+            Watch::mapped::<IPAddress>(keys_for_address),
+        ],
         writes: vec![
             Access::to::<ServiceCIDR>(&["patch", "update"]),
             Access::sub::<ServiceCIDR>("finalizers", &["patch", "update"]),
@@ -36,7 +39,7 @@ pub(crate) fn def() -> ControllerDef {
 }
 
 /// Returns the ServiceCIDR itself and all terminating ones, whose addresses it may contain.
-fn keys_for_range(delta: &Delta, view: &View) -> Vec<Key> {
+fn keys_for_service_cidr(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
     keys.extend(terminating_keys(view).filter(|k| !keys.contains(k)).collect::<Vec<_>>());
     keys
@@ -53,21 +56,21 @@ fn terminating_keys(view: &View) -> impl Iterator<Item = Key> {
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<ServiceCIDR>("", &key.name) else { return Ok(plan) };
-    let range: ServiceCIDR = decode(item)?;
-    let Some(deleted_at) = range.metadata.deletion_timestamp.as_ref().map(|t| t.0) else {
+    let service_cidr: ServiceCIDR = decode(item)?;
+    let Some(deleted_at) = service_cidr.metadata.deletion_timestamp.as_ref().map(|t| t.0) else {
         if !item.object.metadata.finalizers.iter().any(|f| f == SERVICE_CIDR_FINALIZER) {
-            let mut updated = range.clone();
+            let mut updated = service_cidr.clone();
             updated.metadata.finalizers.get_or_insert_default().push(SERVICE_CIDR_FINALIZER.to_owned());
-            plan.add_action(patch_object(&range, &updated, "")?);
+            plan.add_action(patch_object(&service_cidr, &updated, "")?);
             return Ok(plan);
         }
-        set_ready_condition(&mut plan, context, item, &range, ("True", "", "Kubernetes Service CIDR is ready"));
+        set_ready_condition(&mut plan, context, item, &service_cidr, ("True", "", "Kubernetes Service CIDR is ready"));
         return Ok(plan);
     };
-    if has_addresses(context.view, item)? {
+    if is_still_needed(context.view, item)? {
         let message =
             "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
-        set_ready_condition(&mut plan, context, item, &range, ("False", "Terminating", message));
+        set_ready_condition(&mut plan, context, item, &service_cidr, ("False", "Terminating", message));
     } else if context.now < time_after(deleted_at, DELETION_GRACE_PERIOD) {
         plan.requeue_at(time_after(deleted_at, DELETION_GRACE_PERIOD), context.now);
     } else {
@@ -81,10 +84,10 @@ fn set_ready_condition(
     plan: &mut Plan,
     context: &PlanContext<'_>,
     item: &Item,
-    range: &ServiceCIDR,
+    service_cidr: &ServiceCIDR,
     (status, reason, message): (&str, &str, &str),
 ) {
-    let conditions = range.status.as_ref().and_then(|s| s.conditions.as_ref());
+    let conditions = service_cidr.status.as_ref().and_then(|s| s.conditions.as_ref());
     if conditions.into_iter().flatten().any(|c| c.type_ == "Ready" && c.status == status) {
         return;
     }
@@ -94,21 +97,21 @@ fn set_ready_condition(
 }
 
 /// Returns true if a Service has an address that is in this ServiceCIDR and in no other ServiceCIDR that will remain.
-fn has_addresses(view: &View, item: &Item) -> Result<bool, Error> {
+fn is_still_needed(view: &View, item: &Item) -> Result<bool, Error> {
     let own_ranges = ranges(item)?;
-    let mut others = Vec::new();
+    let mut other_ranges = Vec::new();
     for other in view.of::<ServiceCIDR>().iter().filter(|o| o.object.metadata.deletion_timestamp.is_none()) {
-        others.extend(ranges(other)?);
+        other_ranges.extend(ranges(other)?);
     }
     let is_within = |ranges: &[IpNet], address: &IpAddr| ranges.iter().any(|r| r.contains(address));
     let managed =
         view.of::<IPAddress>().iter().filter(|a| a.object.metadata.label(MANAGED_BY_LABEL) == Some(IP_ALLOCATOR));
     let mut addresses = managed.filter_map(|a| a.object.metadata.name.parse::<IpAddr>().ok());
-    Ok(addresses.any(|a| is_within(&own_ranges, &a) && !is_within(&others, &a)))
+    Ok(addresses.any(|a| is_within(&own_ranges, &a) && !is_within(&other_ranges, &a)))
 }
 
 fn ranges(item: &Item) -> Result<Vec<IpNet>, Error> {
-    let range: ServiceCIDR = decode(item)?;
-    let all = range.spec.and_then(|s| s.cidrs).unwrap_or_default();
+    let service_cidr: ServiceCIDR = decode(item)?;
+    let all = service_cidr.spec.and_then(|s| s.cidrs).unwrap_or_default();
     Ok(all.iter().filter_map(|r| r.parse().ok()).collect())
 }

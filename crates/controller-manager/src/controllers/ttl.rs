@@ -29,13 +29,16 @@ pub(crate) fn def() -> ControllerDef {
 }
 
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
-    let count = view.of::<Node>().len();
+    let node_count = view.of::<Node>().len();
     let needs_update =
-        |i: &Item| i.extract::<NodeExtract>().is_some_and(|extract| desired_ttl(extract, count).is_some());
+        |i: &Item| i.extract::<NodeExtract>().is_some_and(|extract| desired_ttl(extract, node_count).is_some());
     match (&delta.old, &delta.new) {
         (Some(_), Some(new)) => needs_update(new).then(|| Key::of(new)).into_iter().collect(),
         // The other nodes are only affected if their number crosses a boundary.
-        _ if TTL_BOUNDARIES.iter().any(|(min, max, _)| *min == count + 1 || *max == count.saturating_sub(1)) => {
+        _ if TTL_BOUNDARIES
+            .iter()
+            .any(|(min, max, _)| *min == node_count + 1 || *max == node_count.saturating_sub(1)) =>
+        {
             view.of::<Node>().iter().filter(|i| needs_update(i)).map(Key::of).collect()
         }
         _ => delta.new.iter().filter(|i| needs_update(i)).map(Key::of).collect(),
@@ -43,8 +46,8 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
 }
 
 /// Returns the new TTL of a node, or None if the current one is in its range.
-fn desired_ttl(extract: &NodeExtract, count: usize) -> Option<&'static str> {
-    let is_in_range = |(min, max, _): &&(usize, usize, &str)| (*min..=*max).contains(&count);
+fn desired_ttl(extract: &NodeExtract, node_count: usize) -> Option<&'static str> {
+    let is_in_range = |(min, max, _): &&(usize, usize, &str)| (*min..=*max).contains(&node_count);
     let current = extract.ttl.as_deref();
     if TTL_BOUNDARIES.iter().filter(is_in_range).any(|(_, _, seconds)| current == Some(*seconds)) {
         return None;
@@ -54,9 +57,9 @@ fn desired_ttl(extract: &NodeExtract, count: usize) -> Option<&'static str> {
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let count = context.view.of::<Node>().len();
+    let node_count = context.view.of::<Node>().len();
     let Some(item) = context.view.get::<Node>("", &key.name) else { return Ok(plan) };
-    if let Some(seconds) = item.extract::<NodeExtract>().and_then(|extract| desired_ttl(extract, count)) {
+    if let Some(seconds) = item.extract::<NodeExtract>().and_then(|extract| desired_ttl(extract, node_count)) {
         plan.add_action(Action::Patch {
             to: ObjectRef::typed::<Node>("", key.name.clone()),
             subresource: "",

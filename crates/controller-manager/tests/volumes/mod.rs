@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 
 const DRIVER: &str = "disks.example.com";
-const VOLUME_IN_STATUS: &str = "kubernetes.io/csi/disks.example.com^h";
+const VOLUME_NAME_IN_NODE_STATUS: &str = "kubernetes.io/csi/disks.example.com^h";
 const ATTACHER_FINALIZER: &str = "external-attacher/disks-example-com";
 
 /// The order in which a volume was attached, unmounted and detached.
@@ -66,7 +66,7 @@ impl Cluster {
         self.writer.patch(path, MERGE_PATCH, &patch).await.expect("a change");
     }
     /// Sets the volumes that a node has mounted.
-    async fn mount(&self, node: &str, volumes: &[&str]) {
+    async fn set_volumes_in_use(&self, node: &str, volumes: &[&str]) {
         self.change::<Node>(node, "status", json!({"status": {"volumesInUse": volumes}})).await;
     }
     async fn kill_pod(&self, name: &str) {
@@ -80,11 +80,11 @@ impl Cluster {
         self.create_disk_with_source("csi", json!({"driver": DRIVER, "volumeHandle": "h"})).await;
     }
     /// Like `create_disk`, but with the given volume source.
-    async fn create_disk_with_source(&self, kind: &str, source: Value) {
+    async fn create_disk_with_source(&self, source_type: &str, source: Value) {
         for node in ["n1", "n2"] {
             self.create_global::<Node>(objects::node(node)).await;
         }
-        let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, kind: source,
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, source_type: source,
             "claimRef": {"namespace": "default", "name": "data"}});
         self.create_global::<PersistentVolume>(json!({"metadata": {"name": "v"}, "spec": spec})).await;
         let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "volumeName": "v",
@@ -98,7 +98,8 @@ impl Cluster {
         self.create::<Pod>(json!({"metadata": {"name": name}, "spec": spec})).await;
     }
     async fn wait_until_attached(&self, node: &str) {
-        let is_attached = |s: &Store| value_at(s, "", node, "/status/volumesAttached/0/name") == VOLUME_IN_STATUS;
+        let is_attached =
+            |s: &Store| value_at(s, "", node, "/status/volumesAttached/0/name") == VOLUME_NAME_IN_NODE_STATUS;
         self.wait_until::<Node>("the node may mount the volume", is_attached).await;
     }
     async fn wait_for_event(&self, reason: &str, text: &str) {
@@ -118,7 +119,7 @@ async fn an_exclusive_volume_is_unmounted_and_detached_before_the_next_node_gets
     c.create_consumer_pod("first", "n1").await;
     c.wait_until_attached("n1").await;
     c.wait_for_event("SuccessfulAttachVolume", "AttachVolume.Attach succeeded for volume \"v\"").await;
-    c.mount("n1", &[VOLUME_IN_STATUS]).await;
+    c.set_volumes_in_use("n1", &[VOLUME_NAME_IN_NODE_STATUS]).await;
 
     c.create_consumer_pod("second", "n2").await;
     c.wait_for_event(
@@ -128,7 +129,7 @@ async fn an_exclusive_volume_is_unmounted_and_detached_before_the_next_node_gets
     .await;
     c.kill_pod("first").await;
     log.lock().expect("the log").push("unmount n1".into());
-    c.mount("n1", &[]).await;
+    c.set_volumes_in_use("n1", &[]).await;
     c.wait_until_attached("n2").await;
     assert_eq!(entries(&log), ["attach n1", "unmount n1", "detach n1", "attach n2"]);
     let is_detached = |s: &Store| value_at(s, "", "n1", "/status/volumesAttached").is_null();
@@ -136,7 +137,7 @@ async fn an_exclusive_volume_is_unmounted_and_detached_before_the_next_node_gets
 }
 
 #[tokio::test]
-async fn the_volume_of_a_removed_plugin_is_attached_by_its_driver() {
+async fn an_in_tree_volume_is_attached_by_the_csi_driver_that_replaces_its_plugin() {
     let c = Cluster::start().await;
     c.start_attacher();
     c.create_disk_with_source("awsElasticBlockStore", json!({"volumeID": "aws://eu-1a/vol-1"})).await;
@@ -175,7 +176,7 @@ async fn the_volumes_of_a_lost_node_are_detached_after_six_minutes() {
     c.create_disk().await;
     c.create_consumer_pod("first", "n1").await;
     c.wait_until_attached("n1").await;
-    c.mount("n1", &[VOLUME_IN_STATUS]).await;
+    c.set_volumes_in_use("n1", &[VOLUME_NAME_IN_NODE_STATUS]).await;
     c.kill_pod("first").await;
     c.advance_time(340).await;
     assert_eq!(entries(&log), ["attach n1"], "the node may still write to the volume");
@@ -190,7 +191,7 @@ async fn volumes_of_an_out_of_service_node_are_detached_immediately() {
     c.create_disk().await;
     c.create_consumer_pod("first", "n1").await;
     c.wait_until_attached("n1").await;
-    c.mount("n1", &[VOLUME_IN_STATUS]).await;
+    c.set_volumes_in_use("n1", &[VOLUME_NAME_IN_NODE_STATUS]).await;
     c.kill_pod("first").await;
     let taint = json!({"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"});
     c.change::<Node>("n1", "", json!({"spec": {"taints": [taint]}})).await;

@@ -23,7 +23,7 @@ const FINALIZER: &str = "kubernetes";
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let namespaced = kinds.collections().into_iter().filter(|k| k.namespaced);
     let namespaced: Arc<[Resource]> = namespaced.map(|k| k.resource).collect();
-    let (remote, expiring) = (kinds.aggregated(), kinds.expiring());
+    let (aggregated_resources, expiring) = (kinds.aggregated(), kinds.expiring());
     let mut watches =
         vec![Watch::primary::<Namespace>(), Watch::mapped::<APIService>(aggregated::keys_for_api_service)];
     watches.extend(namespaced.iter().map(|r| Watch { resource: r.clone(), keys: Arc::new(keys_for_object) }));
@@ -37,17 +37,17 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         ],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |context, key| plan(context, key, &namespaced, &remote, &expiring)),
+        plan: Arc::new(move |context, key| plan(context, key, &namespaced, &aggregated_resources, &expiring)),
     }
 }
 
 /// Returns the object's namespace if it is terminating and the object was deleted or is being deleted. The object may
 /// have been the last one, or the conditions may need to report its finalizers.
 fn keys_for_object(delta: &Delta, view: &View) -> Vec<Key> {
-    let state = |i: &Option<Item>| {
+    let deletion_state = |i: &Option<Item>| {
         i.as_ref().map(|i| (i.object.metadata.deletion_timestamp.is_some(), i.object.metadata.finalizers.clone()))
     };
-    let (before, after) = (state(&delta.old), state(&delta.new));
+    let (before, after) = (deletion_state(&delta.old), deletion_state(&delta.new));
     let is_deleting = after.as_ref().is_some_and(|(deleting, _)| *deleting);
     let Some(latest) = delta.latest().filter(|_| before != after && (after.is_none() || is_deleting)) else {
         return Vec::new();
@@ -58,13 +58,13 @@ fn keys_for_object(delta: &Delta, view: &View) -> Vec<Key> {
     is_terminating.then(|| Key::new("", namespace.clone())).into_iter().collect()
 }
 
-/// Plans the next step of a namespace's deletion. `remote` lists the resources of extension API servers, and `expiring`
+/// Plans the next step of a namespace's deletion. `aggregated_resources` lists the resources of extension API servers, and `expiring`
 /// the resources that are not watched, such as events.
 fn plan(
     context: &PlanContext<'_>,
     key: &Key,
     namespaced: &[Resource],
-    remote: &AggregatedResources,
+    aggregated_resources: &AggregatedResources,
     expiring: &[Resource],
 ) -> Result<Plan, Error> {
     let Some(item) =
@@ -77,7 +77,7 @@ fn plan(
     if !finalizers.iter().any(|f| f == FINALIZER) {
         return Ok(Plan::none());
     }
-    let discovery_failure = aggregated::discovery_failure(context.view, remote);
+    let discovery_failure = aggregated::discovery_failure(context.view, aggregated_resources);
     let discovery_failure = discovery_failure.as_deref();
     // Delete pods first, because they may need the other objects.
     let pods = [typed::resource::<Pod>()];
@@ -89,16 +89,19 @@ fn plan(
     let mut plan = delete_contents(context.view, &key.name, namespaced.iter());
     let has_contents =
         namespaced.iter().any(|r| context.view.store(&r.group, &r.plural).in_namespace(&key.name).next().is_some());
-    if has_contents || discovery_failure.is_some() || (context.failure.is_some() && !remote.resources.is_empty()) {
+    if has_contents
+        || discovery_failure.is_some()
+        || (context.failure.is_some() && !aggregated_resources.resources.is_empty())
+    {
         plan.add_action(conditions::update_conditions(context, &namespace, namespaced, discovery_failure)?);
     }
     if has_contents {
         return Ok(plan);
     }
-    plan.batch(aggregated::delete_collections(&remote.resources, &key.name));
+    plan.batch(aggregated::delete_collections(&aggregated_resources.resources, &key.name));
     if discovery_failure.is_none() {
         plan.batch(aggregated::delete_collections(expiring, &key.name));
-        let resources = [namespaced, &remote.resources[..]].concat();
+        let resources = [namespaced, &aggregated_resources.resources[..]].concat();
         plan.require(Precondition::Empty { resources, namespace: key.name.clone() });
         plan.add_action(finalize(namespace)?);
     }

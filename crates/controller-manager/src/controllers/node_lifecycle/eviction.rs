@@ -13,7 +13,9 @@ use std::time::Duration;
 
 fn pods_on_node<'a>(context: &'a PlanContext<'_>, node: &'a str) -> impl Iterator<Item = (&'a Item, &'a PodExtract)> {
     let pods = context.view.of::<Pod>().iter();
-    pods.filter_map(move |i| i.extract::<PodExtract>().filter(|r| r.node == node).map(|r| (i, r)))
+    pods.filter_map(move |i| {
+        i.extract::<PodExtract>().filter(|extract| extract.node == node).map(|extract| (i, extract))
+    })
 }
 
 /// Marks the pods of an unreachable node as not ready.
@@ -74,15 +76,15 @@ fn eviction_time(
     let mut earliest: Option<Timestamp> = None;
     for taint in taints {
         let matching: Vec<&Toleration> = tolerations.iter().filter(|t| tolerates(t, taint)).collect();
-        let added = taint.time_added.as_ref().map_or(now, |t| t.0);
+        let tainted_at = taint.time_added.as_ref().map_or(now, |t| t.0);
         // If the pod was scheduled after the taint was added, its toleration period starts when it was scheduled.
-        let since = scheduled_at.map_or(added, |a| a.max(added));
+        let tolerated_since = scheduled_at.map_or(tainted_at, |a| a.max(tainted_at));
         let at = if matching.is_empty() {
-            Some(since.min(now))
+            Some(tolerated_since.min(now))
         } else {
             // The shortest `tolerationSeconds` applies. Tolerations without a limit do not extend it.
             let limit = matching.iter().filter_map(|t| t.toleration_seconds).min();
-            limit.map(|s| time_after(since, Duration::from_secs(s.max(0).unsigned_abs())))
+            limit.map(|s| time_after(tolerated_since, Duration::from_secs(s.max(0).unsigned_abs())))
         };
         earliest = [earliest, at].into_iter().flatten().min();
     }
@@ -111,11 +113,11 @@ fn evict_pod(context: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Plan, 
         });
     }
     plan.add_action(patch_object(pod, &updated, "status")?);
-    let text = format!("Marking for deletion Pod {}", item.object.metadata.key());
+    let message = format!("Marking for deletion Pod {}", item.object.metadata.key());
     let events = OutcomeEvents {
         involved_object: reference::<Pod>(&item.object),
-        done: ("TaintManagerEviction", text.clone()),
-        failed: ("TaintManagerEviction", format!("{text}: ")),
+        done: ("TaintManagerEviction", message.clone()),
+        failed: ("TaintManagerEviction", format!("{message}: ")),
     };
     plan.add_action(delete(&typed::resource::<Pod>(), &item.object, Some(events)));
     Ok(plan)

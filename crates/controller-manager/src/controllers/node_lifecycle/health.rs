@@ -42,15 +42,15 @@ pub(super) fn ready_condition(node: &Node) -> ReadyCondition {
     }
 }
 
-pub(super) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
-    node.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == kind)
+pub(super) fn condition<'a>(node: &'a Node, condition_type: &str) -> Option<&'a NodeCondition> {
+    node.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == condition_type)
 }
 
 /// Sets the conditions of an unresponsive node to Unknown.
 pub(super) fn mark_unknown(context: &PlanContext<'_>, node: &mut Node) {
     let conditions = node.status.get_or_insert_with(NodeStatus::default).conditions.get_or_insert_default();
-    for kind in NODE_CONDITIONS {
-        match conditions.iter_mut().find(|c| c.type_ == kind) {
+    for condition_type in NODE_CONDITIONS {
+        match conditions.iter_mut().find(|c| c.type_ == condition_type) {
             Some(c) if c.status == "Unknown" => {}
             Some(c) => {
                 c.status = "Unknown".into();
@@ -59,7 +59,7 @@ pub(super) fn mark_unknown(context: &PlanContext<'_>, node: &mut Node) {
                 c.last_transition_time = Some(context.time());
             }
             None => conditions.push(NodeCondition {
-                type_: kind.into(),
+                type_: condition_type.into(),
                 status: "Unknown".into(),
                 reason: Some("NodeStatusNeverUpdated".into()),
                 message: Some("Kubelet never posted node status.".into()),

@@ -49,10 +49,10 @@ pub(crate) fn def() -> ControllerDef {
 /// Returns the node itself. If its readiness has changed, also returns all nodes that are not ready, because the change
 /// affects their evictions.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
-    let is_ready = |i: &Option<Item>| i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|r| r.ready);
+    let is_ready = |i: &Option<Item>| i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|node| node.ready);
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
     if is_ready(&delta.old) != is_ready(&delta.new) {
-        let is_not_ready = |i: &&Item| i.extract::<NodeExtract>().is_some_and(|r| !r.ready);
+        let is_not_ready = |i: &&Item| i.extract::<NodeExtract>().is_some_and(|node| !node.ready);
         keys.extend(view.of::<Node>().iter().filter(is_not_ready).map(Key::of));
     }
     keys
@@ -66,15 +66,15 @@ fn keys_for_lease(delta: &Delta, view: &View) -> Vec<Key> {
     };
     let is_renewal = delta.old.is_some() && delta.new.is_some();
     let node = || view.get::<Node>("", &lease.object.metadata.name).and_then(Item::extract::<NodeExtract>);
-    let is_ready = || node().is_some_and(|r| r.ready);
+    let is_ready = || node().is_some_and(|extract| extract.ready);
     if is_renewal && is_ready() { Vec::new() } else { vec![Key::new("", lease.object.metadata.name.clone())] }
 }
 
 /// Returns the node of a newly assigned pod if the node is not ready or has NoExecute taints. Later changes of the node
 /// are handled by `keys_for_node`.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
-    let node = |i: &Item| i.extract::<PodExtract>().map(|r| r.node.clone()).filter(|n| !n.is_empty());
-    let (old_node, new_node) = (delta.old.as_ref().and_then(node), delta.new.as_ref().and_then(node));
+    let node_name = |i: &Item| i.extract::<PodExtract>().map(|r| r.node.clone()).filter(|n| !n.is_empty());
+    let (old_node, new_node) = (delta.old.as_ref().and_then(node_name), delta.new.as_ref().and_then(node_name));
     if old_node == new_node {
         return Vec::new();
     }

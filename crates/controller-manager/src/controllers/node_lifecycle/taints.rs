@@ -19,11 +19,11 @@ const CONDITION_TAINTS: [(&str, &str); 4] = [
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 
-/// Updates the taints of `node` according to the conditions of `updated`, and keeps unrelated taints. If the NoExecute
+/// Updates the taints of `node` according to the conditions of `with_new_status`, and keeps unrelated taints. If the NoExecute
 /// taint is delayed by the eviction rate limit, returns the time at which it can be set.
-pub(super) fn update_taints(context: &PlanContext<'_>, updated: &Node, node: &mut Node) -> Option<Timestamp> {
+pub(super) fn update_taints(context: &PlanContext<'_>, with_new_status: &Node, node: &mut Node) -> Option<Timestamp> {
     let unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
-    let ready = health::ready_condition(updated);
+    let ready = health::ready_condition(with_new_status);
     let mut desired: Vec<(&str, &str)> = Vec::new();
     let readiness_taint = match ready {
         ReadyCondition::True => None,
@@ -44,12 +44,12 @@ pub(super) fn update_taints(context: &PlanContext<'_>, updated: &Node, node: &mu
         desired.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
     let active_conditions =
-        CONDITION_TAINTS.iter().filter(|(c, _)| condition(updated, c).is_some_and(|c| c.status == "True"));
+        CONDITION_TAINTS.iter().filter(|(c, _)| condition(with_new_status, c).is_some_and(|c| c.status == "True"));
     desired.extend(active_conditions.map(|(_, taint)| (*taint, NO_SCHEDULE)));
 
     let mut taints: Vec<Taint> = current_taints
         .into_iter()
-        .filter(|t| !is_managed(t) || desired.contains(&(t.key.as_str(), t.effect.as_str())))
+        .filter(|t| !is_managed_by_this_controller(t) || desired.contains(&(t.key.as_str(), t.effect.as_str())))
         .collect();
     for (key, effect) in desired {
         if !taints.iter().any(|t| t.key == key && t.effect == effect) {
@@ -69,7 +69,7 @@ pub(super) fn no_execute_taints(node: &Node) -> Vec<Taint> {
     taints.into_iter().filter(|t| t.effect == NO_EXECUTE).collect()
 }
 
-fn is_managed(taint: &Taint) -> bool {
+fn is_managed_by_this_controller(taint: &Taint) -> bool {
     [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&taint.key.as_str())
         || CONDITION_TAINTS.iter().any(|(_, t)| *t == taint.key)
 }

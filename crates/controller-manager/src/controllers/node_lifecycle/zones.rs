@@ -48,30 +48,34 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
     if this_node.no_execute_since.is_some() {
         return EvictionTime::Now;
     }
-    let zone: Vec<(&Item, &NodeExtract)> = nodes().filter(|(_, extract)| extract.zone == this_node.zone).collect();
-    let unhealthy = zone.iter().filter(|(_, extract)| !extract.ready).count();
-    let healthy = zone.len() - unhealthy;
+    let zone_nodes: Vec<(&Item, &NodeExtract)> =
+        nodes().filter(|(_, extract)| extract.zone == this_node.zone).collect();
+    let unhealthy = zone_nodes.iter().filter(|(_, extract)| !extract.ready).count();
+    let healthy = zone_nodes.len() - unhealthy;
     let is_mostly_unhealthy =
-        healthy > 0 && unhealthy > MIN_UNHEALTHY_NODES && unhealthy * 100 >= UNHEALTHY_ZONE_PERCENT * zone.len();
-    let interval = match (is_mostly_unhealthy, zone.len() > LARGE_ZONE_THRESHOLD) {
+        healthy > 0 && unhealthy > MIN_UNHEALTHY_NODES && unhealthy * 100 >= UNHEALTHY_ZONE_PERCENT * zone_nodes.len();
+    let interval = match (is_mostly_unhealthy, zone_nodes.len() > LARGE_ZONE_THRESHOLD) {
         (false, _) => EVICTION_INTERVAL,
         (true, true) => SECONDARY_EVICTION_INTERVAL,
         (true, false) => return EvictionTime::Never,
     };
-    let last = zone
+    let last_eviction = zone_nodes
         .iter()
         .filter_map(|(_, extract)| extract.no_execute_since)
         .max()
         .and_then(|s| Timestamp::from_second(s).ok());
-    if let Some(next) = last.map(|last| time_after(last, interval)).filter(|next| *next > context.now) {
+    if let Some(next) =
+        last_eviction.map(|last_eviction| time_after(last_eviction, interval)).filter(|next| *next > context.now)
+    {
         return EvictionTime::At(next);
     }
     // Nodes are evicted in the order of their names, so that two nodes are never evicted at the same time.
     let awaits_eviction = |(item, extract): &&(&Item, &NodeExtract)| {
         !extract.ready && extract.no_execute_since.is_none() && item.object.metadata.deletion_timestamp.is_none()
     };
-    let first = zone.iter().filter(awaits_eviction).map(|(item, _)| item.object.metadata.name.as_str()).min();
-    if first.is_none_or(|first| first >= name) {
+    let first_in_line =
+        zone_nodes.iter().filter(awaits_eviction).map(|(item, _)| item.object.metadata.name.as_str()).min();
+    if first_in_line.is_none_or(|first_in_line| first_in_line >= name) {
         EvictionTime::Now
     } else {
         EvictionTime::At(time_after(context.now, interval))

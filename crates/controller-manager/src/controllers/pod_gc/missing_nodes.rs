@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_restarts_if_a_node_was_found_again() {
+    fn a_node_that_was_found_counts_as_newly_missing_the_next_time() {
         let (missing, node) = (MissingNodes::default(), SmolStr::new("n"));
         let at = |second| Timestamp::from_second(second).expect("a time");
         assert_eq!((missing.missing_since(&node, at(0)), missing.missing_since(&node, at(30))), (at(0), at(0)));

@@ -13,17 +13,17 @@ use std::collections::HashMap;
 /// Returns the number of related pods (of all ReplicaSets of one Deployment) on each node. Pods on nodes with many of
 /// them are deleted first.
 pub(super) fn related_pods_by_node<'a>(view: &'a View, owner: &Object) -> HashMap<&'a SmolStr, usize> {
-    let mut count = HashMap::new();
+    let mut counts = HashMap::new();
     let mut add = |uid: &str| {
         for pod in view.of::<Pod>().owned(uid).filter_map(OwnedPod::from_item).filter(OwnedPod::is_active) {
-            *count.entry(&pod.extract.node).or_insert(0) += 1;
+            *counts.entry(&pod.extract.node).or_insert(0) += 1;
         }
     };
     match owner.metadata.controller() {
         Some(parent) => view.of::<ReplicaSet>().owned(&parent.uid).for_each(|set| add(&set.object.metadata.uid)),
         None => add(&owner.metadata.uid),
     }
-    count
+    counts
 }
 
 /// Returns the first `count` pods in the order of deletion: unassigned, not running, not ready, with a low deletion

@@ -82,22 +82,22 @@ fn plan<K: Kind>(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
     let owner = &item.object;
     let set: ReplicaSetView = decode(item)?;
-    let (owned, claims) = claim_objects::<Pod, K>(context.view, owner, selector);
-    if !claims.is_empty() {
+    let (owned, ownership_changes) = claim_objects::<Pod, K>(context.view, owner, selector);
+    if !ownership_changes.is_empty() {
         // Do not create pods that are about to be adopted.
-        return Ok(claims);
+        return Ok(ownership_changes);
     }
     let mut plan = Plan::none();
     let all: Vec<OwnedPod<'_>> = owned.into_iter().filter_map(OwnedPod::from_item).collect();
-    let pods: Vec<OwnedPod<'_>> = all.iter().copied().filter(OwnedPod::is_active).collect();
+    let active: Vec<OwnedPod<'_>> = all.iter().copied().filter(OwnedPod::is_active).collect();
 
-    let status = status::calculate_status::<K>(context, owner, &set, &all, &pods);
+    let status = status::calculate_status::<K>(context, owner, &set, &all, &active);
     plan.add_action(update_status::<K>(owner, set.status.as_ref(), &status)?);
     if owner.metadata.deletion_timestamp.is_none() {
         plan.batch(delete_surplus_failures(&all, set.desired_replicas().max(RETAINED_EARLY_FAILURES)));
-        manage_replicas::<K>(context, owner, &set, (&all, &pods), &mut plan)?;
+        manage_replicas::<K>(context, owner, &set, (&all, &active), &mut plan)?;
     }
-    if let Some(at) = next_available_time(pods.iter().copied(), set.spec.min_ready_seconds, context.now) {
+    if let Some(at) = next_available_time(active.iter().copied(), set.spec.min_ready_seconds, context.now) {
         plan.requeue_at(at, context.now);
     }
     Ok(plan)
@@ -149,10 +149,11 @@ fn delete_surplus_failures(all: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
 /// Returns the number of pods that failed immediately after starting and were created since the last pod that did run.
 fn count_early_failures(all: &[OwnedPod<'_>]) -> usize {
     let has_run = |p: &&OwnedPod<'_>| p.extract.phase != Phase::Pending && !p.extract.failed_early;
-    let last_run_created = all.iter().filter(has_run).map(|p| p.object.metadata.creation_timestamp).max();
+    let newest_run_pod_created_at = all.iter().filter(has_run).map(|p| p.object.metadata.creation_timestamp).max();
     all.iter()
         .filter(|p| {
-            p.extract.failed_early && last_run_created.is_none_or(|at| p.object.metadata.creation_timestamp >= at)
+            p.extract.failed_early
+                && newest_run_pod_created_at.is_none_or(|at| p.object.metadata.creation_timestamp >= at)
         })
         .count()
 }

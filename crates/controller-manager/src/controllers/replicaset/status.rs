@@ -20,14 +20,14 @@ pub(super) fn calculate_status<K: Kind>(
     active: &[OwnedPod<'_>],
 ) -> ReplicaSetStatus {
     let min_ready = set.spec.min_ready_seconds;
-    let template = template_selector(set);
+    let template_labels = template_selector(set);
     let old = set.status.clone().unwrap_or_default();
     // Only ReplicaSets have this field.
     let terminating = (K::KIND == ReplicaSet::KIND).then(|| count(all, |p| p.is_terminating()));
     // Iterate once, because there may be many pods.
     let (mut labeled, mut ready, mut available) = (0, 0, 0);
     for pod in active {
-        labeled += i32::from(template.matches(&*pod.object.metadata));
+        labeled += i32::from(template_labels.matches(&*pod.object.metadata));
         ready += i32::from(pod.extract.ready);
         available += i32::from(pod.is_available(min_ready, context.now));
     }

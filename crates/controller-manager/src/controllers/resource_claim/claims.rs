@@ -19,24 +19,24 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let Some(item) = context.view.get::<ResourceClaim>(&key.namespace, &key.name) else { return Ok(plan) };
     let status = decode::<ResourceClaim>(item)?.status.unwrap_or_default();
     let consumers = status.reserved_for.unwrap_or_default();
-    let is_deleted = item.object.metadata.deletion_timestamp.is_some();
+    let is_deleting = item.object.metadata.deletion_timestamp.is_some();
     let mut remaining = Vec::new();
     for consumer in &consumers {
-        if is_using(context, &key.namespace, consumer, &mut plan) {
+        if may_still_use_claim(context, &key.namespace, consumer, &mut plan) {
             remaining.push(consumer);
         }
     }
-    if remaining.len() < consumers.len() || is_deleted && remaining.is_empty() && status.allocation.is_some() {
+    if remaining.len() < consumers.len() || is_deleting && remaining.is_empty() && status.allocation.is_some() {
         let status_patch = if remaining.is_empty() {
             json!({"reservedFor": null, "allocation": null, "devices": null})
         } else {
             json!({ "reservedFor": remaining })
         };
         plan.add_action(patch_status::<ResourceClaim>(&item.object, status_patch));
-    } else if is_deleted && remaining.is_empty() {
+    } else if is_deleting && remaining.is_empty() {
         plan.add_action(remove_finalizer::<ResourceClaim>(item, FINALIZER));
     }
-    if remaining.is_empty() && !is_deleted && is_owner_pod_done(context, key, item) {
+    if remaining.is_empty() && !is_deleting && is_owner_pod_done(context, key, item) {
         plan.add_action(delete(&typed::resource::<ResourceClaim>(), &item.object, None));
     }
     Ok(plan)
@@ -44,7 +44,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
 
 /// Returns true if a consumer may still use the claim. If its pod is not in the view, adds the precondition that the
 /// pod does not exist on the API server either.
-fn is_using(
+fn may_still_use_claim(
     context: &PlanContext<'_>,
     namespace: &str,
     consumer: &ResourceClaimConsumerReference,

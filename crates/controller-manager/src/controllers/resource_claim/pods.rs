@@ -15,13 +15,13 @@ use kybern_reconcile::view::{PlanContext, decode};
 use serde_json::{Value, json};
 
 /// The annotation with the name of the pod's claim for which a ResourceClaim was created.
-const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
+const POD_CLAIM_NAME_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 const FAILED_CREATION: &str = "FailedResourceClaimCreation";
 /// Maximum length of a name before the random suffix: the 63 characters of a DNS label, minus a hyphen and the five
 /// random characters.
-const NAME_BASE_MAX: usize = 57;
+const MAX_NAME_PREFIX_LEN: usize = 57;
 /// Maximum number of pods that can use a claim at the same time.
-const CONSUMERS_MAX: usize = 256;
+const MAX_CONSUMERS: usize = 256;
 
 /// The entry in a pod's `status.resourceClaimStatuses` for one claim in its spec.
 enum PodClaimStatus<'a> {
@@ -59,7 +59,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         }
     }
     if !statuses.is_empty() {
-        plan.add_action(record_claims(item, statuses));
+        plan.add_action(record_claims_in_pod_status(item, statuses));
     }
     if pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) {
         reserve_claims(context, item, &pod, &mut plan)?;
@@ -85,7 +85,7 @@ fn find_created_claim(context: &PlanContext<'_>, pod: &Item, name: &str) -> Resu
         let claim: ResourceClaim = decode(item)?;
         let annotations = claim.metadata.annotations.unwrap_or_default();
         let is_deleting = item.object.metadata.deletion_timestamp.is_some();
-        if annotations.get(POD_CLAIM_NAME).is_some_and(|value| value == name) && !is_deleting {
+        if annotations.get(POD_CLAIM_NAME_ANNOTATION).is_some_and(|value| value == name) && !is_deleting {
             return Ok(claim.metadata.name);
         }
     }
@@ -111,10 +111,10 @@ fn create_claim(
     };
     let metadata = template.spec.metadata.unwrap_or_default();
     let mut annotations = metadata.annotations.unwrap_or_default();
-    annotations.insert(POD_CLAIM_NAME.into(), pod_claim.name.clone());
+    annotations.insert(POD_CLAIM_NAME_ANNOTATION.into(), pod_claim.name.clone());
     let claim = ResourceClaim {
         metadata: ObjectMeta {
-            generate_name: Some(name_base(&pod_metadata.name, &pod_claim.name)),
+            generate_name: Some(name_prefix(&pod_metadata.name, &pod_claim.name)),
             namespace: Some(pod_metadata.namespace.to_string()),
             labels: metadata.labels,
             annotations: Some(annotations),
@@ -131,16 +131,16 @@ fn create_claim(
 }
 
 /// Returns `POD-CLAIM-`. If it is too long, both names are shortened in proportion to their length.
-fn name_base(pod: &str, claim: &str) -> String {
-    let base = format!("{pod}-{claim}-");
-    if base.len() <= NAME_BASE_MAX {
-        return base;
+fn name_prefix(pod: &str, claim: &str) -> String {
+    let prefix = format!("{pod}-{claim}-");
+    if prefix.len() <= MAX_NAME_PREFIX_LEN {
+        return prefix;
     }
-    let shorten = |name: &str| name[..name.len() * NAME_BASE_MAX / base.len()].to_owned();
+    let shorten = |name: &str| name[..name.len() * MAX_NAME_PREFIX_LEN / prefix.len()].to_owned();
     format!("{}-{}", shorten(pod), shorten(claim))
 }
 
-fn record_claims(pod: &Item, statuses: Vec<Value>) -> Action {
+fn record_claims_in_pod_status(pod: &Item, statuses: Vec<Value>) -> Action {
     let metadata = json!({"uid": pod.object.metadata.uid});
     Action::Patch {
         to: ObjectRef::to(&typed::resource::<Pod>(), &pod.object),
@@ -164,9 +164,14 @@ fn reserve_claims(context: &PlanContext<'_>, item: &Item, pod: &Pod, plan: &mut 
         let status = decode::<ResourceClaim>(claim_item)?.status.unwrap_or_default();
         let mut consumers = status.reserved_for.unwrap_or_default();
         let is_reserved = consumers.iter().any(|consumer| consumer.uid == *metadata.uid);
-        let is_foreign = pod_claim.resource_claim_name.is_none() && !is_owned_by(claim_item, item);
+        let belongs_to_another_owner = pod_claim.resource_claim_name.is_none() && !is_owned_by(claim_item, item);
         let is_deleting = claim_item.object.metadata.deletion_timestamp.is_some();
-        if status.allocation.is_none() || is_reserved || is_foreign || is_deleting || consumers.len() >= CONSUMERS_MAX {
+        if status.allocation.is_none()
+            || is_reserved
+            || belongs_to_another_owner
+            || is_deleting
+            || consumers.len() >= MAX_CONSUMERS
+        {
             continue;
         }
         consumers.push(k8s_openapi::api::resource::v1::ResourceClaimConsumerReference {
@@ -182,12 +187,12 @@ fn reserve_claims(context: &PlanContext<'_>, item: &Item, pod: &Pod, plan: &mut 
 
 #[cfg(test)]
 mod tests {
-    use super::name_base;
+    use super::name_prefix;
 
     #[test]
-    fn name_base_keeps_part_of_both_names() {
-        assert_eq!(name_base("web", "gpu"), "web-gpu-");
-        let long = name_base(&"p".repeat(100), &"c".repeat(50));
+    fn name_prefix_keeps_part_of_both_names() {
+        assert_eq!(name_prefix("web", "gpu"), "web-gpu-");
+        let long = name_prefix(&"p".repeat(100), &"c".repeat(50));
         assert!(long.len() < 58 && long.contains("p-c") && long.ends_with("cc"), "{long}");
     }
 }

@@ -63,7 +63,7 @@ impl<'a> ClaimManager<'a> {
     /// Returns true if the claim belongs to an earlier pod of this ordinal. The garbage collector will delete it.
     fn has_stale_owner(&self, claim: &Item, ordinal: i64) -> bool {
         let pod = pod_name(&self.owner.metadata.name, ordinal);
-        self.deletes_when_scaled()
+        self.deletes_claims_on_scale_down()
             && claim.object.metadata.owner_references.iter().any(|o| o.kind == Pod::KIND && o.name == pod)
     }
 
@@ -72,7 +72,7 @@ impl<'a> ClaimManager<'a> {
         let mut labels = template.metadata.labels.clone().unwrap_or_default();
         labels.extend(selector_labels);
         let owner_references =
-            self.deletes_when_deleted().then(|| vec![controller_reference::<StatefulSet>(self.owner)]);
+            self.deletes_claims_with_set().then(|| vec![controller_reference::<StatefulSet>(self.owner)]);
         let claim = PersistentVolumeClaim {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
@@ -120,8 +120,8 @@ impl<'a> ClaimManager<'a> {
         let others: Vec<&OwnerRef> = current_owners.iter().filter(|o| !is_set_or_pod(o)).collect();
         // If the claim has another controller, that controller determines its lifetime.
         let can_own = !others.iter().any(|o| o.controller);
-        let owned_by_pod = can_own && self.deletes_when_scaled() && !in_range;
-        let owned_by_set = can_own && self.deletes_when_deleted() && !owned_by_pod;
+        let owned_by_pod = can_own && self.deletes_claims_on_scale_down() && !in_range;
+        let owned_by_set = can_own && self.deletes_claims_with_set() && !owned_by_pod;
         let mut desired: BTreeMap<&str, OwnerReference> = BTreeMap::new();
         if owned_by_pod {
             desired.insert(&pod.metadata.uid, controller_reference::<Pod>(pod));
@@ -143,10 +143,10 @@ impl<'a> ClaimManager<'a> {
         let policy = self.set.spec.as_ref().and_then(|s| s.persistent_volume_claim_retention_policy.as_ref());
         policy.and_then(read) == Some("Delete")
     }
-    fn deletes_when_scaled(&self) -> bool {
+    fn deletes_claims_on_scale_down(&self) -> bool {
         self.is_delete_policy(|p| p.when_scaled.as_deref())
     }
-    fn deletes_when_deleted(&self) -> bool {
+    fn deletes_claims_with_set(&self) -> bool {
         self.is_delete_policy(|p| p.when_deleted.as_deref())
     }
 }

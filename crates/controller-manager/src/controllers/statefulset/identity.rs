@@ -31,8 +31,8 @@ pub(super) fn pod_name(set: &str, ordinal: i64) -> SmolStr {
 }
 
 /// Returns the name of a pod's claim.
-pub(super) fn claim_name(claim: &str, set: &str, ordinal: i64) -> SmolStr {
-    smol_str::format_smolstr!("{claim}-{set}-{ordinal}")
+pub(super) fn claim_name(claim_template: &str, set: &str, ordinal: i64) -> SmolStr {
+    smol_str::format_smolstr!("{claim_template}-{set}-{ordinal}")
 }
 
 /// Returns the names of the volumeClaimTemplates.
@@ -71,10 +71,12 @@ pub(super) fn new_pod(
     pod
 }
 
-fn claim_volume(claim: &str, set: &str, ordinal: i64) -> Volume {
-    let source =
-        PersistentVolumeClaimVolumeSource { claim_name: claim_name(claim, set, ordinal).to_string(), read_only: None };
-    Volume { name: claim.to_owned(), persistent_volume_claim: Some(source), ..Volume::default() }
+fn claim_volume(claim_template: &str, set: &str, ordinal: i64) -> Volume {
+    let source = PersistentVolumeClaimVolumeSource {
+        claim_name: claim_name(claim_template, set, ordinal).to_string(),
+        read_only: None,
+    };
+    Volume { name: claim_template.to_owned(), persistent_volume_claim: Some(source), ..Volume::default() }
 }
 
 /// Restores the identifying labels of a pod, if they are missing.
@@ -100,8 +102,8 @@ mod tests {
     fn ordinals_are_parsed_from_names() {
         assert_eq!(parse_pod_name("web-0"), Some(("web", 0)));
         assert_eq!(parse_pod_name("my-web-12"), Some(("my-web", 12)));
-        for other in ["web", "web-", "web-x", "web-01", "web-00", "web--", "web-99999999999", "web-+1"] {
-            assert_eq!(parse_pod_name(other), None, "{other}");
+        for invalid in ["web", "web-", "web-x", "web-01", "web-00", "web--", "web-99999999999", "web-+1"] {
+            assert_eq!(parse_pod_name(invalid), None, "{invalid}");
         }
     }
 }

@@ -88,9 +88,9 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         selector.matches(&*pod.metadata)
             && identity::parse_pod_name(&pod.metadata.name).is_some_and(|(set, _)| set == owner.metadata.name)
     };
-    let (owned, claims) = claim_matching::<Pod, StatefulSet>(context.view, owner, belongs_to_set);
-    if !claims.is_empty() {
-        return Ok(claims);
+    let (owned, ownership_changes) = claim_matching::<Pod, StatefulSet>(context.view, owner, belongs_to_set);
+    if !ownership_changes.is_empty() {
+        return Ok(ownership_changes);
     }
     let template = set.spec.as_ref().map(|s| s.template.clone()).unwrap_or_default();
     let revisioned_set = RevisionedSet {

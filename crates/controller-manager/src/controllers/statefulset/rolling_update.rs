@@ -12,10 +12,11 @@ impl StatefulSetSync<'_> {
         if !self.is_rolling() {
             return plan;
         }
-        let (old, budget) = (self.outdated_pods(), self.allowed_disruptions());
+        let (outdated, budget) = (self.outdated_pods(), self.allowed_disruptions());
         // Unavailable pods do not use up the budget, because a broken template would otherwise block its own
         // replacement.
-        let (unavailable, available): (Vec<_>, Vec<_>) = old.into_iter().partition(|(_, p)| self.is_unavailable(p));
+        let (unavailable, available): (Vec<_>, Vec<_>) =
+            outdated.into_iter().partition(|(_, p)| self.is_unavailable(p));
         let pods_to_delete = unavailable.into_iter().chain(available.into_iter().take(budget));
         plan.batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
         plan

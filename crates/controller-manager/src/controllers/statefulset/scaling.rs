@@ -45,7 +45,7 @@ impl<'a> StatefulSetSync<'a> {
                 return Ok(plan);
             }
         }
-        plan.extend(self.update_claim_owners());
+        plan.extend(self.update_claim_owners_for_condemned());
         // All pods in the range are available, so the first unavailable pod must be a condemned one.
         let first_unavailable = self.condemned().rev().find(|(_, p)| self.is_unavailable(p)).map(|(o, _)| o);
         if let Some((ordinal, pod)) = self.condemned().next() {
@@ -67,7 +67,7 @@ impl<'a> StatefulSetSync<'a> {
         let missing: Vec<i64> =
             self.ordinal_range().filter(|o| !self.pods.contains_key(o)).take(MAX_CREATIONS_PER_PLAN).collect();
         plan.extend(self.create_pods(&missing)?);
-        plan.extend(self.update_claim_owners());
+        plan.extend(self.update_claim_owners_for_condemned());
         let pods_to_delete = self.condemned().filter(|(_, p)| !p.is_deleting());
         plan.batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
         plan.extend(self.replace_outdated_pods());
@@ -143,7 +143,7 @@ impl<'a> StatefulSetSync<'a> {
         self.pods.iter().rev().map(|(o, p)| (*o, p)).filter(move |(o, _)| !range.contains(o))
     }
 
-    fn update_claim_owners(&self) -> Plan {
+    fn update_claim_owners_for_condemned(&self) -> Plan {
         let mut plan = Plan::none();
         for (ordinal, pod) in self.condemned() {
             plan.batch(self.claims().update_owners(pod.object, ordinal, false));

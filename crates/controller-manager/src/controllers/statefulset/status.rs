@@ -34,8 +34,8 @@ impl StatefulSetSync<'_> {
     /// Returns true if all pods have the latest template and are ready.
     fn is_update_complete(&self, status: &StatefulSetStatus) -> bool {
         let desired = self.replicas();
-        let is_desired = |n: Option<i32>| n.unwrap_or(0) == desired;
-        is_desired(status.updated_replicas) && is_desired(status.ready_replicas) && status.replicas == desired
+        let equals_desired = |n: Option<i32>| n.unwrap_or(0) == desired;
+        equals_desired(status.updated_replicas) && equals_desired(status.ready_replicas) && status.replicas == desired
     }
 
     /// Returns the number of pods with the current revision.

@@ -77,7 +77,7 @@ impl<'a> ClaimSync<'a> {
             return Ok(plan);
         }
         if delays_binding && self.extract.selected_node.is_empty() {
-            let (reason, text) = self.missing_consumer();
+            let (reason, text) = self.waiting_for_consumer_event();
             return self.pending_with_event(false, reason, text);
         }
         if self.extract.class.is_empty() {
@@ -95,7 +95,7 @@ impl<'a> ClaimSync<'a> {
     }
 
     /// Returns the event reason and message for a claim that waits for a pod to be scheduled.
-    fn missing_consumer(&self) -> (&'static str, String) {
+    fn waiting_for_consumer_event(&self) -> (&'static str, String) {
         let metadata = &self.item.object.metadata;
         let is_unscheduled_consumer = |pod: &&Item| {
             let is_waiting_consumer =
@@ -147,9 +147,9 @@ impl<'a> ClaimSync<'a> {
             self.view.of::<PersistentVolume>().iter().filter_map(|i| Some((i, i.extract::<VolumeExtract>()?)));
         let mut best: Option<(bool, i64, &Item, &VolumeExtract)> = None;
         for (item, volume) in volumes {
-            let is_reserved = volume.claim.as_ref().is_some_and(|(n, uid)| *n == name && self.matches_uid(uid));
+            let is_reserved = volume.claim.as_ref().is_some_and(|(n, uid)| *n == name && self.is_own_uid_or_empty(uid));
             let is_free = volume.claim.is_none() && volume.phase == "Available" && !delays_binding;
-            if !(is_reserved || is_free) || self.mismatch(item, volume, is_reserved).is_some() {
+            if !(is_reserved || is_free) || self.mismatch_reason(item, volume, is_reserved).is_some() {
                 continue;
             }
             let rank = (!is_reserved, volume.size);
@@ -160,13 +160,13 @@ impl<'a> ClaimSync<'a> {
         best.map(|(_, _, item, volume)| (item, volume))
     }
 
-    fn matches_uid(&self, uid: &str) -> bool {
+    fn is_own_uid_or_empty(&self, uid: &str) -> bool {
         uid.is_empty() || uid == self.item.object.metadata.uid
     }
 
     /// Returns the reason why a volume does not match the claim. The selector is ignored if one of the two refers to
     /// the other by name (`is_named`). A volume that is reserved for the claim may have a different class.
-    fn mismatch(&self, item: &Item, volume: &VolumeExtract, is_named: bool) -> Option<&'static str> {
+    fn mismatch_reason(&self, item: &Item, volume: &VolumeExtract, is_named: bool) -> Option<&'static str> {
         let claim = self.extract;
         match () {
             () if item.object.metadata.deletion_timestamp.is_some() => Some("requested PV is being deleted"),
@@ -189,14 +189,14 @@ impl<'a> ClaimSync<'a> {
         let Some((volume, extract)) = self.volume() else { return self.set_phase("Pending") };
         let name = NamespacedName::of(&self.item.object);
         match &extract.claim {
-            None => match self.mismatch(volume, extract, true) {
+            None => match self.mismatch_reason(volume, extract, true) {
                 None => self.bind(volume, extract),
                 Some(reason) => {
                     let text = format!("Cannot bind to requested volume {:?}: {reason}", self.extract.volume);
                     self.pending_with_event(true, "VolumeMismatch", text)
                 }
             },
-            Some((claim, uid)) if *claim == name && self.matches_uid(uid) => self.bind(volume, extract),
+            Some((claim, uid)) if *claim == name && self.is_own_uid_or_empty(uid) => self.bind(volume, extract),
             Some(_) => {
                 let text = format!("volume {:?} already bound to a different claim.", self.extract.volume);
                 self.pending_with_event(true, "FailedBinding", text)

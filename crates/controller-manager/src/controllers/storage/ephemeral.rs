@@ -26,15 +26,15 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-fn has_ephemeral_volumes(pod: &Item) -> bool {
+fn needs_ephemeral_claims(pod: &Item) -> bool {
     pod.object.metadata.deletion_timestamp.is_none()
-        && pod.extract::<PodExtract>().is_some_and(|r| r.has_ephemeral_volume)
+        && pod.extract::<PodExtract>().is_some_and(|extract| extract.has_ephemeral_volume)
 }
 
 fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     // The volumes of a pod are immutable.
     let is_new = |_: &&Item| delta.old.is_none();
-    delta.new.as_ref().filter(is_new).filter(|p| has_ephemeral_volumes(p)).map(Key::of).into_iter().collect()
+    delta.new.as_ref().filter(is_new).filter(|p| needs_ephemeral_claims(p)).map(Key::of).into_iter().collect()
 }
 
 /// Returns the pods that use a deleted claim. Either the pod owned the claim and needs a new one, or it was an
@@ -43,14 +43,15 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(claim) = delta.old.as_ref().filter(|_| delta.new.is_none()) else { return Vec::new() };
     let name = &claim.object.metadata.name;
     let pods = view.of::<Pod>().in_namespace(&claim.object.metadata.namespace);
-    let uses_claim =
-        |p: &&Item| has_ephemeral_volumes(p) && p.extract::<PodExtract>().is_some_and(|r| r.claims.contains(name));
+    let uses_claim = |p: &&Item| {
+        needs_ephemeral_claims(p) && p.extract::<PodExtract>().is_some_and(|extract| extract.claims.contains(name))
+    };
     pods.filter(uses_claim).map(Key::of).collect()
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = context.view.get::<Pod>(&key.namespace, &key.name).filter(|p| has_ephemeral_volumes(p)) else {
+    let Some(item) = context.view.get::<Pod>(&key.namespace, &key.name).filter(|p| needs_ephemeral_claims(p)) else {
         return Ok(plan);
     };
     let pod: Pod = decode(item)?;

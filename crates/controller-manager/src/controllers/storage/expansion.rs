@@ -13,7 +13,7 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// Annotation of a claim that names the driver that expands its volume. Needed for volumes of removed in-tree plugins.
-const RESIZER: &str = "volume.kubernetes.io/storage-resizer";
+const RESIZER_ANNOTATION: &str = "volume.kubernetes.io/storage-resizer";
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
@@ -56,8 +56,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         let plugin = in_tree::migrated_plugin(driver).unwrap_or_default();
         message = format!("CSI migration enabled for {plugin}; waiting for external resizer to expand the pvc");
         let annotations = decode::<PersistentVolumeClaim>(item)?.metadata.annotations.unwrap_or_default();
-        if annotations.get(RESIZER).map(String::as_str) != Some(driver) {
-            let change = json!({"metadata": {"annotations": {RESIZER: driver}}});
+        if annotations.get(RESIZER_ANNOTATION).map(String::as_str) != Some(driver) {
+            let change = json!({"metadata": {"annotations": {RESIZER_ANNOTATION: driver}}});
             plan.add_action(merge_patch::<PersistentVolumeClaim>(item, "", change));
         }
     }

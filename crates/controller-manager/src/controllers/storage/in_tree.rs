@@ -4,13 +4,13 @@ use kybern_api::csi_migration::migrated_driver;
 
 /// Removed provisioners without CSI migration: the name, the last release that had it, and the replacement driver,
 /// which needs a new StorageClass.
-const REPLACED: [(&str, &str, &str); 3] = [
+const REMOVED_WITHOUT_MIGRATION: [(&str, &str, &str); 3] = [
     ("kubernetes.io/quobyte", "v1.24", "csi.quobyte.com"),
     ("kubernetes.io/rbd", "v1.30", "rbd.csi.ceph.com"),
     ("kubernetes.io/scaleio", "v1.21", "csi-vxflexos.dellemc.com"),
 ];
 /// The plugins whose volumes are migrated to a CSI driver, without [`IN_TREE_PREFIX`].
-const MIGRATED: [&str; 7] =
+const MIGRATED_PLUGINS: [&str; 7] =
     ["aws-ebs", "azure-disk", "azure-file", "cinder", "gce-pd", "portworx-volume", "vsphere-volume"];
 /// Prefix of the provisioners that Kubernetes itself provided.
 const IN_TREE_PREFIX: &str = "kubernetes.io/";
@@ -24,7 +24,7 @@ pub(super) fn external_provisioner(provisioner: &str) -> Result<&str, String> {
     if !provisioner.starts_with(IN_TREE_PREFIX) {
         return Ok(provisioner);
     }
-    let replaced = REPLACED.iter().find(|(name, ..)| *name == provisioner);
+    let replaced = REMOVED_WITHOUT_MIGRATION.iter().find(|(name, ..)| *name == provisioner);
     let remedy = replaced.map(|(_, release, driver)| {
         format!("; {release} was the last release with it, use a StorageClass of the CSI driver {driver}")
     });
@@ -33,7 +33,7 @@ pub(super) fn external_provisioner(provisioner: &str) -> Result<&str, String> {
 
 /// Returns the name of the removed plugin whose volumes a driver handles.
 pub(super) fn migrated_plugin(driver: &str) -> Option<String> {
-    let mut plugins = MIGRATED.iter().map(|name| format!("{IN_TREE_PREFIX}{name}"));
+    let mut plugins = MIGRATED_PLUGINS.iter().map(|name| format!("{IN_TREE_PREFIX}{name}"));
     plugins.find(|plugin| migrated_driver(plugin) == Some(driver))
 }
 

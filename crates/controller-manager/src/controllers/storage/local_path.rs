@@ -80,7 +80,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let name = format!("pvc-{}", item.object.metadata.uid);
     let exists = context.view.get::<PersistentVolume>("", &name).is_some();
     // For other kinds of data sources, a populator provides the volume.
-    let has_populator = extract.data_source.as_ref().is_some_and(|source| !is_copy(source));
+    let has_populator = extract.data_source.as_ref().is_some_and(|source| !is_claim_or_snapshot(source));
     if exists
         || has_populator
         || item.object.metadata.deletion_timestamp.is_some()
@@ -117,7 +117,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 }
 
 /// Returns true if the data source is another claim or a snapshot.
-fn is_copy((group, kind): &(SmolStr, SmolStr)) -> bool {
+fn is_claim_or_snapshot((group, kind): &(SmolStr, SmolStr)) -> bool {
     matches!((group.as_str(), kind.as_str()), ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", _))
 }
 

@@ -71,7 +71,9 @@ fn claim_key(name: &NamespacedName) -> Key {
 }
 
 fn keys_for_claim(delta: &Delta, _: &View) -> Vec<Key> {
-    let volume = |i: &Item| i.extract::<ClaimExtract>().filter(|r| !r.volume.is_empty()).map(|r| volume_key(&r.volume));
+    let volume = |i: &Item| {
+        i.extract::<ClaimExtract>().filter(|claim| !claim.volume.is_empty()).map(|claim| volume_key(&claim.volume))
+    };
     let volumes = [&delta.old, &delta.new].into_iter().flatten().filter_map(volume);
     delta.latest().map(Key::of).into_iter().chain(volumes).collect()
 }

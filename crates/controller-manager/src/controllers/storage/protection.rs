@@ -44,7 +44,7 @@ pub(crate) fn volume_protection() -> ControllerDef {
 }
 
 /// Returns the controller that protects VolumeAttributesClasses while claims or volumes use them.
-pub(crate) fn attributes_classes() -> ControllerDef {
+pub(crate) fn attributes_class_protection() -> ControllerDef {
     ControllerDef {
         name: "volumeattributesclass-protection-controller",
         watches: vec![
@@ -115,7 +115,7 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 fn plan_volume(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(volume) = context.view.get::<PersistentVolume>("", &key.name) else { return Ok(plan) };
-    let is_used = volume.extract::<VolumeExtract>().is_none_or(|r| r.phase == "Bound");
+    let is_used = volume.extract::<VolumeExtract>().is_none_or(|extract| extract.phase == "Bound");
     if volume.object.metadata.deletion_timestamp.is_some() && !is_used {
         plan.add_action(remove_finalizer::<PersistentVolume>(volume, VOLUME_FINALIZER));
     }

@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Namespace of the recycler pods.
 const NAMESPACE: &str = "default";
 /// Prefix of a recycler pod's name. The volume's name follows it.
-const PREFIX: &str = "recycler-for-";
+const POD_NAME_PREFIX: &str = "recycler-for-";
 /// Annotation of a recycler pod with the UID of the claim whose files it deletes.
 const CLAIM_ANNOTATION: &str = "kybern.io/recycled-claim";
 /// Image of the recycler pods, the same as in Kubernetes.
@@ -39,7 +39,7 @@ const FAILED_RECYCLE: &str = "VolumeFailedRecycle";
 /// Returns the name of the volume that a pod recycles.
 pub(super) fn volume_of(pod: &Item) -> Option<&str> {
     let metadata = &pod.object.metadata;
-    metadata.name.strip_prefix(PREFIX).filter(|_| metadata.namespace == NAMESPACE)
+    metadata.name.strip_prefix(POD_NAME_PREFIX).filter(|_| metadata.namespace == NAMESPACE)
 }
 
 /// Plans the next step for a released volume. `claim_uid` identifies its former claim.
@@ -50,7 +50,8 @@ pub(super) fn plan(
     plan: &mut Plan,
 ) -> Result<(), Error> {
     let is_new_failure = volume.phase != "Failed";
-    let Some(pod) = context.view.get::<Pod>(NAMESPACE, &format!("{PREFIX}{}", item.object.metadata.name)) else {
+    let Some(pod) = context.view.get::<Pod>(NAMESPACE, &format!("{POD_NAME_PREFIX}{}", item.object.metadata.name))
+    else {
         match recycler_pod(&decode(item)?, volume.size, claim_uid) {
             Some(pod) => {
                 // The view may be stale. This empty patch fails if the volume has changed.
@@ -120,7 +121,7 @@ fn recycler_pod(volume: &PersistentVolume, size: i64, claim_uid: &str) -> Option
     };
     Some(Pod {
         metadata: ObjectMeta {
-            name: Some(format!("{PREFIX}{}", volume.metadata.name.as_deref().unwrap_or_default())),
+            name: Some(format!("{POD_NAME_PREFIX}{}", volume.metadata.name.as_deref().unwrap_or_default())),
             namespace: Some(NAMESPACE.into()),
             annotations: Some([(CLAIM_ANNOTATION.to_owned(), claim_uid.to_owned())].into()),
             ..ObjectMeta::default()
