@@ -1,4 +1,5 @@
-//! Small extracts of objects, created once per event, so that plans rarely decode whole objects.
+//! Extracts: small summaries of objects, with only the fields that controllers need. They are computed once per watch
+//! event, so that plans rarely have to decode whole objects.
 
 use crate::controllers::{attach_detach, ingress, storage};
 use ipnet::IpNet;
@@ -62,7 +63,7 @@ impl Phase {
     }
 }
 
-/// A failed pod whose containers ran for less than this number of seconds has failed early.
+/// A failed pod counts as having failed early if its containers ran for less than this many seconds.
 const EARLY_FAILURE_SECONDS: i64 = 60;
 
 /// The data that controllers need from a pod.
@@ -79,30 +80,30 @@ pub struct PodExtract {
     pub ready_since: i64,
     /// `spec.nodeName`, or empty.
     pub node: SmolStr,
-    /// True if the scheduler has found no node.
+    /// True if the scheduler could not find a node for the pod.
     pub is_unschedulable: bool,
     /// `status.podIPs`
     pub ips: Vec<SmolStr>,
     /// `spec.hostname` and `spec.subdomain`, if both are set.
     pub hostname_and_subdomain: Option<(SmolStr, SmolStr)>,
-    /// Number of restarts of all containers.
+    /// Total number of restarts across the pod's containers, not counting init containers.
     pub restarts: i32,
     /// The annotation `controller.kubernetes.io/pod-deletion-cost`.
     pub deletion_cost: i32,
-    /// Time of the condition DisruptionTarget, in seconds since the epoch.
+    /// When the DisruptionTarget condition became true, in seconds since the epoch.
     pub disruption_time: Option<i64>,
     /// Names of the pod's PersistentVolumeClaims.
     pub claims: Vec<SmolStr>,
     /// True if the pod has an ephemeral volume.
     pub has_ephemeral_volume: bool,
-    /// True if one of its containers is running.
+    /// True if one of the pod's containers is running.
     pub has_running_container: bool,
-    /// True if the pod is being deleted and its grace period is 0, so that it no longer waits for its node. Only
-    /// finalizers keep it.
+    /// True if the pod is being deleted and its grace period is 0, so that the deletion no longer waits for the node.
+    /// Only finalizers keep the pod in the API.
     pub is_shut_down: bool,
     /// True if the pod uses ResourceClaims.
     pub has_resource_claims: bool,
-    /// Names of its existing ResourceClaims, including the one for its extended resources.
+    /// Names of the pod's existing ResourceClaims, including the one for its extended resources.
     pub resource_claims: Vec<SmolStr>,
     /// Additional data for pods of a Job.
     pub job: Option<Box<JobPodExtract>>,
@@ -113,12 +114,13 @@ pub struct PodExtract {
 pub struct JobPodExtract {
     /// The annotation `batch.kubernetes.io/job-completion-index`.
     pub index: Option<u32>,
-    /// Counted and ignored failures of earlier pods with this index, from annotations.
+    /// How often earlier pods with this index failed, as recorded in annotations: first the failures that count toward
+    /// the backoff limit, then the ignored ones.
     pub index_failures: (i32, i32),
-    /// Time at which the pod finished or was deleted, or its creation time while it is running, in seconds since the
-    /// epoch.
+    /// When the pod finished or was deleted, in seconds since the epoch. For a pod that is still running, this is its
+    /// creation time.
     pub finish_time: i64,
-    /// Number of restarts of all init containers.
+    /// Total number of restarts across the pod's init containers.
     pub init_restarts: i32,
 }
 
@@ -180,11 +182,11 @@ struct PodSpecView {
     resource_claims: Vec<ResourceClaimView>,
 }
 
-/// Prefixes of the annotations that the extract of a pod uses.
+/// Prefixes of the annotations that are needed to build a `PodExtract`.
 const POD_ANNOTATION_PREFIXES: [&str; 2] = ["batch.kubernetes.io/", "controller.kubernetes.io/"];
 
 impl PodView {
-    /// Reads a stored pod. This runs for every change of every pod, so it parses only the JSON members that the view
+    /// Reads a stored pod. This runs on every change to every pod, so it parses only the JSON fields that `PodView`
     /// needs, and skips over large ones such as containers and managed fields.
     fn read(object: &Object) -> Option<Self> {
         let mut view = Self::default();
@@ -241,7 +243,7 @@ fn parse_json<T: serde::de::DeserializeOwned>(json: &str) -> Option<T> {
     serde_json::from_slice(json.as_bytes()).ok()
 }
 
-/// A claim of a pod's spec or status.
+/// A reference to a ResourceClaim in a pod's spec or status.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
 struct ResourceClaimView {
@@ -261,7 +263,8 @@ struct ClaimSourceView {
 }
 
 impl VolumeView {
-    /// Returns the claim of the volume. The claim of an ephemeral volume is named after the pod and the volume.
+    /// Returns the name of the volume's PersistentVolumeClaim, if it has one. An ephemeral volume's claim is named
+    /// after the pod and the volume.
     fn claim_name_for_pod(&self, pod: &str) -> Option<SmolStr> {
         let ephemeral = || self.ephemeral.as_ref().map(|_| format_smolstr!("{pod}-{}", self.name));
         self.persistent_volume_claim.as_ref().map(|c| c.claim_name.clone()).or_else(ephemeral)
@@ -443,7 +446,7 @@ fn addresses_of_type(address_type: &str, all: &[NodeAddressView]) -> Vec<SmolStr
 /// Taints of unhealthy nodes.
 const NOT_READY_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 const OUT_OF_SERVICE_TAINT: &str = "node.kubernetes.io/out-of-service";
-/// Annotation of a node with the time in seconds for which it may cache Secrets and ConfigMaps.
+/// The annotation that tells a node for how many seconds it may cache Secrets and ConfigMaps.
 pub const TTL_ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 
 /// Returns the pod CIDR of each IP family, from `podCIDRs` or else from `podCIDR`.
@@ -499,7 +502,7 @@ pub struct LeaseExtract {
     pub last_observed_change: Timestamp,
 }
 
-/// Returns the functions with which the shared informers create extracts.
+/// Returns the function that the shared informers call to build the extract, for each resource that has one.
 pub fn extract_fns(steady: &SteadyClock) -> HashMap<Resource, ExtractFn> {
     let steady = steady.clone();
     let label_selector: ExtractFn = Arc::new(|o| Arc::new(SelectorExtract(read_selector(o, Selector::from_object))));

@@ -3,8 +3,8 @@
 use kybern_api::environment::SUFFIX_ALPHABET;
 use serde_json::Value;
 
-/// Returns a short name for a value and a collision count: the 32-bit FNV-1a hash of the value's JSON (whose members
-/// are sorted), encoded with the alphabet of generated names.
+/// Returns a short name derived from a value and a collision count: the 32-bit FNV-1a hash of the value's JSON (with
+/// sorted keys), encoded with the alphabet that is used for generated names.
 pub(crate) fn short_hash(value: &Value, collisions: Option<i32>) -> String {
     let salt = match collisions.unwrap_or(0) {
         0 => Vec::new(),

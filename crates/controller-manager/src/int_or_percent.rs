@@ -1,8 +1,8 @@
-//! Numbers of pods that are given as a number or as a percentage.
+//! Resolves pod counts that are given either as an integer or as a percentage.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// The rounding of a percentage.
+/// How to round when a percentage does not yield a whole number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rounding {
     /// Rounds up.
@@ -11,7 +11,8 @@ pub(crate) enum Rounding {
     Down,
 }
 
-/// Returns the number, or the percentage of `total`. Invalid percentages, which validation rejects, count as 0.
+/// Returns `value` itself if it is an integer, or else that percentage of `total`. Invalid percentages, which
+/// validation rejects, count as 0.
 pub(crate) fn scaled_value(value: &IntOrString, total: i32, round: Rounding) -> i32 {
     let percent = match value {
         IntOrString::Int(n) => return (*n).max(0),

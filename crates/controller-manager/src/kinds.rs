@@ -1,11 +1,11 @@
-//! The collections that generic controllers process (garbage collection, deletion of namespaces): built-in kinds and
-//! custom resources.
+//! The built-in kinds and custom resources, as seen by the controllers that work on every kind, such as the garbage
+//! collector and the namespace controller.
 
 use kybern_api::kind::{KindDef, Support};
 use kybern_client::transport::{AggregatedResources, Resource};
 use std::sync::Arc;
 
-/// One collection of objects.
+/// A resource, and whether its objects are namespaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Collection {
     pub(crate) resource: Resource,
@@ -29,8 +29,8 @@ impl ServedKinds {
         Arc::clone(&self.aggregated)
     }
 
-    /// Returns every collection whose objects are stored, can be listed, watched and deleted, and do not expire
-    /// automatically.
+    /// Returns every collection that has its own storage, supports list, watch and delete, and whose objects do not
+    /// expire automatically.
     pub(crate) fn collections(&self) -> Vec<Collection> {
         self.all()
             .filter(|def| def.support != Support::NotServed && def.ttl.is_none() && def.storage_resource.is_none())
@@ -73,7 +73,7 @@ impl ServedKinds {
         self.custom.iter().filter_map(|def| collection(def))
     }
 
-    /// Returns all kinds, including those without collections.
+    /// Returns all built-in and custom kinds, including those that `collections` leaves out.
     pub(crate) fn all(&self) -> impl Iterator<Item = &KindDef> {
         kybern_api::kinds::table().iter().chain(self.custom.iter().map(Arc::as_ref))
     }

@@ -1,13 +1,14 @@
-//! The controllers of a cluster. Each is a pure plan function, listed in one table and run by `kybern-reconcile`.
+//! The cluster's controllers. Each is a pure function that turns a view of the cached objects into a plan: the writes
+//! to make. They are listed in one table and run by `kybern-reconcile`.
 //!
-//! This crate does not depend on the store, TLS, keys (the caller provides the signer) or the process that it runs in.
-//! Every controller is an API client with its own identity and role.
+//! This crate does not depend on the store, TLS, signing keys (the caller provides the signer) or the process that it
+//! runs in. Every controller is an API client with its own identity and role.
 //!
 //! Entry points: [`run`] (on the leader, until it loses leadership), [`roles`] (the permissions of each controller) and
 //! [`definitions`]. All three use the same table.
 //!
-//! Invariants: a plan is a function of the view, the key and the time; nothing is written while the cluster is
-//! converged; nothing is polled.
+//! Invariants: a plan depends only on the view, the key being reconciled and the time; nothing is written while the
+//! cluster is converged; nothing is polled.
 
 mod admission_watches;
 mod controller_refs;
@@ -46,7 +47,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// The identity of the shared informers and of the leader lease (user `system:NAME`).
+/// The identity that the shared informers and the leader Lease use. The user name is `system:` followed by this name.
 pub const NAME: &str = "kube-controller-manager";
 
 /// The service account and the Secret for which a token is requested.
@@ -63,8 +64,8 @@ pub struct ServiceAccountTokenRequest<'a> {
 /// Signs data for controllers: certificates for approved requests, tokens in Secrets, and the cluster-info ConfigMap
 /// that machines read before they join.
 pub trait CertificateSigner: Send + Sync {
-    /// Signs a PEM request for one of Kubernetes' signers. `expiration_seconds` is the requested lifetime, which the
-    /// signer may shorten.
+    /// Signs a PEM-encoded certificate signing request for one of Kubernetes' signers. `expiration_seconds` is the
+    /// requested lifetime, which the signer may shorten.
     ///
     /// # Errors
     /// Returns the reason for the rejection, which becomes the request's Failed condition.
@@ -76,7 +77,7 @@ pub trait CertificateSigner: Send + Sync {
         expiration_seconds: Option<u32>,
         now: jiff::Timestamp,
     ) -> Result<String, String>;
-    /// Returns a token of a service account that is valid while the account and the Secret exist.
+    /// Returns a service account token that is valid for as long as the account and the Secret exist.
     ///
     /// # Errors
     /// Returns the reason why no token is issued.
@@ -103,20 +104,20 @@ pub trait CertificateSigner: Send + Sync {
 pub struct Config {
     /// Clock.
     pub clock: Arc<dyn Clock>,
-    /// Generator of names.
+    /// Generates name suffixes.
     pub ids: Arc<dyn IdGenerator>,
     /// The range of all pod addresses, for example 10.42.0.0/16.
     pub cluster_cidr: ClusterCidrs,
     /// The range of Service addresses.
     pub service_cidr: ClusterCidrs,
-    /// The CA of the servers' certificates as PEM, which is published in every namespace.
+    /// The PEM certificate of the CA that issues the servers' certificates. It is published in every namespace.
     pub ca_pem: String,
     /// Signs node and client certificates.
     pub signer: Arc<dyn CertificateSigner>,
     /// Source of the metrics for autoscaling.
     pub metrics: Arc<dyn metrics::MetricsClient>,
-    /// Returns the transport of an identity: [`NAME`] itself (user `system:kube-controller-manager`), or a controller
-    /// (service account `kube-system/NAME-OF-CONTROLLER`).
+    /// Returns a transport that authenticates as the given identity: [`NAME`] itself (user
+    /// `system:kube-controller-manager`), or a controller (service account `kube-system/NAME-OF-CONTROLLER`).
     pub transports: TransportFactory,
     /// The leader's Raft term, which is sent with every write so that a former leader's writes are rejected. 0 disables
     /// this fencing.
@@ -129,12 +130,12 @@ pub struct Config {
     pub aggregated_resources: watch::Receiver<Arc<AggregatedResources>>,
     /// Names of disabled controllers.
     pub disabled: Vec<&'static str>,
-    /// Metrics of the controllers themselves.
+    /// Metrics about the controllers themselves.
     pub controller_metrics: ControllerMetrics,
 }
 
-/// Delay before the controllers that process custom resources are restarted after a change. CustomResourceDefinitions
-/// are often created many at a time.
+/// How long to wait after a CustomResourceDefinition changes before restarting the controllers that process custom
+/// resources. Definitions are often created in bulk.
 const CUSTOM_KINDS_DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Runs all controllers until `cancel` is cancelled.

@@ -7,7 +7,7 @@ use kybern_client::store::Item;
 use kybern_reconcile::plan::time_after;
 use std::time::Duration;
 
-/// A pod and its extract.
+/// A pod and its extract, which holds the pod's already parsed fields.
 #[derive(Clone, Copy)]
 pub(crate) struct OwnedPod<'a> {
     pub(crate) object: &'a Object,
@@ -40,8 +40,8 @@ impl<'a> OwnedPod<'a> {
             .ready
             .then(|| time_after(since, Duration::from_secs(min_ready_seconds.max(0).unsigned_abs().into())))
     }
-    /// Returns true if the pod is available. If `min_ready_seconds` is 0, every ready pod is available, regardless of the
-    /// node's clock.
+    /// Returns true if the pod is available. If `min_ready_seconds` is 0, every ready pod is available, regardless of
+    /// the node's clock.
     pub(crate) fn is_available(&self, min_ready_seconds: i32, now: Timestamp) -> bool {
         self.extract.ready
             && (min_ready_seconds <= 0 || self.available_time(min_ready_seconds).is_some_and(|at| at <= now))
@@ -52,7 +52,7 @@ impl<'a> OwnedPod<'a> {
     }
 }
 
-/// Returns the next time at which one of the pods becomes available without further changes.
+/// Returns the next time at which one of the pods becomes available just by staying ready.
 pub(crate) fn next_available_time<'a>(
     pods: impl Iterator<Item = OwnedPod<'a>>,
     min_ready_seconds: i32,
@@ -64,12 +64,12 @@ pub(crate) fn next_available_time<'a>(
     pods.filter_map(|pod| pod.available_time(min_ready_seconds)).filter(|at| *at > now).min()
 }
 
-/// Counts the matching items, as a number for a status.
+/// Counts the matching items. The result is an `i32`, like the counts in a status.
 pub(crate) fn count<T>(items: impl IntoIterator<Item = T>, predicate: impl Fn(&T) -> bool) -> i32 {
     i32::try_from(items.into_iter().filter(|i| predicate(i)).count()).unwrap_or(i32::MAX)
 }
 
-/// Omits a count of zero, as Kubernetes does.
+/// Returns None for zero, so that the field is omitted from the status, as in Kubernetes.
 pub(crate) fn nonzero(n: i32) -> Option<i32> {
     (n != 0).then_some(n)
 }

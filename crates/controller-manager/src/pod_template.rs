@@ -6,10 +6,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kybern_api::object::Object;
 use kybern_reconcile::plan::{OutcomeEvents, controller_reference, reference};
 
-/// Maximum length of the `generateName` prefix, as in Kubernetes, so that the generated name is valid.
+/// Maximum length of the `generateName` prefix, which keeps the generated name valid. Kubernetes has the same limit.
 const MAX_PREFIX_LEN: usize = 248;
 
-/// Returns a pod of `owner` (of the kind `K`). The server or the caller sets its name.
+/// Builds a pod that is owned by `owner`, whose kind is `K`. The API server or the caller sets the pod's name.
 pub(crate) fn pod_from_template<K: Kind>(owner: &Object, template: PodTemplateSpec) -> Pod {
     let meta = template.metadata.unwrap_or_default();
     let prefix: String = format!("{}-", owner.metadata.name).chars().take(MAX_PREFIX_LEN).collect();
@@ -25,7 +25,7 @@ pub(crate) fn pod_from_template<K: Kind>(owner: &Object, template: PodTemplateSp
     Pod { metadata, spec: template.spec, status: None }
 }
 
-/// Returns the events about the creation of a pod for `owner`.
+/// Returns the events to record on `owner` when creating a pod succeeds or fails.
 pub(crate) fn create_events<K: Kind>(owner: &Object) -> OutcomeEvents {
     OutcomeEvents {
         involved_object: reference::<K>(owner),
@@ -34,7 +34,7 @@ pub(crate) fn create_events<K: Kind>(owner: &Object) -> OutcomeEvents {
     }
 }
 
-/// Returns the events about the deletion of a pod for `owner`.
+/// Returns the events to record on `owner` when deleting a pod succeeds or fails.
 pub(crate) fn delete_events<K: Kind>(owner: &Object) -> OutcomeEvents {
     OutcomeEvents {
         involved_object: reference::<K>(owner),

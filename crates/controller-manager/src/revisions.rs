@@ -38,7 +38,7 @@ pub(crate) struct RevisionedSet<'a> {
     pub(crate) template: &'a PodTemplateSpec,
     /// `status.collisionCount`
     pub(crate) collision_count: Option<i32>,
-    /// The label with a revision's hash.
+    /// The key of the label that holds a revision's hash.
     pub(crate) hash_label: &'static str,
 }
 
@@ -80,17 +80,17 @@ pub(crate) struct RevisionHistory<'a> {
     duplicates: Vec<usize>,
 }
 
-/// The state of a history.
+/// The result of syncing a history.
 pub(crate) enum HistoryState<'a> {
-    /// This plan must be executed first. It requeues the owner, because changes to revisions do not trigger a plan of
-    /// their owner.
+    /// The history is not up to date until this plan has been executed. The plan requeues the owner, because changes to
+    /// revisions do not requeue it.
     Pending(Plan),
     /// The history is complete.
     Ready(RevisionHistory<'a>),
 }
 
 /// Reads the history of an object of the kind `O` and updates it: adopts and releases revisions, stores the current
-/// template, and gives it the highest number.
+/// template in a revision, and gives that revision the highest number.
 pub(crate) fn sync_history<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>) -> Result<HistoryState<'a>, Error> {
     let mut state = sync_revisions::<O>(view, set)?;
     if let HistoryState::Pending(plan) = &mut state {
@@ -148,7 +148,7 @@ impl<'a> RevisionHistory<'a> {
     pub(crate) fn duplicates(&self) -> impl Iterator<Item = &Revision<'a>> {
         self.duplicates.iter().map(|i| &self.revisions[*i])
     }
-    /// Returns all revisions except the current one, oldest first.
+    /// Returns all revisions except the latest one, oldest first.
     pub(crate) fn previous(&self) -> impl Iterator<Item = &Revision<'a>> {
         self.revisions.iter().enumerate().filter(|(i, _)| *i != self.latest).map(|(_, r)| r)
     }
@@ -206,7 +206,7 @@ fn update_revision_number(item: &Item, number: i64) -> Action {
     patch_revision(item, json!({"metadata": {}, "revision": number}))
 }
 
-/// Adds the hash label to a revision that a user has created. The value is the revision's name.
+/// Adds the hash label, `key`, to a revision that a user has created. The label's value is the revision's name.
 pub(crate) fn label_revision(revision: &Revision<'_>, key: &str) -> Action {
     patch_revision(revision.item, json!({"metadata": {"labels": {key: revision.name()}}}))
 }

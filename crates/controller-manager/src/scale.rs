@@ -51,7 +51,7 @@ struct StatusView {
 
 fn built_in_scale(item: &Item) -> Result<Scale, String> {
     let WorkloadView { spec, status } = item.object.deserialize().map_err(|e| e.to_string())?;
-    // A LabelSelector, or a plain map of labels, which older kinds have.
+    // The selector is a LabelSelector or, in older kinds, a plain map of labels.
     let selector = spec.selector.as_ref();
     let is_label_selector =
         selector.is_some_and(|s| s.get("matchLabels").is_some() || s.get("matchExpressions").is_some());

@@ -1,5 +1,5 @@
-//! Runs all controllers against the real API server with the memory store. Each has only the permissions of its own
-//! role. This checks that their writes are valid and allowed.
+//! Runs all controllers against the real API server with an in-memory store, to check that their writes are valid and
+//! allowed. Each controller has only the permissions of its own role.
 
 mod volumes;
 
@@ -38,11 +38,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 struct NoSigner;
 impl CertificateSigner for NoSigner {
     fn sign(&self, _: &str, _: &str, _: &[String], _: Option<u32>, _: jiff::Timestamp) -> Result<String, String> {
-        Err("not in this test".into())
+        Err("this test signs no certificates".into())
     }
 }
 
-/// The clock of the controllers. It counts plans, each of which reads the time once.
+/// The controllers' clock. Every plan reads the time once, so counting the reads counts the plans.
 struct CountingClock {
     clock: Arc<dyn Clock>,
     reads: AtomicUsize,
@@ -155,7 +155,7 @@ impl Cluster {
         let objects: Vec<Value> = informer.list().iter().filter_map(|i| i.object.tree().ok()).collect();
         assert!(result.is_ok(), "timed out waiting for: {expectation}; current objects: {}", json!(objects));
     }
-    /// Simulates the nodes: all pods are running and ready, and have addresses.
+    /// Simulates the nodes: marks the first `count` pods as running and ready, and gives them addresses.
     async fn run_pods(&self, count: usize) {
         let pods = typed::resource::<Pod>();
         for (i, pod) in self.informer::<Pod>().list().into_iter().enumerate().take(count) {
@@ -206,7 +206,7 @@ async fn a_deployment_and_its_service_converge() {
     c.wait_until::<EndpointSlice>("three endpoints in slices", |s| count_addresses(s, "/endpoints") == 3).await;
     c.wait_until::<Endpoints>("three addresses", |s| count_addresses(s, "/subsets/0/addresses") == 3).await;
 
-    // Every committed write increments the revision, so it must not change.
+    // Every committed write increments the store's revision, so an unchanged revision means that nothing was written.
     let revision = || c.server.store.view().revision();
     tokio::time::sleep(Duration::from_millis(300)).await;
     let before = revision();
@@ -325,7 +325,7 @@ async fn definition_is_established_once_a_conflicting_name_is_released() {
     let patch = json!({"spec": {"names": {"shortNames": ["g"]}}});
     c.writer.patch(path, MERGE_PATCH, &patch).await.expect("another short name");
     let is_established = |s: &Store| has_condition(s, "others.example.com", "Established");
-    c.wait_until::<CustomResourceDefinition>("it has the short name", is_established).await;
+    c.wait_until::<CustomResourceDefinition>("the second definition gets the short name", is_established).await;
 }
 
 #[tokio::test]
@@ -341,7 +341,7 @@ async fn objects_are_deleted_with_a_definition_that_was_just_established() {
         c.create_global::<CustomResourceDefinition>(definition("foos", "Foo")).await;
         let is_established = |s: &Store| has_condition(s, "foos.example.com", "Established");
         c.wait_until::<CustomResourceDefinition>("it is established", is_established).await;
-        c.writer.create(path, &foo).await.expect("the earlier definition's object was deleted");
+        c.writer.create(path, &foo).await.expect("no object is left from the earlier definition");
         c.writer.delete(definition_path, &Default::default()).await.expect("delete");
         let is_gone = |s: &Store| s.get(&NamespacedName::new("", "foos.example.com")).is_none();
         c.wait_until::<CustomResourceDefinition>("it is gone", is_gone).await;
@@ -355,7 +355,7 @@ fn definition(plural: &str, kind: &str) -> Value {
         "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]}})
 }
 
-/// Returns true if a definition has a condition with the status True.
+/// Returns true if the CustomResourceDefinition called `name` has this condition with the status True.
 fn has_condition(store: &Store, name: &str, condition_type: &str) -> bool {
     let conditions = value_at(store, "", name, "/status/conditions");
     conditions.as_array().is_some_and(|all| all.iter().any(|c| c["type"] == condition_type && c["status"] == "True"))
@@ -365,7 +365,7 @@ fn template(image: &str) -> Value {
     json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": image}]}})
 }
 
-/// Returns a value in an object.
+/// Returns the value at a JSON pointer in an object, or null if there is none.
 fn value_at(store: &Store, namespace: &str, name: &str, pointer: &str) -> Value {
     let tree = store.get(&NamespacedName::new(namespace, name)).and_then(|i| i.object.tree().ok());
     tree.and_then(|t| t.pointer(pointer).cloned()).unwrap_or_default()
@@ -484,8 +484,8 @@ async fn a_replication_controller_scales() {
     .await;
 }
 
-/// Creates objects for all periodic plans: pods with a Service, a disruption budget, a quota and an autoscaler, a node
-/// with a Lease, and manually maintained Endpoints.
+/// Creates objects for every controller that runs periodically: pods with a Service, a disruption budget, a quota and
+/// an autoscaler; a node with a Lease; and manually maintained Endpoints.
 async fn create_objects(c: &Cluster) {
     c.deploy().await;
     c.create::<Service>(
@@ -514,7 +514,7 @@ async fn create_objects(c: &Cluster) {
 const LEASES_PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
 impl Cluster {
-    /// Renews the node's Lease.
+    /// Renews the node's Lease at this many seconds into the test. At second 0, creates the Lease.
     async fn renew_lease(&self, second: usize) {
         let time = format!("2026-01-02T03:{:02}:{:02}.000000Z", 4 + second / 60, second % 60);
         let spec = json!({"holderIdentity": "n1", "leaseDurationSeconds": 40, "renewTime": time});
@@ -553,7 +553,7 @@ async fn a_converged_cluster_has_only_lease_renewals_and_few_plans() {
             break;
         }
         second += 10;
-        assert!(second < 300, "still written to: {:?}", c.written_after(before));
+        assert!(second < 300, "these keys are still being written: {:?}", c.written_after(before));
         c.renew_lease(second).await;
     }
     let before = c.revision();
@@ -581,8 +581,8 @@ async fn a_converged_cluster_has_only_lease_renewals_and_few_plans() {
         .await;
 }
 
-/// Simulates the scheduler and a node: a volume is provisioned for a claim on the pod's node, and removed through the
-/// node.
+/// The test plays the scheduler and the node. A volume is provisioned on the node that was selected for the claim.
+/// After the claim is deleted, the node is asked to remove the volume's files.
 #[tokio::test]
 async fn a_volume_is_provisioned_for_a_claim_and_later_removed_by_the_node() {
     let c = Cluster::start().await;

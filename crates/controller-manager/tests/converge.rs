@@ -24,7 +24,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 struct NoSigner;
 impl CertificateSigner for NoSigner {
     fn sign(&self, _: &str, _: &str, _: &[String], _: Option<u32>, _: jiff::Timestamp) -> Result<String, String> {
-        Err("not in this test".into())
+        Err("this test signs no certificates".into())
     }
 }
 
@@ -101,7 +101,7 @@ impl Cluster {
         };
         tokio::spawn(run(config, self.cancel.clone()));
     }
-    /// Advances the paused time until the controllers are idle.
+    /// Advances tokio's paused clock far enough for the controllers to become idle.
     async fn wait_until_idle(&self) {
         tokio::time::sleep(Duration::from_secs(30)).await;
     }
@@ -132,7 +132,7 @@ impl Cluster {
             .await;
         }
     }
-    /// Alternates between nodes and controllers until the rollout is complete.
+    /// Lets the controllers and the simulated nodes take turns, often enough for any rollout to complete.
     async fn finish_rollout(&self) {
         for _ in 0..12 {
             self.wait_until_idle().await;
@@ -221,7 +221,8 @@ async fn a_new_leader_continues_without_duplicates() {
     assert_eq!((c.count::<Pod>(), c.count::<ReplicaSet>()), (3, 1));
 }
 
-/// Runs a rollout whose leader is killed after `writes` writes. Returns true if that number was reached.
+/// Runs a rollout during which the leader is killed after `writes` writes. Returns false if the rollout needed fewer
+/// writes, so that the leader survived.
 async fn roll_out_with_crash_after(writes: usize) -> bool {
     let mut c = Cluster::start();
     c.deploy().await;
@@ -292,7 +293,7 @@ async fn a_duplicate_controller_revision_does_not_requeue_its_owner() {
         assert_eq!(c.count::<ControllerRevision>(), 2, "{}", set.plural);
         c.patch(&set, "web", "", json!({"metadata": {"annotations": {"changed": "yes"}}})).await;
         c.wait_until_idle().await;
-        // Only DaemonSets delete revisions before the history limit is reached.
+        // A DaemonSet deletes the duplicate at once, whereas a StatefulSet keeps it until the history limit is reached.
         assert_eq!(c.count::<ControllerRevision>(), expected_revisions, "{}", set.plural);
     }
 }

@@ -1,5 +1,5 @@
-//! Runs Jobs on the real API server while their controller is repeatedly killed. Checks that every pod is counted once,
-//! and that there are no surplus pods.
+//! Runs Jobs on the real API server while their controller is repeatedly killed. Checks that every pod is counted
+//! exactly once, and that there are no surplus pods.
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::Pod;
@@ -21,7 +21,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 struct NoSigner;
 impl CertificateSigner for NoSigner {
     fn sign(&self, _: &str, _: &str, _: &[String], _: Option<u32>, _: jiff::Timestamp) -> Result<String, String> {
-        Err("not in this test".into())
+        Err("this test signs no certificates".into())
     }
 }
 
@@ -93,7 +93,7 @@ impl Cluster {
         });
         assert!(result.is_ok(), "timed out waiting for: {expectation}; current objects: {objects}");
     }
-    /// Reports the result of the first running pod twice, like a node that repeats its requests.
+    /// Moves the first active pod to `phase`. The status is reported twice, as by a node that retries its request.
     async fn finish_pod(&self, phase: &str) {
         let pods = self.informer::<Pod>().list();
         let pod = pods.iter().find(|p| is_active(p)).expect("an active pod");
@@ -181,7 +181,7 @@ async fn an_indexed_job_runs_every_index_and_orphaned_pods_lose_their_finalizer(
         .collect();
     assert_eq!(hosts.into_iter().collect::<Vec<_>>(), ["parts-0", "parts-1", "parts-2", "parts-3", "parts-4"]);
 
-    // Delete a Job without its pods while no controller is running.
+    // While no controller is running, delete a Job but leave its pods behind.
     c.create::<Job>(json!({"metadata": {"name": "lost"}, "spec": {"template": template()}})).await;
     c.wait_until::<Pod>("the Job's pod", |s| count_active(s) == 1).await;
     drop(controllers);

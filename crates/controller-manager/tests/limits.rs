@@ -21,9 +21,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum number of writes that a controller may try in a minute of errors, for all its objects.
+/// Maximum number of writes that one controller may attempt, across all its objects, in a minute in which writes are
+/// rejected.
 const MAX_WRITES: usize = 80;
-/// Maximum number of events in that time.
+/// Maximum number of events that one controller may record in such a minute.
 const MAX_EVENTS: usize = 50;
 
 /// The writes that the API rejects.
@@ -31,9 +32,9 @@ const MAX_EVENTS: usize = 50;
 enum RejectedWrites {
     /// All writes except events.
     All,
-    /// New objects, as with an exhausted quota.
+    /// Only the creation of objects, as with an exhausted quota.
     Creates,
-    /// Nothing.
+    /// No writes.
     Nothing,
 }
 
@@ -67,7 +68,8 @@ impl CountingTransport {
         Bytes::from(object.to_string())
     }
 
-    /// Counts a write. The error message differs each time, as with generated pod names.
+    /// Counts a write, and fails if it is to be rejected. The error message differs each time, as it does when it
+    /// contains a generated pod name.
     fn count_write(&self, target: &Target, write: &Write) -> Result<(), Status> {
         let mut counts = self.shared.counts.lock();
         let count = counts.entry(self.name.clone()).or_default();
@@ -114,11 +116,11 @@ impl Transport for CountingTransport {
 struct NoSigner;
 impl CertificateSigner for NoSigner {
     fn sign(&self, _: &str, _: &str, _: &[String], _: Option<u32>, _: Timestamp) -> Result<String, String> {
-        Err("not in this test".into())
+        Err("this test signs no certificates".into())
     }
 }
 
-/// The paused time of tokio as a wall clock.
+/// A wall clock that follows tokio's paused clock.
 #[derive(Clone, Copy)]
 struct PausedClock {
     start: (Timestamp, Instant),
@@ -132,7 +134,7 @@ impl PausedClock {
 
 impl Clock for PausedClock {
     fn now(&self) -> Timestamp {
-        let elapsed = SignedDuration::try_from(self.start.1.elapsed()).expect("a short time");
+        let elapsed = SignedDuration::try_from(self.start.1.elapsed()).expect("a small duration");
         self.start.0 + elapsed
     }
     fn monotonic(&self) -> std::time::Instant {
@@ -229,7 +231,7 @@ impl Cluster {
         pod_uids
     }
 
-    /// Counts the writes within a minute.
+    /// Waits for one minute, and returns the writes that each controller attempted in that time.
     async fn count_writes_for_a_minute(&self) -> BTreeMap<String, WriteCounts> {
         self.shared.counts.lock().clear();
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -268,7 +270,7 @@ async fn controllers_slow_down_when_their_writes_are_rejected() {
     }
 }
 
-/// Workloads that create pods, by the label `app` of their pods.
+/// The workloads that create pods, identified by the `app` label on their pods.
 const WORKLOADS: [&str; 6] = ["deployment", "replicaset", "rc", "statefulset", "daemonset", "job"];
 
 #[tokio::test(start_paused = true)]

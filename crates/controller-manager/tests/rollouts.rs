@@ -1,5 +1,6 @@
-//! Simulates rolling updates, and checks after every write that they respect their limits. Each seed determines the
-//! order of all steps and any further changes during the update. Set `SIM_SEEDS=500` to run more seeds.
+//! Simulates rolling updates, and checks after every write that they respect limits such as `maxSurge` and
+//! `maxUnavailable`. Each random seed determines the order of all steps, and whether the template changes again during
+//! the update. Set `SIM_SEEDS=500` to run more seeds.
 
 mod sim;
 
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use sim::{BROKEN_IMAGE, SeededRng, Sim, image, is_available, is_not_deleted, template};
 use std::collections::BTreeMap;
 
-/// Returns the seeds for each test.
+/// Returns the random seeds with which each test runs.
 fn seeds() -> std::ops::Range<u64> {
     let count = std::env::var("SIM_SEEDS").ok().and_then(|n| n.parse().ok());
     0..count.unwrap_or(24)
@@ -22,10 +23,11 @@ fn pods(api: &MemoryApi) -> Vec<Value> {
 }
 
 fn count_available(api: &MemoryApi) -> i64 {
-    i64::try_from(pods(api).iter().filter(|p| is_available(p)).count()).expect("few")
+    i64::try_from(pods(api).iter().filter(|p| is_available(p)).count()).expect("a small number")
 }
 
-/// Returns the images of an update, sometimes with a broken one first.
+/// Returns the images to roll out, in order. The last is always `web:2`; sometimes a broken or intermediate one comes
+/// first.
 fn image_changes(rng: &mut SeededRng) -> Vec<&'static str> {
     match rng.below(3) {
         0 => vec!["web:2"],
@@ -42,7 +44,7 @@ fn image_patch(image: &str) -> Value {
 async fn deployments_respect_max_surge_and_max_unavailable() {
     for seed in seeds() {
         let mut sim = Sim::new(seed, &["deployment-controller", "replicaset-controller"]);
-        let replicas = i64::try_from(1 + sim.rng.below(6)).expect("few");
+        let replicas = i64::try_from(1 + sim.rng.below(6)).expect("a small number");
         let (surge, unavailable) = [(1, 0), (0, 1), (2, 1), (1, 3), (6, 0)][sim.rng.below(5)];
         let spec = json!({"replicas": replicas, "selector": {"matchLabels": {"app": "web"}}, "template": template("web:1"),
             "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}}});
@@ -93,8 +95,8 @@ async fn deployments_with_the_recreate_strategy_never_mix_templates() {
     }
 }
 
-/// Older releases stored zero values in templates, which are now omitted. The next update removes them, and that must
-/// not start a rollout.
+/// Older releases stored zero values in templates, whereas this release omits them. The next update of such an object
+/// removes them, and that must not start a rollout.
 #[tokio::test]
 async fn omitted_zero_values_do_not_count_as_a_new_template() {
     let controllers =
@@ -140,9 +142,9 @@ fn pods_by_ordinal(api: &MemoryApi) -> BTreeMap<i64, Value> {
 async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
     for seed in seeds() {
         let mut sim = Sim::new(seed, &["statefulset-controller"]);
-        let replicas = i64::try_from(2 + sim.rng.below(4)).expect("few");
-        let start = i64::try_from(sim.rng.below(3)).expect("few");
-        let partition = i64::try_from(sim.rng.below(3)).expect("few").min(replicas);
+        let replicas = i64::try_from(2 + sim.rng.below(4)).expect("a small number");
+        let start = i64::try_from(sim.rng.below(3)).expect("a small number");
+        let partition = i64::try_from(sim.rng.below(3)).expect("a small number").min(replicas);
         let max_unavailable = [1, 1, 2][sim.rng.below(3)];
         let parallel = sim.rng.below(2) == 0;
         let policy = if parallel { "Parallel" } else { "OrderedReady" };
@@ -215,7 +217,7 @@ async fn daemon_sets_update_node_by_node() {
             let surging = on_node.values().filter(|pods| pods.len() > 1).count();
             assert!(
                 surging <= surge && on_node.values().all(|pods| pods.len() <= 2),
-                "seed {seed}: {surging} nodes surge"
+                "seed {seed}: {surging} nodes have a surge pod"
             );
         };
         for image in image_changes(&mut sim.rng) {

@@ -1,4 +1,4 @@
-//! A client for the driver's socket, which stands in for external-provisioner.
+//! A client that stands in for external-provisioner and calls the driver through its socket.
 
 use crate::driver;
 use anyhow::{Context, Result};

@@ -226,12 +226,12 @@ fn create_volume(driver: &Driver, request: pb::CreateVolumeRequest) -> Result<pb
     Ok(pb::CreateVolumeResponse { volume: Some(describe_volume(driver, &id, &volume)) })
 }
 
-/// Returns the size of a volume for a requested range.
+/// Returns the size, in bytes, to give a volume for a requested capacity range.
 fn volume_size(range: Option<&pb::CapacityRange>) -> Result<i64, Status> {
     let (required, limit) = range.map_or((0, 0), |range| (range.required_bytes, range.limit_bytes));
     let bytes = required.max(MIN_SIZE);
     if limit > 0 && bytes > limit {
-        let message = format!("the volume would have {bytes} bytes, and the limit is {limit}");
+        let message = format!("the volume needs {bytes} bytes, but the limit is {limit}");
         return Err(Status::out_of_range(message));
     }
     Ok(bytes)
@@ -295,7 +295,7 @@ fn list_snapshots(driver: &Driver, request: &pb::ListSnapshotsRequest) -> Result
     Ok(pb::ListSnapshotsResponse { entries: entries?, next_token })
 }
 
-/// Returns the entries after `token`, at most `max` of them (0 means no limit), and the token for the next page.
+/// Returns up to `max` entries that follow `token`, and the token for the next page. A `max` of 0 means no limit.
 pub fn page<T>(all: BTreeMap<String, T>, token: &str, max: i32) -> (Vec<(String, T)>, String) {
     let limit = usize::try_from(max).ok().filter(|max| *max > 0).unwrap_or(usize::MAX);
     // The token is the last ID of the previous page.

@@ -28,7 +28,7 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
             continue;
         }
         lchown(&to, Some(metadata.uid()), Some(metadata.gid()))?;
-        // Symbolic links have no permissions, and setting them would change the link's target.
+        // Symbolic links have no permissions of their own, and setting them would change those of the link's target.
         if !metadata.is_symlink() {
             set_permissions(&to, metadata.permissions())?;
         }

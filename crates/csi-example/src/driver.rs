@@ -1,4 +1,4 @@
-//! The state that all services of the driver share, and their common request handling.
+//! The state and the request handling that the driver's gRPC services share.
 
 use crate::faults::{Fault, Faults};
 use crate::store::Store;
@@ -28,7 +28,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Creates the driver for a directory. `is_local` is true if only this node can use its volumes.
+    /// Creates a driver that keeps its volumes in the directory `data`. `is_local` is true if only this node can use
+    /// them.
     pub fn new(name: &str, node: &str, is_local: bool, data: &Path) -> io::Result<Self> {
         Ok(Self {
             name: name.into(),

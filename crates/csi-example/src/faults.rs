@@ -1,7 +1,8 @@
 //! Fault injection, for testing the driver's clients.
 //!
-//! A file `faults/METHOD` in the driver's directory requests a fault, for example `faults/NodeStageVolume` with the
-//! content `crash`. The faults `hang` and `late` last as long as the file exists; the others happen once.
+//! To inject a fault, write its name to the file `faults/METHOD` in the driver's data directory, for example `crash` to
+//! `faults/NodeStageVolume`. The faults `hang` and `late` last as long as the file exists; `fail` and `crash` happen
+//! once.
 
 use std::fs::File;
 use std::io::Write;
@@ -11,7 +12,7 @@ use std::time::Duration;
 /// Interval at which a delayed call checks whether its fault file still exists.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A fault in a call.
+/// A fault that is injected into a gRPC call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// The driver never responds.
@@ -36,7 +37,7 @@ impl Faults {
         Self { dir: data.join("faults") }
     }
 
-    /// Returns the fault for a call, if there is one.
+    /// Returns the fault to inject into a call, if there is one. For a fault that happens only once, removes its file.
     pub fn take(&self, method: &str) -> Option<Fault> {
         let file = self.dir.join(method);
         let fault = match std::fs::read_to_string(&file).ok()?.trim() {

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tonic::Status;
 
-/// Number of attempts to attach a free loop device. Another process may take the device first.
+/// Number of attempts to attach a file to a free loop device. Another process may take the device first.
 const ATTEMPTS: usize = 5;
 
-/// Returns the loop device of a volume's file. The kernel reports the file's path as seen by the process that attached
-/// it, so only the last two components are compared: the volume's directory and the file's name.
+/// Returns the loop device to which a volume's file is attached. The kernel reports the file's path as seen by the
+/// process that attached it, so only the last two components are compared: the volume's directory and the file's name.
 fn device_of(file: &Path) -> Option<PathBuf> {
     let suffix: PathBuf = [file.parent()?.file_name()?, file.file_name()?].iter().collect();
     let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
@@ -56,7 +56,7 @@ pub fn refresh(file: &Path) -> Result<(), Status> {
     device_of(file).map_or(Ok(()), |device| losetup(&[Path::new("-c"), &device]).map(drop))
 }
 
-/// Removes the device of a volume's file, if there is one.
+/// Detaches a volume's file from its loop device, if it is attached.
 ///
 /// # Errors
 /// When the device is in use.

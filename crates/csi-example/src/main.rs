@@ -39,16 +39,16 @@ struct Arguments {
     /// The driver's name.
     #[arg(long, default_value = "example.csi.kybern.io")]
     name: String,
-    /// The socket of the driver's services.
+    /// The socket on which the driver listens.
     #[arg(long, default_value = "/csi/csi.sock")]
     socket: PathBuf,
-    /// The directory of the volumes.
+    /// The directory that holds the volumes.
     #[arg(long, default_value = "/data")]
     data: PathBuf,
     /// The name of the node on which the driver runs.
     #[arg(long, env = "NODE_NAME", default_value = "")]
     node: String,
-    /// The volumes exist only on the node on which they were created.
+    /// Makes each volume accessible only on the node on which it was created.
     #[arg(long)]
     local: bool,
     /// The node's plugins_registry directory. Not needed when csi-node-driver-registrar is used.
@@ -65,7 +65,7 @@ struct Arguments {
 enum Command {
     /// Creates a volume, as external-provisioner does, and prints its ID.
     CreateVolume {
-        /// The volume's name. The same name always means the same volume.
+        /// The volume's name. Repeating a name returns the existing volume.
         name: String,
         /// The size in bytes.
         #[arg(long, default_value_t = 1 << 20)]

@@ -14,7 +14,7 @@ pub fn bind(from: &Path, to: &Path, read_only: bool) -> io::Result<()> {
         mount(Some(from), to, none, MsFlags::MS_BIND, none)?;
     }
     if read_only {
-        // A bind mount ignores `MS_RDONLY`, so a remount is needed.
+        // Creating a bind mount ignores `MS_RDONLY`, so a remount is needed.
         mount(none, to, none, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, none)?;
     }
     Ok(())

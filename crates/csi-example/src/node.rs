@@ -70,8 +70,8 @@ impl Node for NodeService {
             let target = Path::new(&request.target_path);
             require("target_path", &request.target_path)?;
             mounts::remove(target).map_err(io_error("unmount", target))?;
-            // An inline volume is deleted with its pod. It is stored under the name `volume_id`. For any other volume,
-            // nothing is stored under that name, so this is a no-op.
+            // An inline volume is deleted with its pod. It was created with `volume_id` as its name, so its ID in the
+            // store is the hash of `volume_id`. For any other volume, the store has no such ID, so this is a no-op.
             driver.store.delete_volume(&id_of(&request.volume_id))?;
             Ok(pb::NodeUnpublishVolumeResponse {})
         };
@@ -133,7 +133,7 @@ fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::No
     Ok(pb::NodeStageVolumeResponse {})
 }
 
-/// Returns the path of a volume's data.
+/// Returns the path of a volume's data, after checking that the requested access type matches the volume.
 fn content(driver: &Driver, id: &str, capability: Option<&pb::VolumeCapability>) -> Result<PathBuf, Status> {
     let (volume, block) = (driver.store.volume(id)?, is_block(capability)?);
     if volume.block != block {
@@ -188,7 +188,7 @@ fn stats(driver: &Driver, request: &pb::NodeGetVolumeStatsRequest) -> Result<pb:
         let volume = driver.store.volume(&request.volume_id)?;
         vec![pb::VolumeUsage { total: volume.capacity, unit: Unit::Bytes.into(), ..Default::default() }]
     };
-    // Inline volumes are stored under a different ID, so they are never reported as missing.
+    // For an inline volume, `volume_id` is not a valid ID in the store, so it is never reported as missing.
     let is_missing = driver.store.content(&request.volume_id).is_ok_and(|content| !content.exists());
     let message = if is_missing { "the volume's data is missing" } else { "" }.into();
     let volume_condition = Some(pb::VolumeCondition { abnormal: is_missing, message });

@@ -42,9 +42,9 @@ pub struct Volume {
     pub block: bool,
     /// The source of the volume's initial content.
     pub source: Option<Source>,
-    /// The nodes to which the volume is attached; true for a read-only attachment.
+    /// The nodes to which the volume is attached. The value is true if the attachment is read-only.
     pub nodes: BTreeMap<String, bool>,
-    /// The parameters that can be changed later.
+    /// The mutable parameters, which `ControllerModifyVolume` can change.
     pub parameters: BTreeMap<String, String>,
 }
 
@@ -64,11 +64,11 @@ pub struct Snapshot {
 #[derive(Debug)]
 pub struct Store {
     dir: PathBuf,
-    /// Locked during changes.
+    /// Held while volumes or snapshots are being changed.
     change_lock: Mutex<()>,
 }
 
-/// Returns the ID for a name.
+/// Returns the ID of the volume or snapshot called `name`.
 pub fn id_of(name: &str) -> String {
     let mut id = hex::encode(Sha256::digest(name));
     id.truncate(ID_LENGTH);
@@ -127,7 +127,8 @@ impl Store {
         Ok(ids.filter_map(|id| Some((id.clone(), self.read(subdir, &id).ok()?))).collect())
     }
 
-    /// Creates a volume or snapshot. It appears atomically, even if the driver crashes.
+    /// Creates a volume or snapshot, whose content `fill` writes. It appears either completely or not at all, even if
+    /// the driver crashes.
     fn create<T: Serialize>(
         &self,
         subdir: &str,
@@ -179,7 +180,9 @@ impl Store {
             if is_same && existing.capacity >= desired.capacity {
                 return Ok((id, existing));
             }
-            return Err(Status::already_exists(format!("the volume {name:?} exists with other properties")));
+            return Err(Status::already_exists(format!(
+                "the volume {name:?} already exists with different properties"
+            )));
         }
         let source = self.source(&desired)?;
         self.create("volumes", &id, &desired, |content| {
@@ -301,7 +304,7 @@ impl Store {
     }
 }
 
-/// Creates the sparse file of a raw block device, or changes its size.
+/// Creates the sparse file that backs a raw block device, or changes its size.
 fn resize(file: &Path, bytes: i64) -> io::Result<()> {
     let file = File::options().write(true).create(true).truncate(false).open(file)?;
     file.set_len(u64::try_from(bytes).unwrap_or_default())

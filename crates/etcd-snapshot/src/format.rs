@@ -1,4 +1,4 @@
-//! The layout of bbolt's database files. All numbers are little-endian.
+//! The file layout of bbolt, the embedded database that etcd uses. All numbers are little-endian.
 
 /// The page size of new files.
 pub(crate) const PAGE_SIZE: usize = 4096;
@@ -49,15 +49,16 @@ impl PageHeader {
     }
 }
 
-/// The content of the two meta pages at the start of the file. The valid page with the latest transaction is used.
+/// The content of each of the two meta pages at the start of the file. Of the valid ones, the one with the higher
+/// transaction ID is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Meta {
     pub(crate) page_size: u32,
     /// The root page of the root bucket, which contains all other buckets.
     pub(crate) root: u64,
-    /// The page with the list of free pages.
+    /// The ID of the page that holds the list of free pages.
     pub(crate) freelist: u64,
-    /// The number of pages.
+    /// The number of pages in the database.
     pub(crate) pages: u64,
     pub(crate) transaction: u64,
 }

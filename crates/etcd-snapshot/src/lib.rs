@@ -1,4 +1,5 @@
-//! etcd snapshots as `etcdctl snapshot save` writes them: a bbolt database file followed by its SHA-256.
+//! Reads and writes etcd snapshots in the format of `etcdctl snapshot save`: a bbolt database file followed by its
+//! SHA-256.
 //!
 //! [`Snapshot`] reads the latest version of every key. A damaged file never causes a panic or an endless loop.
 //! [`SnapshotWriter`] writes a file that `etcdctl snapshot restore` accepts. This crate is independent of Kubernetes.

@@ -1,4 +1,4 @@
-//! The buckets of etcd's database, and the messages and keys in them.
+//! The buckets (bbolt's tables) in etcd's database, and the keys and protobuf messages that they hold.
 
 use crate::format::array;
 use bytes::Bytes;
@@ -14,7 +14,8 @@ pub(crate) const META: &str = "meta";
 pub(crate) const BUCKETS: [&str; 10] =
     ["alarm", "auth", "authRoles", "authUsers", "cluster", KEY, LEASE, "members", "members_removed", META];
 
-/// The keys in [`META`] that hold the revision of the last finished compaction and of the last scheduled compaction.
+/// The keys in [`META_BUCKET`] that hold the revisions of the last finished compaction and of the last scheduled
+/// compaction.
 pub(crate) const COMPACTED: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
 
 /// A version of a key: etcd's message `mvccpb.KeyValue`.
@@ -53,7 +54,7 @@ pub(crate) struct Lease {
 /// The database key under which one version of an etcd key is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version {
-    /// The revision, and the position among the changes of that revision.
+    /// The revision, and the position of this change among the changes in that revision.
     pub(crate) revision: (i64, i64),
     /// True if the version is a deletion.
     pub(crate) is_deleted: bool,

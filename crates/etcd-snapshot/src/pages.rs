@@ -1,7 +1,7 @@
 //! Reads the pages of a database file, and iterates over the elements of a bucket in reverse order.
 //!
-//! No number in the file is trusted. A walk never reads outside the file, reads at most as many pages as the file has,
-//! and keeps a bounded number of pages in memory.
+//! No number in the file is trusted. A walk through a bucket never reads outside the file, reads at most as many pages
+//! as the file has, and keeps a bounded number of pages in memory.
 
 use crate::ReadError;
 use crate::format::{BUCKET_FLAG, HEADER_SIZE, Meta, PageHeader, array, page_type};
@@ -36,7 +36,8 @@ impl<F: Read + Seek> Pages<F> {
     /// Opens a database of `size` bytes.
     pub(crate) fn open(mut file: F, size: u64) -> Result<Self, ReadError> {
         let mut found: Option<Meta> = None;
-        // The second meta page is one page into the file. The first one may be damaged, so try every page size.
+        // The second meta page starts one page into the file. The first one, which would tell us the page size, may be
+        // damaged, so try every page size.
         for offset in std::iter::once(0).chain(PAGE_SIZES.map(u64::from)) {
             let mut page = [0; 128];
             if offset + page.len() as u64 > size {
@@ -61,7 +62,7 @@ impl<F: Read + Seek> Pages<F> {
         self.walk(self.root)
     }
 
-    /// Returns a walk through a bucket, given the bucket's value in its parent.
+    /// Returns a walk through a bucket. `value` is the value under which the bucket is stored in its parent bucket.
     pub(crate) fn bucket(&mut self, value: &Bytes) -> Result<Walk, ReadError> {
         let root = array(value, 0).map(u64::from_le_bytes).ok_or(ReadError::Damaged)?;
         if root != 0 || value.len() < BUCKET_HEADER_SIZE {
@@ -104,7 +105,7 @@ struct Page {
     bytes: Bytes,
 }
 
-/// A key and its value. They share the memory of their page.
+/// A key and its value. Both are slices of their page's buffer.
 pub(crate) struct Element {
     pub(crate) is_bucket: bool,
     pub(crate) key: Bytes,

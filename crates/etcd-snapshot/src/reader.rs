@@ -72,8 +72,8 @@ impl<F: Read + Seek> Snapshot<F> {
         self.revision
     }
 
-    /// Returns the latest version of every key that is not deleted, most recently changed first. The items share memory
-    /// with the file's pages, so copy any data that you keep.
+    /// Returns the latest version of every key that is not deleted, most recently changed first. Each item keeps its
+    /// whole page in memory, so copy any data that you keep.
     ///
     /// # Errors
     /// `Damaged`, `Incomplete` or `Io`. The iterator can yield the same errors, and ends after the first one.
@@ -87,7 +87,8 @@ impl<F: Read + Seek> Snapshot<F> {
 pub struct LatestKeys<'a, F> {
     pages: &'a mut Pages<F>,
     walk: Walk,
-    /// The first half of the SHA-256 of each key seen so far, which is usually smaller than the key itself.
+    /// The first half of the SHA-256 of each key seen so far. These 16 bytes are usually less than the key itself would
+    /// take.
     seen: HashSet<[u8; 16]>,
     last: Option<Version>,
 }
@@ -141,7 +142,7 @@ fn bucket<F: Read + Seek>(pages: &mut Pages<F>, name: &str) -> Result<Walk, Read
     Err(ReadError::NotEtcd)
 }
 
-/// Returns the revision of the store. If the latest changes were compacted, it is higher than every key's revision.
+/// Returns the store's revision. It can be higher than every key's revision if the latest changes were compacted away.
 fn revision<F: Read + Seek>(pages: &mut Pages<F>) -> Result<i64, ReadError> {
     let version = |bytes: &[u8]| Version::decode(bytes).ok_or(ReadError::Damaged);
     let last = bucket(pages, KEY)?.next(pages)?;

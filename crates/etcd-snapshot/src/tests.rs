@@ -32,7 +32,8 @@ fn snapshot(keys: &[KeyValue], revision: i64) -> Vec<u8> {
     writer.finish(revision).unwrap().into_inner()
 }
 
-/// Returns a database without a checksum, with old versions and deletions.
+/// Returns a database without a checksum. Unlike `snapshot`, it can hold old versions and deletions (entries whose
+/// `version` is 0).
 fn database(versions: &[(i64, i64, KeyValue)]) -> Vec<u8> {
     let mut pages = PageWriter::new(Cursor::new(Vec::new())).unwrap();
     let (mut keys, mut root) = (Tree::new(), Tree::new());
@@ -54,7 +55,7 @@ fn read(file: &[u8]) -> Result<Vec<KeyValue>, ReadError> {
     keys.collect()
 }
 
-/// Returns keys whose tree has several levels.
+/// Returns enough keys to fill a tree with several levels.
 fn many_keys() -> Vec<KeyValue> {
     (1..=40).map(|n| kv(&format!("k{n}"), &[b'x'; 170], n)).collect()
 }
@@ -65,7 +66,7 @@ fn a_snapshot_contains_the_latest_version_of_each_key() {
     let keys: Vec<_> = (1..=3_000_i64)
         .map(|n| {
             let size = if n % 100 == 0 { sizes[(n / 100 % 7) as usize] } else { (n % 90) as usize };
-            // Two changes have the same revision.
+            // Each revision is shared by two changes.
             kv(&format!("/registry/k{}", n % 2_000), &vec![b'x'; size], n / 2 + 1)
         })
         .collect();
@@ -91,7 +92,7 @@ fn a_snapshot_has_all_buckets_in_order() {
     names.reverse();
     assert_eq!(names, BUCKETS);
     assert!(names.is_sorted());
-    assert_eq!(Snapshot::open(Cursor::new(&file)).unwrap().revision(), 1, "as in a new store");
+    assert_eq!(Snapshot::open(Cursor::new(&file)).unwrap().revision(), 1, "a new store has revision 1");
     assert!(read(&file).unwrap().is_empty());
 }
 

@@ -58,7 +58,7 @@ impl<F: Write> PageWriter<F> {
     }
 }
 
-/// The elements of a page that is not complete yet.
+/// A B+ tree node: the elements of a page that is still being filled.
 #[derive(Default)]
 struct Node {
     elements: Vec<Element>,
@@ -121,7 +121,7 @@ impl Node {
 
 /// A tree whose keys are added in order.
 pub(crate) struct Tree {
-    /// The last node of each level. Leaves are the first level.
+    /// The node that is being filled at each level of the tree, starting with the leaf level.
     levels: Vec<Node>,
 }
 

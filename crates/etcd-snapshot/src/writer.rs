@@ -15,7 +15,7 @@ const MAX_KEY_VALUE_SIZE: usize = 1 << 30;
 /// The revision of an empty store.
 const FIRST_REVISION: i64 = 1;
 
-/// The Raft index and term of the snapshot. A restore replaces them.
+/// The value that is written as both the Raft index and the Raft term. Restoring the snapshot replaces them.
 const RAFT_POSITION: u64 = 1;
 
 /// Errors that occur while writing a snapshot.
@@ -58,7 +58,7 @@ pub struct SnapshotWriter<F: Write> {
     keys: Tree,
     /// The TTL of each lease in seconds, by lease ID.
     leases: BTreeMap<i64, i64>,
-    /// The revision of the last key, and its position in that revision.
+    /// The revision of the last key that was added, and that key's position among the changes in the revision.
     last: (i64, i64),
 }
 
@@ -119,7 +119,8 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
     }
 }
 
-/// Fills the bucket `meta` as etcd 3.5 does. etcd 3.6 recognises that version by the Raft term and configuration.
+/// Fills the bucket `meta` as etcd 3.5 does. etcd 3.6 recognises a 3.5 database by the presence of the Raft term and
+/// configuration.
 fn meta_tree<F: Write>(pages: &mut PageWriter<F>, revision: i64) -> io::Result<Tree> {
     let position = RAFT_POSITION.to_be_bytes();
     let compacted = Version { revision: (revision.max(FIRST_REVISION), 0), is_deleted: false }.encode();

@@ -1,4 +1,4 @@
-//! The permissions that requests need.
+//! Authenticates etcd clients, and checks that they have the permissions that their requests need.
 
 use crate::api::Api;
 use crate::error;
@@ -11,17 +11,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::{Code, Request, Status};
 
-/// The API group of the resources that represent permissions of the etcd API. They exist only in RBAC rules.
+/// The API group of the resources that stand for permissions on the etcd API. These resources exist only in RBAC rules.
 pub const GROUP: &str = "etcd.kybern.io";
 
-/// A permission of the etcd API: a verb on a resource of [`GROUP`].
+/// A permission on the etcd API: a verb on a resource in [`GROUP`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Permission {
     /// Read Kubernetes objects, except those that are encrypted at rest.
     ReadObjects,
     /// Read the objects that are encrypted at rest.
     ReadSecrets,
-    /// Read all other keys, and leases.
+    /// Read keys outside `/registry/`, and leases.
     ReadKeys,
     /// Write keys outside `/registry/`, and leases.
     WriteKeys,
@@ -32,7 +32,7 @@ pub enum Permission {
 }
 
 impl Permission {
-    /// Returns the verb and the resource.
+    /// Returns the verb and the resource that an RBAC rule must name to grant this permission.
     pub fn rule(self) -> (&'static str, &'static str) {
         match self {
             Self::ReadObjects => ("get", "objects"),
@@ -45,23 +45,24 @@ impl Permission {
     }
 }
 
-/// The client certificates of a connection in DER, leaf first. TLS has verified that the client holds the leaf's key.
+/// A connection's DER-encoded client certificates, leaf first. TLS has verified that the client holds the leaf's
+/// private key.
 #[derive(Debug, Clone, Default)]
 pub struct ClientCertificates(pub Arc<Vec<Vec<u8>>>);
 
 /// Identifies clients and checks their permissions.
 #[async_trait::async_trait]
 pub trait Access: Send + Sync + 'static {
-    /// Returns the user of a client certificate.
+    /// Returns the user that a client certificate identifies.
     ///
     /// # Errors
-    /// The reason, for logging, if the certificate is invalid or no longer valid.
+    /// If the certificate is invalid or no longer valid, returns the reason, which is only logged.
     fn authenticate(&self, certificates: &ClientCertificates) -> Result<UserInfo, String>;
 
     /// Returns true if the user has the permission.
     ///
     /// # Errors
-    /// The reason if the permission cannot be checked at the moment.
+    /// If the permission cannot be checked at the moment, returns the reason.
     async fn is_allowed(&self, user: &UserInfo, permission: Permission) -> Result<bool, String>;
 }
 
@@ -74,7 +75,7 @@ pub(crate) fn client_certificates<T>(request: &Request<T>) -> ClientCertificates
 }
 
 impl Api {
-    /// Returns the authenticated user of a request.
+    /// Returns the authenticated user who sent a request.
     ///
     /// # Errors
     /// `Unauthenticated`.
@@ -111,7 +112,7 @@ impl Api {
         Ok(())
     }
 
-    /// Checks that the user of a request has a permission.
+    /// Checks that the user who sent a request has a permission.
     ///
     /// # Errors
     /// See [`Self::user`] and [`Self::authorize`].
@@ -129,8 +130,8 @@ impl Api {
         self.authorize(&user, needed).await
     }
 
-    /// Checks whether a client may keep using a stream: its certificate may have been revoked, or its roles changed.
-    /// The stream stays open while the API server cannot check the permissions.
+    /// Checks whether a client may keep using a stream: its certificate may have been revoked, or its roles may have
+    /// changed. If the API server cannot check the permissions at the moment, the stream stays open.
     ///
     /// # Errors
     /// `Unauthenticated` or `PermissionDenied`.

@@ -1,4 +1,4 @@
-//! The state that all services share, and the parts that all responses have in common.
+//! The state that all gRPC services of the etcd API share, and helpers for building their responses.
 
 use crate::access::Access;
 use crate::cluster::Cluster;
@@ -19,13 +19,14 @@ use tonic::Status;
 /// How long a request waits for a quorum, as in etcd.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Maximum size of a request in bytes.
+/// Maximum size of a request in bytes (1.5 MiB).
 pub(crate) const MAX_REQUEST: usize = 3 << 19;
 
 /// Maximum number of long requests (those that cover many keys) that run concurrently. Further requests wait.
 const MAX_LONG_REQUESTS: usize = 8;
 
-/// Maximum number of watches on all streams. A watch counts once more for each KiB of its key range.
+/// Maximum number of watches across all streams. Each KiB in the keys that define a watch's range counts as one more
+/// watch.
 const MAX_WATCHES: usize = 50_000;
 
 /// Provides Kubernetes objects in the format that kube-apiserver stores in etcd.
@@ -36,7 +37,7 @@ pub trait Objects: Send + Sync + 'static {
     /// Converts a store entry to the value that etcd clients see.
     ///
     /// # Errors
-    /// The reason if the object cannot be decoded.
+    /// If the object cannot be decoded, returns the reason.
     fn value(&self, entry: &KeyValue) -> Result<Bytes, String>;
 }
 
@@ -70,7 +71,7 @@ pub(crate) struct Api {
     pub(crate) keyspace: Keyspace,
     pub(crate) deadlines: Deadlines,
     pub(crate) progress_interval: Duration,
-    /// Held while a snapshot is sent, because it takes a thread and disk space.
+    /// Held while a snapshot is being sent. Only one is sent at a time, because each takes a thread and disk space.
     pub(crate) snapshot_permit: Arc<Semaphore>,
     /// Limits the watches on all streams to [`MAX_WATCHES`].
     pub(crate) watch_permits: Arc<Semaphore>,
@@ -117,7 +118,7 @@ impl Api {
     /// Waits until this member has applied everything that was committed before the call.
     ///
     /// # Errors
-    /// `Unavailable` without a quorum.
+    /// `Unavailable` if there is no quorum.
     pub(crate) async fn read_barrier(&self) -> Result<(), Status> {
         match tokio::time::timeout(REQUEST_TIMEOUT, self.store.read_barrier()).await {
             Ok(result) => result.map(drop).map_err(from_store),

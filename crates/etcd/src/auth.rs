@@ -1,7 +1,7 @@
-//! etcd's Auth service. It responds like an etcd that has authentication disabled and no users.
+//! etcd's Auth service. It responds like an etcd that has no users and has authentication disabled.
 //!
-//! This API has the same users as the Kubernetes API, and RBAC roles grant their permissions, so etcd's own users and
-//! roles cannot be created.
+//! etcd's own users and roles cannot be created, because this API has the same users as the Kubernetes API, and RBAC
+//! roles grant their permissions.
 
 use crate::access::Permission;
 use crate::error::{self, EtcdError};

@@ -15,8 +15,8 @@ use std::sync::Arc;
 /// Prefix length of a node's IPv4 pod CIDR, which gives it 254 addresses.
 const NODE_CIDR_MASK_SIZE: u8 = 24;
 
-/// Returns the controller's definition. `cluster_cidrs` holds the cluster CIDRs. There is a single worker, because two
-/// concurrent plans could choose the same range.
+/// Returns the controller's definition. There is a single worker, because two concurrent plans could assign the same
+/// range to different nodes.
 pub(crate) fn def(cluster_cidrs: ClusterCidrs) -> ControllerDef {
     ControllerDef {
         name: "node-ipam-controller",
@@ -32,12 +32,12 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     match &delta.new {
         Some(item) if !has_pod_cidrs(item) => vec![Key::of(item)],
         Some(_) => Vec::new(),
-        // A range has become available for nodes that are waiting for one.
+        // The node was deleted, so its range is now available to nodes that are waiting for one.
         None => view.of::<Node>().iter().filter(|i| !has_pod_cidrs(i)).map(Key::of).collect(),
     }
 }
 
-/// Returns true if the node has a pod CIDR. Once assigned, it never changes.
+/// Returns true if the node has a pod CIDR. Once assigned, a pod CIDR never changes.
 fn has_pod_cidrs(item: &Item) -> bool {
     item.extract::<NodeExtract>().is_some_and(|node| node.pod_cidrs.iter().any(Option::is_some))
 }
@@ -46,7 +46,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, cluster_cidrs: ClusterCidrs) -> Re
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<Node>("", &key.name).filter(|i| !has_pod_cidrs(i)) else { return Ok(plan) };
     let nodes = context.view.of::<Node>().iter().filter_map(Item::extract::<NodeExtract>);
-    let taken: HashSet<IpNet> = nodes.flat_map(|r| r.pod_cidrs).flatten().collect();
+    let taken: HashSet<IpNet> = nodes.flat_map(|node| node.pod_cidrs).flatten().collect();
     let free_cidrs: Option<Vec<String>> = cluster_cidrs
         .ranges()
         .map(|cluster_cidr| node_cidrs(cluster_cidr).find(|r| !taken.contains(r)).map(|r| r.to_string()))

@@ -23,7 +23,7 @@ const QUARANTINE_TIME: Duration = Duration::from_secs(40);
 const TERMINATED_POD_THRESHOLD: usize = 12_500;
 /// Maximum number of terminated pods that one plan deletes.
 const MAX_DELETIONS_PER_PLAN: usize = 500;
-/// The `kind` of the key that cleans up terminated pods.
+/// The `kind` of the special key whose plan deletes surplus terminated pods.
 const TERMINATED_KEY_KIND: &str = "ended";
 
 /// Returns the controller's definition.
@@ -53,7 +53,7 @@ enum DeletionReason {
     Orphaned,
     /// The pod was deleted before it was scheduled.
     Unscheduled,
-    /// The pod was deleted, and its node has the out-of-service taint.
+    /// The pod is being deleted, and its node is not ready and has the out-of-service taint.
     OutOfService,
 }
 
@@ -122,7 +122,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, missing_nodes: &MissingNodes) -> R
     Ok(plan)
 }
 
-/// Deletes the oldest terminated pods if there are more than `limit`.
+/// Deletes the oldest terminated pods until only `limit` remain, but at most `MAX_DELETIONS_PER_PLAN` of them.
 fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
     let mut plan = Plan::none();
     let is_terminated = |i: &&Item| {

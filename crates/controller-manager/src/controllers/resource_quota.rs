@@ -1,7 +1,7 @@
 //! Updates the usage in the status of ResourceQuotas.
 //!
-//! Admission enforces the quotas with separate counters; the status is informational. Its update also corrects counters
-//! that have missed a change.
+//! The status is only informational: admission enforces the quotas with its own counters. However, a status update also
+//! corrects any of those counters that have missed a change.
 
 use crate::kinds::ServedKinds;
 use k8s_openapi::Resource as _;
@@ -46,7 +46,8 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     }
 }
 
-/// Returns all quotas in the namespace if a quota was created or deleted, because quotas count as objects too.
+/// Returns the key of an updated quota. If the quota was created or deleted, returns the keys of all quotas in the
+/// namespace, because a quota can limit the number of quotas too.
 fn keys_for_quota(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(latest) = delta.latest() else { return Vec::new() };
     if delta.old.is_some() && delta.new.is_some() {
@@ -55,7 +56,7 @@ fn keys_for_quota(delta: &Delta, view: &View) -> Vec<Key> {
     view.of::<ResourceQuota>().in_namespace(&latest.object.metadata.namespace).map(Key::of).collect()
 }
 
-/// Returns the quotas for which the usage of an object has changed.
+/// Returns the keys of the quotas whose usage may be affected by this change to an object.
 fn keys_for_object(def: &KindDef, delta: &Delta, view: &View) -> Vec<Key> {
     let Some(latest) = delta.latest() else { return Vec::new() };
     let quotas = || view.of::<ResourceQuota>().in_namespace(&latest.object.metadata.namespace);
@@ -94,7 +95,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, kinds: &[Arc<KindDef>]) -> Result<
 
 fn calculate_usage(view: &View, namespace: &str, quota: &Quota, kinds: &[Arc<KindDef>]) -> Result<ResourceList, Error> {
     let served_count_names: BTreeSet<_> = kinds.iter().map(|def| quota::object_count_name(def)).collect();
-    // Counts of kinds that are not served are not reported.
+    // A `count/` entry is left out of the status if its kind is not served.
     let mut used = quota.zero_usage(|name| !name.starts_with("count/") || served_count_names.contains(name));
     for def in kinds {
         let objects = view.store(&def.group, &def.plural).in_namespace(namespace);

@@ -1,5 +1,5 @@
-//! Adds a token to Secrets of the type `kubernetes.io/service-account-token`. The token is valid while the Secret and
-//! its service account exist. (Pods get tokens that expire instead.)
+//! Adds a token to Secrets of type `kubernetes.io/service-account-token`. The token is valid for as long as the Secret
+//! and its service account exist. (Pods, in contrast, get tokens that expire.)
 
 use crate::{CertificateSigner, ServiceAccountTokenRequest};
 use k8s_openapi::ByteString;
@@ -18,7 +18,7 @@ const SERVICE_ACCOUNT_UID_KEY: &str = "kubernetes.io/service-account.uid";
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
 
-/// Returns the controller's definition. The caller provides the signer, because this crate has no keys.
+/// Returns the controller's definition. The caller provides the signer, because this crate holds no signing keys.
 pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "tokens-controller",

@@ -15,8 +15,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long to wait before a deleted ServiceCIDR is finalized. No new addresses are assigned from it, but IPAddresses
-/// have a separate watch, so events for earlier assignments may arrive late.
+/// How long to wait before removing the finalizer from a deleted ServiceCIDR. No new addresses are assigned from it,
+/// but IPAddresses have a separate watch, so the watch events for earlier assignments may arrive late.
 const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Returns the controller's definition.
@@ -38,7 +38,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the ServiceCIDR itself and all terminating ones, whose addresses it may contain.
+/// Returns the keys of the changed ServiceCIDR and of all terminating ones, because it may cover the addresses that
+/// block their deletion.
 fn keys_for_service_cidr(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
     keys.extend(terminating_keys(view).filter(|k| !keys.contains(k)).collect::<Vec<_>>());

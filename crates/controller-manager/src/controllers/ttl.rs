@@ -11,8 +11,8 @@ use kybern_reconcile::view::{PlanContext, View};
 use serde_json::json;
 use std::sync::Arc;
 
-/// Minimum and maximum number of nodes for each TTL in seconds. The ranges overlap, so that the TTL does not alternate
-/// when the number of nodes is near a boundary.
+/// Entries of the form (minimum node count, maximum node count, TTL in seconds). The ranges overlap, so that the TTL
+/// does not flap when the number of nodes is near a boundary.
 const TTL_BOUNDARIES: [(usize, usize, &str); 5] =
     [(0, 100, "0"), (90, 500, "15"), (450, 1000, "30"), (900, 2000, "60"), (1800, usize::MAX, "300")];
 
@@ -34,7 +34,7 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
         |i: &Item| i.extract::<NodeExtract>().is_some_and(|extract| desired_ttl(extract, node_count).is_some());
     match (&delta.old, &delta.new) {
         (Some(_), Some(new)) => needs_update(new).then(|| Key::of(new)).into_iter().collect(),
-        // The other nodes are only affected if their number crosses a boundary.
+        // A node was added or removed. The other nodes are only affected if the node count crosses a boundary.
         _ if TTL_BOUNDARIES
             .iter()
             .any(|(min, max, _)| *min == node_count + 1 || *max == node_count.saturating_sub(1)) =>
@@ -45,7 +45,7 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     }
 }
 
-/// Returns the new TTL of a node, or None if the current one is in its range.
+/// Returns the new TTL for a node, or None if its current TTL is valid for this number of nodes.
 fn desired_ttl(extract: &NodeExtract, node_count: usize) -> Option<&'static str> {
     let is_in_range = |(min, max, _): &&(usize, usize, &str)| (*min..=*max).contains(&node_count);
     let current = extract.ttl.as_deref();

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Returns the definition of the controller. `custom_kinds` are the served custom resources.
+/// Returns the definition of the controller. `custom_kinds` holds the custom resources that are being served.
 pub(crate) fn def(custom_kinds: watch::Receiver<Arc<[Arc<KindDef>]>>) -> ControllerDef {
     ControllerDef {
         name: "validatingadmissionpolicy-status-controller",
@@ -40,7 +40,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, kinds: &ServedKinds) -> Result<Pla
     let warnings = type_check(&policy, &kinds.all().collect::<Vec<_>>()).into_iter();
     let warnings: Vec<Value> =
         warnings.map(|warning| json!({"fieldRef": warning.field_ref, "warning": warning.warning})).collect();
-    // A null removes the warnings of an earlier generation.
+    // In a merge patch, null removes the warnings from an earlier generation.
     let warnings = if warnings.is_empty() { Value::Null } else { warnings.into() };
     let status = json!({"observedGeneration": generation, "typeChecking": {"expressionWarnings": warnings}});
     plan.add_action(patch_status::<ValidatingAdmissionPolicy>(&item.object, status));

@@ -1,7 +1,7 @@
 //! Metrics from the metrics API (`metrics.k8s.io`), requested when a plan needs them.
 //!
-//! Nothing is measured unless an autoscaler needs it: a plan that finds no current metrics requests them, and is
-//! repeated a moment later.
+//! Nothing is measured unless an autoscaler needs it. If the autoscaler's plan finds no fresh metrics in the cache, it
+//! requests them and runs again a moment later.
 
 use super::{MetricSelector, MetricsClient, NoMetrics, Sample};
 use jiff::Timestamp;
@@ -19,13 +19,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum age of cached metrics. It is shorter than the interval between two evaluations, so that each evaluation gets
-/// fresh metrics.
+/// Maximum age of cached metrics. It is shorter than the interval at which an autoscaler is evaluated, so that each
+/// evaluation gets fresh metrics.
 const MAX_AGE: Duration = Duration::from_secs(10);
-/// The window of the metrics API's measurements.
+/// The length of time that one measurement from the metrics API covers.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// The metrics of a pod, and the labels by which it is selected.
+/// The metrics of a pod, with the metadata whose labels are matched against selectors.
 struct PodMetrics {
     metadata: Arc<ObjectMeta>,
     timestamp: Timestamp,
@@ -48,7 +48,7 @@ impl ContainerMetrics {
 /// The cached metrics of a namespace.
 #[derive(Default)]
 struct CachedMetrics {
-    /// The last response and its time.
+    /// The last response, and when it arrived.
     response: Option<(Timestamp, Result<Vec<PodMetrics>, String>)>,
     is_fetching: bool,
 }
@@ -100,7 +100,8 @@ fn parse_pod_metrics(list: &List) -> Result<Vec<PodMetrics>, String> {
     pods.map_err(|e| format!("unable to read the metrics API's response: {e}"))
 }
 
-/// Returns the usage of a resource by a pod or one of its containers. None if a container has no metrics.
+/// Returns how much of a resource a pod or one of its containers uses, in milli-units, or None if a container has no
+/// metrics.
 fn pod_usage(pod: &PodMetrics, resource: &str, container: Option<&str>) -> Result<Option<i64>, String> {
     let Some(name) = container else {
         return Ok(pod.containers.iter().map(|c| c.milli(resource)).sum());

@@ -1,7 +1,7 @@
 //! The sources of metrics for autoscaling.
 //!
-//! Plans read metrics from memory, so they never wait. [`MetricsApi`] fetches the metrics. [`NoMetrics`] stands in when
-//! there is no source, and returns Kubernetes' error messages.
+//! [`MetricsApi`] fetches metrics in the background and caches them, so the autoscaler's plan function never waits for
+//! a request. [`NoMetrics`] stands in when there is no source, and returns Kubernetes' error messages.
 
 mod api;
 
@@ -31,7 +31,7 @@ pub struct Sample {
 pub struct MetricSelector<'a> {
     /// Name of the metric.
     pub name: &'a str,
-    /// Labels of the metric's series. None selects all.
+    /// Selects the metric's series by their labels. None selects all series.
     pub selector: Option<&'a LabelSelector>,
 }
 
@@ -42,7 +42,8 @@ pub trait MetricsClient: Send + Sync + 'static {
     fn prepare(&self, _namespace: &str) -> bool {
         true
     }
-    /// Returns the usage of a resource by the selected pods in a namespace, or by one container of each.
+    /// Returns how much of a resource each selected pod in a namespace uses. If `container` is set, only that container
+    /// counts.
     ///
     /// # Errors
     /// Returns the reason why there are no metrics.
@@ -53,12 +54,12 @@ pub trait MetricsClient: Send + Sync + 'static {
         resource: &str,
         container: Option<&str>,
     ) -> Result<Vec<Sample>, String>;
-    /// Returns a metric of the selected pods.
+    /// Returns a custom metric for each of the selected pods.
     ///
     /// # Errors
     /// Returns the reason why there are no metrics.
     fn pods_metric(&self, namespace: &str, pods: &Selector, metric: MetricSelector<'_>) -> Result<Vec<Sample>, String>;
-    /// Returns a metric of one object, in milli-units.
+    /// Returns a custom metric that describes one object, in milli-units.
     ///
     /// # Errors
     /// Returns the reason why there is no metric.
@@ -68,7 +69,7 @@ pub trait MetricsClient: Send + Sync + 'static {
         object: &CrossVersionObjectReference,
         metric: MetricSelector<'_>,
     ) -> Result<i64, String>;
-    /// Returns the series of a metric from outside the cluster, in milli-units.
+    /// Returns the value of each series of an external metric (one from outside the cluster), in milli-units.
     ///
     /// # Errors
     /// Returns the reason why there are no metrics.

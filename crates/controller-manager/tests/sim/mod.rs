@@ -1,8 +1,8 @@
 //! Simulates controllers on an in-memory API server, one write at a time, in random order.
 //!
 //! Steps that are concurrent in a real cluster are executed one after the other: a controller makes and executes a
-//! plan, or a pod advances to its next state. The test's check runs after every write. The seed determines all steps,
-//! so failures can be reproduced.
+//! plan, or a pod advances to its next state. Each test supplies a check that runs after every write. The seed
+//! determines all steps, so failures can be reproduced.
 
 use jiff::Timestamp;
 use kybern_api::environment::{FixedClock, SystemIdGenerator};
@@ -26,10 +26,10 @@ use k8s_openapi::api::core::v1::Pod;
 
 /// Keeps a deleted pod until its simulated node has terminated it.
 pub const GRACE_FINALIZER: &str = "sim.kybern.io/grace";
-/// Pods of this image never become ready.
+/// Pods with this image never become ready.
 pub const BROKEN_IMAGE: &str = "broken";
 
-/// A random number generator with a seed (xorshift64*).
+/// A seeded random number generator (xorshift64*).
 pub struct SeededRng(u64);
 
 impl SeededRng {
@@ -67,7 +67,7 @@ impl Sim {
         let now = "2030-01-01T00:00:00Z".parse().expect("a time");
         let clock = Arc::new(FixedClock::new(now));
         let writer = Writer::new(transport, "sim", 0);
-        // Events are not needed here.
+        // Events are not needed here, so the recorder is cancelled from the start.
         let cancelled = CancellationToken::new();
         cancelled.cancel();
         let recorder =
@@ -161,7 +161,8 @@ impl Sim {
                 check(&self.api);
                 match outcome.failure {
                     None => {}
-                    // The plan's own status update has changed the object's revision. The next plan uses the new one.
+                    // An earlier status update in this plan changed the object's `resourceVersion`. The next plan will
+                    // see the new one.
                     Some(PlanFailure::Stale(_)) => return,
                     Some(PlanFailure::Rejected(status)) => panic!("write rejected: {status}"),
                 }
@@ -226,7 +227,7 @@ pub fn image(pod: &Value) -> &str {
     pod["spec"]["containers"][0]["image"].as_str().unwrap_or_default()
 }
 
-/// Returns a template with the finalizer, so that pods terminate in a separate step.
+/// Returns a template with `GRACE_FINALIZER`, so that a deleted pod disappears only in a later step.
 pub fn template(image: &str) -> Value {
     json!({"metadata": {"labels": {"app": "web"}, "finalizers": [GRACE_FINALIZER]}, "spec": {"containers": [{"name": "c", "image": image}]}})
 }

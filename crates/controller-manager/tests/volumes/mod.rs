@@ -1,4 +1,4 @@
-//! Tests of CSI volumes. The tests simulate a driver's sidecars and the nodes.
+//! Tests for CSI volumes. They simulate the nodes and a driver's sidecars.
 
 use super::{Cluster, value_at};
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -75,7 +75,7 @@ impl Cluster {
         let options = DeleteOptions { grace: Some(0), ..DeleteOptions::default() };
         self.writer.delete(path, &options).await.expect("delete");
     }
-    /// Creates an exclusive volume with its claim, and two nodes.
+    /// Creates two nodes and an exclusive (ReadWriteOnce) volume with its claim.
     async fn create_disk(&self) {
         self.create_disk_with_source("csi", json!({"driver": DRIVER, "volumeHandle": "h"})).await;
     }
@@ -150,7 +150,8 @@ async fn an_in_tree_volume_is_attached_by_the_csi_driver_that_replaces_its_plugi
     assert_eq!(attachment["spec"]["attacher"], "ebs.csi.aws.com");
 }
 
-/// Simulates an attachment from an earlier leader whose pod was deleted while there was no leader.
+/// Simulates an attachment that an earlier leader created for a pod, where the pod was then deleted while there was no
+/// leader.
 #[tokio::test]
 async fn attachments_that_no_pod_needs_are_removed_after_a_restart() {
     let c = Cluster::start().await;
@@ -223,7 +224,7 @@ async fn external_sidecars_provision_expand_and_delete_volumes() {
     let is_bound = |s: &Store| claim(s, "/status/phase") == "Bound" && claim(s, "/status/capacity/storage") == "1Gi";
     c.wait_until::<PersistentVolumeClaim>("the claim is bound", is_bound).await;
 
-    // The device grows first. Until the node has grown the file system, the claim keeps its size.
+    // The device grows first. The claim keeps its old capacity until the node has grown the file system.
     let size = json!({"resources": {"requests": {"storage": "2Gi"}}});
     c.change::<PersistentVolumeClaim>("data", "", json!({ "spec": size })).await;
     c.wait_for_event("ExternalExpanding", "waiting for an external controller to expand this PVC").await;
@@ -245,7 +246,7 @@ async fn external_sidecars_provision_expand_and_delete_volumes() {
     c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
     let finalizers = |s: &Store| value_at(s, "", "pvc-1", "/metadata/finalizers");
     let expected = json!(["external-provisioner.volume.kubernetes.io/finalizer"]);
-    c.wait_until::<PersistentVolume>("only the provisioner protects it", |s| finalizers(s) == expected).await;
+    c.wait_until::<PersistentVolume>("only the provisioner's finalizer remains", |s| finalizers(s) == expected).await;
     c.change::<PersistentVolume>("pvc-1", "", json!({"metadata": {"finalizers": null}})).await;
     c.wait_until::<PersistentVolume>("the volume is gone", Store::is_empty).await;
 }

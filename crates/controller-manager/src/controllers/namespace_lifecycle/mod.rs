@@ -1,5 +1,5 @@
-//! Deletes the contents of terminating namespaces, pods first, then removes the namespace's finalizer. `conditions`
-//! reports what remains.
+//! Deletes the contents of terminating namespaces, pods first, then removes the namespace's finalizer. The `conditions`
+//! module reports the remaining contents in the namespace's status.
 
 mod aggregated;
 mod conditions;
@@ -16,7 +16,7 @@ use kybern_reconcile::plan::{Action, ObjectRef, Plan, Precondition, delete};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use std::sync::Arc;
 
-/// The finalizer of this controller in `spec.finalizers`.
+/// The entry in a namespace's `spec.finalizers` that this controller removes.
 const FINALIZER: &str = "kubernetes";
 
 /// Returns the definition of the controller.
@@ -41,8 +41,9 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     }
 }
 
-/// Returns the object's namespace if it is terminating and the object was deleted or is being deleted. The object may
-/// have been the last one, or the conditions may need to report its finalizers.
+/// Returns the key of the object's namespace if the namespace is terminating and the object is gone or is being
+/// deleted. The object may have been the last one in the namespace, or the namespace's conditions may need to report
+/// the object's finalizers.
 fn keys_for_object(delta: &Delta, view: &View) -> Vec<Key> {
     let deletion_state = |i: &Option<Item>| {
         i.as_ref().map(|i| (i.object.metadata.deletion_timestamp.is_some(), i.object.metadata.finalizers.clone()))
@@ -58,8 +59,9 @@ fn keys_for_object(delta: &Delta, view: &View) -> Vec<Key> {
     is_terminating.then(|| Key::new("", namespace.clone())).into_iter().collect()
 }
 
-/// Plans the next step of a namespace's deletion. `aggregated_resources` lists the resources of extension API servers, and `expiring`
-/// the resources that are not watched, such as events.
+/// Plans the next step of a namespace's deletion. `namespaced` lists the resources that this controller watches,
+/// `aggregated_resources` those of extension API servers, and `expiring` those whose objects expire and are not
+/// watched, such as events.
 fn plan(
     context: &PlanContext<'_>,
     key: &Key,
@@ -108,7 +110,7 @@ fn plan(
     Ok(plan)
 }
 
-/// Deletes all objects that are not being deleted yet.
+/// Deletes the namespace's objects of these resources, except those that are already being deleted.
 fn delete_contents<'a>(view: &View, namespace: &str, resources: impl Iterator<Item = &'a Resource>) -> Plan {
     let mut plan = Plan::none();
     for resource in resources {

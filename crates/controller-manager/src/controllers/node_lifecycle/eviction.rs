@@ -45,8 +45,8 @@ pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node: &str) -> Resu
     Ok(plan)
 }
 
-/// Deletes the pods that do not tolerate the taints or whose toleration has expired. Requeues the node for the next
-/// expiry.
+/// Deletes the pods that do not tolerate the taints or whose toleration has expired. Requeues the node for the time at
+/// which the next toleration expires.
 pub(super) fn evict_pods(context: &PlanContext<'_>, node: &str, taints: Vec<Taint>) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     if taints.is_empty() {
@@ -78,7 +78,7 @@ fn eviction_time(
         let matching: Vec<&Toleration> = tolerations.iter().filter(|t| tolerates(t, taint)).collect();
         let tainted_at = taint.time_added.as_ref().map_or(now, |t| t.0);
         // If the pod was scheduled after the taint was added, its toleration period starts when it was scheduled.
-        let tolerated_since = scheduled_at.map_or(tainted_at, |a| a.max(tainted_at));
+        let tolerated_since = scheduled_at.map_or(tainted_at, |scheduled| scheduled.max(tainted_at));
         let at = if matching.is_empty() {
             Some(tolerated_since.min(now))
         } else {

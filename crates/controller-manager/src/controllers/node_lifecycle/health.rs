@@ -1,4 +1,4 @@
-//! The health of a node.
+//! Determines a node's health from its Lease and its conditions.
 
 use super::{LEASE_NAMESPACE, NODE_MONITOR_GRACE_PERIOD};
 use crate::extracts::LeaseExtract;
@@ -18,7 +18,7 @@ pub(super) enum ReadyCondition {
     Unknown,
 }
 
-/// Conditions that a node reports. All become Unknown when it stops responding.
+/// Conditions that a node reports. They all become Unknown when the node stops responding.
 const NODE_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 /// Returns the monotonic time until which the node counts as alive. Without a Lease, the grace period starts at the

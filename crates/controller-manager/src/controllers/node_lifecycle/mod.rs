@@ -1,8 +1,9 @@
 //! Detects failed nodes, and updates their conditions, taints and pods.
 //!
-//! `health` determines the state of a node; `zones` limits evictions if many nodes of a zone are unhealthy; `taints`
-//! sets the corresponding taints; `eviction` evicts pods. The age of a heartbeat is the monotonic time since this
-//! controller observed it, so that neither a node's clock nor a jump of the local clock makes a node look dead.
+//! `health` determines the state of a node; `taints` sets the taints that correspond to that state; `eviction` evicts
+//! pods; `zones` limits evictions if many nodes in a zone are unhealthy. The age of a heartbeat is the monotonic time
+//! since this controller observed it, so that neither a node's clock nor a jump in the local clock makes a node look
+//! dead.
 
 mod eviction;
 mod health;
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 /// Namespace of the nodes' Leases.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-/// Time since the last renewal of its Lease after which a node counts as unresponsive.
+/// A node counts as unresponsive if its Lease has not been renewed for this long.
 pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(40);
 
 /// Returns the controller's definition.
@@ -46,8 +47,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the node itself. If its readiness has changed, also returns all nodes that are not ready, because the change
-/// affects their evictions.
+/// Returns the node's key. If its readiness has changed, also returns the keys of all nodes that are not ready, because
+/// the change affects when their pods may be evicted.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let is_ready = |i: &Option<Item>| i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|node| node.ready);
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
@@ -58,8 +59,8 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns a Lease's node, unless the Lease was only renewed and the node is ready. Renewals are the most frequent
-/// events in an idle cluster, and a ready node is already requeued for its heartbeat deadline.
+/// Returns the key of the Lease's node, unless the Lease was only renewed and the node is ready. Renewals are the most
+/// frequent events in an idle cluster, and a ready node is already requeued for its heartbeat deadline.
 fn keys_for_lease(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(lease) = delta.latest().filter(|i| i.object.metadata.namespace == LEASE_NAMESPACE) else {
         return Vec::new();
@@ -70,16 +71,16 @@ fn keys_for_lease(delta: &Delta, view: &View) -> Vec<Key> {
     if is_renewal && is_ready() { Vec::new() } else { vec![Key::new("", lease.object.metadata.name.clone())] }
 }
 
-/// Returns the node of a newly assigned pod if the node is not ready or has NoExecute taints. Later changes of the node
-/// are handled by `keys_for_node`.
+/// When a pod is assigned to a node that is not ready or has NoExecute taints, returns that node's key. Later changes
+/// to the node are handled by `keys_for_node`.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
-    let node_name = |i: &Item| i.extract::<PodExtract>().map(|r| r.node.clone()).filter(|n| !n.is_empty());
+    let node_name = |i: &Item| i.extract::<PodExtract>().map(|pod| pod.node.clone()).filter(|n| !n.is_empty());
     let (old_node, new_node) = (delta.old.as_ref().and_then(node_name), delta.new.as_ref().and_then(node_name));
     if old_node == new_node {
         return Vec::new();
     }
     let Some(name) = new_node else { return Vec::new() };
-    let needs_eviction_check = |r: &NodeExtract| !r.ready || r.taints.iter().any(|t| t.effect == "NoExecute");
+    let needs_eviction_check = |n: &NodeExtract| !n.ready || n.taints.iter().any(|t| t.effect == "NoExecute");
     let extract = view.get::<Node>("", &name).and_then(Item::extract::<NodeExtract>);
     if extract.is_some_and(needs_eviction_check) { vec![Key::new("", name)] } else { Vec::new() }
 }
@@ -115,7 +116,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if let Some(at) = taints::update_taints(context, &updated, &mut tainted) {
         plan.requeue_at(at, context.now);
     }
-    // A status update changes the resourceVersion, so in that case the taints are written by the next plan.
+    // A status update changes the resourceVersion, so if the status has changed, the next plan writes the taints.
     if node == updated {
         plan.add_action(patch_object(&node, &tainted, "")?);
     }

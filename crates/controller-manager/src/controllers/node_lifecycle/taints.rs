@@ -9,7 +9,7 @@ use kybern_reconcile::view::PlanContext;
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-/// Conditions that prevent new pods while they are true, with their taints.
+/// Conditions that keep new pods off a node while they are true, each with its taint.
 const CONDITION_TAINTS: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
@@ -19,8 +19,9 @@ const CONDITION_TAINTS: [(&str, &str); 4] = [
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 
-/// Updates the taints of `node` according to the conditions of `with_new_status`, and keeps unrelated taints. If the NoExecute
-/// taint is delayed by the eviction rate limit, returns the time at which it can be set.
+/// Updates the taints on `node` to match the conditions of `with_new_status`, a copy of the node with its updated
+/// status. Keeps unrelated taints. If the NoExecute taint is delayed by the eviction rate limit, returns the time at
+/// which it can be set.
 pub(super) fn update_taints(context: &PlanContext<'_>, with_new_status: &Node, node: &mut Node) -> Option<Timestamp> {
     let unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
     let ready = health::ready_condition(with_new_status);

@@ -1,9 +1,9 @@
 //! Limits the rate at which the pods of unhealthy nodes are evicted.
 //!
-//! In each zone, nodes are evicted one at a time. The rate is lower if most nodes of the zone are unhealthy, because
-//! the cause is then more likely a network problem. If no node in the cluster is ready, nothing is evicted and existing
-//! NoExecute taints are removed. Previous evictions are recorded in the nodes' taints, so a new leader continues at the
-//! same rate.
+//! In each zone, evictions start on one node at a time. The rate is lower if most nodes in the zone are unhealthy,
+//! because the cause is then more likely a network problem. If no node in the cluster is ready, nothing is evicted and
+//! existing NoExecute taints are removed. The nodes' taints record when earlier evictions started, so a new leader
+//! continues at the same rate.
 
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
@@ -13,11 +13,11 @@ use kybern_reconcile::plan::time_after;
 use kybern_reconcile::view::PlanContext;
 use std::time::Duration;
 
-/// Interval between the evictions of two nodes in a zone.
+/// Minimum time between starting evictions on one node and on the next node in the same zone.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 /// The eviction interval in a large zone in which most nodes are unhealthy.
 const SECONDARY_EVICTION_INTERVAL: Duration = Duration::from_secs(100);
-/// A zone with more nodes than this is large.
+/// A zone counts as large if it has more nodes than this.
 const LARGE_ZONE_THRESHOLD: usize = 50;
 /// A zone only counts as mostly unhealthy if it has more unhealthy nodes than this.
 const MIN_UNHEALTHY_NODES: usize = 2;
@@ -29,13 +29,13 @@ const UNHEALTHY_ZONE_PERCENT: usize = 55;
 pub(super) enum EvictionTime {
     /// Now, or the eviction has already started.
     Now,
-    /// Not before this time, because another node comes first.
+    /// Not before this time, because it is another node's turn.
     At(Timestamp),
     /// Not in the current state of the cluster.
     Never,
 }
 
-/// Returns the eviction time for a node that is not ready.
+/// Returns when the pods on a node that is not ready can be evicted.
 pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionTime {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let nodes = || context.view.of::<Node>().iter().filter_map(|i| Some((i, i.extract::<NodeExtract>()?)));
@@ -69,7 +69,7 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
     {
         return EvictionTime::At(next);
     }
-    // Nodes are evicted in the order of their names, so that two nodes are never evicted at the same time.
+    // Nodes take turns in name order, so that evictions never start on two nodes at the same time.
     let awaits_eviction = |(item, extract): &&(&Item, &NodeExtract)| {
         !extract.ready && extract.no_execute_since.is_none() && item.object.metadata.deletion_timestamp.is_none()
     };

@@ -1,4 +1,4 @@
-//! Tracks nodes that pods refer to, but that do not exist.
+//! Tracks nodes that no longer exist, or never did, although pods refer to them.
 
 use jiff::Timestamp;
 use kybern_reconcile::plan::time_after;
@@ -10,8 +10,9 @@ use std::time::Duration;
 /// Age at which an entry is removed. By then the node's pods have been deleted.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
-/// The monotonic time at which each node was first seen missing. This is the only state that outlives a plan. It is
-/// kept in memory, so a new leader starts afresh, like Kubernetes' controller after a restart.
+/// The monotonic time at which each node was first seen missing. This is the only state that the pod garbage collector
+/// keeps between plans. It is held in memory, so a new leader starts afresh, like Kubernetes' controller after a
+/// restart.
 #[derive(Default)]
 pub(super) struct MissingNodes(Mutex<HashMap<SmolStr, Timestamp>>);
 
@@ -22,7 +23,7 @@ impl MissingNodes {
         entries.retain(|_, since| time_after(*since, MAX_AGE) > now);
         *entries.entry(node.clone()).or_insert(now)
     }
-    /// Removes the entry of an existing node.
+    /// Forgets that a node was missing, now that it exists.
     pub(super) fn node_found(&self, node: &str) {
         self.0.lock().remove(node);
     }

@@ -10,8 +10,8 @@ use smol_str::SmolStr;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-/// Returns the number of related pods (of all ReplicaSets of one Deployment) on each node. Pods on nodes with many of
-/// them are deleted first.
+/// Returns the number of related pods on each node. These are the active pods of all ReplicaSets in the same Deployment
+/// as `owner`, or only `owner`'s own if it has no controller. Pods on nodes with many related pods are deleted first.
 pub(super) fn related_pods_by_node<'a>(view: &'a View, owner: &Object) -> HashMap<&'a SmolStr, usize> {
     let mut counts = HashMap::new();
     let mut add = |uid: &str| {
@@ -26,9 +26,10 @@ pub(super) fn related_pods_by_node<'a>(view: &'a View, owner: &Object) -> HashMa
     counts
 }
 
-/// Returns the first `count` pods in the order of deletion: unassigned, not running, not ready, with a low deletion
-/// cost, on nodes with many related pods, recently ready, often restarted, young. Ages are compared by their logarithm,
-/// and ties are broken by UID, so that scaling down does not always delete the pods that were created last.
+/// Returns the `count` pods to delete first. The criteria, from most to least important, are: not assigned to a node,
+/// not running, not ready, lower deletion cost, more related pods on the same node, ready for a shorter time, more
+/// restarts, younger. Ages are compared by their logarithm, and ties are broken by UID, so that scaling down does not
+/// always delete the pods that were created last.
 pub(super) fn pods_to_delete<'a>(
     pods: &[OwnedPod<'a>],
     count: usize,
@@ -60,7 +61,7 @@ pub(super) fn pods_to_delete<'a>(
     ranked.into_iter().map(|(_, pod)| pod).collect()
 }
 
-/// Returns the binary logarithm of the age in seconds, or -1 if the time is not in the past.
+/// Returns the base-2 logarithm of the number of seconds since `then`, or -1 if `then` is not in the past.
 fn log2_age(now: Timestamp, then: i64) -> i32 {
     let seconds = now.as_second().saturating_sub(then);
     u64::try_from(seconds).ok().and_then(u64::checked_ilog2).map_or(-1, |log| i32::try_from(log).unwrap_or(i32::MAX))

@@ -1,7 +1,7 @@
 //! Maintains the number of pods of a ReplicaSet or ReplicationController.
 //!
-//! Both kinds have the same fields, except for the selector, which is in their extracts. Therefore one plan function
-//! with the kind as its parameter serves both.
+//! Both kinds have the same fields except for the selector, which is read from the object's `SelectorExtract`. One plan
+//! function, generic over the kind, therefore serves both.
 
 mod deletion_order;
 mod status;
@@ -25,16 +25,16 @@ use std::sync::Arc;
 
 /// Maximum number of pods that one plan creates or deletes.
 const BURST_REPLICAS: usize = 500;
-/// Minimum number of pods that are kept after failing immediately on start. A larger ReplicaSet keeps as many as it has
-/// replicas, because [`count_early_failures`] needs to count them.
+/// Number of pods that are kept although they failed immediately after starting. A ReplicaSet with more replicas than
+/// this keeps one such pod per replica, because [`count_early_failures`] needs to count them.
 const RETAINED_EARLY_FAILURES: usize = 10;
 
-/// The controller of ReplicaSets.
+/// Returns the definition of the ReplicaSet controller.
 pub(crate) fn def() -> ControllerDef {
     controller_for::<ReplicaSet>("replicaset-controller")
 }
 
-/// The controller of ReplicationControllers.
+/// Returns the definition of the controller that manages ReplicationControllers.
 pub(crate) fn replication_controllers() -> ControllerDef {
     controller_for::<ReplicationController>("replication-controller")
 }
@@ -55,7 +55,7 @@ fn controller_for<K: Kind + 'static>(name: &'static str) -> ControllerDef {
     }
 }
 
-/// The common fields of both kinds, whose statuses are identical.
+/// The fields that both kinds have in common. Their statuses have the same shape.
 #[derive(Deserialize)]
 struct ReplicaSetView {
     #[serde(default)]
@@ -84,7 +84,7 @@ fn plan<K: Kind>(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let set: ReplicaSetView = decode(item)?;
     let (owned, ownership_changes) = claim_objects::<Pod, K>(context.view, owner, selector);
     if !ownership_changes.is_empty() {
-        // Do not create pods that are about to be adopted.
+        // Adopt and release pods first, so that no pod is created in place of one that is about to be adopted.
         return Ok(ownership_changes);
     }
     let mut plan = Plan::none();
@@ -137,8 +137,8 @@ fn manage_replicas<K: Kind>(
     Ok(())
 }
 
-/// Deletes the pods that failed immediately after starting, except for the newest `limit`. The pod garbage collector
-/// would keep thousands of them.
+/// Deletes the pods that failed immediately after starting, except for the newest `limit` of them. The pod garbage
+/// collector would let thousands of them pile up.
 fn delete_surplus_failures(all: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
     let mut failed: Vec<_> = all.iter().filter(|p| p.extract.failed_early && !p.is_deleting()).collect();
     failed.sort_by_key(|p| Reverse((p.object.metadata.creation_timestamp, p.object.metadata.name.clone())));
@@ -146,7 +146,8 @@ fn delete_surplus_failures(all: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
     failed.into_iter().skip(limit).take(BURST_REPLICAS).map(|p| delete(&resource, p.object, None)).collect()
 }
 
-/// Returns the number of pods that failed immediately after starting and were created since the last pod that did run.
+/// Returns the number of pods that failed immediately after starting, ignoring those that are older than the newest pod
+/// that did run.
 fn count_early_failures(all: &[OwnedPod<'_>]) -> usize {
     let has_run = |p: &&OwnedPod<'_>| p.extract.phase != Phase::Pending && !p.extract.failed_early;
     let newest_run_pod_created_at = all.iter().filter(has_run).map(|p| p.object.metadata.creation_timestamp).max();

@@ -52,7 +52,7 @@ fn template_selector(set: &ReplicaSetView) -> Selector {
     Selector::from_map(labels.as_ref())
 }
 
-/// Returns the reason for a failure while there are too few or too many pods, and None if the number is right.
+/// Returns the reason to put in a ReplicaFailure condition, or None if there are neither too few nor too many pods.
 fn failure_reason(actual_vs_desired: Ordering) -> Option<&'static str> {
     match actual_vs_desired {
         Ordering::Less => Some("FailedCreate"),
@@ -61,8 +61,8 @@ fn failure_reason(actual_vs_desired: Ordering) -> Option<&'static str> {
     }
 }
 
-/// Returns the conditions with an updated ReplicaFailure. The first failure is kept until an attempt succeeds, because
-/// later messages only differ in the names of the rejected pods.
+/// Returns the conditions with ReplicaFailure brought up to date. The first failure's message is kept until an attempt
+/// succeeds, because later messages differ only in the names of the rejected pods.
 fn replica_failure_conditions(
     context: &PlanContext<'_>,
     old: Option<Vec<ReplicaSetCondition>>,

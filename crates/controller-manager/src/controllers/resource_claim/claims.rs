@@ -61,8 +61,8 @@ fn may_still_use_claim(
     pod.object.metadata.uid == consumer.uid && !super::is_done(pod)
 }
 
-/// Returns true if the claim was created for a pod that no longer needs it. If the pod does not exist any more,
-/// the garbage collector deletes the claim.
+/// Returns true if the claim was created for a pod that no longer needs it. Returns false if the pod no longer exists,
+/// because the garbage collector then deletes the claim.
 fn is_owner_pod_done(context: &PlanContext<'_>, key: &Key, claim: &kybern_client::store::Item) -> bool {
     let Some(owner) = claim.object.metadata.controller().filter(|owner| owner.kind == "Pod") else { return false };
     let pod = context.view.get::<Pod>(&key.namespace, &owner.name);

@@ -49,10 +49,11 @@ fn is_done(pod: &Item) -> bool {
     })
 }
 
-/// Returns the pod's key while it may need claims. Once it is done or deleted, returns the keys of its claims.
+/// Returns the pod's key while the pod may need claims. Once the pod has finished or is gone, returns the keys of its
+/// claims.
 fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     let Some(latest) = delta.latest() else { return Vec::new() };
-    // The claim for extended resources is only in the pod's status.
+    // The claim for extended resources appears only in the pod's status, not in its spec.
     let uses_claims = |extract: &&PodExtract| extract.has_resource_claims || !extract.resource_claims.is_empty();
     let Some(extract) = latest.extract::<PodExtract>().filter(uses_claims) else { return Vec::new() };
     let (namespace, name) = (&latest.object.metadata.namespace, &latest.object.metadata.name);
@@ -60,7 +61,7 @@ fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
         return extract.resource_claims.iter().map(|claim| Key::new(namespace.clone(), claim.clone())).collect();
     }
     let old_extract = delta.old.as_ref().and_then(|old| old.extract::<PodExtract>());
-    let is_changed = old_extract.is_none_or(|b| b.node != extract.node || b.resource_claims != extract.resource_claims);
+    let is_changed = old_extract.is_none_or(|o| o.node != extract.node || o.resource_claims != extract.resource_claims);
     if is_changed { vec![pod_key(namespace, name)] } else { Vec::new() }
 }
 
@@ -83,8 +84,8 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns the pods that may be waiting for a newly created template. This includes pods that have a node, because a
-/// pod can be created with `spec.nodeName`.
+/// Returns the keys of the pods that may be waiting for a newly created template. This includes pods that already have
+/// a node, because a pod can be created with `spec.nodeName`.
 fn keys_for_template(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(template) = delta.new.as_ref().filter(|_| delta.old.is_none()) else { return Vec::new() };
     let namespace = &template.object.metadata.namespace;

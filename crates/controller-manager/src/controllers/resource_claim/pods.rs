@@ -14,7 +14,7 @@ use kybern_reconcile::plan::{
 use kybern_reconcile::view::{PlanContext, decode};
 use serde_json::{Value, json};
 
-/// The annotation with the name of the pod's claim for which a ResourceClaim was created.
+/// The annotation on a ResourceClaim that names the entry in the pod's `spec.resourceClaims` for which it was created.
 const POD_CLAIM_NAME_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 const FAILED_CREATION: &str = "FailedResourceClaimCreation";
 /// Maximum length of a name before the random suffix: the 63 characters of a DNS label, minus a hyphen and the five
@@ -79,7 +79,7 @@ fn is_owned_by(claim: &Item, pod: &Item) -> bool {
     claim.object.metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid)
 }
 
-/// Returns the name of the ResourceClaim that was created for a claim of the pod's spec.
+/// Returns the name of the ResourceClaim that was created for the entry `name` in the pod's `spec.resourceClaims`.
 fn find_created_claim(context: &PlanContext<'_>, pod: &Item, name: &str) -> Result<Option<String>, Error> {
     for item in context.view.of::<ResourceClaim>().owned(&pod.object.metadata.uid) {
         let claim: ResourceClaim = decode(item)?;
@@ -130,7 +130,8 @@ fn create_claim(
     Ok(())
 }
 
-/// Returns `POD-CLAIM-`. If it is too long, both names are shortened in proportion to their length.
+/// Returns the claim's `generateName` prefix, `POD-CLAIM-`. If that is too long, both names are shortened in proportion
+/// to their length.
 fn name_prefix(pod: &str, claim: &str) -> String {
     let prefix = format!("{pod}-{claim}-");
     if prefix.len() <= MAX_NAME_PREFIX_LEN {
@@ -150,8 +151,8 @@ fn record_claims_in_pod_status(pod: &Item, statuses: Vec<Value>) -> Action {
     }
 }
 
-/// Reserves allocated claims for a pod that has a node. The scheduler has already done so for the pods that it has
-/// placed.
+/// Reserves allocated claims for a pod that has a node. This matters only for pods that bypassed the scheduler, which
+/// reserves the claims for the pods that it places.
 fn reserve_claims(context: &PlanContext<'_>, item: &Item, pod: &Pod, plan: &mut Plan) -> Result<(), Error> {
     let metadata = &item.object.metadata;
     for pod_claim in pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()) {

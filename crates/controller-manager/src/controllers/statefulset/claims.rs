@@ -1,5 +1,5 @@
-//! The PersistentVolumeClaims of a StatefulSet's pods. They are created before the pod and kept after its deletion,
-//! unless persistentVolumeClaimRetentionPolicy deletes them with the pod or the StatefulSet.
+//! The PersistentVolumeClaims of a StatefulSet's pods. Each is created before its pod and outlives it, unless
+//! `persistentVolumeClaimRetentionPolicy` says to delete it with the pod or the StatefulSet.
 
 use super::identity::{claim_name, pod_name};
 use k8s_openapi::Resource as _;
@@ -60,7 +60,7 @@ impl<'a> ClaimManager<'a> {
         Ok(ClaimReadiness::Create(missing))
     }
 
-    /// Returns true if the claim belongs to an earlier pod of this ordinal. The garbage collector will delete it.
+    /// Returns true if the claim is owned by an earlier pod with this ordinal, so the garbage collector will delete it.
     fn has_stale_owner(&self, claim: &Item, ordinal: i64) -> bool {
         let pod = pod_name(&self.owner.metadata.name, ordinal);
         self.deletes_claims_on_scale_down()
@@ -99,7 +99,8 @@ impl<'a> ClaimManager<'a> {
         }
     }
 
-    /// Updates the owner references of a pod's claims according to the retention policy.
+    /// Updates the owner references of a pod's claims according to the retention policy. `in_range` is false if the
+    /// pod's ordinal is outside the StatefulSet's range, so that the pod is being scaled away.
     pub(super) fn update_owners(&self, pod: &Object, ordinal: i64, in_range: bool) -> Vec<Action> {
         let claims = self.claim_names(ordinal).filter_map(|(name, _)| self.find_claim(&name));
         let claims = claims.filter(|c| c.object.metadata.deletion_timestamp.is_none());

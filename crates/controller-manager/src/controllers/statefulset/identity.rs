@@ -46,7 +46,7 @@ fn identity_labels(set: &str, ordinal: i64) -> [(&'static str, String); 2] {
     [(POD_NAME_LABEL, pod_name(set, ordinal).to_string()), (POD_INDEX_LABEL, ordinal.to_string())]
 }
 
-/// Returns the pod for an ordinal and a revision.
+/// Builds the pod with this ordinal from a revision's template.
 pub(super) fn new_pod(
     owner: &Object,
     set: &StatefulSet,
@@ -79,7 +79,7 @@ fn claim_volume(claim_template: &str, set: &str, ordinal: i64) -> Volume {
     Volume { name: claim_template.to_owned(), persistent_volume_claim: Some(source), ..Volume::default() }
 }
 
-/// Restores the identifying labels of a pod, if they are missing.
+/// Restores the labels that identify a pod, if they are missing or wrong.
 pub(super) fn restore_labels(pod: &Object, set: &str, ordinal: i64) -> Option<Action> {
     let expected = identity_labels(set, ordinal);
     if expected.iter().all(|(key, value)| pod.metadata.label(key) == Some(value)) {

@@ -34,7 +34,7 @@ pub(crate) fn def() -> ControllerDef {
         watches: vec![
             Watch::primary::<StatefulSet>(),
             pod_watch(),
-            // Changes of revisions do not trigger a plan.
+            // Changes to revisions do not requeue their StatefulSet.
             Watch::read_only::<ControllerRevision>(),
             Watch::mapped::<PersistentVolumeClaim>(keys_for_claim),
         ],
@@ -54,8 +54,9 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Watches pods. A change enqueues the pod's controller, the StatefulSets that could adopt it, and the StatefulSet that
-/// its name suggests, because an unrelated pod with that name blocks the creation of the StatefulSet's pod.
+/// Watches pods. A change enqueues the pod's controller and the StatefulSets that could adopt it. It also enqueues the
+/// StatefulSet that the pod's name points to (`web` for `web-0`), because an unrelated pod with that name keeps the
+/// StatefulSet from creating its own.
 fn pod_watch() -> Watch {
     let claimed = watch_claimed::<Pod, StatefulSet>();
     Watch::mapped::<Pod>(move |delta, view| {
@@ -121,7 +122,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     .plan()
 }
 
-/// Returns the revision of the pods below the partition, or the latest revision if that one is unknown.
+/// Returns the revision in `status.currentRevision`, which the pods below the partition use. Falls back to the latest
+/// revision if the history has none with that name.
 fn current_revision(
     set: &StatefulSet,
     history: &RevisionHistory<'_>,
@@ -140,7 +142,7 @@ struct RevisionTemplate {
     template: PodTemplateSpec,
 }
 
-/// The state of one StatefulSet and its pods during a plan.
+/// The state of one StatefulSet and its pods while a plan is being computed.
 struct StatefulSetSync<'a> {
     context: &'a PlanContext<'a>,
     owner: &'a Object,
@@ -185,7 +187,7 @@ impl<'a> StatefulSetSync<'a> {
     fn min_ready_seconds(&self) -> i32 {
         self.set.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0)
     }
-    /// Returns true for the pod management policy OrderedReady.
+    /// Returns true if the pod management policy is OrderedReady.
     fn is_ordered(&self) -> bool {
         self.set.spec.as_ref().and_then(|s| s.pod_management_policy.as_deref()) != Some("Parallel")
     }
@@ -207,7 +209,7 @@ impl<'a> StatefulSetSync<'a> {
         ClaimManager { context: self.context, owner: self.owner, set: self.set }
     }
 
-    /// Deletes revisions beyond the history limit that no pod uses.
+    /// Deletes the oldest unused revisions, so that no more than `revisionHistoryLimit` of them remain.
     fn truncate_history(&self) -> Plan {
         let mut plan = Plan::none();
         let limit = self.set.spec.as_ref().and_then(|s| s.revision_history_limit).unwrap_or(10);

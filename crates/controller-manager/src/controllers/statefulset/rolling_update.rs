@@ -1,4 +1,4 @@
-//! Rolling updates: replaces pods of older templates.
+//! Rolling updates: replaces pods that were created from older templates.
 
 use super::{StatefulSetSync, identity};
 use crate::int_or_percent::{Rounding, scaled_value};
@@ -6,15 +6,15 @@ use crate::owned_pods::{OwnedPod, count};
 use kybern_reconcile::plan::Plan;
 
 impl StatefulSetSync<'_> {
-    /// Deletes outdated pods, the highest ordinal first, as far as the availability allows.
+    /// Deletes outdated pods, highest ordinal first, as many as `maxUnavailable` allows.
     pub(super) fn replace_outdated_pods(&self) -> Plan {
         let mut plan = Plan::none();
         if !self.is_rolling() {
             return plan;
         }
         let (outdated, budget) = (self.outdated_pods(), self.allowed_disruptions());
-        // Unavailable pods do not use up the budget, because a broken template would otherwise block its own
-        // replacement.
+        // Deleting a pod that is already unavailable does not use up the budget. Otherwise, pods from a broken template
+        // would block their own replacement.
         let (unavailable, available): (Vec<_>, Vec<_>) =
             outdated.into_iter().partition(|(_, p)| self.is_unavailable(p));
         let pods_to_delete = unavailable.into_iter().chain(available.into_iter().take(budget));

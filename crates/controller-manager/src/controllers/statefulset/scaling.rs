@@ -1,9 +1,9 @@
 //! Creates and deletes the pods of a StatefulSet.
 //!
-//! With the policy OrderedReady, a pod is only created once all lower ordinals are available. When scaling down, the
-//! highest ordinal is deleted first, once all pods that remain are available. The plan stops at the first pod that it
-//! has to wait for. With the policy Parallel, pods do not wait for each other. Loops iterate over existing pods, not
-//! over all possible ordinals.
+//! With the OrderedReady policy, a pod is only created once all pods with lower ordinals are available. When scaling
+//! down, the highest ordinal is deleted first, once all pods that are to remain are available. The plan stops at the
+//! first pod that it has to wait for. With the Parallel policy, pods do not wait for each other. The work per plan
+//! grows with the number of existing pods, not with `spec.replicas`, which may be huge.
 
 use super::claims::ClaimReadiness;
 use super::{RevisionTemplate, StatefulSetSync, identity};
@@ -18,7 +18,7 @@ use kybern_reconcile::plan::{Action, EventRecord, OutcomeEvents, Plan, Spacing, 
 /// Maximum number of pods that one plan creates.
 const MAX_CREATIONS_PER_PLAN: usize = 500;
 
-/// The decision to continue with the next pod, or to wait for this one.
+/// Whether to continue with the next pod or to wait for this one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NextPod {
     Proceed,
@@ -46,7 +46,7 @@ impl<'a> StatefulSetSync<'a> {
             }
         }
         plan.extend(self.update_claim_owners_for_condemned());
-        // All pods in the range are available, so the first unavailable pod must be a condemned one.
+        // All pods in the ordinal range are available, so any unavailable pod is a condemned one (outside the range).
         let first_unavailable = self.condemned().rev().find(|(_, p)| self.is_unavailable(p)).map(|(o, _)| o);
         if let Some((ordinal, pod)) = self.condemned().next() {
             let must_wait = self.is_unavailable(pod) && first_unavailable != Some(ordinal);
@@ -74,13 +74,14 @@ impl<'a> StatefulSetSync<'a> {
         Ok(plan)
     }
 
-    /// Checks a pod that should exist. Returns whether the following ones must wait for it.
+    /// Syncs an existing pod in the ordinal range. Returns whether the pods after it must wait for it.
     fn sync_pod(&self, ordinal: i64, pod: &OwnedPod<'_>, plan: &mut Plan) -> Result<NextPod, Error> {
         if pod.extract.phase.is_terminal() {
             // A terminated pod is deleted regardless of its result, and then replaced.
             if !pod.is_deleting() {
                 let delete = self.delete_pod(ordinal, pod);
-                // If the template has changed, the replacement may succeed, so it is not delayed.
+                // Replacing a pod that failed early is delayed, unless the template has changed, because the new pod
+                // may then succeed.
                 if pod.extract.failed_early && pod.label(identity::REVISION_LABEL) == self.revision_for(ordinal).name {
                     plan.replace(Spacing::ByKey, vec![vec![delete]]);
                 } else {
@@ -90,7 +91,8 @@ impl<'a> StatefulSetSync<'a> {
             return Ok(NextPod::Wait);
         }
         if pod.extract.phase == Phase::Pending && !pod.is_deleting() {
-            // A claim that is being deleted does not matter while its pod exists.
+            // `Blocked` is ignored: a claim that is being deleted only blocks the creation of a pod, and this pod
+            // already exists.
             if let ClaimReadiness::Create(missing) = self.claims().prepare_claims(ordinal)? {
                 plan.batch(missing);
             }
@@ -102,7 +104,7 @@ impl<'a> StatefulSetSync<'a> {
         Ok(if self.is_unavailable(pod) { NextPod::Wait } else { NextPod::Proceed })
     }
 
-    /// Creates the claims and the pods of these ordinals.
+    /// Creates the claims and the pods for these ordinals.
     fn create_pods(&self, ordinals: &[i64]) -> Result<Plan, Error> {
         let (mut plan, mut claims, mut pods) = (Plan::none(), Vec::new(), Vec::new());
         for ordinal in ordinals {
@@ -127,7 +129,7 @@ impl<'a> StatefulSetSync<'a> {
         Ok(plan)
     }
 
-    /// Returns the revision for the new pod of an ordinal.
+    /// Returns the revision from which to create the pod with this ordinal.
     fn revision_for(&self, ordinal: i64) -> &RevisionTemplate {
         let current_count = match self.rolling_update() {
             Some(_) => self.partition(),

@@ -20,7 +20,8 @@ use std::cmp::Reverse;
 /// Annotations that name the provisioner that must create the claim's volume.
 const PROVISIONER_ANNOTATIONS: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
-/// Annotation of a volume that holds the size of its file system while only the device has been expanded.
+/// Annotation that is set on a volume whose device has been expanded but whose file system has not. It holds the size
+/// of the file system.
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 /// Binds a claim, or reports why it cannot be bound.
@@ -63,7 +64,7 @@ impl<'a> ClaimSync<'a> {
         Ok(plan)
     }
 
-    /// Binds a claim to the smallest matching volume, or requests the provisioning of one.
+    /// Binds a claim to the smallest matching volume, or asks a provisioner to create one.
     fn sync_unbound(&self) -> Result<Plan, Error> {
         let class = self.class();
         let delays_binding = class.is_some_and(|c| c.waits_for_first_consumer);
@@ -139,8 +140,8 @@ impl<'a> ClaimSync<'a> {
     }
 
     /// Returns the smallest available volume that matches the claim. A volume that is reserved for the claim takes
-    /// precedence. With `delays_binding`, only a reserved volume matches: the scheduler chooses the volume, because
-    /// others may be on the wrong node.
+    /// precedence. If `delays_binding` is true, only a reserved volume matches. The scheduler then makes the choice,
+    /// because an arbitrary volume may be on the wrong node.
     fn find_best_match(&self, delays_binding: bool) -> Option<(&'a Item, &'a VolumeExtract)> {
         let name = NamespacedName::of(&self.item.object);
         let volumes =
@@ -164,8 +165,9 @@ impl<'a> ClaimSync<'a> {
         uid.is_empty() || uid == self.item.object.metadata.uid
     }
 
-    /// Returns the reason why a volume does not match the claim. The selector is ignored if one of the two refers to
-    /// the other by name (`is_named`). A volume that is reserved for the claim may have a different class.
+    /// Returns the reason why a volume does not match the claim. The claim's selector is ignored if the claim or the
+    /// volume refers to the other by name (`is_named`). A volume that is reserved for the claim may have a different
+    /// class.
     fn mismatch_reason(&self, item: &Item, volume: &VolumeExtract, is_named: bool) -> Option<&'static str> {
         let claim = self.extract;
         match () {
@@ -184,7 +186,7 @@ impl<'a> ClaimSync<'a> {
         }
     }
 
-    /// Binds a claim that has `spec.volumeName` to that volume.
+    /// Binds a claim to the volume that its `spec.volumeName` names.
     fn bind_named_volume(&self) -> Result<Plan, Error> {
         let Some((volume, extract)) = self.volume() else { return self.set_phase("Pending") };
         let name = NamespacedName::of(&self.item.object);
@@ -204,8 +206,9 @@ impl<'a> ClaimSync<'a> {
         }
     }
 
-    /// Makes the volume and the claim refer to each other. The volume is written first: its reference is authoritative,
-    /// and its Bound phase must protect it from deletion by the time the claim can be used.
+    /// Makes the volume and the claim refer to each other. The volume is written first, because its `claimRef` is
+    /// authoritative, and because its Bound phase, which protects it from deletion, must be set before the claim can be
+    /// used.
     fn bind(&self, item: &Item, volume: &VolumeExtract) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         let metadata = &self.item.object.metadata;
@@ -274,8 +277,8 @@ impl<'a> ClaimSync<'a> {
     }
 
     /// Updates the claim's status. The capacity and the attributes class are only set when the claim becomes bound.
-    /// After that, the component that expands or modifies the volume updates them, and the file system may be smaller
-    /// than its device for a while.
+    /// After that, they are updated by the component that expands or modifies the volume. They cannot be copied from
+    /// the volume, because the file system may be smaller than its device for a while.
     fn update_status(&self, volume: &Item) -> Result<Plan, Error> {
         let (claim, volume): (PersistentVolumeClaim, PersistentVolume) = (decode(self.item)?, decode(volume)?);
         let mut spec = volume.spec.unwrap_or_default();

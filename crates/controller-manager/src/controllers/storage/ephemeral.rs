@@ -37,8 +37,8 @@ fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     delta.new.as_ref().filter(is_new).filter(|p| needs_ephemeral_claims(p)).map(Key::of).into_iter().collect()
 }
 
-/// Returns the pods that use a deleted claim. Either the pod owned the claim and needs a new one, or it was an
-/// unrelated claim whose name blocked the creation.
+/// Returns the keys of the pods that use a deleted claim. Either the pod owned the claim and needs a new one, or an
+/// unrelated claim had the same name and kept the pod's claim from being created.
 fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(claim) = delta.old.as_ref().filter(|_| delta.new.is_none()) else { return Vec::new() };
     let name = &claim.object.metadata.name;

@@ -12,7 +12,8 @@ use kybern_reconcile::view::{PlanContext, View, decode};
 use serde_json::json;
 use std::sync::Arc;
 
-/// Annotation of a claim that names the driver that expands its volume. Needed for volumes of removed in-tree plugins.
+/// Annotation on a claim that names the driver that expands the claim's volume. It is needed for volumes that were
+/// created by an in-tree plugin that Kubernetes has since removed.
 const RESIZER_ANNOTATION: &str = "volume.kubernetes.io/storage-resizer";
 
 /// Returns the controller's definition.
@@ -27,7 +28,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the claim if its request has changed, or if a new leader finds an unfinished expansion.
+/// Returns the claim's key if its requested size has changed, or if the claim is seen for the first time (as by a new
+/// leader) with an unfinished expansion.
 fn keys_for_claim(delta: &Delta, _: &View) -> Vec<Key> {
     let size = |item: &Item| item.extract::<ClaimExtract>().map(|claim| claim.size);
     match (&delta.old, &delta.new) {

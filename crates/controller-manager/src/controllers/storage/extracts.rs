@@ -1,4 +1,5 @@
-//! The data that the storage controllers need from volumes, claims and classes; extracted once per event.
+//! Extracts: the fields that the storage controllers need from volumes, claims and classes, parsed once per watch
+//! event.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -13,19 +14,19 @@ use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Annotation with the provisioner that created a volume.
+/// Annotation that names the provisioner that created a volume.
 pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// Annotation of a claim whose binding is complete on both sides.
+/// Annotation that marks a claim as bound on both sides: the claim and its volume refer to each other.
 pub(super) const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// Annotation of volumes and claims that the controller, not a user, has bound.
+/// Annotation that marks a volume or claim as bound by the controller rather than by a user.
 pub(super) const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// Annotation of a claim with the node that the scheduler has selected for its first pod.
+/// Annotation on a claim that names the node that the scheduler has selected for the claim's first pod.
 pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// Annotation with the CSI driver that replaces the removed provisioner of a volume or claim.
+/// Annotation on a volume or claim that names the CSI driver that has replaced its in-tree provisioner.
 pub(super) const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
 const BETA_STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// A volume of a CSI driver.
+/// A volume that a CSI driver manages.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct CsiVolume {
     pub(crate) driver: SmolStr,
@@ -44,12 +45,12 @@ pub(crate) struct VolumeExtract {
     pub(crate) claim: Option<(NamespacedName, SmolStr)>,
     pub(super) phase: SmolStr,
     pub(super) has_delete_policy: bool,
-    /// True if another claim can use the volume after its files have been deleted.
+    /// True if the reclaim policy is Recycle: the volume's files are deleted, and then another claim can use it.
     pub(super) is_recycled: bool,
     pub(super) is_bound_by_controller: bool,
     pub(super) provisioner: SmolStr,
     pub(super) migrated_to: SmolStr,
-    /// Also set for volumes of removed in-tree plugins that have been migrated to a CSI driver.
+    /// The CSI driver and volume handle. Also set for in-tree volumes that have been migrated to a CSI driver.
     pub(crate) csi: Option<CsiVolume>,
     /// True if the volume can be attached to several nodes at the same time.
     pub(crate) is_shared: bool,
@@ -143,7 +144,8 @@ fn parse_volume(volume: &PersistentVolume) -> VolumeExtract {
     }
 }
 
-/// Returns true if the access modes allow several nodes. Without access modes, the decision is left to the driver.
+/// Returns true if the access modes allow several nodes. Also returns true if there are no access modes, which leaves
+/// the decision to the driver.
 fn allows_several_nodes(modes: &[String]) -> bool {
     modes.is_empty() || modes.iter().any(|mode| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany"))
 }

@@ -2,21 +2,21 @@
 
 use kybern_api::csi_migration::migrated_driver;
 
-/// Removed provisioners without CSI migration: the name, the last release that had it, and the replacement driver,
-/// which needs a new StorageClass.
+/// Removed provisioners that have no CSI migration. Each entry holds the name, the last Kubernetes release that had the
+/// provisioner, and the replacement driver, which needs a new StorageClass.
 const REMOVED_WITHOUT_MIGRATION: [(&str, &str, &str); 3] = [
     ("kubernetes.io/quobyte", "v1.24", "csi.quobyte.com"),
     ("kubernetes.io/rbd", "v1.30", "rbd.csi.ceph.com"),
     ("kubernetes.io/scaleio", "v1.21", "csi-vxflexos.dellemc.com"),
 ];
-/// The plugins whose volumes are migrated to a CSI driver, without [`IN_TREE_PREFIX`].
+/// The plugins whose volumes are migrated to a CSI driver. The names omit [`IN_TREE_PREFIX`].
 const MIGRATED_PLUGINS: [&str; 7] =
     ["aws-ebs", "azure-disk", "azure-file", "cinder", "gce-pd", "portworx-volume", "vsphere-volume"];
 /// Prefix of the provisioners that Kubernetes itself provided.
 const IN_TREE_PREFIX: &str = "kubernetes.io/";
 
-/// Returns the name under which an external provisioner handles the claims of a StorageClass, or the reason why there
-/// is none.
+/// Returns the name of the external provisioner that handles a StorageClass with this `provisioner`, or the reason why
+/// there is none.
 pub(super) fn external_provisioner(provisioner: &str) -> Result<&str, String> {
     if let Some(driver) = migrated_driver(provisioner) {
         return Ok(driver);

@@ -1,4 +1,4 @@
-//! Provisions volumes on the disks of nodes, for the node that the scheduler has selected.
+//! Provisions each volume on the local disk of the node that the scheduler has selected.
 //!
 //! Each node has an annotation with the directory that holds its volumes. The node creates a volume's subdirectory when
 //! a pod first uses the volume. For the removal of volumes, see [`super::reclaim`].
@@ -22,9 +22,9 @@ use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Provisioner name in StorageClasses.
+/// The name by which a StorageClass selects this provisioner.
 pub(super) const PROVISIONER: &str = "kybern.io/local-path";
-/// Annotation of a node with the directory of its volumes.
+/// Annotation on a node that names the directory that holds its volumes.
 const DIRECTORY_ANNOTATION: &str = "kybern.io/local-path";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
@@ -79,7 +79,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     }
     let name = format!("pvc-{}", item.object.metadata.uid);
     let exists = context.view.get::<PersistentVolume>("", &name).is_some();
-    // For other kinds of data sources, a populator provides the volume.
+    // If the data source is neither a claim nor a snapshot, a volume populator provides the volume.
     let has_populator = extract.data_source.as_ref().is_some_and(|source| !is_claim_or_snapshot(source));
     if exists
         || has_populator
@@ -121,7 +121,8 @@ fn is_claim_or_snapshot((group, kind): &(SmolStr, SmolStr)) -> bool {
     matches!((group.as_str(), kind.as_str()), ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", _))
 }
 
-/// Sets a volume's capacity to the size in its claim. The volume is a directory, so nothing else has to change.
+/// Raises a volume's capacity to the size that its claim requests. The volume is a directory, so nothing else has to
+/// change.
 fn expand_volume(
     context: &PlanContext<'_>,
     claim: &Item,

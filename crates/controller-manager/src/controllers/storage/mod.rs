@@ -16,7 +16,7 @@ pub(crate) use expansion::def as expansion;
 pub(crate) use extracts::{ClaimExtract, CsiVolume, VolumeExtract, claim_extract, class_extract, volume_extract};
 pub(crate) use local_path::def as local_path;
 pub(crate) use protection::{
-    attributes_classes as protect_attributes_classes, claim_protection as protect_claims, remove_finalizer,
+    attributes_class_protection as protect_attributes_classes, claim_protection as protect_claims, remove_finalizer,
     volume_protection as protect_volumes,
 };
 
@@ -78,7 +78,7 @@ fn keys_for_claim(delta: &Delta, _: &View) -> Vec<Key> {
     delta.latest().map(Key::of).into_iter().chain(volumes).collect()
 }
 
-/// Returns the volume itself, its claim, and every unbound claim that may be bound to it.
+/// Returns the keys of the volume, its claim, and every unbound claim that could be bound to it.
 fn keys_for_volume(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.latest().map(|v| volume_key(&v.object.metadata.name)).into_iter().collect();
     for item in [&delta.old, &delta.new].into_iter().flatten() {
@@ -123,7 +123,7 @@ fn unbound_claim_keys(view: &View, predicate: impl Fn(&ClaimExtract) -> bool) ->
     claims.filter(|i| i.extract::<ClaimExtract>().is_some_and(|c| !c.is_bound && predicate(c))).map(Key::of).collect()
 }
 
-/// Returns a merge patch with the object's revision as precondition.
+/// Returns a merge patch that applies only if the object's `resourceVersion` is unchanged.
 fn merge_patch<K: k8s_openapi::Resource>(item: &Item, subresource: &'static str, mut patch: Value) -> Action {
     patch["metadata"]["resourceVersion"] = json!(item.object.revision.to_string());
     let to = ObjectRef::to(&kybern_client::typed::resource::<K>(), &item.object);

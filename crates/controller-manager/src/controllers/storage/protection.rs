@@ -90,8 +90,8 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(claim) = context.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else { return Ok(plan) };
     let metadata = &claim.object.metadata;
-    // A pod that has shut down does not protect the claim of its own ephemeral volume. The pod may have a finalizer
-    // that waits for the claim's deletion, which would deadlock.
+    // A pod that has shut down (it is being deleted, with no grace period left) does not protect the claim for its own
+    // ephemeral volume. The pod may have a finalizer that waits for the claim's deletion, which would deadlock.
     let is_owned_by = |pod: &Item| metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid);
     // Terminated pods count too, because their node may not have unmounted the volume yet.
     let uses_claim = |pod: &Item| {

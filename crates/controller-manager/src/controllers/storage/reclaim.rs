@@ -1,9 +1,9 @@
-//! Reclaims volumes on the disks of nodes. Only the node can remove the files.
+//! Reclaims local-path volumes, which are stored on the nodes' disks. Only the node can remove the files.
 //!
-//! The controller sets the annotation `reclaim.kybern.io/VOLUME: delete` on the Node. The node removes the directory of
-//! that volume in its own storage directory and sets the value to `done`. The controller then deletes the volume,
-//! followed by the annotation. Thus nodes need no permissions for volumes, and API objects cannot make them remove any
-//! other files.
+//! The controller sets the annotation `reclaim.kybern.io/VOLUME: delete` on the Node. The node removes that volume's
+//! subdirectory from its own storage directory and sets the value to `done`. The controller then deletes the
+//! PersistentVolume, and finally the annotation. This way, nodes need no permissions on PersistentVolumes, and no API
+//! object can make them remove any other files.
 
 use super::extracts::VolumeExtract;
 use super::local_path::PROVISIONER;
@@ -18,7 +18,7 @@ use kybern_reconcile::view::{PlanContext, decode};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Annotation of a volume with the node that has its files.
+/// Annotation on a volume that names the node that holds its files.
 pub(super) const NODE_ANNOTATION: &str = "kybern.io/node";
 /// Prefix of the reclaim annotations on a Node. The volume's name follows it.
 const RECLAIM_PREFIX: &str = "reclaim.kybern.io/";
@@ -47,7 +47,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<PersistentVolume>("", &key.name) else {
         for node in context.view.of::<Node>().iter().filter(|n| reclaim_requests(n).contains_key(key.name.as_str())) {
-            // The volume may exist although it is not in the view yet. Its annotation must then stay.
+            // The volume may exist although it is not in the view yet. In that case, the node's annotation must stay.
             plan.require(Precondition::Absent {
                 object: ObjectRef::typed::<PersistentVolume>("", key.name.clone()),
                 uid: "".into(),

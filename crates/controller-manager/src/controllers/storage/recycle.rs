@@ -21,15 +21,15 @@ use std::time::Duration;
 const NAMESPACE: &str = "default";
 /// Prefix of a recycler pod's name. The volume's name follows it.
 const POD_NAME_PREFIX: &str = "recycler-for-";
-/// Annotation of a recycler pod with the UID of the claim whose files it deletes.
+/// Annotation on a recycler pod that holds the UID of the claim whose files the pod deletes.
 const CLAIM_ANNOTATION: &str = "kybern.io/recycled-claim";
 /// Image of the recycler pods, the same as in Kubernetes.
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
 /// Shell command of the recycler pods, the same as in Kubernetes.
 const COMMAND: &str = "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
-/// Minimum timeout of a recycler pod, in seconds.
+/// Minimum timeout for a recycler pod, in seconds.
 const MIN_TIMEOUT: i64 = 300;
-/// Timeout of a recycler pod per GiB of its volume, in seconds.
+/// Timeout for a recycler pod, in seconds per GiB of the volume's size.
 const TIMEOUT_PER_GIB: i64 = 30;
 /// Delay before a failed recycler pod is retried, measured from its creation.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
@@ -101,7 +101,7 @@ pub(super) fn plan(
     Ok(())
 }
 
-/// Returns the pod that deletes the files of a volume, or None unless it is an NFS or hostPath volume.
+/// Returns the pod that deletes a volume's files, or None if the volume is neither NFS nor hostPath.
 fn recycler_pod(volume: &PersistentVolume, size: i64, claim_uid: &str) -> Option<Pod> {
     let PersistentVolumeSpec { nfs, host_path, node_affinity, .. } = volume.spec.clone()?;
     if nfs.is_none() && host_path.is_none() {

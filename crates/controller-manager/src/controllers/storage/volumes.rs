@@ -46,7 +46,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     if claim.volume == item.object.metadata.name {
         set_phase(context, item, extract, "Bound", &mut plan);
     } else if !claim.volume.is_empty() && extract.has_delete_policy && !extract.provisioner.is_empty() {
-        // The claim was bound to another volume while this one was being provisioned. Release it, so that its
+        // The claim was bound to another volume while this one was being provisioned. Release this volume, so that its
         // provisioner deletes it.
         if extract.phase != "Failed" {
             set_phase(context, item, extract, "Released", &mut plan);
@@ -76,7 +76,7 @@ pub(super) fn unbind(item: &Item, extract: &VolumeExtract) -> Action {
     merge_patch::<PersistentVolume>(item, "", change)
 }
 
-/// Sets the phase of a released volume to Failed and records an event, because its data cannot be deleted.
+/// Handles a released volume whose data cannot be deleted: sets its phase to Failed and records an event.
 pub(super) fn mark_failed(
     context: &PlanContext<'_>,
     item: &Item,
