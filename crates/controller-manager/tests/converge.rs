@@ -188,7 +188,8 @@ async fn a_rollout_and_its_rollback_keep_revisions() {
     c.deploy().await;
     c.finish_rollout().await;
     let deployments = typed::resource::<Deployment>();
-    let image_patch = |image_patch: &str| json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": image_patch}]}}}});
+    let image_patch =
+        |image: &str| json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": image}]}}}});
     for (tag, revision) in [("web:2", "2"), ("web:1", "3")] {
         c.patch(&deployments, "web", "", image_patch(tag)).await;
         c.finish_rollout().await;

@@ -64,9 +64,7 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
         .filter_map(|(_, extract)| extract.no_execute_since)
         .max()
         .and_then(|s| Timestamp::from_second(s).ok());
-    if let Some(next) =
-        last_eviction.map(|last_eviction| time_after(last_eviction, interval)).filter(|next| *next > context.now)
-    {
+    if let Some(next) = last_eviction.map(|at| time_after(at, interval)).filter(|next| *next > context.now) {
         return EvictionTime::At(next);
     }
     // Nodes take turns in name order, so that evictions never start on two nodes at the same time.
@@ -75,7 +73,7 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
     };
     let first_in_line =
         zone_nodes.iter().filter(awaits_eviction).map(|(item, _)| item.object.metadata.name.as_str()).min();
-    if first_in_line.is_none_or(|first_in_line| first_in_line >= name) {
+    if first_in_line.is_none_or(|first| first >= name) {
         EvictionTime::Now
     } else {
         EvictionTime::At(time_after(context.now, interval))

@@ -150,11 +150,8 @@ fn delete_surplus_failures(all: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
 /// that did run.
 fn count_early_failures(all: &[OwnedPod<'_>]) -> usize {
     let has_run = |p: &&OwnedPod<'_>| p.extract.phase != Phase::Pending && !p.extract.failed_early;
-    let newest_run_pod_created_at = all.iter().filter(has_run).map(|p| p.object.metadata.creation_timestamp).max();
+    let cutoff = all.iter().filter(has_run).map(|p| p.object.metadata.creation_timestamp).max();
     all.iter()
-        .filter(|p| {
-            p.extract.failed_early
-                && newest_run_pod_created_at.is_none_or(|at| p.object.metadata.creation_timestamp >= at)
-        })
+        .filter(|p| p.extract.failed_early && cutoff.is_none_or(|at| p.object.metadata.creation_timestamp >= at))
         .count()
 }
