@@ -23,7 +23,7 @@ const KEYS: &[u8] = b"etcd/keys/";
 pub(crate) const LEASES: &[u8] = b"etcd/leases/";
 
 /// Prefix of the index that lists the keys attached to each lease.
-const LEASED_KEYS: &[u8] = b"etcd/leased/";
+const LEASE_INDEX: &[u8] = b"etcd/leased/";
 
 /// Key of the last compacted revision, which is stored as decimal text.
 pub(crate) const COMPACTED: &[u8] = b"etcd/compacted";
@@ -42,7 +42,7 @@ pub(crate) fn lease_id(key: &[u8]) -> Option<i64> {
 /// Returns the prefix of the index entries that list the keys of a lease. An entry can be stale: the lease ID stored
 /// with the key is authoritative.
 pub(crate) fn leased_keys(id: i64) -> Bytes {
-    join(LEASED_KEYS, format!("{id:016x}/").as_bytes())
+    join(LEASE_INDEX, format!("{id:016x}/").as_bytes())
 }
 
 /// Returns the key of the index entry that attaches `key` to a lease.
@@ -299,7 +299,7 @@ impl Keyspace {
 
 /// Divides the client keys into sections. `renamed` contains pairs of store prefix and client prefix.
 fn sections(renamed: &[(Bytes, Bytes)]) -> Vec<Section> {
-    let unchanged = |start: Bytes, end: Bytes, stored_prefix: &'static [u8]| Section {
+    let unrenamed_section = |start: Bytes, end: Bytes, stored_prefix: &'static [u8]| Section {
         keys: KeyRange { start, end },
         prefix: Bytes::new(),
         stored_prefix: Bytes::from_static(stored_prefix),
@@ -309,23 +309,23 @@ fn sections(renamed: &[(Bytes, Bytes)]) -> Vec<Section> {
         renamed.iter().flat_map(|(stored, etcd)| [(etcd, Some(stored)), (stored, None)]).collect();
     prefixes.sort();
     let KeyRange { start, end } = KeyRange::objects();
-    let mut all = vec![unchanged(Bytes::new(), start.clone(), KEYS)];
+    let mut sections = vec![unrenamed_section(Bytes::new(), start.clone(), KEYS)];
     let mut cursor = start;
     for (prefix, stored) in prefixes {
         if cursor < *prefix {
-            all.push(unchanged(cursor, prefix.clone(), b""));
+            sections.push(unrenamed_section(cursor, prefix.clone(), b""));
         }
         let keys = KeyRange::with_prefix(prefix);
         cursor = keys.end.clone();
         if let Some(stored) = stored {
-            all.push(Section { keys, prefix: prefix.clone(), stored_prefix: stored.clone() });
+            sections.push(Section { keys, prefix: prefix.clone(), stored_prefix: stored.clone() });
         }
     }
     if cursor < end {
-        all.push(unchanged(cursor, end.clone(), b""));
+        sections.push(unrenamed_section(cursor, end.clone(), b""));
     }
-    all.push(unchanged(end, Bytes::new(), KEYS));
-    all
+    sections.push(unrenamed_section(end, Bytes::new(), KEYS));
+    sections
 }
 
 #[cfg(test)]
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn watch_prefix_covers_all_keys_of_the_range() {
+    fn watch_prefix_covers_all_keys_in_the_range() {
         let keyspace = keyspace();
         for (range, prefix) in [
             (range(b"/registry/pods/", b"/registry/pods0"), "/registry/core/pods"),
@@ -409,16 +409,16 @@ mod tests {
     #[test]
     fn ranges_are_classified_for_permissions() {
         let keyspace = keyspace();
-        let kinds = |range: KeyRange| {
+        let classify = |range: KeyRange| {
             (range.has_non_object_keys(), range.has_objects(), keyspace.has_confidential_objects(&range))
         };
-        assert_eq!(kinds(range(b"\0", b"\0")), (true, true, true));
-        assert_eq!(kinds(range(b"/registry/", b"/registry0")), (false, true, true));
-        assert_eq!(kinds(range(b"/registry/secrets/default/a", b"")), (false, true, true));
-        assert_eq!(kinds(range(b"/registry/pods/", b"/registry/pods0")), (false, true, false));
-        assert_eq!(kinds(range(b"/registry", b"")), (true, false, false));
-        assert_eq!(kinds(range(b"/a", b"/registry/b")), (true, true, false));
-        assert_eq!(kinds(range(b"b", b"a")), (false, false, false));
+        assert_eq!(classify(range(b"\0", b"\0")), (true, true, true));
+        assert_eq!(classify(range(b"/registry/", b"/registry0")), (false, true, true));
+        assert_eq!(classify(range(b"/registry/secrets/default/a", b"")), (false, true, true));
+        assert_eq!(classify(range(b"/registry/pods/", b"/registry/pods0")), (false, true, false));
+        assert_eq!(classify(range(b"/registry", b"")), (true, false, false));
+        assert_eq!(classify(range(b"/a", b"/registry/b")), (true, true, false));
+        assert_eq!(classify(range(b"b", b"a")), (false, false, false));
     }
 
     #[test]

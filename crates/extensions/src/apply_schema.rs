@@ -21,7 +21,7 @@ pub fn schema_node(schema: &Schema, is_resource: bool) -> SchemaNode {
     };
     let ty = match (schema.ty, &schema.items) {
         (Some(Type::Array), Some(items)) => ApiType::List(Box::new(schema_node(items, items.embedded_resource))),
-        (Some(Type::Object), _) => match object(schema, is_resource) {
+        (Some(Type::Object), _) => match object_type(schema, is_resource) {
             Some(ty) => ty,
             None => return unknown_field().clone(),
         },
@@ -35,7 +35,7 @@ pub fn schema_node(schema: &Schema, is_resource: bool) -> SchemaNode {
 }
 
 /// Returns the type of an object, or `None` if it declares no fields and preserves unknown fields.
-fn object(schema: &Schema, is_resource: bool) -> Option<ApiType> {
+fn object_type(schema: &Schema, is_resource: bool) -> Option<ApiType> {
     match &schema.additional_properties {
         AdditionalProperties::Schema(values) => {
             return Some(ApiType::Map(Box::new(schema_node(values, values.embedded_resource))));
@@ -55,8 +55,8 @@ fn object(schema: &Schema, is_resource: bool) -> Option<ApiType> {
         .collect();
     if is_resource {
         let metadata = schema::node(OBJECT_META).unwrap_or(SchemaNode::from_type(ApiType::Any));
-        let text = || SchemaNode::from_type(ApiType::String);
-        fields.extend([field("apiVersion", text()), field("kind", text()), field("metadata", metadata)]);
+        let string_node = || SchemaNode::from_type(ApiType::String);
+        fields.extend([field("apiVersion", string_node()), field("kind", string_node()), field("metadata", metadata)]);
         fields.sort_by(|a, b| a.name.cmp(&b.name));
     }
     Some(ApiType::Object(DefinitionRef::Custom(Arc::new(Definition {

@@ -40,23 +40,23 @@ fn column(declared: &Value) -> Column {
         "" => format!("Custom resource definition column (in JSONPath format): {json_path}"),
         description => description.to_owned(),
     };
-    let (path, kind) = (JsonPath::parse(json_path), text(declared, "type").to_owned());
+    let (path, column_type) = (JsonPath::parse(json_path), text(declared, "type").to_owned());
     Column {
         name: text(declared, "name").into(),
-        kind: kind.as_str().into(),
+        kind: column_type.as_str().into(),
         format: text(declared, "format").into(),
         description: ColumnHelp::Text(description.into()),
         priority: declared["priority"].as_i64().and_then(|priority| i32::try_from(priority).ok()).unwrap_or_default(),
-        cell: Cell::Custom(Arc::new(move |view: &CellInput<'_>| cell(path.as_ref(), &kind, view.obj))),
+        cell: Cell::Custom(Arc::new(move |input: &CellInput<'_>| cell(path.as_ref(), &column_type, input.obj))),
     }
 }
 
 /// Returns the value of a cell, or null if the value is absent or does not have the column's type.
-fn cell(path: Option<&JsonPath>, kind: &str, object: &Value) -> CellValue {
+fn cell(path: Option<&JsonPath>, column_type: &str, object: &Value) -> CellValue {
     let Some(value) = path.and_then(|path| path.first(object)).filter(|value| !value.is_null()) else {
         return CellValue::Fixed(Value::Null);
     };
-    let cell_value = match (kind, value) {
+    let cell_value = match (column_type, value) {
         ("string", Value::String(text)) => text.as_str().into(),
         ("string", other) => other.to_string().into(),
         ("integer", Value::Number(number)) => truncate(number),
@@ -81,11 +81,11 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn cells_show_values_of_their_type() {
+    fn cells_show_only_values_of_the_column_type() {
         let object = json!({"spec": {"n": 2.7, "list": ["a"], "since": "1970-01-01T00:01:00Z", "bad": "x"}});
-        let show = |json_path: &str, kind: &str| {
+        let show = |json_path: &str, column_type: &str| {
             let now = jiff::Timestamp::from_second(120).expect("a time");
-            cell(JsonPath::parse(json_path).as_ref(), kind, &object).value_at(now)
+            cell(JsonPath::parse(json_path).as_ref(), column_type, &object).value_at(now)
         };
         assert_eq!(show(".spec.n", "integer"), json!(2));
         assert_eq!(show(".spec.list", "string"), json!("[\"a\"]"));

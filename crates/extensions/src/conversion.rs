@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Timeout of a call.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The parts of metadata that a webhook may change.
-const CONVERTED_METADATA: [&str; 2] = ["labels", "annotations"];
+const MUTABLE_METADATA: [&str; 2] = ["labels", "annotations"];
 
 /// The webhook that converts the objects of one custom resource.
 #[derive(Debug)]
@@ -118,7 +118,7 @@ impl ConversionWebhook {
             .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
         let is_strict = self.review_version == "v1";
         let expected = "apiextensions.k8s.io/v1, Kind=ConversionReview";
-        let actual = format!("{}, Kind={}", group_version(text(&review, "apiVersion")), text(&review, "kind"));
+        let actual = format!("{}, Kind={}", go_group_version(text(&review, "apiVersion")), text(&review, "kind"));
         if is_strict && actual != expected {
             return Err(format!("expected webhook response of {expected}, got {actual}"));
         }
@@ -149,29 +149,29 @@ impl ConversionWebhook {
         index: Option<usize>,
     ) -> Result<Value, String> {
         let at_index = format!("at index {}", index.unwrap_or_default());
-        let object = if index.is_some() { "converted object" } else { "object" };
+        let noun = if index.is_some() { "converted object" } else { "object" };
         let actual = text(&converted, "apiVersion");
         if actual != api_version {
-            let actual = group_version(actual);
+            let actual = go_group_version(actual);
             let reason = format!("invalid groupVersion (expected {api_version}, received {actual})");
-            return Err(format!("returned invalid {object} {at_index}: {reason}"));
+            return Err(format!("returned invalid {noun} {at_index}: {reason}"));
         }
         let actual = text(&converted, "kind");
         if actual != self.kind {
             let reason = format!("invalid kind (expected {}, received {actual})", self.kind);
-            return Err(format!("returned invalid {object} {at_index}: {reason}"));
+            return Err(format!("returned invalid {noun} {at_index}: {reason}"));
         }
         for (field, name) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
             let field_path = format!("metadata.{field}");
             let (expected, actual) = (text(original, &field_path), text(&converted, &field_path));
             if expected != actual {
-                let invalid = if index.is_some() { format!("{object} {at_index}") } else { object.to_owned() };
+                let invalid = if index.is_some() { format!("{noun} {at_index}") } else { noun.to_owned() };
                 return Err(format!("returned invalid {invalid}: must have the same {name}: {expected} != {actual}"));
             }
         }
         // Stored objects must remain readable.
         if codec::depth(&converted) > codec::MAX_DEPTH {
-            return Err(format!("returned invalid {object} {at_index}: it has more than {} levels", codec::MAX_DEPTH));
+            return Err(format!("returned invalid {noun} {at_index}: it has more than {} levels", codec::MAX_DEPTH));
         }
         restore_metadata(original, &mut converted).map_err(|reason| match index {
             Some(_) => format!("returned invalid metadata in object {at_index}: {reason}"),
@@ -185,7 +185,7 @@ impl ConversionWebhook {
 }
 
 /// Returns a group and version as Go prints them.
-fn group_version(api_version: &str) -> String {
+fn go_group_version(api_version: &str) -> String {
     if api_version.contains('/') { api_version.to_owned() } else { format!("/{api_version}") }
 }
 
@@ -197,7 +197,7 @@ fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), Strin
         Some(other) => return Err(format!("invalid metadata of type {} in converted object", go_type(&other))),
     };
     let mut metadata = original["metadata"].as_object().cloned().unwrap_or_default();
-    for field in CONVERTED_METADATA {
+    for field in MUTABLE_METADATA {
         match returned_metadata.get(field) {
             None | Some(Value::Null) => drop(metadata.remove(field)),
             Some(Value::Object(entries)) => {
@@ -316,7 +316,7 @@ mod tests {
             *object.pointer_mut(pointer).expect(pointer) = value;
             success(json!([object]))
         };
-        let table = [
+        let cases = [
             (json!({"uid": "2"}), r#"failed: expected response.uid="1", got "2""#),
             (Value::Null, "failed: no response provided"),
             (json!({"uid": "1", "result": {"status": "Failed", "message": "no"}}), "failed: no"),
@@ -342,7 +342,7 @@ mod tests {
             ),
         ];
         let webhook = webhook(json!(["v1"]));
-        for (body, expected) in table {
+        for (body, expected) in cases {
             let result = webhook.read_response(&response("v1", &body), "1", "example.com/v2", &[object("v1", "a")]);
             let expected = format!("conversion webhook for example.com/v1, Kind=Foo {expected}");
             assert_eq!(result.expect_err(&expected), expected);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn reviews_of_v1beta1_need_no_uid_and_no_kind() {
+    fn v1beta1_responses_need_no_uid_or_kind() {
         let body = json!({"response": {"result": {"status": "Success"}, "convertedObjects": [object("v2", "a")]}});
         let body = body.to_string().into_bytes();
         let objects = [object("v1", "a")];

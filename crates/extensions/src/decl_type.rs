@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Returns the declared CEL type of a schema node, or `None` if the schema does not define its type, in which case
 /// rules cannot read it. `name` names an object's type in error messages. A resource's type also has `apiVersion`,
-/// `kind`, `metadata.name` and `metadata.generateName`.
+/// `list_kind`, `metadata.name` and `metadata.generateName`.
 pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Arc<DeclType>> {
     let max_length = schema.value_validation().and_then(|checks| checks.length.max);
     if schema.int_or_string {
@@ -25,12 +25,12 @@ pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Ar
         Json::Array => {
             let items = schema.items.as_ref()?;
             let item = decl_type_of(items, items.embedded_resource, &format!("{name}.@idx"))?;
-            let kind = match schema.list_type.as_deref() {
+            let list_kind = match schema.list_type.as_deref() {
                 Some(ApiListKind::Set) => ListKind::Set,
                 Some(ApiListKind::Map(keys)) => ListKind::Map(keys.iter().map(ToString::to_string).collect()),
                 _ => ListKind::Atomic,
             };
-            DeclType::list(item, kind, schema.value_validation().and_then(|checks| checks.items.max))
+            DeclType::list(item, list_kind, schema.value_validation().and_then(|checks| checks.items.max))
         }
         Json::Object => object(schema, is_resource, name)?,
     };
@@ -73,18 +73,18 @@ fn object(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclType> {
         fields.push((field.to_string(), decl_type));
     }
     if is_resource {
-        add_type_and_names(&mut fields, name);
+        add_resource_fields(&mut fields, name);
     }
     Some(DeclType::object(ObjectType::new(name, fields), min_size))
 }
 
 /// Adds the fields that every resource has: `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
-fn add_type_and_names(fields: &mut Vec<(String, Arc<DeclType>)>, name: &str) {
-    let text = || Arc::new(DeclType::simple(Type::String, MAX_REQUEST_BYTES - 2, 2));
-    let names = [("name".to_owned(), text()), ("generateName".to_owned(), text())];
+fn add_resource_fields(fields: &mut Vec<(String, Arc<DeclType>)>, name: &str) {
+    let string = || Arc::new(DeclType::simple(Type::String, MAX_REQUEST_BYTES - 2, 2));
+    let names = [("name".to_owned(), string()), ("generateName".to_owned(), string())];
     let metadata = DeclType::object(ObjectType::new(format!("{name}.metadata"), names), 2);
     fields.retain(|(field, _)| !matches!(field.as_str(), "apiVersion" | "kind" | "metadata"));
-    fields.push(("apiVersion".into(), text()));
-    fields.push(("kind".into(), text()));
+    fields.push(("apiVersion".into(), string()));
+    fields.push(("kind".into(), string()));
     fields.push(("metadata".into(), Arc::new(metadata)));
 }

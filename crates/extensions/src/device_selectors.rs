@@ -97,7 +97,7 @@ mod tests {
     use serde_json::json;
 
     fn error_messages(plural: &str, spec: Value, old: Option<&Value>) -> Vec<String> {
-        let (_, _, strategy) = SELECTOR_STRATEGIES.iter().find(|(_, kind, _)| *kind == plural).expect("a kind");
+        let (_, _, strategy) = SELECTOR_STRATEGIES.iter().find(|(_, name, _)| *name == plural).expect("a kind");
         let def = kinds::find(GROUP, plural).expect("a built-in kind");
         let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let (mut object, mut causes) = (json!({ "spec": spec }), Causes::new());

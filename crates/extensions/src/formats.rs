@@ -28,7 +28,7 @@ const FORMATS: [Format; 26] = [
     ("uri", is_uri),
     ("email", is_email),
     ("hostname", is_hostname),
-    ("ipv4", |text| ipv4(text).is_some()),
+    ("ipv4", |text| parse_ipv4(text).is_some()),
     ("ipv6", |text| text.parse::<Ipv6Addr>().is_ok()),
     ("cidr", is_cidr),
     ("mac", is_mac),
@@ -78,23 +78,23 @@ fn is_uri(text: &str) -> bool {
 
 fn is_email(text: &str) -> bool {
     let Some((name, host)) = text.rsplit_once('@') else { return false };
-    let plain = |c: char| c.is_ascii_alphanumeric() || ".!#$%&'*+/=?^_`{|}~-".contains(c) || !c.is_ascii();
-    !name.is_empty() && !host.is_empty() && name.chars().all(plain) && !host.contains(char::is_whitespace)
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".!#$%&'*+/=?^_`{|}~-".contains(c) || !c.is_ascii();
+    !name.is_empty() && !host.is_empty() && name.chars().all(is_allowed) && !host.contains(char::is_whitespace)
 }
 
 fn is_hostname(text: &str) -> bool {
     let label = |label: &str| {
-        let plain = label.chars().all(|c| c.is_alphanumeric() || c == '-' || c == '_');
-        !label.is_empty() && label.len() <= 63 && plain && !label.starts_with('-') && !label.ends_with('-')
+        let has_valid_chars = label.chars().all(|c| c.is_alphanumeric() || c == '-' || c == '_');
+        !label.is_empty() && label.len() <= 63 && has_valid_chars && !label.starts_with('-') && !label.ends_with('-')
     };
     text.len() <= 255 && text.strip_suffix('.').unwrap_or(text).split('.').all(label)
 }
 
 /// Parses an address whose parts may have leading zeros.
-fn ipv4(text: &str) -> Option<Ipv4Addr> {
+fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
     let parts = text.split('.').map(|part| {
-        let digits = !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-        digits.then(|| part.parse::<u8>().ok())?
+        let is_numeric = !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
+        is_numeric.then(|| part.parse::<u8>().ok())?
     });
     let parts: [u8; 4] = parts.collect::<Option<Vec<_>>>()?.try_into().ok()?;
     Some(parts.into())
@@ -103,14 +103,14 @@ fn ipv4(text: &str) -> Option<Ipv4Addr> {
 fn is_cidr(text: &str) -> bool {
     let Some((address, length)) = text.split_once('/') else { return false };
     let length = length.parse::<u8>().unwrap_or(u8::MAX);
-    (ipv4(address).is_some() && length <= 32) || (address.parse::<Ipv6Addr>().is_ok() && length <= 128)
+    (parse_ipv4(address).is_some() && length <= 32) || (address.parse::<Ipv6Addr>().is_ok() && length <= 128)
 }
 
 fn is_mac(text: &str) -> bool {
     let is_separated_by = |separator: char, length: usize| {
         let parts: Vec<&str> = text.split(separator).collect();
-        let count = parts.len() * length / 2;
-        matches!(count, 6 | 8 | 20) && parts.iter().all(|part| part.len() == length && is_hex(part))
+        let byte_count = parts.len() * length / 2;
+        matches!(byte_count, 6 | 8 | 20) && parts.iter().all(|part| part.len() == length && is_hex(part))
     };
     is_separated_by(':', 2) || is_separated_by('-', 2) || is_separated_by('.', 4)
 }
@@ -153,13 +153,13 @@ fn is_rgb_color(text: &str) -> bool {
 }
 
 fn is_duration(text: &str) -> bool {
-    let words = || {
+    let parse_words = || {
         let (number, unit) = text.trim().split_once(' ')?;
         let unit = unit.trim().trim_end_matches('s');
         let is_known_unit = matches!(unit, "second" | "sec" | "minute" | "min" | "hour" | "hr" | "day" | "week");
         (is_known_unit && number.parse::<i64>().is_ok()).then_some(())
     };
-    go_duration(text).is_some() || words().is_some()
+    go_duration(text).is_some() || parse_words().is_some()
 }
 
 fn is_date_time(text: &str) -> bool {

@@ -47,19 +47,19 @@ impl JsonPath {
         if text.matches("?(").count() > MAX_FILTERS {
             return None;
         }
-        let mut steps = Vec::new();
+        let mut segments = Vec::new();
         let mut rest = text.trim();
         while !rest.is_empty() {
-            let step;
-            (step, rest) = if let Some(inner) = rest.strip_prefix('[') {
+            let segment;
+            (segment, rest) = if let Some(inner) = rest.strip_prefix('[') {
                 let end = closing_bracket(inner)?;
-                (Segment::bracket(inner[..end].trim())?, &inner[end + 1..])
+                (Segment::parse_bracket(inner[..end].trim())?, &inner[end + 1..])
             } else {
-                Segment::field(rest.strip_prefix('.')?)?
+                Segment::parse_field(rest.strip_prefix('.')?)?
             };
-            steps.push(step);
+            segments.push(segment);
         }
-        Some(Self(steps))
+        Some(Self(segments))
     }
 
     /// Returns the first value at the path.
@@ -105,7 +105,7 @@ fn unescape(text: &str) -> String {
 
 impl Segment {
     /// Parses the field name after a dot, and returns it with the remaining text.
-    fn field(text: &str) -> Option<(Self, &str)> {
+    fn parse_field(text: &str) -> Option<(Self, &str)> {
         let mut escaped = false;
         let end = text.find(|c| {
             let is_end = !escaped && matches!(c, '.' | '[');
@@ -120,12 +120,12 @@ impl Segment {
         }
     }
 
-    fn bracket(text: &str) -> Option<Self> {
+    fn parse_bracket(text: &str) -> Option<Self> {
         if text == "*" {
             return Some(Self::Wildcard);
         }
         if let Some(condition) = text.strip_prefix("?(").and_then(|text| text.strip_suffix(')')) {
-            return Self::condition(condition.trim());
+            return Self::parse_filter(condition.trim());
         }
         // Only the first value is used, so the end of a range such as `0:2` has no effect.
         let index = text.split(':').next().unwrap_or_default().trim();
@@ -133,7 +133,7 @@ impl Segment {
         index.parse().ok().map(Self::Index).or_else(|| unquote(text).map(Self::Field))
     }
 
-    fn condition(text: &str) -> Option<Self> {
+    fn parse_filter(text: &str) -> Option<Self> {
         let text = text.strip_prefix('@')?;
         let found = text.char_indices().find_map(|(position, _)| {
             let (symbol, operator) = COMPARISONS.iter().find(|(symbol, _)| text[position..].starts_with(symbol))?;
@@ -146,9 +146,9 @@ impl Segment {
     }
 }
 
-fn first<'v>(steps: &[Segment], value: &'v Value) -> Option<&'v Value> {
-    let Some((step, rest)) = steps.split_first() else { return Some(value) };
-    match (step, value) {
+fn first<'v>(segments: &[Segment], value: &'v Value) -> Option<&'v Value> {
+    let Some((segment, rest)) = segments.split_first() else { return Some(value) };
+    match (segment, value) {
         (Segment::Field(name), Value::Object(fields)) => first(rest, fields.get(name)?),
         (Segment::Index(index), Value::Array(items)) => {
             let length = i64::try_from(items.len()).ok()?;
@@ -189,7 +189,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn paths_of_real_printer_columns_are_found() {
+    fn paths_from_real_printer_columns_find_their_values() {
         let object = json!({
             "metadata": {"labels": {"strimzi.io/cluster": "c", "a.b/c": "d"}},
             "spec": {"ports": [{"port": 80}, {"port": 81}], "dnsNames": ["x", "y"]},

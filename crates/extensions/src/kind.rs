@@ -100,17 +100,17 @@ pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, serde_json::Erro
     versions.sort_by_cached_key(|version| version_priority(version.name()));
     let names: Vec<SmolStr> = versions.iter().map(|version| version.name().clone()).collect();
     let builder = KindDefBuilder { definition: &definition, versions: &names, has_webhook };
-    let defs: Vec<Arc<KindDef>> = versions.iter().map(|version| Arc::new(builder.def(version))).collect();
-    let (Some(first), Some(preferred)) = (versions.first(), defs.first()) else { return Ok(None) };
+    let defs: Vec<Arc<KindDef>> = versions.iter().map(|version| Arc::new(builder.build(version))).collect();
+    let (Some(preferred_version), Some(preferred_def)) = (versions.first(), defs.first()) else { return Ok(None) };
     let group = text(&definition, "spec.group");
     let def_of = |version: &Arc<Version>| {
         let served = versions.iter().zip(&defs).find(|(served, _)| served.name() == version.name());
-        served.map_or_else(|| Arc::new(builder.def(version)), |(_, def)| def.clone())
+        served.map_or_else(|| Arc::new(builder.build(version)), |(_, def)| def.clone())
     };
     let stored = all_versions.iter().find(|version| version.name() == version.stored_version());
     let storage = StorageFormat {
-        def: stored.map_or_else(|| preferred.clone(), def_of),
-        api_version: format!("{group}/{}", first.stored_version()),
+        def: stored.map_or_else(|| preferred_def.clone(), def_of),
+        api_version: format!("{group}/{}", preferred_version.stored_version()),
         first_api_version: format!("{group}/{}", first_storage_version(&definition)),
         has_webhook,
     };
@@ -125,7 +125,7 @@ pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
         let rest = version.strip_prefix('v')?;
         let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
         let (major, rest) = rest.split_at(digits);
-        let (level, minor) = match rest {
+        let (stability, minor) = match rest {
             "" => (3, "0"),
             rest => match (rest.strip_prefix("beta"), rest.strip_prefix("alpha")) {
                 (Some(minor), _) => (2, minor),
@@ -134,7 +134,7 @@ pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
             },
         };
         let minor = if minor.is_empty() { "0" } else { minor };
-        Some((level, major.parse().ok()?, minor.parse().ok()?))
+        Some((stability, major.parse().ok()?, minor.parse().ok()?))
     };
     match parsed() {
         Some(priority) => (Reverse(priority), String::new()),
@@ -177,7 +177,7 @@ impl KindDefBuilder<'_> {
         }
     }
 
-    fn names(&self, field: &str) -> Vec<SmolStr> {
+    fn accepted_names(&self, field: &str) -> Vec<SmolStr> {
         let accepted = list(self.definition, &format!("status.acceptedNames.{field}"));
         accepted.iter().filter_map(Value::as_str).map(SmolStr::new).collect()
     }
@@ -188,7 +188,7 @@ impl KindDefBuilder<'_> {
         self.versions.iter().find(|name| *name == stored).or_else(|| self.versions.first())
     }
 
-    fn def(&self, version: &Arc<Version>) -> KindDef {
+    fn build(&self, version: &Arc<Version>) -> KindDef {
         let versions = list(self.definition, "spec.versions");
         let declared = versions.iter().find(|declared| declared["name"] == version.name().as_str());
         let compatible_versions = declared.map(std::slice::from_ref).filter(|_| self.has_webhook).unwrap_or(versions);
@@ -210,8 +210,8 @@ impl KindDefBuilder<'_> {
             list_kind: self.name("listKind").into(),
             plural: self.name("plural").into(),
             singular: self.name("singular").into(),
-            short_names: self.names("shortNames"),
-            categories: self.names("categories"),
+            short_names: self.accepted_names("shortNames"),
+            categories: self.accepted_names("categories"),
             scope: if text(self.definition, "spec.scope") == "Cluster" { Scope::Cluster } else { Scope::Namespaced },
             verbs: VERBS.map(SmolStr::new_static).into(),
             subresources: subresources(declared, group, version.name(), kind),
@@ -299,7 +299,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_declared_fields_select_custom_resources() {
+    fn field_selectors_accept_only_selectable_fields() {
         let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"color": {"type": "string"}}}});
         for selectable in [json!([]), json!([{"jsonPath": ".color"}])] {
             let definition = json!({"spec": {"group": "example.com", "names": {"plural": "foos", "kind": "Foo"},

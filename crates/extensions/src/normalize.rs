@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_need_their_parent_and_respect_null() {
+    fn defaults_need_an_existing_parent_and_keep_nullable_nulls() {
         let mut object = json!({"spec": {"size": null, "maybe": null, "map": {"k": {}}}});
         set_defaults(&schema(), &mut object);
         assert_eq!(object, json!({"spec": {"size": 3, "maybe": null, "map": {"k": {"on": true}}}}));

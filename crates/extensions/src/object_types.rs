@@ -22,12 +22,12 @@ impl ObjectTypes {
     pub fn object_type(&mut self, def: &KindDef, served: &ServedVersion) -> Type {
         match &served.custom {
             None => node(&served.schema).map_or(Type::Dyn, |node| self.node(&node)),
-            Some(version) => self.custom(&def.kind, &Schema::parse(&version.openapi(true))),
+            Some(version) => self.custom_resource_type(&def.kind, &Schema::parse(&version.openapi(true))),
         }
     }
 
     /// Returns the type of a custom resource. Its `metadata` gets the built-in ObjectMeta type.
-    fn custom(&mut self, kind: &str, schema: &Schema) -> Type {
+    fn custom_resource_type(&mut self, kind: &str, schema: &Schema) -> Type {
         let declared = decl_type_of(schema, false, kind);
         let Some(Type::Object(declared)) = declared.as_deref().map(|decl_type| &decl_type.ty) else { return Type::Dyn };
         let metadata = node(crate::apply_schema::OBJECT_META).map_or(Type::Dyn, |node| self.node(&node));

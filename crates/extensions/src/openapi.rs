@@ -4,13 +4,13 @@ use crate::apply_schema::OBJECT_META;
 use kybern_api::tree::list;
 use serde_json::{Map, Value, json};
 
-const META: [(&str, &str); 2] = [
+const TYPE_META_DESCRIPTIONS: [(&str, &str); 2] = [
     ("apiVersion", "Group and version of the schema that the object follows."),
     ("kind", "The kind of the object, in CamelCase."),
 ];
 
 /// Keywords that version 2 of OpenAPI does not support.
-const V3_FIELDS: [&str; 6] = ["default", "allOf", "anyOf", "oneOf", "not", "nullable"];
+const V3_ONLY_KEYWORDS: [&str; 6] = ["default", "allOf", "anyOf", "oneOf", "not", "nullable"];
 
 /// Returns the published schema of a resource. A resource without a schema is published as a plain object with no
 /// properties, since clients would treat a list of properties as complete.
@@ -20,7 +20,7 @@ pub fn published_schema(version: &Value, v3: bool) -> Value {
     let Some(schema) = declared.filter(|schema| !schema.is_empty() && (v3 || !keeps_unknown(schema))) else {
         return json!({"type": "object"});
     };
-    let mut schema = node(schema, v3);
+    let mut schema = convert_schema(schema, v3);
     add_metadata(&mut schema, v3, false);
     let fields = list(version, "selectableFields").iter().map(|field| json!({"fieldPath": field["jsonPath"]}));
     let fields: Vec<Value> = fields.collect();
@@ -42,7 +42,7 @@ fn add_metadata(schema: &mut Map<String, Value>, v3: bool, is_embedded: bool) {
         json!({"$ref": format!("#/definitions/{OBJECT_META}")})
     };
     if let Some(fields) = schema.entry("properties").or_insert_with(|| json!({})).as_object_mut() {
-        for (name, text) in META {
+        for (name, text) in TYPE_META_DESCRIPTIONS {
             fields.insert(name.into(), json!({"type": "string", "description": text}));
         }
         let mut metadata = reference;
@@ -51,7 +51,7 @@ fn add_metadata(schema: &mut Map<String, Value>, v3: bool, is_embedded: bool) {
     }
     if is_embedded {
         let mut required = schema.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
-        for (name, _) in META {
+        for (name, _) in TYPE_META_DESCRIPTIONS {
             if !required.iter().any(|entry| entry == name) {
                 required.push(name.into());
             }
@@ -60,19 +60,20 @@ fn add_metadata(schema: &mut Map<String, Value>, v3: bool, is_embedded: bool) {
     }
 }
 
-fn node(schema: &Map<String, Value>, v3: bool) -> Map<String, Value> {
+fn convert_schema(schema: &Map<String, Value>, v3: bool) -> Map<String, Value> {
     let mut out = Map::new();
     for (key, value) in schema {
-        if !v3 && V3_FIELDS.contains(&key.as_str()) {
+        if !v3 && V3_ONLY_KEYWORDS.contains(&key.as_str()) {
             continue;
         }
         let value = match (key.as_str(), value) {
             ("properties", Value::Object(fields)) => {
-                let fields =
-                    fields.iter().filter_map(|(name, field)| Some((name.clone(), node(field.as_object()?, v3))));
+                let fields = fields
+                    .iter()
+                    .filter_map(|(name, field)| Some((name.clone(), convert_schema(field.as_object()?, v3))));
                 fields.map(|(name, field)| (name, Value::Object(field))).collect()
             }
-            ("items" | "additionalProperties", Value::Object(inner)) => Value::Object(node(inner, v3)),
+            ("items" | "additionalProperties", Value::Object(inner)) => Value::Object(convert_schema(inner, v3)),
             _ => value.clone(),
         };
         out.insert(key.clone(), value);
@@ -86,13 +87,13 @@ fn node(schema: &Map<String, Value>, v3: bool) -> Map<String, Value> {
             out.insert("anyOf".into(), json!([{"type": "integer"}, {"type": "string"}]));
         }
     } else {
-        simplify(schema, &mut out);
+        simplify_for_v2(schema, &mut out);
     }
     out
 }
 
 /// Simplifies a schema where version 2 of OpenAPI cannot express it correctly.
-fn simplify(schema: &Map<String, Value>, out: &mut Map<String, Value>) {
+fn simplify_for_v2(schema: &Map<String, Value>, out: &mut Map<String, Value>) {
     let is_open = flag(schema, "nullable") || flag(schema, "x-kubernetes-preserve-unknown-fields");
     if is_open {
         for key in ["type", "items", "properties"] {

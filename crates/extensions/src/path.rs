@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_formatted_like_in_kubernetes() {
+    fn paths_are_formatted_as_in_kubernetes() {
         let spec = Path::ROOT.field("spec");
         let (list, map) = (spec.field("list"), spec.field("map"));
         assert_eq!(list.index(2).field("a").to_string(), "spec.list[2].a");

@@ -73,7 +73,7 @@ impl CompiledRule {
     pub fn uses_old_self(&self) -> bool {
         self.program.as_ref().is_ok_and(|program| program.uses("oldSelf"))
     }
-    fn text(&self) -> &str {
+    fn message_or_source(&self) -> &str {
         let text = if self.rule.message.is_empty() { &self.rule.rule } else { &self.rule.message };
         text.trim()
     }
@@ -186,20 +186,20 @@ impl Rules {
         path: &Path<'_>,
         budget: &mut u64,
     ) -> RulesOutcome {
-        let mut run = RulesEvaluation {
+        let mut evaluation = RulesEvaluation {
             remaining_cost: budget,
             error_bytes: 0,
             warning_bytes: 0,
             outcome: RulesOutcome::default(),
         };
         // An exhausted budget has already been added to the outcome as an error.
-        _ = run.evaluate_tree(self, object, old, false, path);
-        run.outcome
+        _ = evaluation.evaluate_tree(self, object, old, false, path);
+        evaluation.outcome
     }
 }
 
 /// The cost budget or the size limit of errors is exhausted, so no further rule is evaluated.
-struct CostExhausted;
+struct LimitReached;
 
 struct RulesEvaluation<'l> {
     remaining_cost: &'l mut u64,
@@ -220,7 +220,7 @@ impl RulesEvaluation<'_> {
         old: Option<Json<'_>>,
         parent_unchanged: bool,
         path: &Path<'_>,
-    ) -> Result<(), CostExhausted> {
+    ) -> Result<(), LimitReached> {
         if matches!(value, Json::Null) {
             return Ok(());
         }
@@ -262,7 +262,7 @@ impl RulesEvaluation<'_> {
         old: Option<Json<'_>>,
         unchanged: bool,
         path: &Path<'_>,
-    ) -> Result<(), CostExhausted> {
+    ) -> Result<(), LimitReached> {
         let read = |json| Value::read(json, Some(&*rules.decl_type));
         for compiled in &rules.node_rules {
             let Ok(program) = &compiled.program else { continue };
@@ -276,7 +276,7 @@ impl RulesEvaluation<'_> {
             if passed != Some(false) {
                 continue;
             }
-            let cause = self.failure(compiled, &variables, value, rules, path)?;
+            let cause = self.failure_cause(compiled, &variables, value, rules, path)?;
             if unchanged && !uses_old {
                 self.warn(&cause);
             } else {
@@ -306,26 +306,30 @@ impl RulesEvaluation<'_> {
         rules: &Rules,
         compiled: &CompiledRule,
         path: &Path<'_>,
-    ) -> Result<Option<[Value<'a>; 2]>, CostExhausted> {
+    ) -> Result<Option<[Value<'a>; 2]>, LimitReached> {
         match values {
             [Ok(new), Ok(old)] => Ok(Some([new, old])),
             [Err(error), _] | [_, Err(error)] => {
-                self.error(rules, path, format!("{error} evaluating rule: {}", compiled.text()))?;
+                self.add_evaluation_error(
+                    rules,
+                    path,
+                    format!("{error} evaluating rule: {}", compiled.message_or_source()),
+                )?;
                 Ok(None)
             }
         }
     }
 
-    fn error(&mut self, rules: &Rules, path: &Path<'_>, text: String) -> Result<(), CostExhausted> {
+    fn add_evaluation_error(&mut self, rules: &Rules, path: &Path<'_>, text: String) -> Result<(), LimitReached> {
         let ty = rules.ty.map_or("", Type::name);
         self.add_cause(path.invalid(format_args!("{ty:?}"), text))
     }
 
     /// Records an error. Ends the evaluation once the errors reach the size limit, since every item of a list can fail.
-    fn add_cause(&mut self, cause: Cause) -> Result<(), CostExhausted> {
+    fn add_cause(&mut self, cause: Cause) -> Result<(), LimitReached> {
         self.error_bytes += cause.field.len() + cause.message.len();
         self.outcome.causes.push(cause);
-        if self.error_bytes > MAX_ERROR_TEXT { Err(CostExhausted) } else { Ok(()) }
+        if self.error_bytes > MAX_ERROR_TEXT { Err(LimitReached) } else { Ok(()) }
     }
 
     /// Records a warning, unless the warnings have reached the size limit.
@@ -337,15 +341,15 @@ impl RulesEvaluation<'_> {
         }
     }
 
-    fn charge(&mut self, cost: u64, rules: &Rules, path: &Path<'_>) -> Result<(), CostExhausted> {
+    fn charge(&mut self, cost: u64, rules: &Rules, path: &Path<'_>) -> Result<(), LimitReached> {
         if let Some(budget) = self.remaining_cost.checked_sub(cost) {
             *self.remaining_cost = budget;
             return Ok(());
         }
         *self.remaining_cost = 0;
         let text = "validation failed due to running out of cost budget, no further validation rules will be run";
-        self.error(rules, path, text.into())?;
-        Err(CostExhausted)
+        self.add_evaluation_error(rules, path, text.into())?;
+        Err(LimitReached)
     }
 
     /// Returns the result of a rule. If the evaluation fails, records the error and returns `None`.
@@ -356,10 +360,10 @@ impl RulesEvaluation<'_> {
         rules: &Rules,
         compiled: &CompiledRule,
         path: &Path<'_>,
-    ) -> Result<Option<bool>, CostExhausted> {
+    ) -> Result<Option<bool>, LimitReached> {
         let outcome = program.evaluate(variables, Limits { cost: EXPRESSION_COST_LIMIT, interrupted: None });
         self.charge(outcome.cost, rules, path)?;
-        let text = compiled.text();
+        let text = compiled.message_or_source();
         let error = match outcome.result {
             Ok(Value::Bool(passed)) => return Ok(Some(passed)),
             Ok(_) => EvalError::NoSuchOverload,
@@ -372,23 +376,23 @@ impl RulesEvaluation<'_> {
             }
             EvalError::CostLimit => {
                 let detail = "no further validation rules will be run due to call cost exceeds limit for rule";
-                self.error(rules, path, format!("'{error}': {detail}: {text}"))?;
-                return Err(CostExhausted);
+                self.add_evaluation_error(rules, path, format!("'{error}': {detail}: {text}"))?;
+                return Err(LimitReached);
             }
             other => format!("{other} evaluating rule: {text}"),
         };
-        self.error(rules, path, message)?;
+        self.add_evaluation_error(rules, path, message)?;
         Ok(None)
     }
 
-    fn failure<'a>(
+    fn failure_cause<'a>(
         &mut self,
         compiled: &'a CompiledRule,
         variables: &[Value<'a>; 2],
         value: Json<'_>,
         rules: &Rules,
         path: &Path<'_>,
-    ) -> Result<Cause, CostExhausted> {
+    ) -> Result<Cause, LimitReached> {
         let mut message = None;
         if let Some(Ok(program)) = &compiled.message {
             let outcome = program.evaluate(variables, Limits { cost: EXPRESSION_COST_LIMIT, interrupted: None });
@@ -398,7 +402,7 @@ impl RulesEvaluation<'_> {
             }
         }
         let message = message.unwrap_or_else(|| match compiled.rule.message.trim() {
-            "" => format!("failed rule: {}", compiled.text()),
+            "" => format!("failed rule: {}", compiled.message_or_source()),
             message => message.to_owned(),
         });
         let rule_path = compiled.field_path.as_deref().map(|field_path| path.field(field_path));

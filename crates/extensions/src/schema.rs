@@ -211,14 +211,14 @@ impl Schema {
     }
 }
 
-fn names(json: &Value, name: &str) -> Box<[SmolStr]> {
+fn string_list(json: &Value, name: &str) -> Box<[SmolStr]> {
     list(json, name).iter().filter_map(Value::as_str).map(SmolStr::from).collect()
 }
 
 fn list_type(json: &Value) -> Option<ListType> {
     match text(json, "x-kubernetes-list-type") {
         "set" => Some(ListType::Set),
-        "map" => Some(ListType::Map(names(json, "x-kubernetes-list-map-keys"))),
+        "map" => Some(ListType::Map(string_list(json, "x-kubernetes-list-map-keys"))),
         "atomic" => Some(ListType::Atomic),
         _ => None,
     }
@@ -245,7 +245,7 @@ impl ValueValidation {
             length: bounds("minLength", "maxLength"),
             items: bounds("minItems", "maxItems"),
             properties: bounds("minProperties", "maxProperties"),
-            required: names(json, "required"),
+            required: string_list(json, "required"),
             all_of: schemas("allOf"),
             any_of: schemas("anyOf"),
             one_of: schemas("oneOf"),

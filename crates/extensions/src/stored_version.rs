@@ -10,9 +10,9 @@ use kybern_api::tree::{self, list, text};
 use serde_json::Value;
 
 /// The bytes before the version.
-const KEY: &[u8] = b",\"apiVersion\":\"";
+const VERSION_PREFIX: &[u8] = b",\"apiVersion\":\"";
 /// The bytes after the version.
-const END: &[u8] = b"\"}";
+const VERSION_SUFFIX: &[u8] = b"\"}";
 
 /// Annotation that records the first storage version of a definition once an administrator removes it from
 /// `status.storedVersions`.
@@ -20,25 +20,25 @@ const FIRST_VERSION_ANNOTATION: &str = "kybern.io/first-storage-version";
 
 /// Returns the `apiVersion` at the end of a stored object, if there is one.
 pub fn api_version(json: &[u8]) -> Option<&str> {
-    let rest = json.strip_suffix(END)?;
+    let rest = json.strip_suffix(VERSION_SUFFIX)?;
     let start = rest.iter().rposition(|byte| *byte == b'"')? + 1;
     // Quotes inside a string are escaped, so the key cannot be part of a string.
-    let is_version = rest[..start].ends_with(KEY);
+    let is_version = rest[..start].ends_with(VERSION_PREFIX);
     std::str::from_utf8(&rest[start..]).ok().filter(|_| is_version)
 }
 
 /// Returns a stored object with its `apiVersion` at the end.
 pub fn with_api_version(json: &[u8], api_version: &str) -> Bytes {
     let fields = json.strip_suffix(b"}").unwrap_or(json);
-    Bytes::from([fields, KEY, api_version.as_bytes(), END].concat())
+    Bytes::from([fields, VERSION_PREFIX, api_version.as_bytes(), VERSION_SUFFIX].concat())
 }
 
 /// Returns a stored object without the `apiVersion` at its end.
 pub fn without_api_version(json: &Bytes) -> Bytes {
     match api_version(json) {
         Some(version) => {
-            let fields = json.len() - END.len() - version.len() - KEY.len();
-            Bytes::from([&json[..fields], b"}"].concat())
+            let fields_end = json.len() - VERSION_SUFFIX.len() - version.len() - VERSION_PREFIX.len();
+            Bytes::from([&json[..fields_end], b"}"].concat())
         }
         None => json.clone(),
     }

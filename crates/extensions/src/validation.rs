@@ -40,10 +40,10 @@ impl ValidationErrors {
     fn with_size_limit(remaining_bytes: usize) -> Self {
         Self { causes: Vec::new(), blocks_rules: false, remaining_bytes }
     }
-    pub(crate) fn add(&mut self, cause: Cause, blocks: bool) {
+    pub(crate) fn add(&mut self, cause: Cause, blocks_rules: bool) {
         self.remaining_bytes = self.remaining_bytes.saturating_sub(cause.field.len() + cause.message.len());
         self.causes.push(cause);
-        self.blocks_rules |= blocks;
+        self.blocks_rules |= blocks_rules;
     }
     /// Returns true if validation can stop.
     pub(crate) fn is_full(&self) -> bool {
@@ -138,7 +138,7 @@ fn check_value(
         out.add(path.unsupported(DisplayValue(value), &allowed), true);
     }
     match value {
-        Json::String(text) => check_text(checks, text, path, out),
+        Json::String(text) => check_string(checks, text, path, out),
         Json::Object(object) => check_count(object.len(), checks.properties, "properties", value, path, out),
         Json::List(list) => check_count(list.len(), checks.items, "items", value, path, out),
         _ => {
@@ -154,7 +154,7 @@ fn invalid_in_body(path: &Path<'_>, value: Json<'_>, text: impl fmt::Display) ->
     path.invalid(DisplayValue(value), format_args!("{path} in body {text}"))
 }
 
-fn check_text(checks: &ValueValidation, text: &str, path: &Path<'_>, out: &mut ValidationErrors) {
+fn check_string(checks: &ValueValidation, text: &str, path: &Path<'_>, out: &mut ValidationErrors) {
     let value = Json::String(text);
     let length = text.chars().count() as u64;
     if let Some(max) = checks.length.max.filter(|max| length > *max) {
@@ -393,8 +393,13 @@ fn find_duplicates(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut 
     }
 }
 
-fn find_duplicate_items(kind: Option<&ListType>, list: &dyn JsonList, path: &Path<'_>, out: &mut ValidationErrors) {
-    let identity = |item: Json<'_>| match kind {
+fn find_duplicate_items(
+    list_type: Option<&ListType>,
+    list: &dyn JsonList,
+    path: &Path<'_>,
+    out: &mut ValidationErrors,
+) {
+    let identity = |item: Json<'_>| match list_type {
         Some(ListType::Set) => Some(to_json_text(item)),
         Some(ListType::Map(keys)) => Some(identity(item, keys)),
         _ => None,

@@ -20,7 +20,7 @@ const FOLLOWER_DELAY: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum number of leases that are deleted in one batch.
-const BATCH: usize = 1_000;
+const BATCH_SIZE: usize = 1_000;
 
 /// The task checks the deadlines at least this often.
 const MAX_SLEEP: Duration = Duration::from_secs(3_600);
@@ -76,7 +76,7 @@ async fn watch_leases(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()>
 
 /// Deletes the leases whose deadline was at least `delay` ago.
 async fn delete_expired(api: &Api, delay: Duration) -> Result<(), Error> {
-    let expired = api.deadlines.expired(delay, BATCH);
+    let expired = api.deadlines.expired(delay, BATCH_SIZE);
     let leases: Vec<Revocation> =
         expired.into_iter().map(|(id, revision)| Revocation { id, renewal_revision: Some(revision) }).collect();
     if leases.is_empty() {

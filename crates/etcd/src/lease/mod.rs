@@ -25,7 +25,7 @@ const MIN_TTL: i64 = 2;
 const MAX_TTL: i64 = 9_000_000_000;
 
 /// Returns the operation that grants or renews a lease.
-fn put(id: i64, ttl: i64) -> Op {
+fn put_lease(id: i64, ttl: i64) -> Op {
     let value = Bytes::from(ttl.to_string());
     Op::Put { key: keys::lease(id), value, revision_offset: None, lease: 0, ttl: None }
 }
@@ -52,7 +52,7 @@ impl Api {
             None => self.find_lease(id).await?,
         };
         let Some(ttl) = lease.as_ref().and_then(granted_ttl) else { return Ok(0) };
-        let txn = Txn { guards: vec![Guard::Present(key)], ops: vec![put(id, ttl)], term: 0 };
+        let txn = Txn { guards: vec![Guard::Present(key)], ops: vec![put_lease(id, ttl)], term: 0 };
         match self.store.txn(txn).await.map_err(from_store)? {
             TxnOutcome::Applied { .. } => Ok(ttl),
             TxnOutcome::GuardFailed { .. } => Ok(0),
@@ -80,7 +80,7 @@ impl wire::lease_server::Lease for Handler {
         let ttl = ttl.max(MIN_TTL);
         loop {
             let id = if requested_id == 0 { api.new_lease_id() } else { requested_id };
-            let txn = Txn { guards: vec![Guard::Absent(keys::lease(id))], ops: vec![put(id, ttl)], term: 0 };
+            let txn = Txn { guards: vec![Guard::Absent(keys::lease(id))], ops: vec![put_lease(id, ttl)], term: 0 };
             match api.store.txn(txn).await.map_err(from_store)? {
                 TxnOutcome::Applied { revision, .. } => {
                     let header = Some(api.header(revision));

@@ -116,8 +116,8 @@ fn index_entries(view: &dyn View, id: i64) -> impl Iterator<Item = (Bytes, Bytes
 
 /// Returns the keys of a lease in order.
 pub(super) fn keys_of(view: &dyn View, id: i64) -> Vec<Bytes> {
-    let is_current = |key: &Bytes| view.get(&Keyspace::non_object_key(key)).is_some_and(|kv| kv.lease == id);
-    index_entries(view, id).map(|(_, key)| key).filter(is_current).collect()
+    let is_attached = |key: &Bytes| view.get(&Keyspace::non_object_key(key)).is_some_and(|kv| kv.lease == id);
+    index_entries(view, id).map(|(_, key)| key).filter(is_attached).collect()
 }
 
 #[cfg(test)]

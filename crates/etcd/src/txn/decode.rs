@@ -140,7 +140,7 @@ fn count_operations(txn: &[u8], depth: usize, count: &mut usize) -> Result<(), S
         if !matches!(number, SUCCESS | FAILURE) {
             return Ok(());
         }
-        visit_fields(content, |kind, nested| match kind {
+        visit_fields(content, |op_field_number, nested| match op_field_number {
             NESTED_TXN => count_operations(nested, depth + 1, count),
             _ => Ok(()),
         })

@@ -156,7 +156,7 @@ impl Api {
     }
 }
 
-fn requests(txn: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
+fn operations(txn: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     txn.success.iter().chain(&txn.failure)
 }
 
@@ -168,15 +168,15 @@ fn may_take_long(txn: &TxnRequest) -> bool {
         Some(Operation::Txn(_)) => true,
         Some(Operation::Put(_)) | None => false,
     };
-    txn.compare.iter().any(|compare| !compare.range_end.is_empty()) || requests(txn).any(is_long)
+    txn.compare.iter().any(|compare| !compare.range_end.is_empty()) || operations(txn).any(is_long)
 }
 
 /// Returns true if all operations only read.
 fn is_read_only(txn: &TxnRequest) -> bool {
-    requests(txn).all(|op| matches!(op.request, Some(Operation::Range(_))))
+    operations(txn).all(|op| matches!(op.request, Some(Operation::Range(_))))
 }
 
 /// Returns true if all operations are reads that allow stale data.
 fn is_serializable(txn: &TxnRequest) -> bool {
-    requests(txn).all(|op| matches!(&op.request, Some(Operation::Range(range)) if range.serializable))
+    operations(txn).all(|op| matches!(&op.request, Some(Operation::Range(range)) if range.serializable))
 }

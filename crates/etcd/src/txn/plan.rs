@@ -80,11 +80,11 @@ pub(super) fn plan(api: &Api, view: &dyn View, txn: &TxnRequest, has_lock: bool)
         ops: Vec::new(),
         written: BTreeMap::new(),
         depends_on_range: false,
-        compares_objects: false,
+        compares_object_range: false,
     };
-    let branch = planner.branch(txn)?;
-    let Planner { guards, ops, depends_on_range, compares_objects, .. } = planner;
-    if !ops.is_empty() && compares_objects {
+    let branch = planner.plan_branch(txn)?;
+    let Planner { guards, ops, depends_on_range, compares_object_range, .. } = planner;
+    if !ops.is_empty() && compares_object_range {
         // The API server's writes do not respect the lock.
         let reason = "a transaction that writes can compare single keys under /registry/, but not ranges";
         return Err(Status::unimplemented(reason).into());
@@ -103,12 +103,12 @@ struct Planner<'a> {
     /// The keys that earlier operations put (true) or delete (false).
     written: BTreeMap<Bytes, bool>,
     depends_on_range: bool,
-    compares_objects: bool,
+    compares_object_range: bool,
 }
 
 impl Planner<'_> {
     /// Plans a transaction. All comparisons, including nested ones, see the state before the first operation.
-    fn branch(&mut self, txn: &TxnRequest) -> Result<Branch, PlanError> {
+    fn plan_branch(&mut self, txn: &TxnRequest) -> Result<Branch, PlanError> {
         let mut succeeded = true;
         for compare in &txn.compare {
             if !self.evaluate(compare)? {
@@ -118,11 +118,11 @@ impl Planner<'_> {
         }
         let operations = if succeeded { &txn.success } else { &txn.failure };
         let operations = operations.iter().filter_map(|op| op.request.as_ref());
-        let steps = operations.map(|operation| self.step(operation)).collect::<Result<_, _>>()?;
+        let steps = operations.map(|operation| self.plan_step(operation)).collect::<Result<_, _>>()?;
         Ok(Branch { succeeded, steps })
     }
 
-    fn step(&mut self, operation: &Operation) -> Result<Step, PlanError> {
+    fn plan_step(&mut self, operation: &Operation) -> Result<Step, PlanError> {
         Ok(match operation {
             Operation::Range(request) => {
                 let past = (request.revision > 0).then(|| self.api.view_at(request.revision)).transpose()?;
@@ -130,7 +130,7 @@ impl Planner<'_> {
             }
             Operation::Put(put) => Step::Put { op: self.put(put)?, prev_kv: put.prev_kv },
             Operation::DeleteRange(delete) => Step::Delete { ops: self.delete(delete), prev_kv: delete.prev_kv },
-            Operation::Txn(nested) => Step::Txn(self.branch(nested)?),
+            Operation::Txn(nested) => Step::Txn(self.plan_branch(nested)?),
         })
     }
 
@@ -204,7 +204,7 @@ impl Planner<'_> {
         let entries = self.api.keyspace.select(self.view, &range, 0).entries;
         if !compare.range_end.is_empty() {
             self.depends_on_range |= range.has_non_object_keys();
-            self.compares_objects |= range.has_objects();
+            self.compares_object_range |= range.has_objects();
         } else if let Some(entry) = entries.first() {
             self.guards.push(Guard::Revision(entry.kv.key.clone(), entry.kv.mod_revision));
         } else {

@@ -95,7 +95,7 @@ impl Session {
         match request.request {
             Some(Command::Create(request)) => self.create(request).await,
             Some(Command::Cancel(wire::WatchCancelRequest { watch_id })) => match self.watchers.remove(&watch_id) {
-                Some(_) => self.send(wire::WatchResponse { watch_id, canceled: true, ..self.response() }).await,
+                Some(_) => self.send(wire::WatchResponse { watch_id, canceled: true, ..self.empty_response() }).await,
                 None => Ok(()),
             },
             Some(Command::Progress(_)) => {
@@ -110,7 +110,7 @@ impl Session {
         // The keys are copied, because a slice would keep the buffer of the whole message alive.
         let key = if request.key.is_empty() { Bytes::from_static(b"\0") } else { Bytes::copy_from_slice(&request.key) };
         let range = KeyRange::new(&key, &Bytes::copy_from_slice(&request.range_end));
-        let created = wire::WatchResponse { created: true, ..self.response() };
+        let created = wire::WatchResponse { created: true, ..self.empty_response() };
         let permit = match self.admit(&request, &range).await {
             Ok(permit) => permit,
             Err(cancel_reason) => {
@@ -132,7 +132,7 @@ impl Session {
         };
         match source {
             Ok(source) => {
-                let pending_read = self.read(watch_id, source);
+                let pending_read = self.start_read(watch_id, source);
                 let watcher = Watcher {
                     range,
                     start,
@@ -194,7 +194,7 @@ impl Session {
     }
 
     /// Starts reading the next batch of events for a watch.
-    fn read(&self, id: i64, mut source: EventSource) -> AbortHandle {
+    fn start_read(&self, id: i64, mut source: EventSource) -> AbortHandle {
         let pending_read = async move {
             let batch = source.next().await;
             (id, source, batch)
@@ -218,7 +218,8 @@ impl Session {
             Err(status) => {
                 self.watchers.remove(&id);
                 let cancel_reason = status.message().to_owned();
-                let response = wire::WatchResponse { watch_id: id, canceled: true, cancel_reason, ..self.response() };
+                let response =
+                    wire::WatchResponse { watch_id: id, canceled: true, cancel_reason, ..self.empty_response() };
                 return self.send(response).await;
             }
         };
@@ -230,7 +231,7 @@ impl Session {
             let response = wire::WatchResponse { header, watch_id: id, events, fragment, ..Default::default() };
             self.send(response).await?;
         }
-        let pending_read = self.read(id, source);
+        let pending_read = self.start_read(id, source);
         if let Some(watcher) = self.watchers.get_mut(&id) {
             watcher.synced_revision = batch.synced_revision;
             watcher.is_active |= is_active;
@@ -249,7 +250,7 @@ impl Session {
         };
         let compact_revision = oldest.cast_signed();
         let cancel_reason = error::COMPACTED.to_string();
-        let response = self.response();
+        let response = self.empty_response();
         self.send(wire::WatchResponse { watch_id, canceled: true, compact_revision, cancel_reason, ..response }).await
     }
 
@@ -286,7 +287,7 @@ impl Session {
     }
 
     /// Returns an empty response at the current revision.
-    fn response(&self) -> wire::WatchResponse {
+    fn empty_response(&self) -> wire::WatchResponse {
         wire::WatchResponse { header: Some(self.api.current_header()), ..Default::default() }
     }
 

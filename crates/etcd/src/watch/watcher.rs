@@ -65,7 +65,7 @@ impl Watcher {
         let is_filtered = if event.current.is_some() { without_puts } else { without_deletions };
         let Some(key) = key.filter(|_| !is_filtered) else { return Ok(None) };
         let convert = |kv: &KeyValue| api.to_wire(&Entry { key: key.clone(), kv: kv.clone() });
-        let (kind, kv) = match &event.current {
+        let (event_type, kv) = match &event.current {
             Some(kv) => (EventType::Put, convert(kv)?),
             None => {
                 let mod_revision = event.revision.cast_signed();
@@ -76,7 +76,7 @@ impl Watcher {
         let is_new = event.current.as_ref().is_some_and(|kv| kv.create_revision == kv.mod_revision);
         let previous = event.previous.as_ref().filter(|_| self.wants_previous && !is_new);
         let prev_kv = previous.map(convert).transpose()?;
-        Ok(Some(wire::Event { r#type: kind.into(), kv: Some(kv), prev_kv }))
+        Ok(Some(wire::Event { r#type: event_type.into(), kv: Some(kv), prev_kv }))
     }
 
     /// Splits events into responses below [`MAX_MESSAGE`], as etcd does. All but the last are marked as fragments.

@@ -90,7 +90,7 @@ async fn authentication_is_reported_as_disabled() {
 }
 
 #[tokio::test]
-async fn a_snapshot_has_all_keys_in_etcds_format() {
+async fn a_snapshot_has_all_keys_in_etcd_format() {
     let server = TestServer::start().await;
     server.lease().lease_grant(LeaseGrantRequest { id: 5, ttl: 600 }).await.unwrap();
     let leased = PutRequest { key: "b".into(), value: "2".into(), lease: 5, ..PutRequest::default() };

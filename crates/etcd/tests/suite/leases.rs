@@ -70,7 +70,7 @@ async fn a_lease_with_many_keys_is_revoked() {
 }
 
 #[tokio::test]
-async fn leases_have_etcds_limits_and_errors() {
+async fn lease_limits_and_errors_match_etcd() {
     let server = TestServer::start().await;
     let grant = async |id, ttl| server.lease().lease_grant(LeaseGrantRequest { id, ttl }).await;
     let granted = grant(0, 1).await.unwrap().into_inner();

@@ -27,14 +27,14 @@ fn single_op_txn(operation: Operation) -> TxnRequest {
 }
 
 /// Returns a comparison that holds if all keys of a range have changed after revision 1.
-fn is_newer(key: &'static str, range_end: &'static str) -> Compare {
+fn changed_since_start(key: &'static str, range_end: &'static str) -> Compare {
     let (result, target) = (CompareResult::Greater.into(), CompareTarget::Mod.into());
     let target_union = Some(TargetUnion::ModRevision(1));
     Compare { result, target, key: key.into(), range_end: range_end.into(), target_union }
 }
 
 #[tokio::test]
-async fn objects_have_the_keys_and_values_of_kube_apiserver() {
+async fn objects_have_the_same_keys_and_values_as_with_kube_apiserver() {
     let server = server_with_objects().await;
     let cases = [
         (range("/registry/pods/default/a", ""), "/registry/pods/default/a=k8s\0{} (1)"),
@@ -63,15 +63,15 @@ async fn objects_are_read_only() {
     assert_eq!(error_text(server.kv().txn(nested).await), expected_error);
     // A write to a client key can be conditional on one object, but not on a range of objects.
     let write = || single_op_txn(Operation::Put(put("own", "2")));
-    let single = TxnRequest { compare: vec![is_newer(pod, "")], ..write() };
+    let single = TxnRequest { compare: vec![changed_since_start(pod, "")], ..write() };
     assert!(server.kv().txn(single).await.unwrap().into_inner().succeeded);
-    let all = TxnRequest { compare: vec![is_newer("/registry/pods/", "/registry/pods0")], ..write() };
+    let all = TxnRequest { compare: vec![changed_since_start("/registry/pods/", "/registry/pods0")], ..write() };
     assert!(error_text(server.kv().txn(all).await).starts_with("Unimplemented: "));
 }
 
 /// This test's runtime has only one thread, so any other thread is outside the runtime.
 #[tokio::test]
-async fn transactions_encode_ranges_of_objects_outside_the_runtime() {
+async fn transactions_encode_ranges_of_objects_on_a_blocking_thread() {
     let server = server_with_objects().await;
     let (start, end) = ("/registry/pods/", "/registry/pods0");
     let read = || single_op_txn(Operation::Range(range(start, end)));
@@ -79,7 +79,7 @@ async fn transactions_encode_ranges_of_objects_outside_the_runtime() {
         let success = [single_op_txn(operation).success, read().success].concat();
         TxnRequest { success, ..TxnRequest::default() }
     };
-    let by_value = Compare { target: CompareTarget::Value.into(), ..is_newer(start, end) };
+    let by_value = Compare { target: CompareTarget::Value.into(), ..changed_since_start(start, end) };
     let cases = [
         read(),
         single_op_txn(Operation::Txn(read())),
@@ -99,7 +99,7 @@ async fn limits_are_checked_before_permissions() {
     let server = TestServer::start().await;
     server.deny([Permission::ReadKeys]);
     let with_comparisons =
-        |count: usize| TxnRequest { compare: vec![is_newer("own", ""); count], ..TxnRequest::default() };
+        |count: usize| TxnRequest { compare: vec![changed_since_start("own", ""); count], ..TxnRequest::default() };
     let too_many = "InvalidArgument: etcdserver: too many operations in txn request";
     assert_eq!(error_text(server.kv().txn(with_comparisons(129)).await), too_many);
     assert!(is_denied(server.kv().txn(with_comparisons(128)).await));
@@ -113,7 +113,7 @@ fn is_denied<T>(result: Result<Response<T>, Status>) -> bool {
 async fn denied_requests(server: &TestServer) -> String {
     let (mut kv, mut lease) = (server.kv(), server.lease());
     let compare_secret =
-        TxnRequest { compare: vec![is_newer("/registry/secrets/default/b", "")], ..TxnRequest::default() };
+        TxnRequest { compare: vec![changed_since_start("/registry/secrets/default/b", "")], ..TxnRequest::default() };
     let requests = [
         ("pod", is_denied(kv.range(range("/registry/pods/default/a", "")).await)),
         ("secret", is_denied(kv.range(range("/registry/secrets/default/b", "")).await)),

@@ -9,7 +9,7 @@ use kybern_wire::etcd::{CompactionRequest, KeyValue, PutRequest, RangeRequest};
 use std::time::Duration;
 
 #[tokio::test]
-async fn ranges_have_etcds_order_limits_and_revisions() {
+async fn range_order_limits_and_revisions_match_etcd() {
     let server = TestServer::start().await;
     // Revisions: a is written at 2, b at 3 and 5, c at 4, and d at 6. d is deleted at 7.
     for (key, value) in [("a", "1"), ("b", "2"), ("c", "3"), ("b", "22"), ("d", "4")] {
@@ -55,7 +55,7 @@ async fn ranges_have_etcds_order_limits_and_revisions() {
 }
 
 #[tokio::test]
-async fn invalid_requests_have_etcds_errors() {
+async fn invalid_requests_get_the_same_errors_as_from_etcd() {
     let server = TestServer::start().await;
     let ranges = [
         (range("", ""), "InvalidArgument: etcdserver: key is not provided"),
@@ -142,7 +142,7 @@ async fn compacted_revisions_are_not_available() {
 }
 
 #[tokio::test]
-async fn revisions_beyond_the_history_count_as_compacted() {
+async fn revisions_older_than_the_retained_history_count_as_compacted() {
     let retention = Retention { bytes: 1, ..Retention::default() };
     let server = TestServer::with_store(MemoryStore::with_retention(retention), Duration::from_secs(600)).await;
     for value in ["1", "2", "3"] {

@@ -30,14 +30,14 @@ fn txn<const N: usize, const M: usize>(
 }
 
 /// Formats the selected branch and its responses.
-fn outcome(response: &TxnResponse) -> String {
+fn format_outcome(response: &TxnResponse) -> String {
     let responses = response.responses.iter().map(|op| match op.response.as_ref().unwrap() {
         OperationResponse::Range(range) => format_range(range),
         OperationResponse::Put(put) => {
             put.prev_kv.as_ref().map_or("put".to_owned(), |kv| format!("put over {}", text(&kv.value)))
         }
         OperationResponse::DeleteRange(delete) => format!("deleted {}", delete.deleted),
-        OperationResponse::Txn(nested) => format!("[{}]", outcome(nested)),
+        OperationResponse::Txn(nested) => format!("[{}]", format_outcome(nested)),
     });
     format!("{}: {}", response.succeeded, responses.collect::<Vec<_>>().join(", "))
 }
@@ -76,12 +76,12 @@ async fn transactions_choose_a_branch_and_see_their_own_writes() {
     ];
     for (name, request, expected) in cases {
         let response = server.kv().txn(request).await.unwrap().into_inner();
-        assert_eq!(outcome(&response), expected, "{name}");
+        assert_eq!(format_outcome(&response), expected, "{name}");
     }
 }
 
 #[tokio::test]
-async fn invalid_transactions_have_etcds_errors() {
+async fn invalid_transactions_get_the_same_errors_as_from_etcd() {
     let server = TestServer::start().await;
     let write = || Operation::Put(put("a", "1"));
     let too_many = std::array::from_fn::<_, 129, _>(|_| Operation::Range(range("a", "")));

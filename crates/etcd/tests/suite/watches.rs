@@ -18,12 +18,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 /// A stream of watches.
-struct Watches {
+struct WatchStream {
     commands: mpsc::Sender<WatchRequest>,
     responses: Streaming<WatchResponse>,
 }
 
-impl Watches {
+impl WatchStream {
     async fn open(server: &TestServer) -> Self {
         let (commands, receiver) = mpsc::channel(8);
         let responses = server.watch().watch(ReceiverStream::new(receiver)).await.unwrap().into_inner();
@@ -119,10 +119,10 @@ async fn watches_return_matching_events_in_order() {
         ("without deletions", filtered(FilterType::Nodelete), "a=1@2, aa=2@3, a=3@4, a=5@6, c=5@6"),
     ];
     for (name, request, expected) in cases {
-        assert_eq!(Watches::open_with_watch(&server, request).await.events().await, expected, "{name}");
+        assert_eq!(WatchStream::open_with_watch(&server, request).await.events().await, expected, "{name}");
     }
     let mut watches =
-        Watches::open_with_watch(&server, WatchCreateRequest { start_revision: 0, ..watch("a", "z") }).await;
+        WatchStream::open_with_watch(&server, WatchCreateRequest { start_revision: 0, ..watch("a", "z") }).await;
     assert_eq!(watches.events().await, "", "only new events");
     server.put("b", "6").await;
     assert_eq!(watches.events().await, "b=6@7");
@@ -133,7 +133,7 @@ async fn watches_return_matching_events_in_order() {
 async fn a_watch_can_begin_in_the_future() {
     let server = TestServer::start().await;
     let mut watches =
-        Watches::open_with_watch(&server, WatchCreateRequest { start_revision: 5, ..watch("a", "z") }).await;
+        WatchStream::open_with_watch(&server, WatchCreateRequest { start_revision: 5, ..watch("a", "z") }).await;
     for value in ["2", "3", "4", "5", "6"] {
         server.put("a", value).await;
     }
@@ -148,7 +148,7 @@ async fn watch_from_a_compacted_revision_is_cancelled() {
         server.put("a", value).await;
     }
     server.kv().compact(CompactionRequest { revision: 3, physical: false }).await.unwrap();
-    let mut watches = Watches::open(&server).await;
+    let mut watches = WatchStream::open(&server).await;
     let created = watches.create(WatchCreateRequest { start_revision: 2, ..watch("a", "") }).await;
     assert!(created.created && !created.canceled);
     let cancellation = watches.next().await;
@@ -156,14 +156,14 @@ async fn watch_from_a_compacted_revision_is_cancelled() {
     assert_eq!(cancellation.compact_revision, 3);
     assert_eq!(cancellation.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
     let mut from_compacted =
-        Watches::open_with_watch(&server, WatchCreateRequest { start_revision: 3, ..watch("a", "") }).await;
+        WatchStream::open_with_watch(&server, WatchCreateRequest { start_revision: 3, ..watch("a", "") }).await;
     assert_eq!(from_compacted.events().await, "a=3@3, a=4@4", "the compacted revision itself is available");
 }
 
 #[tokio::test]
 async fn watch_ids_are_unique_within_a_stream() {
     let server = TestServer::start().await;
-    let mut watches = Watches::open(&server).await;
+    let mut watches = WatchStream::open(&server).await;
     let mut created = Vec::new();
     for watch_id in [0, 5, 0, 5] {
         let response = watches.create(WatchCreateRequest { watch_id, start_revision: 0, ..watch("a", "") }).await;
@@ -187,7 +187,7 @@ async fn watch_ids_are_unique_within_a_stream() {
 #[tokio::test]
 async fn a_watch_ends_when_its_client_may_no_longer_read() {
     let server = TestServer::start().await;
-    let mut watches = Watches::open_with_watch(&server, watch("a", "")).await;
+    let mut watches = WatchStream::open_with_watch(&server, watch("a", "")).await;
     server.put("a", "1").await;
     assert_eq!(watches.events().await, "a=1@2");
     server.deny([Permission::ReadKeys]);
@@ -205,7 +205,7 @@ async fn a_watch_ends_when_its_client_may_no_longer_read() {
 async fn an_idle_watch_reports_the_revision() {
     let server = TestServer::with_store(MemoryStore::new(), Duration::from_millis(20)).await;
     let mut watches =
-        Watches::open_with_watch(&server, WatchCreateRequest { progress_notify: true, ..watch("a", "") }).await;
+        WatchStream::open_with_watch(&server, WatchCreateRequest { progress_notify: true, ..watch("a", "") }).await;
     let current = server.put("b", "1").await;
     loop {
         let notification = watches.next().await;
@@ -227,9 +227,9 @@ async fn large_responses_are_fragmented_on_request() {
         server.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
     }
     let request = WatchCreateRequest { start_revision: 3, prev_kv: true, ..watch("a", "z") };
-    let mut unfragmented = Watches::open_with_watch(&server, request.clone()).await;
+    let mut unfragmented = WatchStream::open_with_watch(&server, request.clone()).await;
     assert_eq!(unfragmented.next().await.events.len(), 2);
-    let mut fragmented = Watches::open_with_watch(&server, WatchCreateRequest { fragment: true, ..request }).await;
+    let mut fragmented = WatchStream::open_with_watch(&server, WatchCreateRequest { fragment: true, ..request }).await;
     for fragment in [true, false] {
         let part = fragmented.next().await;
         assert_eq!((part.events.len(), part.fragment), (1, fragment));
@@ -240,7 +240,7 @@ async fn large_responses_are_fragmented_on_request() {
 #[tokio::test]
 async fn a_slow_client_misses_no_event() {
     let server = TestServer::start().await;
-    let mut watches = Watches::open_with_watch(&server, watch("k/", "k0")).await;
+    let mut watches = WatchStream::open_with_watch(&server, watch("k/", "k0")).await;
     join_all((0..500).map(|number| server.put(format!("k/{number}"), vec![b'x'; 2_000]))).await;
     let events = watches.events().await;
     assert_eq!(events.split(", ").count(), 500);
@@ -250,7 +250,7 @@ async fn a_slow_client_misses_no_event() {
 #[tokio::test]
 async fn each_of_many_watches_gets_an_event_once() {
     let server = TestServer::start().await;
-    let mut watches = Watches::open(&server).await;
+    let mut watches = WatchStream::open(&server).await;
     for watch_id in 1..=1_000 {
         let created = watches.create(WatchCreateRequest { watch_id, ..watch("a", "") }).await;
         assert!(created.created && !created.canceled, "{created:?}");
@@ -265,24 +265,24 @@ async fn each_of_many_watches_gets_an_event_once() {
 }
 
 #[tokio::test]
-async fn the_watches_of_a_stream_are_limited() {
+async fn watches_per_stream_are_limited() {
     let server = TestServer::start().await;
-    let mut watches = Watches::open(&server).await;
+    let mut watches = WatchStream::open(&server).await;
     let request = || WatchCreateRequest { start_revision: 0, ..watch("a", "") };
     for _ in 0..10_000 {
         assert!(!watches.create(request()).await.canceled);
     }
     let rejection = watches.create(request()).await;
     assert_eq!((rejection.canceled, rejection.cancel_reason.as_str()), (true, "etcdserver: too many requests"));
-    assert!(!Watches::open(&server).await.create(request()).await.canceled, "other streams are not affected");
+    assert!(!WatchStream::open(&server).await.create(request()).await.canceled, "other streams are not affected");
 }
 
 #[tokio::test]
-async fn the_watches_of_all_streams_are_limited() {
+async fn watches_across_all_streams_are_limited() {
     let server = TestServer::start().await;
     // Each of these watches counts as 1,000 watches with short keys.
     let request = || WatchCreateRequest { key: vec![b'k'; 999 << 10].into(), ..WatchCreateRequest::default() };
-    let (mut first, mut second) = (Watches::open(&server).await, Watches::open(&server).await);
+    let (mut first, mut second) = (WatchStream::open(&server).await, WatchStream::open(&server).await);
     for _ in 0..50 {
         assert!(!first.create(request()).await.canceled);
     }
@@ -293,7 +293,7 @@ async fn the_watches_of_all_streams_are_limited() {
 }
 
 /// Returns the sorted watch IDs of the next `count` responses. Each response must have one event.
-async fn next_watch_ids(watches: &mut Watches, count: usize) -> Vec<i64> {
+async fn next_watch_ids(watches: &mut WatchStream, count: usize) -> Vec<i64> {
     let mut ids = Vec::new();
     for _ in 0..count {
         let response = watches.next().await;

@@ -42,14 +42,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_bundle_is_absent_or_has_a_certificate() {
+    fn a_bundle_must_be_absent_or_contain_a_certificate() {
         let definition = |bundle: &str| {
             let client = json!({"url": "https://a.example", "caBundle": STANDARD.encode(bundle)});
             json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": {"clientConfig": client}}}})
         };
         let good = format!("a comment\n{BEGIN}\n{}\n{END}\n", STANDARD.encode([SEQUENCE, 0]));
-        let table = [("", true), (good.as_str(), true), ("nonsense", false), (&good[..40], false)];
-        for (bundle, expected) in table {
+        let cases = [("", true), (good.as_str(), true), ("nonsense", false), (&good[..40], false)];
+        for (bundle, expected) in cases {
             assert_eq!(is_valid(&definition(bundle)), expected, "{bundle}");
         }
         let rejected_field = |new: &str, old: &str| {

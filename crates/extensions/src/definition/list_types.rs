@@ -61,7 +61,7 @@ pub(super) fn check_list_type(json: &Value, path: &Path<'_>, causes: &mut Vec<Ca
 fn check_set_items(items: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let message = "must be atomic as item of a list with x-kubernetes-list-type=set";
     let is_atomic = |field: &str, missing_is_atomic: bool| match items.get(field).and_then(Value::as_str) {
-        Some(kind) => kind == "atomic",
+        Some(merge_type) => merge_type == "atomic",
         None => missing_is_atomic,
     };
     match text(items, "type") {

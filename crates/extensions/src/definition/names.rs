@@ -20,17 +20,17 @@ pub fn calculate_names<'v>(
     others: impl Iterator<Item = &'v Value>,
     now: &str,
 ) -> NamesAndConditions {
-    let (mut resources, mut kinds) = (Vec::new(), Vec::new());
+    let (mut used_resource_names, mut used_kinds) = (Vec::new(), Vec::new());
     for other in others {
         let accepted_name = |field: &str| text(other, &format!("status.acceptedNames.{field}")).to_owned();
-        resources.extend([accepted_name("plural"), accepted_name("singular")]);
+        used_resource_names.extend([accepted_name("plural"), accepted_name("singular")]);
         let short_names = list(other, "status.acceptedNames.shortNames").iter().filter_map(Value::as_str);
-        resources.extend(short_names.map(str::to_owned));
-        kinds.extend([accepted_name("kind"), accepted_name("listKind")]);
+        used_resource_names.extend(short_names.map(str::to_owned));
+        used_kinds.extend([accepted_name("kind"), accepted_name("listKind")]);
     }
     let mut accepted =
         definition.pointer("/status/acceptedNames").and_then(Value::as_object).cloned().unwrap_or_default();
-    let conflict = accept_names(definition, &resources, &kinds, &mut accepted);
+    let conflict = accept_names(definition, &used_resource_names, &used_kinds, &mut accepted);
     let mut conditions = list(definition, "status.conditions").to_vec();
     let names_accepted = match &conflict {
         None => ("True", "NoConflicts", "no conflicts found".to_owned()),
@@ -56,17 +56,17 @@ pub fn calculate_names<'v>(
 /// Accepts each name that is not in use, and returns the last conflict.
 fn accept_names(
     definition: &Value,
-    resources: &[String],
-    kinds: &[String],
+    used_resource_names: &[String],
+    used_kinds: &[String],
     accepted: &mut Map<String, Value>,
 ) -> Option<(&'static str, String)> {
     let requested = definition.pointer("/spec/names").cloned().unwrap_or_default();
     let mut conflict = None;
     let fields = [
-        ("plural", resources, "PluralConflict"),
-        ("singular", resources, "SingularConflict"),
-        ("kind", kinds, "KindConflict"),
-        ("listKind", kinds, "ListKindConflict"),
+        ("plural", used_resource_names, "PluralConflict"),
+        ("singular", used_resource_names, "SingularConflict"),
+        ("kind", used_kinds, "KindConflict"),
+        ("listKind", used_kinds, "ListKindConflict"),
     ];
     for (field, taken, reason) in fields {
         let name = requested[field].as_str().unwrap_or_default();
@@ -80,7 +80,7 @@ fn accept_names(
         }
     }
     let short_names = list(&requested, "shortNames");
-    let taken = short_names.iter().find(|name| resources.iter().any(|other| *name == other));
+    let taken = short_names.iter().find(|name| used_resource_names.iter().any(|other| *name == other));
     match taken {
         // A conflict of `kind` or `listKind` takes precedence.
         Some(_) if matches!(conflict, Some(("KindConflict" | "ListKindConflict", _))) => {}

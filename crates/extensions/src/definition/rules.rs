@@ -14,8 +14,8 @@ const RULE_COST_LIMIT: u64 = 10_000_000;
 const SCHEMA_COST_LIMIT: u64 = 100_000_000;
 
 /// Validates a schema's rules and adds up their costs.
-struct CostEstimate<'c> {
-    total: u64,
+struct RuleChecker<'c> {
+    total_cost: u64,
     /// The cost and field path of the most expensive rules.
     most_expensive: Vec<(u64, String)>,
     causes: &'c mut Vec<Cause>,
@@ -27,26 +27,26 @@ struct ParentContext<'p> {
     /// Maximum number of occurrences of the node, or `None` if it is unbounded.
     max_cardinality: Option<u64>,
     /// The path of the outermost enclosing list whose items cannot be correlated with their old values.
-    uncorrelated: Option<&'p Path<'p>>,
+    uncorrelated_list: Option<&'p Path<'p>>,
 }
 
 /// Validates the CEL rules of a schema: their fields, types and costs.
 pub(super) fn check_rules(schema: &Schema, rules: Option<&Rules>, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let mut costs = CostEstimate { total: 0, most_expensive: Vec::new(), causes };
-    costs.check_node(schema, rules, ParentContext { max_cardinality: Some(1), uncorrelated: None }, path);
-    if costs.total > SCHEMA_COST_LIMIT {
-        costs.most_expensive.sort_by_key(|rule| std::cmp::Reverse(rule.0));
+    let mut checker = RuleChecker { total_cost: 0, most_expensive: Vec::new(), causes };
+    checker.check_node(schema, rules, ParentContext { max_cardinality: Some(1), uncorrelated_list: None }, path);
+    if checker.total_cost > SCHEMA_COST_LIMIT {
+        checker.most_expensive.sort_by_key(|rule| std::cmp::Reverse(rule.0));
         let message =
             "Forbidden: contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
         let reason = "FieldValueForbidden".to_owned();
-        let contributors = costs.most_expensive.iter().take(4).map(|(_, field)| Cause {
+        let contributors = checker.most_expensive.iter().take(4).map(|(_, field)| Cause {
             reason: reason.clone(),
             message: message.into(),
             field: field.clone(),
         });
-        costs.causes.extend(contributors.collect::<Vec<_>>());
+        checker.causes.extend(contributors.collect::<Vec<_>>());
         let subject = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-        costs.causes.push(path.forbidden(cost_error_message(subject, costs.total, SCHEMA_COST_LIMIT)));
+        checker.causes.push(path.forbidden(cost_error_message(subject, checker.total_cost, SCHEMA_COST_LIMIT)));
     }
 }
 
@@ -64,7 +64,7 @@ fn cost_error_message(subject: &str, cost: u64, limit: u64) -> String {
     )
 }
 
-impl CostEstimate<'_> {
+impl RuleChecker<'_> {
     fn check_node(&mut self, schema: &Schema, rules: Option<&Rules>, parent: ParentContext<'_>, path: &Path<'_>) {
         if !schema.has_rules {
             return;
@@ -76,12 +76,12 @@ impl CostEstimate<'_> {
         let element = rules.and_then(Rules::element);
         if let Some(items) = &schema.items {
             let has_keys = matches!(schema.list_type.as_deref(), Some(ListType::Map(_)));
-            let uncorrelated = parent.uncorrelated.or((!has_keys).then_some(path));
+            let uncorrelated_list = parent.uncorrelated_list.or((!has_keys).then_some(path));
             let count = cardinality(checks.and_then(|checks| checks.items.max));
             self.check_node(
                 items,
                 element,
-                ParentContext { max_cardinality: count, uncorrelated },
+                ParentContext { max_cardinality: count, uncorrelated_list },
                 &path.field("items"),
             );
         }
@@ -145,7 +145,7 @@ impl CostEstimate<'_> {
                 let message = "may not be set if oldSelf is not used in rule";
                 self.add_invalid(&path.field("optionalOldSelf"), "true", message);
             }
-        } else if let Some(list_path) = parent.uncorrelated {
+        } else if let Some(list_path) = parent.uncorrelated_list {
             let message =
                 format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list_path}");
             self.add_invalid(&path.field("rule"), quoted_rule(), message);
@@ -156,7 +156,7 @@ impl CostEstimate<'_> {
         if cost > RULE_COST_LIMIT {
             self.causes.push(path.forbidden(cost_error_message(subject, cost, RULE_COST_LIMIT)));
         }
-        self.total = self.total.saturating_add(cost);
+        self.total_cost = self.total_cost.saturating_add(cost);
         if cost >= SCHEMA_COST_LIMIT / 100 {
             self.most_expensive.push((cost, path.to_string()));
         }
@@ -164,17 +164,17 @@ impl CostEstimate<'_> {
 }
 
 fn check_rule_fields(schema: &Schema, rule: &Rule, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let has_breaks = |text: &str| text.contains(['\n', '\r']);
-    let message = path.field("message");
+    let has_line_breaks = |text: &str| text.contains(['\n', '\r']);
+    let message_path = path.field("message");
     let quoted = |text: &str| format!("{text:?}");
     if rule.rule.trim().is_empty() {
         causes.push(path.field("rule").required("rule is not specified"));
     } else if !rule.message.is_empty() && rule.message.trim().is_empty() {
-        causes.push(message.invalid(quoted(&rule.message), "must be non-empty if specified"));
-    } else if has_breaks(rule.message.trim()) {
-        causes.push(message.invalid(quoted(&rule.message), "must not contain line breaks"));
-    } else if has_breaks(rule.rule.trim()) && rule.message.is_empty() {
-        causes.push(message.required("message must be specified if rule contains line breaks"));
+        causes.push(message_path.invalid(quoted(&rule.message), "must be non-empty if specified"));
+    } else if has_line_breaks(rule.message.trim()) {
+        causes.push(message_path.invalid(quoted(&rule.message), "must not contain line breaks"));
+    } else if has_line_breaks(rule.rule.trim()) && rule.message.is_empty() {
+        causes.push(message_path.required("message must be specified if rule contains line breaks"));
     }
     if !rule.message_expression.is_empty() && rule.message_expression.trim().is_empty() {
         causes.push(path.field("messageExpression").required("messageExpression must be non-empty if specified"));

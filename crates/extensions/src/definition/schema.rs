@@ -22,10 +22,10 @@ const MAX_CAUSES: usize = 1_000;
 const DEFAULTS_COST_BUDGET: u64 = 10_000_000;
 
 /// Implicit fields of the root, which a schema may declare only in a restricted form.
-const METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
+const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 /// Keywords that the root may use if the resource has a status subresource.
-const ROOT_FIELDS: [&str; 22] = [
+const ROOT_KEYWORDS: [&str; 22] = [
     "description",
     "type",
     "format",
@@ -50,7 +50,8 @@ const ROOT_FIELDS: [&str; 22] = [
     "x-kubernetes-validations",
 ];
 
-const UNSUPPORTED: [&str; 6] = ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
+const UNSUPPORTED_KEYWORDS: [&str; 6] =
+    ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 
 /// Keywords that are forbidden inside `allOf`, `anyOf`, `oneOf` and `not`, each with the word for its error message
 /// ("must be empty", "must be undefined" or "must be false").
@@ -85,10 +86,10 @@ pub(super) fn check_schema(
     let previous_count = causes.len();
     if has_status
         && let Some(fields) = json.as_object()
-        && fields.iter().any(|(name, value)| !ROOT_FIELDS.contains(&name.as_str()) && !is_empty(value))
+        && fields.iter().any(|(name, value)| !ROOT_KEYWORDS.contains(&name.as_str()) && !is_empty(value))
     {
         let message = format!(
-            "only {ROOT_FIELDS:?} fields are allowed at the root of the schema if the status subresource is enabled"
+            "only {ROOT_KEYWORDS:?} fields are allowed at the root of the schema if the status subresource is enabled"
         );
         causes.push(path.invalid_only(message));
     }
@@ -185,7 +186,7 @@ impl SchemaNode<'_> {
         }
         let properties = path.field("properties");
         for (name, property) in non_null(json, "properties").and_then(Value::as_object).into_iter().flatten() {
-            let is_metadata = self.level == Level::Root && METADATA.contains(&name.as_str());
+            let is_metadata = self.level == Level::Root && TYPE_AND_METADATA.contains(&name.as_str());
             let field_path = properties.key(name);
             if is_metadata && non_null(property, "default").is_some() {
                 causes.push(field_path.field("default").forbidden(format_args!("must not be set in top-level {name}")));
@@ -199,7 +200,7 @@ impl SchemaNode<'_> {
     }
 
     fn check_supported(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
-        for name in UNSUPPORTED {
+        for name in UNSUPPORTED_KEYWORDS {
             if non_null(self.json, name).is_some_and(|value| value != "") {
                 causes.push(path.field(name).forbidden(format_args!("{name} is not supported")));
             }
@@ -285,8 +286,8 @@ impl SchemaNode<'_> {
                 continue;
             }
             for (index, schema) in schemas.iter().enumerate() {
-                let may_have_any_of = name == "allOf" && index == 0;
-                self.check_nested(schema, may_have_any_of, path, &field_path.index(index), causes);
+                let allows_int_or_string = name == "allOf" && index == 0;
+                self.check_nested(schema, allows_int_or_string, path, &field_path.index(index), causes);
             }
         }
         if let Some(not) = non_null(self.json, "not") {
@@ -299,7 +300,7 @@ impl SchemaNode<'_> {
     fn check_nested(
         self,
         json: &Value,
-        may_have_any_of: bool,
+        allows_int_or_string: bool,
         node_path: &Path<'_>,
         path: &Path<'_>,
         causes: &mut Vec<Cause>,
@@ -330,7 +331,7 @@ impl SchemaNode<'_> {
         }
         for name in ["allOf", "anyOf", "oneOf"] {
             let schemas = list(json, name);
-            if name == "anyOf" && may_have_any_of && is_int_or_string(schemas) {
+            if name == "anyOf" && allows_int_or_string && is_int_or_string(schemas) {
                 continue;
             }
             let field_path = path.field(name);
@@ -403,7 +404,7 @@ impl DefaultsValidator<'_> {
         }
         let properties = path.field("properties");
         for (name, property) in &schema.properties {
-            if !is_root || !METADATA.contains(&name.as_str()) {
+            if !is_root || !TYPE_AND_METADATA.contains(&name.as_str()) {
                 self.check(property, rules.and_then(|rules| rules.property(name)), false, &properties.key(name));
             }
         }
@@ -498,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rules_of_defaults_share_a_budget() {
+    fn rules_that_run_on_defaults_share_a_budget() {
         let expensive = json!({"type": "integer", "default": 1, "x-kubernetes-validations": [
             {"rule": "lists.range(900000).size() > self"}]});
         let properties: serde_json::Map<_, _> =
@@ -528,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn field_declared_only_in_a_combination_must_also_be_declared_outside_it() {
+    fn field_declared_in_a_combination_must_also_be_declared_outside_it() {
         let schema = json!({"type": "object", "properties": {"a": {"type": "object"}},
             "anyOf": [{"properties": {"a": {"properties": {"b": {}}}}}]});
         let expected = "s.properties[a].properties[b]: Required value: because it is defined in \

@@ -77,8 +77,8 @@ impl Strategy for DefinitionStrategy {
         if ctx.subresource == "status" {
             return Vec::new();
         }
-        let mut warnings = unknown_formats(obj);
-        let old_warnings = old.map(unknown_formats).unwrap_or_default();
+        let mut warnings = format_warnings(obj);
+        let old_warnings = old.map(format_warnings).unwrap_or_default();
         warnings.retain(|warning| old_warnings.binary_search(warning).is_err());
         warnings
     }
@@ -96,29 +96,29 @@ impl Strategy for DefinitionStrategy {
 }
 
 /// Returns a warning for each format that is not validated.
-fn unknown_formats(definition: &Value) -> Vec<String> {
-    let mut found = Vec::new();
+fn format_warnings(definition: &Value) -> Vec<String> {
+    let mut warnings = Vec::new();
     for version in list(definition, "spec.versions") {
         if let Some(schema) = version.pointer("/schema/openAPIV3Schema") {
-            collect_formats(schema, &mut found);
+            collect_format_warnings(schema, &mut warnings);
         }
     }
-    found.sort_unstable();
-    found.dedup();
-    found
+    warnings.sort_unstable();
+    warnings.dedup();
+    warnings
 }
 
-fn collect_formats(schema: &Value, found: &mut Vec<String>) {
+fn collect_format_warnings(schema: &Value, warnings: &mut Vec<String>) {
     let (ty, format) = (text(schema, "type"), text(schema, "format"));
     if !format.is_empty() && !formats::is_known(ty, format) {
-        found.push(format!("unrecognized format {format:?}"));
+        warnings.push(format!("unrecognized format {format:?}"));
     }
     let Some(schema) = schema.as_object() else { return };
     if let Some(Value::Object(fields)) = schema.get("properties") {
-        fields.values().for_each(|field| collect_formats(field, found));
+        fields.values().for_each(|field| collect_format_warnings(field, warnings));
     }
     for inner in ["items", "additionalProperties"].iter().filter_map(|name| schema.get(*name)) {
-        collect_formats(inner, found);
+        collect_format_warnings(inner, warnings);
     }
 }
 

@@ -48,14 +48,14 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
 fn check_version_fields(versions: &[Value], spec: &Path<'_>, causes: &mut Vec<Cause>) {
     type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>);
     let patterns = Patterns::default();
-    let check_validation = |part: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>| {
-        check_validation(part, version, &patterns, path, causes);
+    let check_version_schema = |part: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>| {
+        check_version_schema(part, version, &patterns, path, causes);
     };
     let parts: [(&str, &str, Check<'_>); 4] = [
-        ("schema", "validation", &check_validation),
+        ("schema", "validation", &check_version_schema),
         ("subresources", "subresources", &check_subresources),
         ("additionalPrinterColumns", "additionalPrinterColumns", &check_columns),
-        ("selectableFields", "selectableFields", &check_selectable),
+        ("selectableFields", "selectableFields", &check_selectable_fields),
     ];
     let versions_path = spec.field("versions");
     for (field, top_level_field, check) in parts {
@@ -91,7 +91,7 @@ fn check_deprecation(version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) 
     }
 }
 
-fn check_validation(
+fn check_version_schema(
     validation: &Value,
     version: &Value,
     patterns: &Patterns,
@@ -151,7 +151,7 @@ fn check_columns(columns: &Value, _: &Value, path: &Path<'_>, causes: &mut Vec<C
     }
 }
 
-fn check_selectable(fields: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
+fn check_selectable_fields(fields: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let schema = version.pointer("/schema/openAPIV3Schema").map(Schema::parse).unwrap_or_default();
     let mut seen = HashSet::new();
     for (index, field) in fields.as_array().into_iter().flatten().enumerate() {

@@ -20,11 +20,11 @@ const REQUEST_RESOURCE_INDEX: usize = AUTHORIZER_INDEX + 1;
 /// value.
 const FIRST_POLICY_VARIABLE_INDEX: usize = REQUEST_RESOURCE_INDEX + 2;
 
-/// Returns the environment for expressions whose `object` and `oldObject` have the type `object`. The variable `params`
+/// Returns the environment for expressions whose `object_type` and `oldObject` have the type `object_type`. The variable `params`
 /// exists only if its type is given.
-pub(crate) fn environment(object: &Type, params: Option<&Type>) -> Environment {
+pub(crate) fn environment(object_type: &Type, params: Option<&Type>) -> Environment {
     let params_type = params.unwrap_or(&Type::Dyn).clone();
-    let types = [object.clone(), object.clone(), types::request(), params_type, types::namespace()];
+    let types = [object_type.clone(), object_type.clone(), types::request(), params_type, types::namespace()];
     let documents = DOCUMENTS.iter().zip(types);
     let env = documents.fold(Environment::new(), |env, (name, ty)| env.with_type(*name, ty));
     let env = env.with_type("authorizer", AUTHORIZER).with_type("authorizer.requestResource", RESOURCE_CHECK);
@@ -122,8 +122,8 @@ impl<'a> ExpressionInputs<'a> {
     }
 
     fn policy_variable(&self, index: usize) -> Result<Value<'a>, EvalError> {
-        let variable = self.variables.get(index).ok_or_else(missing)?;
-        let value = self.values.get(index).ok_or_else(missing)?;
+        let variable = self.variables.get(index).ok_or_else(no_such_attribute)?;
+        let value = self.values.get(index).ok_or_else(no_such_attribute)?;
         // The recursion is bounded: a variable can only use earlier variables, and the compiler limits the length of
         // such chains.
         let compute = || match &variable.program {
@@ -134,7 +134,7 @@ impl<'a> ExpressionInputs<'a> {
     }
 }
 
-fn missing() -> EvalError {
+fn no_such_attribute() -> EvalError {
     EvalError::new("no such attribute")
 }
 
@@ -148,7 +148,9 @@ impl<'a> Variables<'a> for ExpressionInputs<'a> {
                 Ok(Value::Check(Arc::new(AuthorizerValue::Resource(self.authorizer, self.request_resource.clone()))))
             }
             index if index >= FIRST_POLICY_VARIABLE_INDEX => self.policy_variable(index - FIRST_POLICY_VARIABLE_INDEX),
-            document => self.documents.get(document).map(|json| Value::dynamic(Json::from(*json))).ok_or_else(missing),
+            document => {
+                self.documents.get(document).map(|json| Value::dynamic(Json::from(*json))).ok_or_else(no_such_attribute)
+            }
         }
     }
 }

@@ -19,10 +19,15 @@ pub(crate) const CONFIGURATION: ResultTypes = (&["Object"], "Object");
 /// The operations of a JSON patch.
 pub(crate) const JSON_PATCH: ResultTypes = (&["list(JSONPatch)"], "list(JSONPatch)");
 
-/// Reports an expression that is missing (with the message `required`) or does not compile.
-pub(crate) fn check_expression(expression: &Expression, path: &Path<'_>, required: &str, causes: &mut Vec<Cause>) {
+/// Reports an expression that is missing (with the message `missing_message`) or does not compile.
+pub(crate) fn check_expression(
+    expression: &Expression,
+    path: &Path<'_>,
+    missing_message: &str,
+    causes: &mut Vec<Cause>,
+) {
     if expression.source.trim().is_empty() {
-        causes.push(path.required(required));
+        causes.push(path.required(missing_message));
     } else if let Err(error) = &expression.program {
         causes.push(path.invalid(format_args!("{:?}", expression.source), error));
     }

@@ -10,7 +10,7 @@ fn object<const N: usize>(name: &str, fields: [(&str, Type); N]) -> Type {
     Type::Object(Arc::new(ObjectType::new(name, fields)))
 }
 
-fn labels() -> Type {
+fn string_map() -> Type {
     Type::map(Type::String, Type::String)
 }
 
@@ -22,10 +22,11 @@ pub(super) fn variables() -> Type {
 
 /// The type of `request`.
 pub(super) fn request() -> Type {
-    let group_version_and =
-        |name, last| object(name, [("group", Type::String), ("version", Type::String), (last, Type::String)]);
-    let kind = || group_version_and("kubernetes.GroupVersionKind", "kind");
-    let resource = || group_version_and("kubernetes.GroupVersionResource", "resource");
+    let versioned_type = |name, third_field| {
+        object(name, [("group", Type::String), ("version", Type::String), (third_field, Type::String)])
+    };
+    let kind = || versioned_type("kubernetes.GroupVersionKind", "kind");
+    let resource = || versioned_type("kubernetes.GroupVersionResource", "resource");
     let user = [
         ("username", Type::String),
         ("uid", Type::String),
@@ -55,8 +56,8 @@ pub(super) fn namespace() -> Type {
         ("name", Type::String),
         ("generateName", Type::String),
         ("namespace", Type::String),
-        ("labels", labels()),
-        ("annotations", labels()),
+        ("labels", string_map()),
+        ("annotations", string_map()),
         ("uid", Type::String),
         ("creationTimestamp", Type::Timestamp),
         ("deletionGracePeriodSeconds", Type::Int),

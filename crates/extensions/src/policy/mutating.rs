@@ -62,16 +62,16 @@ impl MutatingPolicy {
         let inputs = inputs.with_variables(&self.policy.variables);
         inputs.set_budget(POLICY_COST_BUDGET);
         let value = inputs.evaluate(&mutation.expression)??;
-        if mutation.is_json_patch { operations(&value) } else { configuration(&value) }
+        if mutation.is_json_patch { to_json_patch(&value) } else { to_apply_configuration(&value) }
     }
 }
 
-fn configuration(value: &Value<'_>) -> Result<Patch, String> {
+fn to_apply_configuration(value: &Value<'_>) -> Result<Patch, String> {
     check_type_names(value)?;
     value.to_json().map(Patch::Configuration).map_err(|e| format!("invalid return type: {e}"))
 }
 
-fn operations(value: &Value<'_>) -> Result<Patch, String> {
+fn to_json_patch(value: &Value<'_>) -> Result<Patch, String> {
     let Value::List(operations) = value else {
         return Err("type mismatch: JSONPatchType.expression should evaluate to array".into());
     };
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn other_results_are_errors() {
+    fn results_of_the_wrong_type_are_errors() {
         let cases = [
             ("ApplyConfiguration", "object", "compilation error: must evaluate to Object but got dyn"),
             ("ApplyConfiguration", "Object.spec{}", "compilation error: must evaluate to Object but got Object.spec"),

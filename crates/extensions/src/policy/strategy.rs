@@ -258,11 +258,11 @@ fn check_binding(spec: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
         );
     }
     if let Some(reference) = spec.get("paramRef").filter(|reference| reference.is_object()) {
-        check_parameters(reference, &path.field("paramRef"), causes);
+        check_param_ref(reference, &path.field("paramRef"), causes);
     }
 }
 
-fn check_parameters(reference: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
+fn check_param_ref(reference: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let (name, has_selector) = (text(reference, "name"), reference.get("selector").is_some_and(Value::is_object));
     if name.is_empty() != has_selector {
         causes.push(path.field("name").required("one of name or selector must be specified"));
