@@ -23,7 +23,7 @@ pub struct Member {
     pub is_witness: bool,
     /// True if its disk is full.
     pub is_disk_full: bool,
-    /// True if its data has diverged from the other members.
+    /// True if its data has diverged from that of the other members.
     pub is_damaged: bool,
 }
 

@@ -15,7 +15,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
-/// Timeout of a TLS handshake.
+/// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent handshakes. After a restart, all clients may connect at the same time.
@@ -36,7 +36,7 @@ pub struct TlsConnection {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Accepts connections until the receiver is dropped. `tls` must require client certificates, and support HTTP/2.
+/// Accepts connections until the returned stream is dropped. `tls` must require client certificates and support HTTP/2.
 pub fn accept(listener: TcpListener, tls: Arc<ServerConfig>) -> ReceiverStream<std::io::Result<TlsConnection>> {
     let acceptor = TlsAcceptor::from(tls);
     let (sender, receiver) = mpsc::channel(16);
@@ -56,8 +56,8 @@ pub fn accept(listener: TcpListener, tls: Arc<ServerConfig>) -> ReceiverStream<s
             handshakes.spawn(async move {
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream, permits)).await {
                     Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
-                    Ok(Err(error)) => tracing::debug!(%from, %error, "cannot accept the connection of an etcd client"),
-                    Err(_) => tracing::debug!(%from, "the TLS handshake of an etcd client timed out"),
+                    Ok(Err(error)) => tracing::debug!(%from, %error, "cannot accept a connection from an etcd client"),
+                    Err(_) => tracing::debug!(%from, "the TLS handshake with an etcd client timed out"),
                 }
             });
         }

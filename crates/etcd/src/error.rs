@@ -1,9 +1,9 @@
-//! The errors of etcd's protocol. Clients match on their codes and messages.
+//! The errors that etcd's protocol defines. Clients match on their codes and messages.
 
 use kybern_raftstore::store::Error as StoreError;
 use tonic::{Code, Status};
 
-/// An error of etcd's protocol.
+/// An error that etcd's protocol defines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EtcdError {
     code: Code,
@@ -49,7 +49,7 @@ pub(crate) const INVALID_DOWNGRADE: EtcdError = error(Code::InvalidArgument, "in
 pub(crate) const NO_DOWNGRADE: EtcdError = error(Code::FailedPrecondition, "no inflight downgrade job");
 
 impl EtcdError {
-    /// Returns the error with an explanation appended. Used for requests that etcd would accept.
+    /// Returns the error with an explanation appended. Used when rejecting a request that etcd itself would accept.
     pub(crate) fn because(self, reason: &str) -> Status {
         Status::new(self.code, format!("{self}: {reason}"))
     }
@@ -79,6 +79,6 @@ pub(crate) fn from_store(error: StoreError) -> Status {
         StoreError::NoSpace => NO_SPACE,
         StoreError::Stopped => STOPPED,
     };
-    tracing::debug!(%error, "the store rejected a request of the etcd API");
+    tracing::debug!(%error, "the store rejected a request from the etcd API");
     etcd_error.into()
 }

@@ -5,8 +5,8 @@
 //! | `/registry/...` | the key under which the API server stores the object |
 //! | any other | the same key, prefixed with [`KEYS`] |
 //!
-//! The keys of custom resources are the same on both sides. Built-in resources have different prefixes, so one range of
-//! client keys maps to a sequence of ranges in the store.
+//! A custom resource has the same key for clients and in the store. A built-in resource can have a different prefix in
+//! the store, so one range of client keys maps to a sequence of ranges in the store.
 
 use bytes::Bytes;
 use kybern_raftstore::model::{KeyValue, prefix_end};
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// The prefix of all objects, for clients and in the store.
 const OBJECTS: &[u8] = b"/registry/";
 
-/// Store prefix of the keys that clients write themselves. No key of another component begins with `etcd/`.
+/// Store prefix of the keys that clients write themselves. No other component uses keys that begin with `etcd/`.
 const KEYS: &[u8] = b"etcd/keys/";
 
 /// Prefix of the leases in the store.
@@ -25,10 +25,10 @@ pub(crate) const LEASES: &[u8] = b"etcd/leases/";
 /// Prefix of the index that lists the keys attached to each lease.
 const LEASE_INDEX: &[u8] = b"etcd/leased/";
 
-/// Key of the last compacted revision, which is stored as decimal text.
+/// The key that holds the last compacted revision, as decimal text.
 pub(crate) const COMPACTED: &[u8] = b"etcd/compacted";
 
-/// Returns the key of a lease. Its value is the granted time to live in seconds.
+/// Returns the store key of a lease. The value stored there is the granted time to live in seconds.
 pub(crate) fn lease(id: i64) -> Bytes {
     join(LEASES, format!("{id:016x}").as_bytes())
 }
@@ -39,8 +39,8 @@ pub(crate) fn lease_id(key: &[u8]) -> Option<i64> {
     u64::from_str_radix(digits, 16).ok().map(u64::cast_signed)
 }
 
-/// Returns the prefix of the index entries that list the keys of a lease. An entry can be stale: the lease ID stored
-/// with the key is authoritative.
+/// Returns the prefix of the index entries that list the keys attached to a lease. An entry can be stale: the lease ID
+/// stored with the attached key is authoritative.
 pub(crate) fn leased_keys(id: i64) -> Bytes {
     join(LEASE_INDEX, format!("{id:016x}/").as_bytes())
 }
@@ -69,7 +69,8 @@ pub(crate) struct KeyRange {
 }
 
 impl KeyRange {
-    /// Returns the range of a request.
+    /// Returns the range that a request selects. An empty `range_end` selects only `key`, and a single zero byte means
+    /// no upper bound.
     pub(crate) fn new(key: &Bytes, range_end: &Bytes) -> Self {
         let end = match &range_end[..] {
             b"" => join(key, b"\0"),
@@ -126,7 +127,7 @@ impl KeyRange {
     }
 }
 
-/// The prefixes of a built-in resource.
+/// The key prefixes of a built-in resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceKeys {
     /// The prefix that kube-apiserver uses in etcd, with a trailing slash.
@@ -241,7 +242,7 @@ impl Keyspace {
         })
     }
 
-    /// Returns a store prefix that is common to all keys in a range.
+    /// Returns the prefix to watch in the store: one that all store keys for the range have in common.
     pub(crate) fn watch_prefix(&self, range: &KeyRange) -> Bytes {
         let mut prefix: Option<Bytes> = None;
         for bound in self.parts(range).flat_map(|(_, start, end)| [start, end]) {
@@ -286,7 +287,8 @@ impl Keyspace {
         self.parts(range).map(|(_, start, end)| view.count(&start, &end)).sum()
     }
 
-    /// Returns the store key for a client key, whether or not the key exists.
+    /// Returns the store key for a client key, whether or not the key exists. Returns `None` if the key is hidden from
+    /// clients.
     pub(crate) fn stored_key(&self, key: &Bytes) -> Option<Bytes> {
         self.parts(&KeyRange::new(key, &Bytes::new())).next().map(|(_, start, _)| start)
     }

@@ -104,7 +104,8 @@ impl Api {
                 Some(kv) => Guard::Revision(key.clone(), kv.mod_revision),
                 None => Guard::Absent(key.clone()),
             };
-            // Uses a counter, because the store accepts counter updates even when the disks are full.
+            // The revision is stored as a counter, because the store accepts counter updates even when the disks are
+            // full.
             let op = Op::Add { key, delta: revision - compacted.max(0), max: i64::MAX };
             let outcome = self.store.txn(Txn { guards: vec![guard], ops: vec![op], term: 0 }).await;
             if let TxnOutcome::Applied { .. } = outcome.map_err(from_store)? {

@@ -3,13 +3,13 @@
 //! Clients see Kubernetes objects under `/registry/`, as kube-apiserver stores them in etcd, but cannot change them.
 //! Clients can read and write all other keys. Responses, limits and error messages match etcd 3.5.
 //!
-//! Entry points: [`serve`], [`accept`] (connections with client certificates). The binary implements [`Objects`],
-//! [`Cluster`] and [`Access`].
+//! Entry points: [`serve`] runs the API, and [`accept`] supplies it with TLS connections. The `kybern` binary
+//! implements [`Objects`], [`Cluster`] and [`Access`].
 //!
 //! Invariants:
 //! - Every call checks the client's certificate and permissions.
 //! - Only store keys that begin with `etcd/` are written.
-//! - A transaction whose outcome is unknown is never proposed again.
+//! - A transaction whose outcome is unknown is never proposed to Raft again.
 
 mod access;
 mod api;

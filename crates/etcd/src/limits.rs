@@ -1,7 +1,7 @@
 //! Limits the number of open calls on all connections, and the memory that their messages take.
 //!
-//! tonic buffers a whole message before a handler can check any permission. The limits therefore apply to the request
-//! body, using the length prefix of each gRPC message.
+//! tonic buffers a whole message before a handler can check any permission. The limits are therefore enforced while the
+//! request body arrives, using the length prefix of each gRPC message.
 
 use crate::error;
 use futures::StreamExt;
@@ -25,7 +25,7 @@ const MAX_BUFFERED_BYTES: usize = 256 << 20;
 /// Messages up to this size are not counted, so that large messages cannot block lease renewals and small requests.
 const SMALL_MESSAGE: u32 = 8 << 10;
 
-/// No service accepts a larger message, so tonic rejects it without buffering it.
+/// Size of the largest message that any service accepts. tonic rejects a larger one without buffering it.
 const LARGEST_MESSAGE: u32 = 4 << 20;
 
 /// Length of a gRPC message's prefix: a compression flag, and the length as a big-endian 32-bit number.
@@ -77,7 +77,7 @@ struct Reservation {
 }
 
 impl Reservation {
-    /// Reserves memory for the messages that begin in the next chunk of the body.
+    /// Reserves memory for the messages that begin in `chunk`, the next part of the request body.
     fn reserve_messages(&mut self, mut chunk: &[u8]) -> Result<(), Status> {
         loop {
             let skipped = self.remaining_bytes.min(chunk.len());
@@ -144,8 +144,8 @@ where
             let response: http::Response<Body> = Status::from(error::TOO_MANY_REQUESTS).into_http();
             return Box::pin(std::future::ready(Ok(response)));
         };
-        // A stream's body holds the reservation. A unary call drops its body early but keeps the message, so the
-        // response future holds the reservation too.
+        // In a streaming call, the request body holds the reservation. A unary call drops its body early but keeps the
+        // message, so the response future holds the reservation too.
         let reservation = Arc::new(Mutex::new(reservation));
         let response = self.service.call(request.map(|body| limit_body(body, reservation.clone())));
         Box::pin(async move {

@@ -23,7 +23,8 @@ const VERSION: &str = "3.5.16";
 const HASH_PAGE: usize = 1_000;
 
 impl Api {
-    /// Returns the active alarms (full disk or damaged data) of the requested type; `None` selects all types.
+    /// Returns the active alarms (full disk or damaged data) of the requested type; `AlarmType::None` selects all
+    /// types.
     fn alarms(&self, alarm_type: AlarmType) -> Vec<wire::AlarmMember> {
         let mut alarms = Vec::new();
         for member in self.cluster.members() {
@@ -45,7 +46,7 @@ impl Api {
     }
 }
 
-/// Returns a CRC-32 of all entries of the store, which is the same on all members at one revision.
+/// Returns a CRC-32 of all entries in the store. At a given revision, it is the same on all members.
 fn checksum(view: &dyn View) -> u32 {
     let mut hash = crc32fast::Hasher::new();
     let mut start = Bytes::new();

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use tonic::Status;
 
 impl Api {
-    /// Serves a range request at the requested revision, or at the current revision if there is none.
+    /// Serves a range request at the requested revision, or at the current revision if the request specifies none.
     ///
     /// # Errors
     /// `OutOfRange` if the revision is not available.
@@ -92,7 +92,8 @@ impl Api {
     }
 }
 
-/// Returns true if the limit applies after sorting or filtering. As in etcd, this does not depend on the sort target.
+/// Returns true if the whole range must be read, because it is sorted or filtered before the limit applies. As in etcd,
+/// only the sort order counts here, not the sort target.
 fn needs_all_keys(request: &wire::RangeRequest) -> bool {
     let bounds =
         [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];

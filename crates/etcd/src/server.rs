@@ -21,13 +21,14 @@ use tonic::{Response, Status};
 /// Maximum size of a received message. Like etcd, this adds 512 KiB to [`MAX_REQUEST`] for encoding overhead.
 pub(crate) const MAX_MESSAGE: usize = MAX_REQUEST + (512 << 10);
 
-/// Maximum size of a Cluster service message. Once decoded, its URL list can take twelve times as much memory.
+/// Maximum size of a message to the Cluster service. It is low because a list of URLs can take twelve times as much
+/// memory once decoded.
 const MAX_CLUSTER_MESSAGE: usize = 64 << 10;
 
 /// Maximum number of concurrent calls on a connection.
 const MAX_STREAMS: u32 = 1_000;
 
-/// HTTP/2 keepalive interval and timeout. The connection of an unresponsive client is closed after about their sum.
+/// HTTP/2 keepalive interval and timeout. An unresponsive client is disconnected after roughly the sum of the two.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(20));
 
 /// How long in-flight calls may take to finish when the server stops.
@@ -36,7 +37,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The result of a call.
 pub(crate) type Reply<T> = Result<Response<T>, Status>;
 
-/// Implements the services.
+/// Implements all of etcd's gRPC services.
 #[derive(Clone)]
 pub(crate) struct Handler(pub(crate) Arc<Api>);
 
@@ -53,7 +54,7 @@ where
     C: AsyncRead + AsyncWrite + Connected<ConnectInfo = ClientCertificates> + Unpin + Send + 'static,
 {
     let stop = stop.child_token();
-    // Also ends the other tasks if the server fails.
+    // The guard ends the background tasks when this function returns, even if the server has failed.
     let _stop_guard = stop.clone().drop_guard();
     let api = Arc::new(Api::new(dependencies, stop.clone()));
     let handler = Handler(api.clone());

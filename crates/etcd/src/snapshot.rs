@@ -24,7 +24,7 @@ const QUEUE_LENGTH: usize = 4;
 
 type ChunkResult = Result<wire::SnapshotResponse, Status>;
 
-/// Creates a snapshot of this member's current state and sends it. Holds the permit until it has finished.
+/// Creates a snapshot of this member's current state and streams it. Holds `permit` until the snapshot has been sent.
 pub(crate) fn stream(api: Arc<Api>, permit: OwnedSemaphorePermit) -> BoxStream<'static, ChunkResult> {
     let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
     tokio::task::spawn_blocking(move || {

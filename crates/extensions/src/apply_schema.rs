@@ -1,4 +1,4 @@
-//! Converts schemas for server-side apply and field ownership.
+//! Converts CRD schemas to the form that server-side apply and field ownership use.
 
 use crate::normalize::TYPE_AND_METADATA;
 use crate::schema::{AdditionalProperties, Schema, Type};
@@ -6,11 +6,11 @@ use kybern_api::schema::{self, Definition, DefinitionRef, Field, Rules, SchemaNo
 use serde_json::Value;
 use std::sync::Arc;
 
-/// The built-in definition of metadata.
+/// The name of the built-in OpenAPI definition for `metadata`.
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// Converts a schema to the node type that server-side apply uses. A resource has `apiVersion`, `kind` and `metadata`
-/// in addition to its declared fields.
+/// Converts a schema to the node type that server-side apply uses. If `is_resource` is true, the node has `apiVersion`,
+/// `kind` and `metadata` in addition to the declared fields.
 pub fn schema_node(schema: &Schema, is_resource: bool) -> SchemaNode {
     let rules = Rules {
         list_type: schema.list_type.as_deref().cloned().unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! Conversion webhooks of custom resources: writes ConversionReviews and validates their responses.
+//! Conversion webhooks for custom resources: builds ConversionReview requests and validates the responses.
 
 use crate::version::Version;
 use crate::webhook::{WebhookEndpoint, review_version};
@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Timeout of a call.
+/// Timeout for a webhook call.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The parts of metadata that a webhook may change.
 const MUTABLE_METADATA: [&str; 2] = ["labels", "annotations"];
@@ -22,11 +22,11 @@ const MUTABLE_METADATA: [&str; 2] = ["labels", "annotations"];
 pub struct ConversionWebhook {
     /// The webhook's endpoint.
     pub endpoint: WebhookEndpoint,
-    /// The version of its ConversionReviews.
+    /// The API version of the ConversionReviews that are sent to the webhook.
     review_version: &'static str,
     group: String,
     kind: String,
-    /// All versions of the definition, including those that are not served.
+    /// All versions in the CRD, including those that are not served.
     versions: Vec<Arc<Version>>,
 }
 
@@ -43,14 +43,14 @@ impl ConversionWebhook {
         }
     }
 
-    /// Returns the version that an `apiVersion` names.
+    /// Returns the CRD version that `api_version` refers to.
     pub fn version(&self, api_version: &str) -> Option<&Arc<Version>> {
         let (group, name) = api_version.rsplit_once('/')?;
         self.versions.iter().find(|version| group == self.group && version.name() == name)
     }
 
-    /// Prepares a stored object for a review: sets its kind and applies the defaults of the version that it is stored
-    /// in.
+    /// Prepares a stored object to be sent to the webhook: sets its kind and applies the defaults of the version that
+    /// it is stored in.
     ///
     /// # Errors
     /// If the object's version is no longer declared.
@@ -64,7 +64,7 @@ impl ConversionWebhook {
         Ok(())
     }
 
-    /// Returns the JSON of a review that requests the conversion of objects to another version.
+    /// Returns the JSON for a ConversionReview that asks the webhook to convert `objects` to `api_version`.
     pub fn write_review(&self, uid: &str, api_version: &str, objects: &[Value]) -> Vec<u8> {
         let serialized: Vec<String> = objects.iter().map(Value::to_string).collect();
         let (uid, desired) = (Value::from(uid), Value::from(api_version));
@@ -79,10 +79,10 @@ impl ConversionWebhook {
         .into_bytes()
     }
 
-    /// Returns the converted objects of a response, in the order of `objects`.
+    /// Returns the converted objects from the webhook's response, in the order of `objects`.
     ///
     /// # Errors
-    /// If the response does not match the review.
+    /// If the response reports a failure or does not match the request.
     pub fn read_response(
         &self,
         body: &[u8],
@@ -112,7 +112,8 @@ impl ConversionWebhook {
         format!("conversion webhook for {from}, Kind={} {reason}", self.kind)
     }
 
-    /// Reads the objects of a response. Version v1beta1 does not require a matching uid and kind.
+    /// Extracts the objects from a response. With ConversionReview v1beta1, the response's uid and kind are not
+    /// checked.
     fn converted_objects(&self, body: &[u8], uid: &str) -> Result<Vec<Value>, String> {
         let mut review: Value = serde_json::from_slice(body)
             .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
@@ -139,8 +140,8 @@ impl ConversionWebhook {
         }
     }
 
-    /// Validates one converted object, and restores the metadata of the original. `index` is its position if several
-    /// objects are converted.
+    /// Validates one converted object, and restores the original's metadata. `index` is the object's position in the
+    /// review, or `None` if it is the only one.
     fn check(
         &self,
         original: &Value,
@@ -169,7 +170,7 @@ impl ConversionWebhook {
                 return Err(format!("returned invalid {invalid}: must have the same {name}: {expected} != {actual}"));
             }
         }
-        // Stored objects must remain readable.
+        // An object that is nested too deeply could not be decoded again after it has been stored.
         if codec::depth(&converted) > codec::MAX_DEPTH {
             return Err(format!("returned invalid {noun} {at_index}: it has more than {} levels", codec::MAX_DEPTH));
         }

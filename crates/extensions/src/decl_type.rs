@@ -9,8 +9,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Returns the declared CEL type of a schema node, or `None` if the schema does not define its type, in which case
-/// rules cannot read it. `name` names an object's type in error messages. A resource's type also has `apiVersion`,
-/// `list_kind`, `metadata.name` and `metadata.generateName`.
+/// rules cannot read it. `name` is what error messages call an object type. If `is_resource` is true, the type also has
+/// `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
 pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Arc<DeclType>> {
     let max_length = schema.value_validation().and_then(|checks| checks.length.max);
     if schema.int_or_string {
@@ -21,7 +21,7 @@ pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Ar
         Json::Boolean => DeclType::simple(Type::Bool, 0, 4),
         Json::Number => DeclType::simple(Type::Double, 0, 1),
         Json::Integer => DeclType::simple(Type::Int, 0, 1),
-        Json::String => text(schema, max_length),
+        Json::String => string_type(schema, max_length),
         Json::Array => {
             let items = schema.items.as_ref()?;
             let item = decl_type_of(items, items.embedded_resource, &format!("{name}.@idx"))?;
@@ -32,12 +32,12 @@ pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Ar
             };
             DeclType::list(item, list_kind, schema.value_validation().and_then(|checks| checks.items.max))
         }
-        Json::Object => object(schema, is_resource, name)?,
+        Json::Object => object_type(schema, is_resource, name)?,
     };
     Some(Arc::new(decl_type))
 }
 
-fn text(schema: &Schema, max_length: Option<u64>) -> DeclType {
+fn string_type(schema: &Schema, max_length: Option<u64>) -> DeclType {
     let checks = schema.value_validation();
     let default_max = MAX_REQUEST_BYTES - 2;
     match checks.and_then(|checks| checks.format.as_deref()) {
@@ -54,7 +54,7 @@ fn text(schema: &Schema, max_length: Option<u64>) -> DeclType {
     DeclType::simple(Type::String, max_bytes, 2)
 }
 
-fn object(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclType> {
+fn object_type(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclType> {
     if let AdditionalProperties::Schema(values) = &schema.additional_properties {
         let value = decl_type_of(values, values.embedded_resource, &format!("{name}.@elem"))?;
         return Some(DeclType::map(value, schema.value_validation().and_then(|checks| checks.properties.max)));

@@ -1,4 +1,4 @@
-//! The CEL selectors of DeviceClasses, ResourceClaims and ResourceClaimTemplates.
+//! Validates the CEL selectors in DeviceClasses, ResourceClaims and ResourceClaimTemplates.
 
 use kybern_api::kind::{Causes, Context, DefaultStrategy, KindDef, Strategy};
 use kybern_api::kinds;
@@ -9,14 +9,14 @@ use serde_json::Value;
 
 const GROUP: &str = "resource.k8s.io";
 
-/// The group, plural and strategy of each kind.
+/// The API group, plural and strategy for each kind that has selectors.
 pub(crate) const SELECTOR_STRATEGIES: [(&str, &str, &dyn Strategy); 3] = [
     (GROUP, "deviceclasses", &SelectorStrategy { plural: "deviceclasses", check: check_class }),
     (GROUP, "resourceclaims", &SelectorStrategy { plural: "resourceclaims", check: check_claim }),
     (GROUP, "resourceclaimtemplates", &SelectorStrategy { plural: "resourceclaimtemplates", check: check_template }),
 ];
 
-/// Extends a kind's strategy in `kybern-api` with the validation of its selectors.
+/// Wraps the strategy that `kybern-api` defines for a kind, and additionally validates the kind's selectors.
 struct SelectorStrategy {
     plural: &'static str,
     check: fn(&Field<'_, '_>, &mut Causes),
@@ -49,7 +49,7 @@ impl Strategy for SelectorStrategy {
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, causes: &mut Causes) {
         self.base().validate(ctx, obj, old, causes);
-        // Stored selectors were valid when they were written.
+        // An unchanged spec is not checked again: its selectors were valid when they were written.
         if old.is_none_or(|old| old.get("spec") != obj.get("spec")) && causes.is_empty() {
             (self.check)(&Field::root(obj).field("spec"), causes);
         }

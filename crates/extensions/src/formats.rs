@@ -5,13 +5,13 @@ use kybern_api::meta::names;
 use kybern_cel::go_duration;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Returns true if a string has the format, whose name must be given without dashes. Also returns true for unknown
-/// formats.
+/// Returns true if `text` is valid for `format`, or if the format is unknown. Dashes must be removed from the format's
+/// name first (`datetime`, not `date-time`).
 pub fn matches(format: &str, text: &str) -> bool {
     FORMATS.iter().find(|(name, _)| *name == format).is_none_or(|(_, check)| check(text))
 }
 
-/// Returns true if the format is supported for a type. Both are named as in a schema.
+/// Returns true if `format` is supported for the type `ty`. Both are spelled as in a schema, including any dashes.
 pub fn is_known(ty: &str, format: &str) -> bool {
     match ty {
         "integer" => matches!(format, "int32" | "int64"),
@@ -90,7 +90,7 @@ fn is_hostname(text: &str) -> bool {
     text.len() <= 255 && text.strip_suffix('.').unwrap_or(text).split('.').all(label)
 }
 
-/// Parses an address whose parts may have leading zeros.
+/// Parses an IPv4 address. Unlike the standard parser, it accepts leading zeros.
 fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
     let parts = text.split('.').map(|part| {
         let is_numeric = !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
@@ -117,7 +117,8 @@ fn is_mac(text: &str) -> bool {
 
 fn isbn_digits(text: &str) -> Vec<u32> {
     let digits = text.chars().filter(|c| !matches!(c, '-' | ' '));
-    // Take at most one digit more than the longest ISBN has, so that the checksum of a long string cannot overflow.
+    // An ISBN has at most 13 digits. Stopping at 14 still detects a longer string, and keeps its checksum from
+    // overflowing.
     digits.map(|c| if c == 'X' { 10 } else { c.to_digit(10).unwrap_or(99) }).take(14).collect()
 }
 

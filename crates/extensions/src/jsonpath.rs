@@ -14,7 +14,8 @@ enum Segment {
     Index(i64),
     /// Any item or field.
     Wildcard,
-    /// Items whose value at the path satisfies the comparison or, without a comparison, exists.
+    /// Selects the items whose value at the path satisfies the comparison. Without a comparison, the value only has to
+    /// exist.
     Filter(JsonPath, Option<(ComparisonOp, Value)>),
 }
 
@@ -28,7 +29,7 @@ enum ComparisonOp {
     Greater,
 }
 
-/// Longer operators come first.
+/// The comparison operators. Longer ones come first, so that `<=` is not parsed as `<`.
 const COMPARISONS: [(&str, ComparisonOp); 6] = [
     ("==", ComparisonOp::Equal),
     ("!=", ComparisonOp::NotEqual),
@@ -38,7 +39,7 @@ const COMPARISONS: [(&str, ComparisonOp); 6] = [
     (">", ComparisonOp::Greater),
 ];
 
-/// Maximum number of filters in a path, since nested ones are parsed recursively.
+/// Maximum number of filters in a path. This bounds the recursion when nested filters are parsed.
 const MAX_FILTERS: usize = 32;
 
 impl JsonPath {
@@ -87,7 +88,7 @@ fn closing_bracket(text: &str) -> Option<usize> {
     None
 }
 
-/// Removes the quotes around a string, and the backslashes of escaped characters.
+/// Removes the quotes around a string and unescapes its characters.
 fn unquote(text: &str) -> Option<String> {
     let quote = text.chars().next().filter(|c| matches!(c, '\'' | '"'))?;
     let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;

@@ -1,4 +1,5 @@
-//! Converts CustomResourceDefinitions to kind definitions like those of built-in kinds.
+//! Converts a CustomResourceDefinition to `KindDef`s, which describe a kind to the API server. Built-in kinds are
+//! described in the same way.
 
 use crate::columns::columns;
 use crate::conversion::ConversionWebhook;
@@ -20,7 +21,8 @@ use smol_str::{SmolStr, format_smolstr};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// Strategies of built-in kinds that need schemas or CEL, which are not available in `kybern-api`.
+/// The strategies for the built-in kinds whose validation needs schemas or CEL. They are defined here because
+/// `kybern-api` has access to neither.
 const STRATEGIES: [(&str, &str, &dyn Strategy); 10] = [
     DEFINITION_STRATEGY,
     CONFIGURATION_STRATEGIES[0],
@@ -50,32 +52,31 @@ const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", 
 /// A decoded CustomResourceDefinition.
 #[derive(Debug)]
 pub struct CustomKind {
-    /// One kind definition for each served version, preferred first. Empty until the definition's names are
-    /// accepted.
+    /// One `KindDef` for each served version, with the preferred version first.
     pub defs: Vec<Arc<KindDef>>,
-    /// The storage format of its objects.
+    /// How the objects of this kind are stored.
     pub storage: StorageFormat,
-    /// Converts its objects; `None` if all versions have the same fields.
+    /// The webhook that converts objects between versions; `None` if all versions have the same fields.
     pub conversion: Option<ConversionWebhook>,
 }
 
 /// The storage format of a custom resource.
 #[derive(Debug, Clone)]
 pub struct StorageFormat {
-    /// The kind definition that is used to read stored objects. With a conversion webhook, it is the storage version's
-    /// definition.
+    /// The `KindDef` that is used to read stored objects. With a conversion webhook, it is the one for the storage
+    /// version.
     pub def: Arc<KindDef>,
     /// `apiVersion` of the storage version.
     pub api_version: String,
     /// `apiVersion` of stored objects that do not record their version; see [`crate::stored_version`].
     pub first_api_version: String,
-    /// True if only a webhook can convert objects of other versions.
+    /// True if converting objects between versions requires a webhook.
     pub has_webhook: bool,
 }
 
 /// Decodes a CustomResourceDefinition. Returns `None` until its names are accepted.
 ///
-/// `bytes` is the definition's JSON, which the kind definitions share.
+/// `bytes` is the CRD's JSON, which the returned `KindDef`s share.
 ///
 /// # Errors
 /// If the definition is not valid JSON.
@@ -142,7 +143,7 @@ pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
     }
 }
 
-/// Returns the union of the selectable fields of versions whose objects have the same fields.
+/// Returns every field that is selectable in any of `versions`. These versions must all have the same object fields.
 fn selectable_fields(versions: &[Value]) -> Vec<SelectableField> {
     let mut fields: Vec<SelectableField> = Vec::new();
     for declared in versions.iter().flat_map(|version| list(version, "selectableFields")) {
@@ -164,12 +165,13 @@ struct KindDefBuilder<'d> {
     definition: &'d Value,
     /// Served versions, preferred first.
     versions: &'d [SmolStr],
-    /// True if each version has its own fields.
+    /// True if there is a conversion webhook, in which case the versions can have different fields.
     has_webhook: bool,
 }
 
 impl KindDefBuilder<'_> {
-    /// Returns an accepted name, or the requested one if none is accepted yet.
+    /// Returns one of the CRD's names, such as `plural`: the accepted value, or the requested one if none is accepted
+    /// yet.
     fn name(&self, field: &str) -> &str {
         match text(self.definition, &format!("status.acceptedNames.{field}")) {
             "" => text(self.definition, &format!("spec.names.{field}")),
@@ -262,7 +264,7 @@ impl KindDefBuilder<'_> {
     }
 }
 
-/// Returns the name of a version's OpenAPI model: `com.example.v1.Foo`.
+/// Returns the name of a version's OpenAPI model, such as `com.example.v1.Foo`.
 fn openapi_model_name(group: &str, version: &str, kind: &str) -> SmolStr {
     let reversed: Vec<&str> = group.rsplit('.').collect();
     format_smolstr!("{}.{version}.{kind}", reversed.join("."))

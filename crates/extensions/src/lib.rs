@@ -1,13 +1,12 @@
 //! Kinds that are added to a running cluster: CustomResourceDefinitions and the schemas of their objects.
 //!
-//! Everything here is a pure function of definitions and objects, without I/O or a clock. [`schema::Schema`] is
-//! compiled from a definition. [`normalize`] prunes objects and sets defaults, [`validation`] validates them
-//! against the schema, [`rules`] evaluates its CEL rules, and [`definition`] validates the definition itself.
-//! [`kind::custom_kind`] converts a definition to kind definitions, which the API server serves like those of
-//! built-in kinds.
+//! Everything here is a pure function of CRDs ("definitions") and objects, without I/O or a clock. [`schema::Schema`]
+//! is compiled from a definition. [`normalize`] prunes objects and sets defaults, [`validation`] validates them against
+//! the schema, [`rules`] evaluates the schema's CEL rules, and [`definition`] validates the definition itself.
+//! [`kind::custom_kind`] converts a definition to `KindDef`s, with which the API server serves it like a built-in kind.
 //!
-//! [`webhook`] and [`policy`] contain the configuration of admission webhooks and admission policies, and
-//! [`expression`] their CEL expressions about requests.
+//! [`webhook`] and [`policy`] handle the configuration of admission webhooks and admission policies. [`expression`]
+//! handles the CEL expressions with which both inspect a request.
 
 pub mod apply_schema;
 pub mod columns;

@@ -1,4 +1,4 @@
-//! Normalises an object according to its schema when it is read: prunes undeclared fields and sets defaults.
+//! Normalises an object according to its schema when the object is decoded: prunes undeclared fields and sets defaults.
 
 use crate::apply_schema::OBJECT_META;
 use crate::path::Path;
@@ -7,10 +7,11 @@ use crate::validation::MAX_ERROR_TEXT;
 use kybern_api::schema::{self, SchemaNode};
 use serde_json::Value;
 
-/// Fields of the root and of embedded resources that schemas need not declare.
+/// Fields that the root object and embedded resources have even if the schema does not declare them.
 pub(crate) const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// Removes undeclared fields below `value` and reports the path of each, until the paths reach a total size limit.
+/// Removes all undeclared fields from `value`, at any depth. Calls `report` with the path of each, until the reported
+/// paths reach a total size limit.
 pub fn prune(schema: &Schema, value: &mut Value, is_resource: bool, report: &mut dyn FnMut(&str)) {
     let node = PruneContext { schema: Some(schema), is_resource, preserve_unknown: false };
     let mut length = 0;
@@ -28,7 +29,7 @@ struct PruneContext<'s> {
     /// The schema. If it is `None`, all fields are undeclared.
     schema: Option<&'s Schema>,
     is_resource: bool,
-    /// True for an item of a list that keeps undeclared fields.
+    /// True for an item in a list that has `x-kubernetes-preserve-unknown-fields`.
     preserve_unknown: bool,
 }
 
@@ -88,7 +89,7 @@ fn prune_value(node: &PruneContext<'_>, value: &mut Value, path: &Path<'_>, repo
     }
 }
 
-/// Removes fields that ObjectMeta does not have from the metadata of an embedded resource.
+/// Prunes the metadata of an embedded resource: removes the fields that ObjectMeta does not have.
 fn prune_metadata(node: &SchemaNode, value: &mut Value, path: &Path<'_>, report: &mut dyn FnMut(&Path<'_>)) {
     match value {
         Value::Array(items) => {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Creates the CEL types of objects. Types that several kinds share are created once.
 #[derive(Default)]
 pub(crate) struct ObjectTypes {
-    /// The finished types, by definition name.
+    /// The types created so far, by the name of their OpenAPI definition.
     cache: HashMap<SmolStr, Type>,
 }
 
@@ -48,11 +48,11 @@ impl ObjectTypes {
             ApiType::Time | ApiType::MicroTime => Type::Timestamp,
             ApiType::Map(values) => Type::map(Type::String, self.node(values)),
             ApiType::List(items) => Type::list(self.node(items)),
-            ApiType::Object(link) => self.definition(link.definition()),
+            ApiType::Object(link) => self.definition_type(link.definition()),
         }
     }
 
-    fn definition(&mut self, definition: &Definition) -> Type {
+    fn definition_type(&mut self, definition: &Definition) -> Type {
         if definition.free_form && definition.fields.is_empty() {
             return Type::Dyn;
         }

@@ -12,8 +12,9 @@ const TYPE_META_DESCRIPTIONS: [(&str, &str); 2] = [
 /// Keywords that version 2 of OpenAPI does not support.
 const V3_ONLY_KEYWORDS: [&str; 6] = ["default", "allOf", "anyOf", "oneOf", "not", "nullable"];
 
-/// Returns the published schema of a resource. A resource without a schema is published as a plain object with no
-/// properties, since clients would treat a list of properties as complete.
+/// Returns the schema to publish for one version of a CRD, in OpenAPI v3 or v2. A version without a schema is published
+/// as a plain object with no properties, since clients would reject any field that is missing from a list of
+/// properties.
 pub fn published_schema(version: &Value, v3: bool) -> Value {
     let declared = version.pointer("/schema/openAPIV3Schema").and_then(Value::as_object);
     let keeps_unknown = |schema: &Map<String, Value>| flag(schema, "x-kubernetes-preserve-unknown-fields");
@@ -92,7 +93,7 @@ fn convert_schema(schema: &Map<String, Value>, v3: bool) -> Map<String, Value> {
     out
 }
 
-/// Simplifies a schema where version 2 of OpenAPI cannot express it correctly.
+/// Removes the constraints from `out` that OpenAPI v2 cannot express correctly. `schema` is the original schema.
 fn simplify_for_v2(schema: &Map<String, Value>, out: &mut Map<String, Value>) {
     let is_open = flag(schema, "nullable") || flag(schema, "x-kubernetes-preserve-unknown-fields");
     if is_open {

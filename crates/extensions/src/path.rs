@@ -3,7 +3,7 @@
 use kybern_api::error::Cause;
 use std::fmt;
 
-/// A path to a field. Extending a path does not allocate; it is only formatted for an error.
+/// A path to a field. Extending a path does not allocate, and it is formatted only when an error is reported.
 #[derive(Debug, Clone, Copy)]
 pub struct Path<'p> {
     parent: Option<&'p Path<'p>>,
@@ -19,7 +19,7 @@ enum PathElement<'p> {
 }
 
 impl Path<'_> {
-    /// The object itself.
+    /// The empty path, which refers to the object itself.
     pub const ROOT: Path<'static> = Path { parent: None, element: PathElement::Root };
 
     /// Returns the path of a field. A name with dots stands for several levels.
@@ -40,38 +40,38 @@ impl Path<'_> {
         // Kubernetes writes the path of the object itself as `<nil>`.
         Cause { reason: reason.into(), message, field: if field.is_empty() { "<nil>".into() } else { field } }
     }
-    /// `Required value: text`
+    /// Returns the error `Required value: <text>`.
     pub fn required(&self, text: &str) -> Cause {
         let message = if text.is_empty() { "Required value".into() } else { format!("Required value: {text}") };
         self.error("FieldValueRequired", message)
     }
-    /// `Invalid value: value: text`
+    /// Returns the error `Invalid value: <value>: <text>`.
     pub fn invalid(&self, value: impl fmt::Display, text: impl fmt::Display) -> Cause {
         self.error("FieldValueInvalid", format!("Invalid value: {value}: {text}"))
     }
-    /// `Invalid value: text`, for objects and lists, whose value is not shown.
+    /// Returns the error `Invalid value: <text>`. Used for objects and lists, whose value is not shown.
     pub fn invalid_only(&self, text: impl fmt::Display) -> Cause {
         self.error("FieldValueInvalid", format!("Invalid value: {text}"))
     }
-    /// `Forbidden: text`
+    /// Returns the error `Forbidden: <text>`.
     pub fn forbidden(&self, text: impl fmt::Display) -> Cause {
         self.error("FieldValueForbidden", format!("Forbidden: {text}"))
     }
-    /// `Duplicate value: value`
+    /// Returns the error `Duplicate value: <value>`.
     pub fn duplicate(&self, value: impl fmt::Display) -> Cause {
         self.error("FieldValueDuplicate", format!("Duplicate value: {value}"))
     }
-    /// `Unsupported value: value: supported values: "a", "b"`
+    /// Returns the error `Unsupported value: <value>: supported values: "a", "b"`.
     pub fn unsupported(&self, value: impl fmt::Display, supported: &[impl fmt::Display]) -> Cause {
         let supported: Vec<String> = supported.iter().map(ToString::to_string).collect();
         let message = format!("Unsupported value: {value}: supported values: {}", supported.join(", "));
         self.error("FieldValueNotSupported", message)
     }
-    /// `Too long: may not be more than N bytes`
+    /// Returns the error `Too long: may not be more than <max> bytes`.
     pub fn too_long(&self, max: u64) -> Cause {
         self.error("FieldValueTooLong", format!("Too long: may not be more than {max} bytes"))
     }
-    /// `Too many: N: must have at most M items`
+    /// Returns the error `Too many: <count>: must have at most <max> items`.
     pub fn too_many(&self, count: usize, max: u64) -> Cause {
         self.error("FieldValueTooMany", format!("Too many: {count}: must have at most {max} items"))
     }

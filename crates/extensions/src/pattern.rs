@@ -1,4 +1,4 @@
-//! Regular expressions of schemas.
+//! The regular expressions in the `pattern` keyword of CRD schemas.
 
 use kybern_cel::compile_regex;
 use regex::Regex;
@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
-/// A regular expression, compiled on first use. Clones share the result.
+/// A regular expression, compiled on first use. Clones share the compiled form.
 #[derive(Debug, Clone)]
 pub struct Pattern(Arc<Shared>);
 
@@ -18,30 +18,30 @@ struct Shared {
 }
 
 impl Pattern {
-    /// Returns the text.
+    /// Returns the source text of the regular expression.
     pub fn source(&self) -> &str {
         &self.0.source
     }
     /// Returns the compiled regular expression.
     ///
     /// # Errors
-    /// If the text is not a valid regular expression.
+    /// If the source is not a valid regular expression.
     pub fn compiled(&self) -> Result<&Regex, &str> {
         self.0.compiled.get_or_init(|| compile_regex(&self.0.source)).as_ref().map_err(String::as_str)
     }
-    /// Returns true if the text matches. An invalid pattern matches everything; validation rejects it in new
-    /// definitions, but a definition from an old cluster may have one.
+    /// Returns true if `text` matches. An invalid pattern matches everything. Validation rejects such patterns in new
+    /// CRDs, but a CRD from an old cluster may have one.
     pub fn matches(&self, text: &str) -> bool {
         self.compiled().map_or(true, |regex| regex.is_match(text))
     }
 }
 
-/// Deduplicates the patterns of a schema, which often repeat.
+/// A cache of patterns. Schemas often repeat a pattern, and the cache ensures that it is compiled only once.
 #[derive(Debug, Default)]
 pub(crate) struct Patterns(RefCell<HashMap<SmolStr, Pattern>>);
 
 impl Patterns {
-    /// Returns the pattern with this text.
+    /// Returns the pattern for `source`, and adds it to the cache if it is new.
     pub fn get(&self, source: &str) -> Pattern {
         if let Some(existing) = self.0.borrow().get(source) {
             return existing.clone();
@@ -52,7 +52,7 @@ impl Patterns {
         pattern
     }
 
-    /// Returns the texts of all patterns.
+    /// Returns the sources of all cached patterns.
     #[cfg(test)]
     pub fn sources(&self) -> Vec<SmolStr> {
         self.0.borrow().keys().cloned().collect()

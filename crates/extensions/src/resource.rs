@@ -1,4 +1,4 @@
-//! The behaviour of custom resources: validation, defaults and generations.
+//! The API server's strategy for custom resources: validation, defaults, and when `metadata.generation` increases.
 
 use crate::path::Path;
 use crate::version::Version;
@@ -10,11 +10,11 @@ use kybern_api::tree::{list, text};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// The message about rules that did not run because schema validation failed.
+/// The error that is added when the CEL rules are skipped because schema validation failed.
 const RULES_SKIPPED_MESSAGE: &str = "some validation rules were not checked because the object was invalid; correct the \
                               existing errors to complete validation";
 
-/// The behaviour of one version of a custom resource.
+/// The strategy for one version of a custom resource.
 #[derive(Debug)]
 pub struct CustomResource {
     pub(crate) version: Arc<Version>,
@@ -26,7 +26,7 @@ pub struct CustomResource {
     pub(crate) replicas_paths: Vec<String>,
 }
 
-/// An object together with its `apiVersion` and `kind`, which are not stored.
+/// An object together with its `apiVersion` and `kind`, which stored objects omit.
 struct ObjectWithTypeMeta<'a> {
     fields: &'a Map<String, Value>,
     api_version: &'a str,
@@ -128,8 +128,8 @@ impl Strategy for CustomResource {
     }
 
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
-        // Without a status subresource the status is an ordinary field. With one, it has been copied from the
-        // stored object.
+        // Every field except `metadata` counts. Without a status subresource, `status` is an ordinary field. With one,
+        // `status` has already been copied from the stored object, so it cannot differ.
         let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new != old };
         let field_count = |map: &Map<String, Value>| map.keys().filter(|key| *key != "metadata").count();
         field_count(new) != field_count(old)

@@ -1,4 +1,4 @@
-//! CEL rules of a schema (`x-kubernetes-validations`): compiled once, evaluated on each write.
+//! The CEL rules in a schema (`x-kubernetes-validations`): compiled once, evaluated on each write.
 
 use crate::decl_type::decl_type_of;
 use crate::path::Path;
@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 /// Maximum cost of one expression.
 const EXPRESSION_COST_LIMIT: u64 = 1_000_000;
-/// Maximum cost of all rules of an object.
+/// Maximum total cost of the rules that run on one object.
 const OBJECT_COST_BUDGET: u64 = 10_000_000;
-/// Maximum length of a computed message, in bytes.
+/// Maximum length of the message that a `messageExpression` returns, in bytes.
 const MAX_MESSAGE_LEN: usize = 5 * 1024;
 
 /// The rules of a schema node and its descendants.
@@ -30,11 +30,11 @@ pub struct Rules {
     properties: Box<[(SmolStr, Rules)]>,
     values: Option<Box<Rules>>,
     items: Option<Box<Rules>>,
-    /// The list map keys, which correlate an item with its old value.
+    /// The `x-kubernetes-list-map-keys` of a list. They are used to match an item to its old value.
     keys: Option<Box<[SmolStr]>>,
 }
 
-/// A rule with its programs.
+/// A rule with its compiled CEL expressions.
 #[derive(Debug)]
 pub struct CompiledRule {
     /// The rule as declared.
@@ -108,8 +108,7 @@ fn split_field_path(path: &str) -> Option<(String, &str)> {
     Some((name.to_owned(), rest))
 }
 
-/// Returns a computed message with surrounding white space removed, or `None` if it is empty, too long or has several
-/// lines.
+/// Returns the trimmed result of a `messageExpression`, or `None` if it is empty, too long or has several lines.
 pub(crate) fn usable_message(text: &str) -> Option<&str> {
     Some(text.trim()).filter(|text| !text.is_empty() && text.len() <= MAX_MESSAGE_LEN && !text.contains('\n'))
 }
@@ -117,9 +116,9 @@ pub(crate) fn usable_message(text: &str) -> Option<&str> {
 /// The result of running an object's rules.
 #[derive(Debug, Default)]
 pub struct RulesOutcome {
-    /// Rules that failed.
+    /// Errors from the rules that failed.
     pub causes: Vec<Cause>,
-    /// Failures on unchanged values.
+    /// Failures on values that an update leaves unchanged. These only warn (validation ratcheting).
     pub warnings: Vec<String>,
 }
 
@@ -137,7 +136,8 @@ impl Rules {
         let property = |(name, property): &(SmolStr, Schema)| {
             let rules = match kybern_cel::decl_type::escape(name) {
                 Some(escaped) => Self::compile_node(property, decl_type.field(&escaped)),
-                // Rules of ancestors cannot name such a field, but the field's own rules can read it.
+                // The name cannot be written in CEL, so the rules on ancestors cannot access this field. Its own rules
+                // can still read it as `self`.
                 None => Self::compile(property, property.embedded_resource),
             };
             Some((name.clone(), rules?))
@@ -178,7 +178,7 @@ impl Rules {
         self.run_within(object, old, &Path::ROOT, &mut budget)
     }
 
-    /// Like [`Rules::evaluate`], for an object at `path`; subtracts the cost from a budget.
+    /// Like [`Rules::evaluate`], but for a value at `path`. Subtracts the cost from `budget`.
     pub(crate) fn run_within(
         &self,
         object: Json<'_>,
@@ -192,13 +192,13 @@ impl Rules {
             warning_bytes: 0,
             outcome: RulesOutcome::default(),
         };
-        // An exhausted budget has already been added to the outcome as an error.
+        // The result can be ignored: if a limit was reached, the outcome already contains an error.
         _ = evaluation.evaluate_tree(self, object, old, false, path);
         evaluation.outcome
     }
 }
 
-/// The cost budget or the size limit of errors is exhausted, so no further rule is evaluated.
+/// Stops the evaluation, because a cost limit or the limit on the total size of errors has been reached.
 struct LimitReached;
 
 struct RulesEvaluation<'l> {

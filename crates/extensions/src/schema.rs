@@ -1,7 +1,7 @@
-//! The schema of a custom resource's version, compiled from its definition.
+//! The schema for one version of a custom resource, compiled from its CustomResourceDefinition.
 //!
-//! It contains the parts that are needed to read and validate objects; descriptions stay in the stored
-//! definition.
+//! It contains only the parts that are needed to read and validate objects. Descriptions are left out, and remain in
+//! the stored CRD.
 
 use crate::pattern::{Pattern, Patterns};
 use kybern_api::schema::ListType;
@@ -9,7 +9,7 @@ use kybern_api::tree::{flag, list, text};
 use serde_json::Value;
 use smol_str::SmolStr;
 
-/// The type of a value.
+/// The OpenAPI type of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Type {
     /// `array`
@@ -36,7 +36,7 @@ impl Type {
         ("object", Self::Object),
         ("string", Self::String),
     ];
-    /// Returns the type of this name.
+    /// Returns the type called `name`.
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|(key, _)| *key == name).map(|(_, ty)| *ty)
     }
@@ -61,7 +61,7 @@ pub enum AdditionalProperties {
 /// One node of a schema.
 #[derive(Debug, Clone, Default)]
 pub struct Schema {
-    /// The type. It can be `None` with `int_or_string` or `preserve_unknown_fields`, and inside `allOf`, `anyOf`,
+    /// The type. It can be `None` if `int_or_string` or `preserve_unknown_fields` is set, and inside `allOf`, `anyOf`,
     /// `oneOf` and `not`.
     pub ty: Option<Type>,
     /// True if `null` is a valid value.
@@ -78,13 +78,13 @@ pub struct Schema {
     pub list_type: Option<Box<ListType>>,
     /// Declared fields, sorted by name.
     pub properties: Box<[(SmolStr, Schema)]>,
-    /// Values of undeclared fields.
+    /// The schema for undeclared fields.
     pub additional_properties: AdditionalProperties,
-    /// Items of an array.
+    /// The schema for the items of an array.
     pub items: Option<Box<Schema>>,
-    /// The default.
+    /// The default value.
     pub default: Option<Box<Value>>,
-    /// Further restrictions of the value.
+    /// Further restrictions on the value.
     pub value_validation: Option<Box<ValueValidation>>,
     /// `x-kubernetes-validations`
     pub rules: Box<[Rule]>,
@@ -92,14 +92,14 @@ pub struct Schema {
     pub has_rules: bool,
 }
 
-/// Restrictions of a value.
+/// Restrictions on a value.
 #[derive(Debug, Clone, Default)]
 pub struct ValueValidation {
     /// The name of a format, without dashes.
     pub format: Option<SmolStr>,
     /// Allowed values.
     pub enum_values: Option<Box<[Value]>>,
-    /// A regular expression.
+    /// The regular expression that a string must match.
     pub pattern: Option<Pattern>,
     /// The minimum, and whether it is exclusive.
     pub minimum: Option<(f64, bool)>,
@@ -107,11 +107,11 @@ pub struct ValueValidation {
     pub maximum: Option<(f64, bool)>,
     /// The number must be a multiple of this.
     pub multiple_of: Option<f64>,
-    /// Bounds of a string's length in characters.
+    /// Bounds on a string's length in characters.
     pub length: Bounds,
-    /// Bounds of the number of items.
+    /// Bounds on the number of items.
     pub items: Bounds,
-    /// Bounds of the number of fields.
+    /// Bounds on the number of fields.
     pub properties: Bounds,
     /// Required fields.
     pub required: Box<[SmolStr]>,
@@ -139,11 +139,11 @@ pub struct Bounds {
 pub struct Rule {
     /// The expression.
     pub rule: String,
-    /// The message of a failure.
+    /// The message to report if the rule fails.
     pub message: String,
     /// An expression that computes the message.
     pub message_expression: String,
-    /// The reason of the error; `FieldValueInvalid` if empty.
+    /// The reason to report if the rule fails; `FieldValueInvalid` if empty.
     pub reason: String,
     /// The field path that errors report, relative to the node.
     pub field_path: String,
@@ -152,7 +152,7 @@ pub struct Rule {
 }
 
 impl Schema {
-    /// Compiles the schema of a definition. Invalid parts are skipped.
+    /// Compiles an `openAPIV3Schema` from a CRD. Invalid parts are skipped.
     pub fn parse(json: &Value) -> Self {
         Self::parse_with(json, &Patterns::default())
     }
@@ -198,7 +198,7 @@ impl Schema {
         let index = self.properties.binary_search_by(|(key, _)| key.as_str().cmp(name)).ok()?;
         Some(&self.properties[index].1)
     }
-    /// Returns the schema of a field, declared or not; None if there is none.
+    /// Returns the schema of a declared field, or else the `additionalProperties` schema, if there is one.
     pub fn field(&self, name: &str) -> Option<&Self> {
         match &self.additional_properties {
             AdditionalProperties::Schema(values) => self.property(name).or(Some(values)),

@@ -1,20 +1,20 @@
 //! The version in which a custom resource is stored.
 //!
-//! Objects are stored without `kind` and `apiVersion`, which all objects of a kind share. But a custom resource can
-//! change its storage version, and converting older objects may require a webhook. So a stored object has its
-//! `apiVersion` appended as the last field, unless it is in the first storage version of its definition. Most custom
-//! resources are therefore stored exactly like built-in kinds.
+//! Objects are stored without `kind` and `apiVersion`, because these are the same for all objects of a kind. But a
+//! CustomResourceDefinition can change its storage version, and converting older objects may require a webhook. So a
+//! stored object has its `apiVersion` appended as the last field, unless it is in the first storage version that its
+//! CRD ever had. Most custom resources are therefore stored exactly like built-in kinds.
 
 use bytes::Bytes;
 use kybern_api::tree::{self, list, text};
 use serde_json::Value;
 
-/// The bytes before the version.
+/// The JSON that precedes the value of an appended `apiVersion`.
 const VERSION_PREFIX: &[u8] = b",\"apiVersion\":\"";
-/// The bytes after the version.
+/// The JSON that follows the value of an appended `apiVersion`.
 const VERSION_SUFFIX: &[u8] = b"\"}";
 
-/// Annotation that records the first storage version of a definition once an administrator removes it from
+/// Annotation that records a CRD's first storage version. It is added when an administrator removes that version from
 /// `status.storedVersions`.
 const FIRST_VERSION_ANNOTATION: &str = "kybern.io/first-storage-version";
 
@@ -22,7 +22,7 @@ const FIRST_VERSION_ANNOTATION: &str = "kybern.io/first-storage-version";
 pub fn api_version(json: &[u8]) -> Option<&str> {
     let rest = json.strip_suffix(VERSION_SUFFIX)?;
     let start = rest.iter().rposition(|byte| *byte == b'"')? + 1;
-    // Quotes inside a string are escaped, so the key cannot be part of a string.
+    // Quotes inside a string are escaped, so this cannot match text within a string value.
     let is_version = rest[..start].ends_with(VERSION_PREFIX);
     std::str::from_utf8(&rest[start..]).ok().filter(|_| is_version)
 }
@@ -44,7 +44,7 @@ pub fn without_api_version(json: &Bytes) -> Bytes {
     }
 }
 
-/// Returns the first storage version of a definition.
+/// Returns the first storage version that a CRD ever had.
 pub(crate) fn first_storage_version(definition: &Value) -> &str {
     let annotated = definition.pointer("/metadata/annotations").and_then(|all| all.get(FIRST_VERSION_ANNOTATION));
     let stored = || list(definition, "status.storedVersions").first();
@@ -52,8 +52,8 @@ pub(crate) fn first_storage_version(definition: &Value) -> &str {
     annotated.or_else(stored).or_else(current).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Keeps a record of a definition's first storage version. `old` is the stored definition, or `None` for a new
-/// one.
+/// Ensures that an update does not lose a CRD's first storage version, by adding the annotation if necessary. `old` is
+/// the stored CRD, or `None` on create, in which case the annotation is removed.
 pub(crate) fn keep_first_storage_version(definition: &mut Value, old: Option<&Value>) {
     let Some(old) = old else {
         if let Some(annotations) = tree::at_mut(definition, "metadata.annotations").and_then(Value::as_object_mut) {
@@ -67,7 +67,8 @@ pub(crate) fn keep_first_storage_version(definition: &mut Value, old: Option<&Va
     }
 }
 
-/// Returns true if a webhook converts the objects: the strategy is `Webhook`, and the definition has several versions.
+/// Returns true if a CRD's objects are converted by a webhook: its conversion strategy is `Webhook`, and it has several
+/// versions.
 pub(crate) fn has_conversion_webhook(definition: &Value) -> bool {
     text(definition, "spec.conversion.strategy") == "Webhook" && list(definition, "spec.versions").len() > 1
 }
@@ -95,7 +96,7 @@ mod tests {
         let old = definition(json!(["v1", "v2"]));
         let mut same = old.clone();
         keep_first_storage_version(&mut same, Some(&old));
-        assert_eq!(same, old, "the annotation is there only if it is needed");
+        assert_eq!(same, old, "the annotation is added only if it is needed");
         let mut migrated = definition(json!(["v2"]));
         keep_first_storage_version(&mut migrated, Some(&old));
         assert_eq!(first_storage_version(&migrated), "v1");

@@ -1,7 +1,7 @@
-//! Validates an object against its schema, with Kubernetes' messages.
+//! Validates an object against its schema, with the same error messages as Kubernetes.
 //!
-//! On update, a value that equals its old value is not validated again (ratcheting). An object that was stored before
-//! its schema became stricter can therefore still be changed in other fields.
+//! On update, a value that equals its old value is not validated again (ratcheting). So if an object was stored before
+//! its schema became stricter, its other fields can still be updated.
 
 use crate::formats;
 use crate::path::Path;
@@ -14,18 +14,18 @@ use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-/// Maximum total size of an object's errors in bytes, after which validation stops. Without it, every item of a list
-/// could add an error with a long path.
+/// Validation stops once an object's errors reach this total size in bytes. Without a limit, every item in a list could
+/// add an error with a long path.
 pub(crate) const MAX_ERROR_TEXT: usize = 1 << 20;
 
-/// The validation errors of an object.
+/// The validation errors for an object.
 #[derive(Debug)]
 pub struct ValidationErrors {
     /// All errors.
     pub causes: Vec<Cause>,
     /// True after an error that prevents the evaluation of CEL rules, such as a wrong type.
     pub blocks_rules: bool,
-    /// Remaining bytes for further errors.
+    /// Bytes left until the size limit for errors is reached.
     remaining_bytes: usize,
 }
 
@@ -36,7 +36,8 @@ impl Default for ValidationErrors {
 }
 
 impl ValidationErrors {
-    /// Creates a collection that is full when its errors exceed this size; 0 keeps only the first error.
+    /// Creates an empty collection that is full once its errors reach `remaining_bytes` in total. With 0, it is full
+    /// after the first error.
     fn with_size_limit(remaining_bytes: usize) -> Self {
         Self { causes: Vec::new(), blocks_rules: false, remaining_bytes }
     }
@@ -45,13 +46,14 @@ impl ValidationErrors {
         self.causes.push(cause);
         self.blocks_rules |= blocks_rules;
     }
-    /// Returns true if validation can stop.
+    /// Returns true if the errors have reached the size limit, so that validation can stop.
     pub(crate) fn is_full(&self) -> bool {
         self.remaining_bytes == 0 && !self.causes.is_empty()
     }
 }
 
-/// Formats a value for error messages: strings in quotes, others as JSON, lists and objects by their type.
+/// Formats a value for error messages: strings in quotes, other scalars as JSON, and lists and objects as their type
+/// name.
 struct DisplayValue<'a>(Json<'a>);
 
 impl fmt::Display for DisplayValue<'_> {
@@ -225,8 +227,8 @@ fn check_number(
     }
 }
 
-/// Returns true if the number is not a multiple of the factor. Fractions such as 0.1 have no exact binary form, so for
-/// them the quotient may miss an integer by a rounding error, in either direction.
+/// Returns true if the number is not a multiple of the factor. A fractional factor such as 0.1 has no exact binary
+/// form, so the quotient is allowed to differ from an integer by a rounding error.
 fn violates_multiple_of(number: f64, factor: f64) -> bool {
     let quotient = number / factor;
     let rounding_error = if factor.fract() == 0.0 { 0.0 } else { 4.0 * f64::EPSILON * quotient.abs() };
@@ -241,7 +243,7 @@ fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>
     };
     let error = |text: &str| path.invalid_only(format_args!("{:?} {text}", path.to_string()));
     check_all_of(&checks.all_of, value, path, out);
-    // As in Kubernetes, the errors of one alternative are reported too.
+    // Like Kubernetes, also report the errors from one of the alternatives (here, the first).
     if let [first, ..] = &checks.any_of[..]
         && !checks.any_of.iter().any(passes)
     {
@@ -320,7 +322,7 @@ fn check_items(
     }
 }
 
-/// The items of an old list, identified by their keys.
+/// The items of a list before an update, looked up by their `x-kubernetes-list-map-keys`.
 pub(crate) struct KeyedItems<'a, 'k> {
     list: &'a dyn JsonList,
     keys: &'k [SmolStr],
@@ -329,7 +331,7 @@ pub(crate) struct KeyedItems<'a, 'k> {
 }
 
 impl<'a, 'k> KeyedItems<'a, 'k> {
-    /// Returns the items of an old value; None for a value that is not a list, and for lists without keys.
+    /// Returns the items in `old`, or `None` if it is not a list or the list has no keys.
     pub fn new(old: Option<Json<'a>>, keys: Option<&'k [SmolStr]>) -> Option<Self> {
         match (old, keys) {
             (Some(Json::List(list)), Some(keys)) => Some(Self { list, keys, indexes: OnceCell::new() }),
@@ -414,7 +416,7 @@ fn find_duplicate_items(
     }
 }
 
-/// Returns the text that identifies an item: its keys as JSON.
+/// Returns a string that identifies a list item: a JSON object with only its key fields.
 fn identity(item: Json<'_>, keys: &[SmolStr]) -> String {
     let parts = keys.iter().filter_map(|key| Some(format!("{key:?}:{}", to_json_text(item.get(key)?))));
     format!("{{{}}}", parts.collect::<Vec<_>>().join(","))
@@ -449,7 +451,7 @@ mod tests {
         out.causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
     }
 
-    /// Columns: the schema of the field `a`, its value, and the expected error.
+    /// Each case has the schema of the field `a`, its value, and the expected errors.
     const CASES: &[(&str, &str, &str)] = &[
         (
             r#"{"type":"integer"}"#,

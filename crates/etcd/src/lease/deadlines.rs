@@ -1,8 +1,8 @@
 //! The deadlines of all leases, measured on this member's clock.
 //!
-//! The store contains no timestamps. A member starts a lease's timer when it receives the grant or the last renewal,
-//! which is never earlier than the write. So a lease never expires early, whichever member is the leader. A restart
-//! resets the timers.
+//! The store contains no timestamps. A member starts a lease's timer when it sees the write that granted or last
+//! renewed the lease, which is never earlier than the write itself. So a lease never expires early, whichever member is
+//! the leader. A restart resets the timers.
 
 use crate::keys;
 use kybern_raftstore::model::{KeyValue, Revision};
@@ -33,7 +33,8 @@ struct Inner {
 pub(crate) struct Deadlines(Mutex<Inner>);
 
 impl Deadlines {
-    /// Replaces all leases. A lease that has not been renewed in the meantime keeps its deadline.
+    /// Replaces the tracked leases with `leases`. A lease that is already tracked keeps its deadline unless it has been
+    /// renewed.
     pub(super) fn reset(&self, leases: &[KeyValue]) {
         let ids: BTreeSet<i64> = leases.iter().filter_map(|kv| keys::lease_id(&kv.key)).collect();
         self.0.lock().retain(|id| ids.contains(&id));
@@ -135,7 +136,7 @@ mod tests {
         tokio::time::advance(seconds(4)).await;
         deadlines.renew(&lease(1, 10, 5));
         assert_eq!(deadlines.remaining(&lease(1, 10, 5)), seconds(6), "the same write does not count twice");
-        assert_eq!(deadlines.remaining(&lease(1, 10, 7)), seconds(10), "a renewal that has not arrived yet");
+        assert_eq!(deadlines.remaining(&lease(1, 10, 7)), seconds(10), "an unseen renewal gives the full TTL");
         deadlines.renew(&lease(1, 10, 7));
         tokio::time::advance(seconds(9)).await;
         assert!(deadlines.expired(seconds(0), 9).is_empty());

@@ -1,7 +1,7 @@
 //! Deletes expired leases.
 //!
-//! The leader deletes them. Because the leader's etcd API may be turned off, the other members delete any lease that
-//! still exists a little later.
+//! Normally the leader deletes them. The leader's etcd API may be turned off, though, so the other members delete any
+//! lease that still exists shortly after its deadline.
 
 use super::revoke::{Revocation, revoke};
 use crate::api::Api;
@@ -16,16 +16,16 @@ use tokio::time::Instant;
 /// How long a follower waits after a lease's deadline before it deletes the lease.
 const FOLLOWER_DELAY: Duration = Duration::from_secs(3);
 
-/// Delay after a failed deletion.
+/// Minimum delay between two attempts to delete expired leases.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum number of leases that are deleted in one batch.
 const BATCH_SIZE: usize = 1_000;
 
-/// The task checks the deadlines at least this often.
+/// Maximum time between two checks of the deadlines.
 const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 
-/// Runs until the server or the store stops.
+/// Deletes leases as they expire, until the server or the store stops.
 pub(crate) async fn run(api: &Api) {
     while let Ok(changes) = api.store.watch(Bytes::from_static(LEASES), 0) {
         let (leases, _) = api.store.view().range(LEASES, &prefix_end(LEASES), 0);
@@ -63,7 +63,7 @@ async fn watch_leases(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()>
                 if let Err(error) = delete_expired(api, delay).await {
                     tracing::debug!(%error, "cannot delete expired leases");
                 }
-                // Also gives the watch time to report the deletion.
+                // After a successful deletion, the delay gives the watch time to report it.
                 next_attempt = Instant::now() + RETRY_DELAY;
             }
             changed = leadership.changed() => if changed.is_err() {

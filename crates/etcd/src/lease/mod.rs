@@ -97,7 +97,8 @@ impl wire::lease_server::Lease for Handler {
         let id = request.into_inner().id;
         self.0.find_lease(id).await?.ok_or(error::LEASE_NOT_FOUND)?;
         let api = self.0.clone();
-        // Runs in a separate task so that the lock is released even if the client disconnects.
+        // Revoking takes the transaction lock. A separate task ensures that the lock is released even if the client
+        // disconnects.
         let task = tokio::spawn(async move { revoke(&*api.store, &[Revocation { id, renewal_revision: None }]).await });
         let result = task.await.map_err(|error| Status::internal(format!("the request failed: {error}")))?;
         let header = Some(self.0.header(result.map_err(from_store)?));

@@ -24,9 +24,9 @@ struct Deletion {
     ops: Vec<Op>,
     /// Size of the deleted keys.
     bytes: usize,
-    /// True if the next transaction must delete the rest.
+    /// True if not everything fits in this transaction, so another one must follow.
     is_partial: bool,
-    /// The lease, if any, of which this transaction deletes only some keys.
+    /// The lease, if any, whose keys do not all fit in this transaction, so that only some are deleted.
     partial_lease: Option<i64>,
 }
 
@@ -49,7 +49,8 @@ async fn revoke_once(store: &dyn Store, leases: &mut [Revocation]) -> Result<Opt
     match store.txn(Txn { guards, ops, term: 0 }).await? {
         TxnOutcome::Applied { revision, .. } if !is_partial => return Ok(Some(revision)),
         TxnOutcome::Applied { .. } => {
-            // A renewal cannot restore the deleted keys, so the rest of this lease is deleted unconditionally.
+            // A renewal cannot restore the keys that are already deleted, so from now on this lease is revoked even if
+            // it is renewed.
             leases
                 .iter_mut()
                 .filter(|lease| partial_lease == Some(lease.id))
@@ -114,7 +115,7 @@ fn index_entries(view: &dyn View, id: i64) -> impl Iterator<Item = (Bytes, Bytes
     entries.into_iter().map(move |KeyValue { key, .. }| (key.clone(), key.slice(prefix.len()..)))
 }
 
-/// Returns the keys of a lease in order.
+/// Returns the keys attached to a lease, in order.
 pub(super) fn keys_of(view: &dyn View, id: i64) -> Vec<Bytes> {
     let is_attached = |key: &Bytes| view.get(&Keyspace::non_object_key(key)).is_some_and(|kv| kv.lease == id);
     index_entries(view, id).map(|(_, key)| key).filter(is_attached).collect()

@@ -6,11 +6,11 @@ use kybern_wire::etcd::request_op::Request as Operation;
 use kybern_wire::etcd::{PutRequest, RequestOp, TxnRequest};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of comparisons, and of operations in each branch. A nested transaction may use only what its parent
-/// leaves of this limit.
+/// Maximum number of comparisons, and of operations in each branch. For a nested transaction, the limit is reduced by
+/// the amount that its parents use.
 const MAX_OPS: usize = 128;
 
-/// Checks a transaction.
+/// Checks that a transaction is well-formed, stays within the limits and writes no key twice.
 pub(super) fn check(txn: &TxnRequest) -> Result<(), EtcdError> {
     check_operations(txn, MAX_OPS)?;
     written_keys(&txn.success)?;
@@ -55,7 +55,7 @@ fn check_put(put: &PutRequest) -> Result<(), EtcdError> {
 #[derive(Default)]
 struct WrittenKeys {
     puts: BTreeSet<Bytes>,
-    /// Starts and ends of the deleted ranges, which do not overlap.
+    /// Maps the start of each deleted range to its end. The ranges do not overlap.
     deletes: BTreeMap<Bytes, Bytes>,
 }
 
@@ -82,7 +82,8 @@ impl WrittenKeys {
     }
 }
 
-/// Returns the keys that are written. No key may be written twice, but only one branch of a nested transaction runs.
+/// Returns the keys that `operations` can write, or an error if a key is written twice. The two branches of a nested
+/// transaction may write the same key, because only one of them runs.
 fn written_keys(operations: &[RequestOp]) -> Result<WrittenKeys, EtcdError> {
     let mut all = WrittenKeys::default();
     let requests = || operations.iter().filter_map(|op| op.request.as_ref());

@@ -1,7 +1,7 @@
 //! Counts the operations of a transaction before it is decoded.
 //!
-//! An empty operation takes two bytes on the wire and about a hundred in memory. Permissions depend on the keys, so
-//! they cannot be checked before decoding.
+//! An empty operation takes two bytes on the wire and about a hundred in memory, so any client could use up memory with
+//! small messages. Checking permissions first is not possible, because they depend on the decoded keys.
 
 use crate::error;
 use crate::server::{Handler, MAX_MESSAGE};

@@ -1,10 +1,11 @@
 //! A lock for transactions that depend on a range of keys.
 //!
-//! The store's guards cover only single keys, so a key that is concurrently added to a range would go unnoticed. Every
-//! write of a client key therefore requires the lock to be free, unless the writer holds it.
+//! The store's guards (the preconditions of a transaction) cover only single keys, so a key that is concurrently added
+//! to a range would go unnoticed. Every write to a client key therefore requires the lock to be free, unless the writer
+//! holds it.
 //!
-//! The lock is a counter, because the store accepts counter updates even when its disks are full. The revision of the
-//! entry identifies the holder. If a holder fails, the next writer releases the lock after [`MAX_HOLD`].
+//! The lock is a counter, because the store accepts counter updates even when its disks are full. The revision at which
+//! the lock was taken identifies the holder. If a holder fails, the next writer releases the lock after [`MAX_HOLD`].
 
 use bytes::Bytes;
 use kybern_raftstore::model::{Guard, Op, Revision, Txn, TxnOutcome};
@@ -50,7 +51,8 @@ pub(crate) async fn acquire(store: &dyn Store) -> Result<Revision, Error> {
     }
 }
 
-/// Waits until a holder has released the lock, and releases it if the holder has failed.
+/// Waits until `holder` has released the lock. After `MAX_HOLD`, assumes that it has failed and releases the lock for
+/// it.
 pub(crate) async fn wait_for_release(store: &dyn Store, holder: Revision) -> Result<(), Error> {
     let mut changes = store.watch(key(), 0)?;
     let is_held = || store.get(LOCK).is_some_and(|kv| kv.mod_revision == holder);

@@ -1,8 +1,9 @@
 //! Runs transactions. Puts and deletions run as transactions with a single operation.
 //!
-//! The store supports neither value comparisons nor branches. So a transaction is planned against this member's state,
-//! and the store applies the plan only if the keys it depends on are unchanged. Otherwise it is planned again. The
-//! response to a transaction that changes nothing reflects a state that is no older than the request.
+//! The store supports neither value comparisons nor branches. So the comparisons are evaluated against this member's
+//! state, which yields a plan: a flat list of store operations. The store applies the plan only if the keys it depends
+//! on are unchanged. Otherwise the transaction is planned again. The response to a transaction that changes nothing
+//! reflects a state that is no older than the request.
 
 mod check;
 mod decode;
@@ -49,7 +50,8 @@ impl Api {
         }
         let (is_long, txn) = (may_take_long(&txn), Arc::new(txn));
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        // True if this member has applied everything that was committed before the request.
+        // True if this member's state is recent enough to answer from: it includes everything that was committed before
+        // the request, or the request allows stale data.
         let mut is_current = is_serializable(&txn);
         if !is_current && is_read_only(&txn) {
             self.read_barrier().await?;
@@ -86,7 +88,8 @@ impl Api {
         Err(error::TIMEOUT.into())
     }
 
-    /// Runs one step of a transaction: on a blocking thread, as a long request, if `is_long` is true, otherwise inline.
+    /// Runs `work` on a blocking thread if `is_long` is true, where it counts towards the limit on long requests.
+    /// Otherwise runs it inline.
     async fn blocking_if<T: Send + 'static>(
         self: &Arc<Self>,
         is_long: bool,

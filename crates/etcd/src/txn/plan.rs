@@ -19,7 +19,8 @@ use tonic::Status;
 /// Upper bound on the size of the operations that delete a leased key, excluding the two copies of the key.
 const LEASED_KEY_OVERHEAD: usize = 256;
 
-/// The store operations of a transaction, and the steps that build its response from their results.
+/// The store operations of a transaction, the guards (preconditions) under which they apply, and the steps that build
+/// the response from their results.
 pub(super) struct Plan {
     pub(super) guards: Vec<Guard>,
     pub(super) ops: Vec<Op>,
@@ -33,7 +34,7 @@ pub(super) struct Branch {
     pub(super) steps: Vec<Step>,
 }
 
-/// One request of a branch. Operations are identified by their index in [`Plan::ops`].
+/// One request in a branch. `op` and `ops` are indexes into [`Plan::ops`].
 pub(super) enum Step {
     Range {
         request: RangeRequest,
@@ -55,7 +56,7 @@ pub(super) enum Step {
 pub(super) enum PlanError {
     /// The transaction depends on a range of keys, so it needs the lock.
     NeedsLock,
-    /// The request is invalid in this state.
+    /// The request is invalid in the store's current state.
     Rejected(Status),
 }
 
@@ -85,7 +86,7 @@ pub(super) fn plan(api: &Api, view: &dyn View, txn: &TxnRequest, has_lock: bool)
     let branch = planner.plan_branch(txn)?;
     let Planner { guards, ops, depends_on_range, compares_object_range, .. } = planner;
     if !ops.is_empty() && compares_object_range {
-        // The API server's writes do not respect the lock.
+        // The lock cannot protect a range of objects, because the API server's writes ignore it.
         let reason = "a transaction that writes can compare single keys under /registry/, but not ranges";
         return Err(Status::unimplemented(reason).into());
     }
@@ -223,7 +224,7 @@ impl Planner<'_> {
         Ok(true)
     }
 
-    /// Compares a property of a key with the expected value.
+    /// Compares the entry's version, revision, lease or value, whichever `compare` targets, with the expected one.
     fn compare(&self, compare: &Compare, entry: &Entry) -> Result<std::cmp::Ordering, Status> {
         let number = match compare.target() {
             CompareTarget::Version => entry.kv.version.cast_signed(),

@@ -1,4 +1,4 @@
-//! Builds the response of a transaction from the results of its operations.
+//! Builds the response to a transaction from the results of its operations.
 
 use super::plan::{Branch, Step};
 use crate::api::Api;
@@ -13,8 +13,8 @@ use prost::Message;
 use std::sync::Arc;
 use tonic::Status;
 
-/// Maximum total size of the range results in a response, in bytes. Without it, every range could return all objects.
-/// The limit is high enough for 128 reads of single keys.
+/// Maximum total size of the range results in a response, in bytes. Without this limit, each range in a transaction
+/// could return all objects. The limit is high enough for 128 reads of single keys.
 const MAX_READ: usize = 256 << 20;
 
 /// The results of a transaction's operations.
@@ -26,7 +26,7 @@ pub(super) struct Results<'a> {
     before: Revision,
     /// The view before the transaction, loaded on first use.
     view: Option<Arc<dyn View>>,
-    /// New and previous entries of the operations, by their index.
+    /// The new and the previous entry for each operation, by operation index.
     changed: Vec<Option<KeyValue>>,
     previous: Vec<Option<KeyValue>>,
     /// Changes made by the operations whose responses have been built so far.
@@ -55,11 +55,11 @@ impl<'a> Results<'a> {
         Self { api, revision, before, view: None, changed, previous, changes: Changes::new(), read_bytes: 0 }
     }
 
-    /// Returns the response of the whole transaction.
+    /// Returns the response to the whole transaction.
     ///
     /// # Errors
-    /// If a key that it reads is no longer available or cannot be decoded, or if it reads too much. The transaction
-    /// remains applied.
+    /// If a key that the transaction reads is no longer available or cannot be decoded, or if the range results are too
+    /// large. The transaction remains applied.
     pub(super) fn respond(mut self, branch: &Branch) -> Result<wire::TxnResponse, Status> {
         let responses = self.responses(branch)?;
         let header = Some(self.api.header(self.revision));
@@ -109,7 +109,8 @@ impl<'a> Results<'a> {
         })
     }
 
-    /// Records the change of an operation so that later requests see it. Returns the previous entry.
+    /// Records the change that an operation made, so that later requests in the transaction see it. Returns the
+    /// previous entry.
     fn record(&mut self, op: usize) -> Option<Entry> {
         let entry = |results: &mut [Option<KeyValue>]| {
             let kv = results.get_mut(op)?.take()?;
@@ -122,7 +123,7 @@ impl<'a> Results<'a> {
         previous
     }
 
-    /// Returns the header of one request in the transaction.
+    /// Returns the response header for one request in the transaction.
     fn header(&self) -> Option<wire::ResponseHeader> {
         let revision = if self.changes.is_empty() { self.before } else { self.revision };
         Some(wire::ResponseHeader { revision: revision.cast_signed(), ..wire::ResponseHeader::default() })

@@ -1,6 +1,6 @@
 //! etcd's Watch service.
 //!
-//! A single task serves all watches of a stream, so a progress notification cannot overtake an event.
+//! A single task serves all watches on a gRPC stream, so a progress notification cannot overtake an event.
 
 mod session;
 mod source;
@@ -52,7 +52,7 @@ impl wire::watch_server::Watch for Handler {
                 }
             }
         });
-        // Clients open a new stream after this error, but not after a stream that ends without one.
+        // The stream always ends with an error, because clients do not reconnect after a stream that ends cleanly.
         let end = stream::iter([Err(error::STOPPED.into())]);
         Ok(Response::new(ReceiverStream::new(receiver).chain(end).boxed()))
     }

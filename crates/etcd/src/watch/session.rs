@@ -1,4 +1,4 @@
-//! Serves all watches of one stream.
+//! Serves all watches on one gRPC stream.
 
 use super::source::{Batch, EventSource};
 use super::watcher::{Watcher, filters};
@@ -36,10 +36,10 @@ const MAX_STREAM_WATCHES: usize = 10_000;
 /// A watch ID, its event source, and the result of reading one batch from that source.
 type CompletedRead = (i64, EventSource, Result<Batch, StoreError>);
 
-/// The error that is returned when the stream has ended.
+/// The error that indicates that the stream has ended.
 struct Closed;
 
-/// All watches of one stream.
+/// All watches on one gRPC stream.
 pub(super) struct Session {
     api: Arc<Api>,
     client: ClientCertificates,
@@ -204,7 +204,7 @@ impl Session {
         handle
     }
 
-    /// Sends the events that the store has returned.
+    /// Sends the events from a completed read to the client, and starts the next read.
     async fn deliver(&mut self, read: Result<CompletedRead, Aborted>) -> Result<(), Closed> {
         let Ok((id, source, batch)) = read else { return Ok(()) };
         let batch = match batch {
@@ -240,7 +240,7 @@ impl Session {
         self.answer_progress_request().await
     }
 
-    /// Cancels a watch whose events have been compacted. Any other error ends the stream.
+    /// Handles a store error for a watch. `Compacted` cancels only this watch; any other error ends the stream.
     async fn cancel(&mut self, watch_id: i64, error: StoreError) -> Result<(), Closed> {
         self.watchers.remove(&watch_id);
         let StoreError::Compacted(oldest) = error else {
@@ -261,7 +261,8 @@ impl Session {
         else {
             return Ok(());
         };
-        // A client resumes after the reported revision, so no watch may have a start revision beyond that point.
+        // A client that reconnects resumes its watches after the reported revision. The answer must therefore wait
+        // while any watch starts later than that.
         if min_revision < progress_revision || self.watchers.values().any(|watcher| watcher.start > min_revision + 1) {
             return Ok(());
         }
@@ -270,7 +271,7 @@ impl Session {
         self.send(wire::WatchResponse { header, watch_id: NO_WATCH, ..Default::default() }).await
     }
 
-    /// Sends a progress notification for each watch that has had no events since the last interval.
+    /// Sends a progress notification to each watch that asked for them and has had no events during the last interval.
     async fn notify_idle_watches(&mut self) -> Result<(), Closed> {
         let mut idle = Vec::new();
         for (id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| watcher.wants_progress) {

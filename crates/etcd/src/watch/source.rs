@@ -1,4 +1,4 @@
-//! Reads the events of one watch from the store, in batches.
+//! Reads the events for one watch from the store, in batches.
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -21,7 +21,7 @@ pub(super) struct Batch {
     pub(super) synced_revision: Revision,
 }
 
-/// The events of all keys with a prefix.
+/// Yields the events for all keys that begin with a prefix.
 pub(super) struct EventSource {
     store: Arc<dyn Store>,
     prefix: Bytes,
@@ -30,10 +30,10 @@ pub(super) struct EventSource {
 }
 
 impl EventSource {
-    /// Starts with the events of revision `from`, which may be in the future. Earlier events may be returned too.
+    /// Creates a source that starts at revision `from`, which may be in the future. It may also return earlier events.
     ///
     /// # Errors
-    /// `Compacted` if these events are no longer available.
+    /// `Compacted` if the events at `from` are no longer available.
     pub(super) fn new(store: Arc<dyn Store>, prefix: Bytes, from: Revision) -> Result<Self, Error> {
         loop {
             let (watch, synced_revision) = match store.watch(prefix.clone(), from) {
@@ -41,7 +41,8 @@ impl EventSource {
                 Err(Error::Future(current)) => (store.watch(prefix.clone(), 0)?, current),
                 Err(error) => return Err(error),
             };
-            // Retry if the store has reached `from` in the meantime, because the second watch may have missed it.
+            // If `from` was in the future, the watch started at the current revision instead. Retry if the store has
+            // reached `from` in the meantime, because that watch may have missed it.
             if synced_revision + 1 == from || store.view().revision() < from {
                 return Ok(Self { store, prefix, watch, synced_revision });
             }
@@ -51,7 +52,7 @@ impl EventSource {
     /// Waits for events, or for a new revision in which only other keys changed.
     ///
     /// # Errors
-    /// `Compacted` if the reader was too slow, or `Stopped`.
+    /// `Compacted` if the reader was too slow, or `Stopped` if the store has stopped.
     pub(super) async fn next(&mut self) -> Result<Batch, Error> {
         let (mut revisions, mut bytes) = (Vec::new(), 0);
         while revisions.len() < BATCH_REVISIONS && bytes < BATCH_BYTES {

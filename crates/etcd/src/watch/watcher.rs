@@ -14,19 +14,19 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// One watch of a client.
+/// One watch that a client has created.
 pub(super) struct Watcher {
     pub(super) range: KeyRange,
     /// The first revision whose events are sent.
     pub(super) start: Revision,
     /// The client has received all events up to this revision.
     pub(super) synced_revision: Revision,
-    /// Whether puts and deletions, in that order, are filtered out.
+    /// Whether events are filtered out: first for puts, then for deletions.
     pub(super) filters: [bool; 2],
     pub(super) wants_previous: bool,
     pub(super) wants_fragments: bool,
     pub(super) wants_progress: bool,
-    /// True if the client has received events since its progress was last reported.
+    /// True if this watch has sent events during the current progress notification interval.
     pub(super) is_active: bool,
     /// When the client's permission to read the range was last checked.
     pub(super) checked_at: Instant,
@@ -42,7 +42,7 @@ impl Drop for Watcher {
     }
 }
 
-/// Returns whether puts and deletions, in that order, are filtered out.
+/// Returns whether the request filters out puts (first element) and deletions (second element).
 pub(super) fn filters(request: &wire::WatchCreateRequest) -> [bool; 2] {
     [FilterType::Noput, FilterType::Nodelete]
         .map(|filter| request.filters().any(|requested_filter| requested_filter == filter))
@@ -79,7 +79,8 @@ impl Watcher {
         Ok(Some(wire::Event { r#type: event_type.into(), kv: Some(kv), prev_kv }))
     }
 
-    /// Splits events into responses below [`MAX_MESSAGE`], as etcd does. All but the last are marked as fragments.
+    /// Returns the events for each response. If the client asked for fragments, they are split as in etcd, so that each
+    /// response stays below [`MAX_MESSAGE`].
     pub(super) fn split_events(&self, events: Vec<wire::Event>) -> Vec<Vec<wire::Event>> {
         if self.wants_fragments { split_events(events, MAX_MESSAGE) } else { vec![events] }
     }

@@ -59,7 +59,7 @@ async fn revoking_a_lease_deletes_its_keys() {
 async fn a_lease_with_many_keys_is_revoked() {
     let server = TestServer::start().await;
     server.grant(1, 600).await;
-    // These keys are too large to delete in one transaction.
+    // Together, these keys are too large to delete in one transaction.
     for first in ["a", "b", "c", "d"] {
         let key = format!("{first}{}", "x".repeat(600_000));
         server.kv().put(PutRequest { lease: 1, ..put(key, "1") }).await.unwrap();
@@ -97,7 +97,8 @@ async fn renewals_return_the_time_to_live() {
     }
 }
 
-/// `src/lease/deadlines.rs` uses a simulated clock to test that a lease never expires early.
+/// Checks only that a lease expires. That it never expires early is tested with a simulated clock in
+/// `src/lease/deadlines.rs`.
 #[tokio::test]
 async fn an_expired_lease_is_deleted_with_its_keys() {
     let server = TestServer::start().await;

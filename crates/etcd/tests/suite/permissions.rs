@@ -10,7 +10,7 @@ use kybern_wire::etcd::{
 };
 use tonic::{Code, Response, Status};
 
-/// Starts a server whose store has a pod, a Secret, an internal API server entry and a client key.
+/// Starts a server whose store has a pod, a Secret, an internal API server entry and a key written by a client (`own`).
 async fn server_with_objects() -> TestServer {
     let server = TestServer::start().await;
     let keys = ["/registry/core/pods/default/a", "/registry/core/secrets/default/b", "/servers/10.0.0.1:6443"];
@@ -26,7 +26,7 @@ fn single_op_txn(operation: Operation) -> TxnRequest {
     TxnRequest { success: vec![RequestOp { request: Some(operation) }], ..TxnRequest::default() }
 }
 
-/// Returns a comparison that holds if all keys of a range have changed after revision 1.
+/// Returns a comparison that holds if all keys in a range have changed after revision 1.
 fn changed_since_start(key: &'static str, range_end: &'static str) -> Compare {
     let (result, target) = (CompareResult::Greater.into(), CompareTarget::Mod.into());
     let target_union = Some(TargetUnion::ModRevision(1));
@@ -69,7 +69,7 @@ async fn objects_are_read_only() {
     assert!(error_text(server.kv().txn(all).await).starts_with("Unimplemented: "));
 }
 
-/// This test's runtime has only one thread, so any other thread is outside the runtime.
+/// This test's runtime has only one thread, so any other thread belongs to the blocking pool.
 #[tokio::test]
 async fn transactions_encode_ranges_of_objects_on_a_blocking_thread() {
     let server = server_with_objects().await;

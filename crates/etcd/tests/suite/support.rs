@@ -79,7 +79,8 @@ impl Access for TestAccess {
     }
 }
 
-/// Four members. The first one serves the requests, the third one has not caught up yet, and the last one is a witness.
+/// Four members. Member 1 serves the requests, member 2 has a full disk, member 3 is a learner with damaged data, and
+/// member 4 is a witness (it votes but stores no keys).
 struct TestCluster;
 
 #[async_trait::async_trait]
@@ -119,7 +120,7 @@ impl Cluster for TestCluster {
     }
 }
 
-/// Pods and Secrets. Their values are encoded by adding the prefix of Kubernetes' protobuf form.
+/// Pods and Secrets. Encoding a value only prepends the magic bytes of Kubernetes' protobuf format.
 #[derive(Default)]
 struct TestObjects {
     /// The thread on which each object was encoded.
@@ -142,7 +143,7 @@ impl Objects for TestObjects {
     }
 }
 
-/// An etcd API server and a connection to it.
+/// A server for the etcd API, and a connection to it.
 pub struct TestServer {
     pub store: Arc<dyn Store>,
     channel: Channel,

@@ -97,7 +97,7 @@ async fn invalid_transactions_get_the_same_errors_as_from_etcd() {
     assert_eq!(format_range(&found), "(0)", "a rejected transaction changes nothing");
 }
 
-/// Adds 1 to a counter with the comparisons that client libraries use.
+/// Adds 1 to a counter with a compare-and-swap loop, as client libraries do.
 async fn increment(server: &TestServer) {
     loop {
         let found = server.kv().range(range("counter", "")).await.unwrap().into_inner();

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-/// A stream of watches.
+/// The client side of a gRPC stream that carries watches.
 struct WatchStream {
     commands: mpsc::Sender<WatchRequest>,
     responses: Streaming<WatchResponse>,

@@ -9,11 +9,11 @@ use serde_json::Value;
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
-/// The first byte of a certificate in DER: the tag of a sequence.
+/// The first byte of a DER-encoded certificate: the ASN.1 tag for a sequence.
 const SEQUENCE: u8 = 0x30;
 
-/// Returns true if the definition's conversion webhook has no CA bundle, or one with at least one certificate in
-/// PEM.
+/// Returns true if the CRD's conversion webhook has no CA bundle, or has one that contains at least one PEM
+/// certificate.
 pub(super) fn is_valid(definition: &Value) -> bool {
     let bundle = text(definition, "spec.conversion.webhook.clientConfig.caBundle");
     bundle.is_empty() || STANDARD.decode(bundle).is_ok_and(|pem| has_certificate(&String::from_utf8_lossy(&pem)))
@@ -25,7 +25,7 @@ fn has_certificate(pem: &str) -> bool {
     STANDARD.decode(body).is_ok_and(|der| der.first() == Some(&SEQUENCE))
 }
 
-/// Rejects an invalid CA bundle if the definition had a valid one before.
+/// Rejects an invalid CA bundle, unless the old CRD's bundle was invalid too.
 pub(super) fn check_update(new: &Value, old: &Value, causes: &mut Vec<Cause>) {
     if is_valid(new) || !is_valid(old) {
         return;

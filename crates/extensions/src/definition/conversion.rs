@@ -1,4 +1,4 @@
-//! Validates `spec.conversion` of a CustomResourceDefinition.
+//! Validates the `spec.conversion` field of a CustomResourceDefinition.
 
 use crate::path::Path;
 use crate::webhook::{check_client, check_review_versions};
@@ -11,7 +11,7 @@ pub(super) fn check(definition: &Value, path: &Path<'_>, causes: &mut Vec<Cause>
         return;
     };
     let webhook = conversion.get("webhook").filter(|webhook| !webhook.is_null());
-    // Kubernetes' errors use the field names of v1beta1.
+    // Kubernetes' errors use the field names from the v1beta1 CRD API.
     let client_path = path.field("webhookClientConfig");
     let review_versions_path = path.field("conversionReviewVersions");
     match text(conversion, "strategy") {

@@ -1,4 +1,4 @@
-//! Validates the list types and map types of a schema, which determine how values are merged.
+//! Validates the list types and map types in a schema, which determine how values are merged.
 
 use super::schema::non_null;
 use crate::path::Path;
@@ -7,7 +7,8 @@ use kybern_api::tree::{flag, list, text};
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Validates the type of a list or map, and the schema of its items.
+/// Validates the `x-kubernetes-list-type` and `x-kubernetes-map-type` of a schema node, and checks that the schema of
+/// its items is compatible with them.
 pub(super) fn check_list_type(json: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let (ty, list_type, map_type) =
         (text(json, "type"), text(json, "x-kubernetes-list-type"), text(json, "x-kubernetes-map-type"));

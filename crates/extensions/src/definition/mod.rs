@@ -1,4 +1,4 @@
-//! Validates a CustomResourceDefinition, with Kubernetes' messages.
+//! Validates a CustomResourceDefinition ("definition" for short), with the same error messages as Kubernetes.
 
 mod ca_bundle;
 mod conversion;
@@ -19,7 +19,7 @@ use kybern_api::tree::{list, text};
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Annotation that a definition in a protected group (`k8s.io`, `kubernetes.io`) needs, to show that its API was
+/// A definition in a protected group (`k8s.io`, `kubernetes.io`) needs this annotation to show that its API was
 /// approved.
 const APPROVAL_ANNOTATION: &str = "api-approved.kubernetes.io";
 
@@ -120,12 +120,12 @@ pub fn is_protected_group(group: &str) -> bool {
     ["k8s.io", "kubernetes.io"].iter().any(|domain| group == *domain || group.ends_with(&format!(".{domain}")))
 }
 
-/// Returns the approval annotation of a definition.
+/// Returns the value of a definition's approval annotation.
 pub fn approval(definition: &Value) -> Option<&str> {
     definition.pointer("/metadata/annotations")?.get(APPROVAL_ANNOTATION)?.as_str()
 }
 
-/// Returns true if an approval is a URL.
+/// Returns true if the value of an approval annotation is a URL.
 pub fn is_url(approval: &str) -> bool {
     approval.split_once("://").is_some_and(|(scheme, rest)| !scheme.is_empty() && !rest.is_empty())
 }

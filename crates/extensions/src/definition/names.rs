@@ -1,4 +1,4 @@
-//! Determines the accepted names and the conditions of a definition.
+//! Determines the accepted names and the conditions of a CustomResourceDefinition.
 
 use super::{approval, ca_bundle, is_condition_true, is_protected_group, is_url};
 use kybern_api::tree::{list, text};
@@ -13,7 +13,7 @@ pub struct NamesAndConditions {
     pub conditions: Vec<Value>,
 }
 
-/// Returns the accepted names and conditions of a definition. `others` are the other definitions of its group;
+/// Returns the accepted names and conditions of a definition. `others` are the other definitions in its API group;
 /// `now` is an RFC 3339 time.
 pub fn calculate_names<'v>(
     definition: &Value,
@@ -53,7 +53,8 @@ pub fn calculate_names<'v>(
     NamesAndConditions { accepted: accepted.into(), conditions }
 }
 
-/// Accepts each name that is not in use, and returns the last conflict.
+/// Copies each requested name to `accepted`, unless another definition uses it. Returns the condition reason and the
+/// name for the last conflict.
 fn accept_names(
     definition: &Value,
     used_resource_names: &[String],
@@ -82,7 +83,7 @@ fn accept_names(
     let short_names = list(&requested, "shortNames");
     let taken = short_names.iter().find(|name| used_resource_names.iter().any(|other| *name == other));
     match taken {
-        // A conflict of `kind` or `listKind` takes precedence.
+        // A conflict on `kind` or `listKind` takes precedence.
         Some(_) if matches!(conflict, Some(("KindConflict" | "ListKindConflict", _))) => {}
         Some(name) => conflict = Some(("ShortNamesConflict", name.as_str().unwrap_or_default().to_owned())),
         None if short_names.is_empty() => drop(accepted.remove("shortNames")),

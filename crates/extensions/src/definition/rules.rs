@@ -1,4 +1,4 @@
-//! Validates the CEL rules of a definition: they must compile and stay within cost limits.
+//! Validates the CEL rules in a CustomResourceDefinition: they must compile and stay within cost limits.
 
 use crate::path::Path;
 use crate::rules::{CompiledRule, Rules, resolve_field_path};
@@ -8,7 +8,7 @@ use kybern_api::schema::ListType;
 use kybern_cel::decl_type::MAX_REQUEST_BYTES;
 use std::fmt::Display;
 
-/// Maximum estimated cost of one rule, multiplied by the number of times it can run.
+/// Limit on a rule's estimated cost, which is its cost per run times the number of times it can run.
 const RULE_COST_LIMIT: u64 = 10_000_000;
 /// Maximum total cost of a schema's rules.
 const SCHEMA_COST_LIMIT: u64 = 100_000_000;
@@ -24,13 +24,14 @@ struct RuleChecker<'c> {
 /// The information that a node inherits from its ancestors.
 #[derive(Clone, Copy)]
 struct ParentContext<'p> {
-    /// Maximum number of occurrences of the node, or `None` if it is unbounded.
+    /// Maximum number of times that the node can occur in one object, or `None` if there is no limit.
     max_cardinality: Option<u64>,
-    /// The path of the outermost enclosing list whose items cannot be correlated with their old values.
+    /// The path of the outermost enclosing list that has no keys, so that its items cannot be matched to their old
+    /// values.
     uncorrelated_list: Option<&'p Path<'p>>,
 }
 
-/// Validates the CEL rules of a schema: their fields, types and costs.
+/// Validates the CEL rules in a schema: their fields, types and costs.
 pub(super) fn check_rules(schema: &Schema, rules: Option<&Rules>, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let mut checker = RuleChecker { total_cost: 0, most_expensive: Vec::new(), causes };
     checker.check_node(schema, rules, ParentContext { max_cardinality: Some(1), uncorrelated_list: None }, path);
@@ -117,7 +118,7 @@ impl RuleChecker<'_> {
             let message = "internal error: failed to retrieve type information for x-kubernetes-validations";
             return self.causes.push(validations_path.invalid_only(message));
         };
-        // Without a limit, the size of a request bounds the number of occurrences.
+        // If the schema does not limit how often the node occurs, the maximum request size does.
         let count = parent.max_cardinality.unwrap_or(MAX_REQUEST_BYTES / (rules.decl_type.min_serialized_size + 1));
         for (index, compiled) in rules.node_rules.iter().enumerate() {
             self.check_rule(compiled, count, parent, &validations_path.index(index));

@@ -1,5 +1,5 @@
-//! Validates the schema of a definition: it must be structural, its defaults must be valid, and its CEL rules
-//! must compile and stay within cost limits.
+//! Validates the schema in a CustomResourceDefinition: it must be structural, its defaults must be valid, and its CEL
+//! rules must compile and stay within cost limits.
 
 use super::list_types::check_list_type;
 use super::rules::check_rules;
@@ -16,12 +16,12 @@ use serde_json::Value;
 
 /// Maximum depth of a schema.
 const MAX_DEPTH: usize = 100;
-/// Maximum number of errors, after which validation stops.
+/// Validation stops after this many errors.
 const MAX_CAUSES: usize = 1_000;
-/// Total cost budget for running CEL rules on all defaults of a schema.
+/// Total cost budget for running CEL rules on all defaults in a schema.
 const DEFAULTS_COST_BUDGET: u64 = 10_000_000;
 
-/// Implicit fields of the root, which a schema may declare only in a restricted form.
+/// Fields that the root object always has. A schema may declare them only in a restricted form.
 const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 /// Keywords that the root may use if the resource has a status subresource.
@@ -53,8 +53,8 @@ const ROOT_KEYWORDS: [&str; 22] = [
 const UNSUPPORTED_KEYWORDS: [&str; 6] =
     ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 
-/// Keywords that are forbidden inside `allOf`, `anyOf`, `oneOf` and `not`, each with the word for its error message
-/// ("must be empty", "must be undefined" or "must be false").
+/// Keywords that are forbidden inside `allOf`, `anyOf`, `oneOf` and `not`, each with the word that completes its error
+/// message ("must be empty", "must be undefined" or "must be false").
 const FORBIDDEN_IN_COMBINATIONS: [(&str, &str); 13] = [
     ("type", "empty"),
     ("title", "empty"),
@@ -108,7 +108,7 @@ pub(super) fn check_schema(
     }
 }
 
-/// Returns the depth of a schema. It does not recurse, since the input has not been validated yet.
+/// Returns the depth of a schema. Avoids recursion, because unvalidated input could overflow the stack.
 fn depth(json: &Value) -> usize {
     let mut deepest = 0;
     let mut pending = vec![(json, 1)];
@@ -123,7 +123,7 @@ fn depth(json: &Value) -> usize {
             _ => {}
         }
     }
-    // Each level of a schema takes two levels of JSON: `properties` and the name.
+    // Each level of a schema takes two levels of JSON: `properties` and the property's name.
     deepest / 2
 }
 
@@ -138,7 +138,7 @@ enum Level {
 struct SchemaNode<'j> {
     json: &'j Value,
     level: Level,
-    /// True below the `metadata` of a resource, where embedded resources are forbidden.
+    /// True inside the root's `apiVersion`, `kind` or `metadata`, where embedded resources are forbidden.
     in_metadata: bool,
     patterns: &'j Patterns,
 }
@@ -295,8 +295,9 @@ impl SchemaNode<'_> {
         }
     }
 
-    /// Validates a schema inside one of this node's `allOf`, `anyOf`, `oneOf` or `not`. `node_path` is the path of this
-    /// node, and `path` is the path of the nested schema.
+    /// Validates a schema inside this node's `allOf`, `anyOf`, `oneOf` or `not`. `node_path` is the path of this node,
+    /// and `path` is the path of the nested schema. If `allows_int_or_string` is true, the nested schema may contain
+    /// the `anyOf` that describes an int-or-string value.
     fn check_nested(
         self,
         json: &Value,

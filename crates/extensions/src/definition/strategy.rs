@@ -1,4 +1,4 @@
-//! The strategy of the kind CustomResourceDefinition.
+//! The strategy for CustomResourceDefinitions: how the API server defaults, prepares and validates them.
 
 use super::names::set_condition;
 use super::validate;
@@ -8,18 +8,18 @@ use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, Strategy};
 use kybern_api::tree::{self, list, text};
 use serde_json::{Value, json};
 
-/// The finalizer that keeps a definition until its objects are deleted.
+/// The finalizer that keeps a CRD until all of its custom resources are deleted.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
-/// The group of the kind.
+/// The API group of CustomResourceDefinitions.
 pub const GROUP: &str = "apiextensions.k8s.io";
-/// The kind's plural.
+/// The plural resource name of CustomResourceDefinitions.
 pub const PLURAL: &str = "customresourcedefinitions";
 
-/// The strategy of CustomResourceDefinition.
+/// The strategy for CustomResourceDefinitions.
 #[derive(Debug)]
 struct DefinitionStrategy;
 
-/// The group, plural and strategy of the kind.
+/// The API group, plural and strategy under which CustomResourceDefinitions are registered.
 pub const DEFINITION_STRATEGY: (&str, &str, &dyn Strategy) = (GROUP, PLURAL, &DefinitionStrategy);
 
 impl Strategy for DefinitionStrategy {
@@ -95,7 +95,7 @@ impl Strategy for DefinitionStrategy {
     }
 }
 
-/// Returns a warning for each format that is not validated.
+/// Returns a sorted list of warnings, one for each `format` in the schemas that the server does not recognize.
 fn format_warnings(definition: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     for version in list(definition, "spec.versions") {

@@ -1,11 +1,11 @@
-//! Validates the versions of a definition: their schemas, subresources, columns and selectable fields.
+//! Validates the versions in a CustomResourceDefinition: their schemas, subresources, columns and selectable fields.
 
 use super::schema::check_schema;
 use crate::path::Path;
 use crate::pattern::Patterns;
 use crate::schema::{Schema, Type};
 use kybern_api::error::Cause;
-use kybern_api::meta::names as rules;
+use kybern_api::meta::names as syntax;
 use kybern_api::tree::text;
 use serde_json::Value;
 use std::collections::HashSet;
@@ -23,7 +23,7 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
     let names: Vec<&str> = versions.iter().map(|version| text(version, "name")).collect();
     for (index, (version, name)) in versions.iter().zip(&names).enumerate() {
         let version_path = path.index(index);
-        let problems = rules::label_1035(name);
+        let problems = syntax::label_1035(name);
         if !problems.is_empty() {
             causes.push(version_path.field("name").invalid(format_args!("{name:?}"), problems.join(",")));
         }
@@ -44,7 +44,7 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
 }
 
 /// Validates the schema, subresources, columns and selectable fields of each version. A field that is equal in all
-/// versions is validated once, and its errors use the top-level path that it had in v1beta1.
+/// versions is validated once. Its errors then use the path directly under `spec` that it had in the v1beta1 CRD API.
 fn check_version_fields(versions: &[Value], spec: &Path<'_>, causes: &mut Vec<Cause>) {
     type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>);
     let patterns = Patterns::default();

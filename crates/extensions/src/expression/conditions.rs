@@ -10,9 +10,9 @@ use kybern_cel::value::Value;
 use serde_json::Value as JsonValue;
 use std::collections::HashSet;
 
-/// Maximum cost of all conditions of a webhook or policy.
+/// Maximum total cost of the conditions in one webhook or policy.
 const COST_BUDGET: u64 = 2_500_000;
-/// Maximum number of conditions of a webhook or policy.
+/// Maximum number of conditions in one webhook or policy.
 const MAX_CONDITIONS: u64 = 64;
 
 /// The compiled conditions of a webhook or policy.
@@ -20,7 +20,7 @@ const MAX_CONDITIONS: u64 = 64;
 pub struct Conditions(Vec<Expression>);
 
 impl Conditions {
-    /// Compiles conditions.
+    /// Compiles conditions. They can use the `params` variable only if `has_params` is true.
     pub(crate) fn parse(conditions: &[JsonValue], has_params: bool) -> Self {
         if conditions.is_empty() {
             return Self::default();

@@ -13,15 +13,15 @@ use std::sync::Arc;
 
 /// The variables that are JSON documents, in the order in which [`ExpressionInputs::new`] takes them.
 const DOCUMENTS: [&str; 5] = ["object", "oldObject", "request", "params", "namespaceObject"];
-/// Indexes of the authorizer's variables.
+/// Indexes of the variables `authorizer` and `authorizer.requestResource`.
 const AUTHORIZER_INDEX: usize = DOCUMENTS.len();
 const REQUEST_RESOURCE_INDEX: usize = AUTHORIZER_INDEX + 1;
 /// Index of the policy's first variable. It comes after the entry for `variables` itself, which has a type but no
 /// value.
 const FIRST_POLICY_VARIABLE_INDEX: usize = REQUEST_RESOURCE_INDEX + 2;
 
-/// Returns the environment for expressions whose `object_type` and `oldObject` have the type `object_type`. The variable `params`
-/// exists only if its type is given.
+/// Returns the CEL environment in which the variables `object` and `oldObject` have the type `object_type`. The
+/// variable `params` exists only if its type is given.
 pub(crate) fn environment(object_type: &Type, params: Option<&Type>) -> Environment {
     let params_type = params.unwrap_or(&Type::Dyn).clone();
     let types = [object_type.clone(), object_type.clone(), types::request(), params_type, types::namespace()];
@@ -51,8 +51,8 @@ pub(crate) fn compile_variables(variables: &[JsonValue], mut env: Environment) -
     (compiled, env)
 }
 
-/// Returns the type that later expressions see. Kubernetes keeps only scalar, list and map types; the others become
-/// `dyn`.
+/// Returns the type that a policy variable has in later expressions, given the result type of its own expression.
+/// Kubernetes keeps only scalar, list and map types; the others become `dyn`.
 fn variable_type(output: &Type) -> Type {
     match output {
         Type::List(item) => Type::list(variable_type(item)),
@@ -93,7 +93,7 @@ impl<'a> ExpressionInputs<'a> {
         Self { variables, values: variables.iter().map(|_| OnceCell::new()).collect(), ..self }
     }
 
-    /// Sets the total cost budget of the following expressions.
+    /// Sets the cost budget that all subsequent evaluations share.
     pub(crate) fn set_budget(&self, cost: u64) {
         self.budget.set(Some(cost));
     }

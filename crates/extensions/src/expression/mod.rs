@@ -14,12 +14,12 @@ pub(crate) use kybern_cel::expression::{ANYTHING, BOOL, ResultTypes, STRING, STR
 use crate::path::Path;
 use kybern_api::error::Cause;
 
-/// The result of an apply configuration: an object to merge into the request's object.
+/// The result type of an apply configuration expression: an object to merge into the request's object.
 pub(crate) const CONFIGURATION: ResultTypes = (&["Object"], "Object");
-/// The operations of a JSON patch.
+/// The result type of a JSON patch expression: a list of patch operations.
 pub(crate) const JSON_PATCH: ResultTypes = (&["list(JSONPatch)"], "list(JSONPatch)");
 
-/// Reports an expression that is missing (with the message `missing_message`) or does not compile.
+/// Reports an error if an expression is empty or does not compile. `missing_message` is the message for an empty one.
 pub(crate) fn check_expression(
     expression: &Expression,
     path: &Path<'_>,

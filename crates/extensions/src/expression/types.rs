@@ -4,7 +4,7 @@ use kybern_cel::Type;
 use kybern_cel::decl_type::{DeclType, ObjectType};
 use std::sync::Arc;
 
-/// Returns an object type.
+/// Returns an object type with the given name and fields.
 fn object<const N: usize>(name: &str, fields: [(&str, Type); N]) -> Type {
     let fields = fields.map(|(name, ty)| (name.to_owned(), Arc::new(DeclType::simple(ty, 0, 1))));
     Type::Object(Arc::new(ObjectType::new(name, fields)))

@@ -1,16 +1,17 @@
-//! Bindings of admission policies: the requests that a policy applies to, its actions, and its parameters.
+//! Admission policy bindings. A binding selects the requests that a policy applies to, the actions to take on a
+//! violation, and the policy's parameters.
 
 use crate::webhook::MatchResources;
 use kybern_api::meta::selector::Selector;
 use kybern_api::tree::{list, text};
 use serde_json::Value;
 
-/// A binding.
+/// A ValidatingAdmissionPolicyBinding or a MutatingAdmissionPolicyBinding.
 #[derive(Debug)]
 pub struct Binding {
     /// The binding's name.
     pub name: String,
-    /// The policy's name.
+    /// The name of the policy that it binds.
     pub policy: String,
     /// Narrows the requests that the policy matches.
     pub matches: Option<MatchResources>,
@@ -20,11 +21,11 @@ pub struct Binding {
     pub warns: bool,
     /// True if violations are added to the audit log.
     pub audits: bool,
-    /// The reference to the parameters.
+    /// Selects the objects that the policy receives as `params`.
     pub param_ref: Option<ParamRef>,
 }
 
-/// The reference to a binding's parameters.
+/// A binding's `paramRef`, which selects the policy's parameter objects.
 #[derive(Debug)]
 pub struct ParamRef {
     /// The name of a single parameter object. If it is `None`, `selector` selects the objects.

@@ -18,8 +18,8 @@ use kybern_api::tree::{list, text};
 use kybern_cel::{Environment, Type};
 use serde_json::Value;
 
-/// Maximum cost of all expressions of a policy for one binding and one parameter object. For a mutating policy, it
-/// applies to each mutation.
+/// Maximum total cost of a policy's expressions, for one binding and one parameter object. In a mutating policy, each
+/// mutation has its own budget of this size.
 const POLICY_COST_BUDGET: u64 = 10_000_000;
 
 /// The common parts of validating and mutating policies.
@@ -29,16 +29,17 @@ pub struct Policy {
     pub name: String,
     /// The requests that the policy applies to.
     pub matches: MatchResources,
-    /// True if errors are ignored.
+    /// True if `failurePolicy` is `Ignore`, so that evaluation errors do not reject the request.
     pub ignores_failure: bool,
-    /// API version and kind of its parameters.
+    /// The API version and kind of the policy's parameter objects.
     pub param_kind: Option<(String, String)>,
     match_conditions: Conditions,
     variables: Vec<Expression>,
 }
 
 impl Policy {
-    /// Compiles a policy's spec. Also returns the environment of its other expressions.
+    /// Compiles the parts of a spec that all policies have. Also returns the CEL environment in which to compile the
+    /// validations or mutations.
     fn compile(name: &str, spec: &Value) -> (Self, Environment) {
         let parameters = spec.get("paramKind").filter(|kind| kind.is_object());
         let env = environment(&Type::Dyn, parameters.map(|_| &Type::Dyn));

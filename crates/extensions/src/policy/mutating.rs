@@ -1,4 +1,4 @@
-//! MutatingAdmissionPolicies: CEL expressions that change the objects of requests.
+//! MutatingAdmissionPolicies: CEL expressions that change the object in a request.
 
 use super::{POLICY_COST_BUDGET, Policy};
 use crate::expression::{CONFIGURATION, Expression, ExpressionInputs, JSON_PATCH};
@@ -9,7 +9,7 @@ use serde_json::Value as JsonValue;
 /// A compiled mutating policy.
 #[derive(Debug)]
 pub struct MutatingPolicy {
-    /// The common parts of all policies.
+    /// The parts that validating and mutating policies have in common.
     pub policy: Policy,
     /// The mutations, in order.
     pub mutations: Vec<Mutation>,

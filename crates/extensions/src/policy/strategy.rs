@@ -1,4 +1,4 @@
-//! Sets defaults of policies and their bindings, and validates them.
+//! Sets defaults on admission policies and their bindings, and validates them.
 
 use super::{MutatingPolicy, Mutation, Policy, ValidatingPolicy};
 use crate::expression::{check_conditions, check_expression};
@@ -13,12 +13,12 @@ use kybern_cel::decl_type::is_identifier;
 use serde_json::{Value, json};
 use std::collections::HashSet;
 
-/// Maximum number of audit annotations of a policy.
+/// Maximum number of audit annotations in a policy.
 const MAX_ANNOTATIONS: usize = 20;
-/// Maximum length of the expression of an audit annotation's value, in bytes.
+/// Maximum length of an audit annotation's `valueExpression`, in bytes.
 const MAX_VALUE_EXPRESSION_LEN: usize = 5 * 1024;
 
-/// The group, plural and strategy of each kind.
+/// The API group, plural and strategy for each kind of policy and binding.
 pub const POLICY_STRATEGIES: [(&str, &str, &dyn Strategy); 4] = [
     (GROUP, "validatingadmissionpolicies", &PolicyStrategy { check: check_validating_policy }),
     (GROUP, "validatingadmissionpolicybindings", &BindingStrategy { check: check_validating_binding }),
@@ -26,7 +26,7 @@ pub const POLICY_STRATEGIES: [(&str, &str, &dyn Strategy); 4] = [
     (GROUP, "mutatingadmissionpolicybindings", &BindingStrategy { check: check_mutating_binding }),
 ];
 
-/// Operations whose objects can be changed.
+/// The operations that a mutating policy may match. DELETE is missing because it has no object to change.
 const MUTABLE_OPERATIONS: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ struct BindingStrategy {
     check: fn(&Value) -> Vec<Cause>,
 }
 
-/// Sets the defaults of the criteria that select requests.
+/// Sets the defaults in a policy's `matchConstraints` or a binding's `matchResources`.
 fn set_match_defaults(matches: &mut Value) {
     tree::set_default(matches, "matchPolicy", "Equivalent");
     tree::set_if_absent(matches, "namespaceSelector", json!({}));
@@ -88,7 +88,7 @@ impl Strategy for BindingStrategy {
     }
 }
 
-/// Validates the common parts of all policies, except for the variables.
+/// Validates the fields that validating and mutating policies have in common, except for the variables.
 fn check_policy(spec: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     check_choice(spec, "failurePolicy", &["Fail", "Ignore"], path, causes);
     if let Some(kind) = spec.get("paramKind").filter(|kind| kind.is_object()) {
@@ -107,7 +107,7 @@ fn check_policy(spec: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     check_conditions(list(spec, "matchConditions"), has_params, &path.field("matchConditions"), causes);
 }
 
-/// Validates a field that must have one of these values.
+/// Validates a required field whose value must be one of `allowed`.
 fn check_choice(spec: &Value, field: &str, allowed: &[&str], path: &Path<'_>, causes: &mut Vec<Cause>) {
     let value = text(spec, field);
     if value.is_empty() {
@@ -247,7 +247,7 @@ fn check_mutating_binding(spec: &Value) -> Vec<Cause> {
     causes
 }
 
-/// Validates the common parts of all bindings.
+/// Validates the fields that both kinds of binding have in common.
 fn check_binding(spec: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let (name, name_path) = (text(spec, "policyName"), path.field("policyName"));
     if name.is_empty() {

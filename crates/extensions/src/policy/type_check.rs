@@ -1,5 +1,5 @@
-//! Type-checks the expressions of a policy, which only produces warnings. The policy's rules must name specific
-//! resources, since they determine the type of `object`.
+//! Type-checks the expressions in a ValidatingAdmissionPolicy. Type errors produce only warnings. Only the resources
+//! that the policy's rules name explicitly are checked, since the type of `object` depends on the resource.
 
 use crate::expression::{compile_variables, environment};
 use crate::object_types::ObjectTypes;
@@ -11,22 +11,22 @@ use serde_json::Value;
 /// Maximum number of kinds that a policy is checked against.
 const MAX_KINDS: usize = 10;
 
-/// An entry of a policy's `status.typeChecking.expressionWarnings`.
+/// An entry in a policy's `status.typeChecking.expressionWarnings`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpressionWarning {
     /// The path of the expression, such as `spec.validations[0].expression`.
     pub field_ref: String,
-    /// The kinds for which the expression is invalid, each with the errors.
+    /// A message that lists the kinds for which the expression is invalid, each with its errors.
     pub warning: String,
 }
 
-/// Checks the validations of a policy against the schemas of the kinds in its rules. `kinds` are all kinds of the
-/// cluster.
+/// Checks a policy's validations against the schemas of the kinds that its rules select. `kinds` are all kinds that the
+/// cluster serves.
 pub fn type_check(policy: &Value, kinds: &[&KindDef]) -> Vec<ExpressionWarning> {
     let spec = &policy["spec"];
     let mut types = ObjectTypes::default();
     let params = spec.get("paramKind").filter(|kind| kind.is_object()).map(|kind| {
-        let found = find(kinds, text(kind, "apiVersion"), text(kind, "kind"));
+        let found = find_kind(kinds, text(kind, "apiVersion"), text(kind, "kind"));
         found.map_or(Type::Dyn, |(def, served)| types.object_type(def, served))
     });
     let envs = named_kinds(spec, kinds).into_iter().map(|(def, served)| {
@@ -53,7 +53,7 @@ pub fn type_check(policy: &Value, kinds: &[&KindDef]) -> Vec<ExpressionWarning> 
     warnings
 }
 
-fn find<'k>(kinds: &[&'k KindDef], api_version: &str, kind: &str) -> Option<(&'k KindDef, &'k ServedVersion)> {
+fn find_kind<'k>(kinds: &[&'k KindDef], api_version: &str, kind: &str) -> Option<(&'k KindDef, &'k ServedVersion)> {
     let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
     let defs = kinds.iter().copied().filter(|def| def.kind == kind && def.group == group);
     defs.flat_map(|def| def.served.iter().map(move |served| (def, served)))
@@ -89,7 +89,7 @@ mod tests {
     use serde_json::json;
     use std::sync::Arc;
 
-    /// Returns Deployments, Pods, ConfigMaps and a custom resource.
+    /// Returns the kinds Deployment, Pod and ConfigMap, and the custom kind Foo.
     fn test_kinds() -> Vec<Arc<KindDef>> {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
             "size": {"type": "integer"}, "port": {"x-kubernetes-int-or-string": true}}}}});

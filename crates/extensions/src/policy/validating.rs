@@ -9,13 +9,13 @@ use serde_json::Value as JsonValue;
 
 /// Maximum length of an audit annotation's value, in bytes.
 const MAX_ANNOTATION_LEN: usize = 10 * 1024;
-/// The default reason of a violation.
+/// The default reason for a violation.
 const INVALID: &str = "Invalid";
 
 /// A compiled validating policy.
 #[derive(Debug)]
 pub struct ValidatingPolicy {
-    /// The common parts of all policies.
+    /// The parts that validating and mutating policies have in common.
     pub policy: Policy,
     pub(super) validations: Vec<Validation>,
     /// The key and the value expression of each audit annotation.
@@ -41,7 +41,7 @@ pub struct Violation {
     pub reason: String,
 }
 
-/// The result of a policy for a request.
+/// The result of evaluating a policy for a request.
 #[derive(Debug, Default)]
 pub struct PolicyDecision {
     /// The failed validations.
@@ -54,7 +54,7 @@ pub struct PolicyDecision {
 }
 
 impl PolicyDecision {
-    /// Returns the decision of a policy that cannot be evaluated.
+    /// Returns the decision for a policy that cannot be evaluated.
     pub fn failed(error: String) -> Self {
         Self { violations: vec![Violation { index: 0, message: error, reason: INVALID.into() }], ..Self::default() }
     }
@@ -129,7 +129,7 @@ impl ValidatingPolicy {
 }
 
 impl Validation {
-    /// Returns the message of a failed validation.
+    /// Returns the message to report when this validation fails.
     fn message<'a>(&'a self, inputs: &ExpressionInputs<'a>) -> Result<String, String> {
         let computed: Option<Evaluated<'a>> =
             self.message_expression.as_ref().map(|expression| inputs.evaluate(expression)).transpose()?;
@@ -164,7 +164,7 @@ mod tests {
         let namespace = json!({"metadata": {"name": "n"}});
         let attributes = AccessAttributes::default();
         let inputs = ExpressionInputs::new([&object, &null, &null, &null, &namespace], &DenyAll, &attributes);
-        let decision = policy.evaluate(inputs).expect("conditions");
+        let decision = policy.evaluate(inputs).expect("a decision");
         decision.violations.into_iter().map(|violation| violation.message).collect()
     }
 
