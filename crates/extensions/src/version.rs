@@ -60,8 +60,8 @@ impl Version {
             })
         };
         let stored_version = version(stored, None);
-        let served = versions.iter().filter(|declared| declared["served"] == true);
-        served
+        let served_entries = versions.iter().filter(|declared| declared["served"] == true);
+        served_entries
             .map(|declared| match text(declared, "name") == stored_name {
                 true => Arc::clone(&stored_version),
                 false => {

@@ -23,7 +23,7 @@ fn costs_match_kubernetes() {
                 checked += 1;
                 let found = costs(&schema, &object, expression);
                 let expected = (actual.parse().ok(), estimated.parse().ok());
-                failures.extend(compare(expression, &found, expected));
+                failures.extend(describe_mismatch(expression, &found, expected));
             }
             _ => panic!("{line}"),
         }
@@ -33,7 +33,11 @@ fn costs_match_kubernetes() {
 
 type Costs = (Result<u64, String>, u64);
 
-fn compare(expression: &str, found: &Result<Costs, String>, expected: (Option<u64>, Option<u64>)) -> Option<String> {
+fn describe_mismatch(
+    expression: &str,
+    found: &Result<Costs, String>,
+    expected: (Option<u64>, Option<u64>),
+) -> Option<String> {
     match found {
         Err(error) => Some(format!("{expression}: {error}")),
         Ok((Err(error), _)) if expected.0.is_some() => Some(format!("{expression}: {error}")),

@@ -41,10 +41,10 @@ fn variables_count_towards_the_cost_budget() {
     let names: Vec<String> = (0..12).map(|number| format!("v{number}")).collect();
     let variables: Vec<Value> =
         names.iter().map(|name| json!({"name": name, "expression": "lists.range(900000).size() > 0"})).collect();
-    let all: Vec<String> = names.iter().map(|name| format!("variables.{name}")).collect();
-    let few = json!({"variables": variables, "validations": [{"expression": all[..9].join(" && ")}]});
+    let references: Vec<String> = names.iter().map(|name| format!("variables.{name}")).collect();
+    let few = json!({"variables": variables, "validations": [{"expression": references[..9].join(" && ")}]});
     assert_eq!(evaluate(&few).expect("within the budget").violations, []);
-    let many = json!({"variables": variables, "validations": [{"expression": all.join(" && ")}]});
+    let many = json!({"variables": variables, "validations": [{"expression": references.join(" && ")}]});
     assert!(evaluate(&many).expect_err("above the budget").contains("running out of cost budget"));
 }
 
@@ -64,7 +64,7 @@ fn long_chains_of_variables_do_not_overflow_the_stack() {
 }
 
 #[test]
-fn rules_inside_combinations_are_rejected() {
+fn cel_rules_inside_all_of_any_of_and_one_of_are_rejected() {
     for combination in ["allOf", "anyOf", "oneOf"] {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object",
             combination: [{"x-kubernetes-validations": [{"rule": "true"}]}]}}});
@@ -78,7 +78,7 @@ fn rules_inside_combinations_are_rejected() {
 }
 
 #[test]
-fn the_path_of_a_webhook_is_checked() {
+fn webhook_service_path_is_validated() {
     let service = json!({"name": "s", "namespace": "n", "port": 443, "path": "/a//B"});
     let configuration = json!({"webhooks": [{"name": "a.b.c", "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "clientConfig": {"service": service}}]});

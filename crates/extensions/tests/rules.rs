@@ -29,10 +29,10 @@ struct TestedRule {
 }
 
 impl TestedRule {
-    fn new(schema: &Value, rule: &str, has_optional_old: bool) -> Self {
+    fn new(schema: &Value, rule: &str, optional_old_self: bool) -> Self {
         let mut schema = schema.clone();
         schema["x-kubernetes-validations"] = json!([{"rule": rule}]);
-        if has_optional_old {
+        if optional_old_self {
             schema["x-kubernetes-validations"][0]["optionalOldSelf"] = true.into();
         }
         let parsed = Schema::parse(&schema);
@@ -86,8 +86,8 @@ fn rules_of_real_definitions_match_kubernetes() {
         let fields: Vec<&str> = line.split('\t').collect();
         match fields[..] {
             ["schema", json] => schema = parse(json),
-            [kind @ ("rule" | "optional"), estimated, source] => {
-                let tested = TestedRule::new(&schema, source, kind == "optional");
+            [line_type @ ("rule" | "optional"), estimated, source] => {
+                let tested = TestedRule::new(&schema, source, line_type == "optional");
                 failures.extend(tested.check(estimated).into_iter().map(|failure| format!("{source}: {failure}")));
                 (rule, text) = (Some(tested), source);
             }

@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// Maximum number of inputs that are added to the corpus.
-const CORPUS_MAX: usize = 4_000;
+const MAX_DISCOVERED_INPUTS: usize = 4_000;
 /// Time limit for one input. It allows for unoptimised code on a busy machine.
 const TIME_LIMIT: Duration = Duration::from_secs(5);
 /// Maximum growth of the process's memory, in bytes.
-const GROWTH_MAX: u64 = 512 << 20;
+const MAX_MEMORY_GROWTH: u64 = 512 << 20;
 
 /// The corpus and the progress of a fuzz test.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl<I: Clone> Run<I> {
     /// Adds an input to the corpus if its result has a new shape, meaning its text without digits and quoted parts. The
     /// corpus is limited because some results echo their input, which would exhaust memory in a long run.
     pub fn learn(&mut self, input: I, result: &str) {
-        if self.discovered.len() < CORPUS_MAX && self.shapes.insert(shape(result)) {
+        if self.discovered.len() < MAX_DISCOVERED_INPUTS && self.shapes.insert(shape(result)) {
             self.discovered.push(input);
         }
     }
@@ -88,7 +88,7 @@ impl<I: Clone> Run<I> {
             self.discovered.len(),
             growth >> 20
         );
-        assert!(growth < GROWTH_MAX, "grew by {growth} bytes");
+        assert!(growth < MAX_MEMORY_GROWTH, "grew by {growth} bytes");
         assert!(self.shapes.len() >= min_shapes, "too few distinct results: {:?}", self.shapes);
     }
 }
@@ -189,9 +189,9 @@ mod tests {
     #[test]
     fn corpus_size_is_bounded() {
         let mut run = Run::new(0, Vec::new());
-        for result in ('\u{4e00}'..).take(2 * CORPUS_MAX) {
+        for result in ('\u{4e00}'..).take(2 * MAX_DISCOVERED_INPUTS) {
             run.learn(result, &result.to_string());
         }
-        assert_eq!((run.discovered.len(), run.shapes.len()), (CORPUS_MAX, CORPUS_MAX));
+        assert_eq!((run.discovered.len(), run.shapes.len()), (MAX_DISCOVERED_INPUTS, MAX_DISCOVERED_INPUTS));
     }
 }

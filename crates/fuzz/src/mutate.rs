@@ -37,7 +37,7 @@ impl Random {
 }
 
 /// Strings that are special to at least one parser or validator.
-const TEXTS: &[&str] = &[
+const SPECIAL_STRINGS: &[&str] = &[
     "",
     " ",
     "a",
@@ -98,7 +98,7 @@ const TEXTS: &[&str] = &[
 ];
 
 /// Returns a random JSON value of any type.
-fn value(random: &mut Random) -> Value {
+fn random_value(random: &mut Random) -> Value {
     match random.below(12) {
         0 => Value::Null,
         1 => random.one_in(2).into(),
@@ -120,8 +120,8 @@ fn value(random: &mut Random) -> Value {
         6 => json!({}),
         7 => "x".repeat(1 << random.below(14)).into(),
         8 => nested_value(random.below(120)),
-        9 => Value::Array(vec![Value::from(*random.choose(TEXTS)); random.below(40)]),
-        _ => Value::from(*random.choose(TEXTS)),
+        9 => Value::Array(vec![Value::from(*random.choose(SPECIAL_STRINGS)); random.below(40)]),
+        _ => Value::from(*random.choose(SPECIAL_STRINGS)),
     }
 }
 
@@ -167,7 +167,7 @@ fn mutate_node(node: &mut Value, other: &Value, random: &mut Random) {
         nth(&mut other, &mut { index }).map(Value::take).unwrap_or_default()
     };
     match (random.below(4), node) {
-        (0, node) => *node = value(random),
+        (0, node) => *node = random_value(random),
         (1, node) => *node = subtree_of_other(random),
         (_, Value::Object(map)) => mutate_object(map, subtree_of_other(random), random),
         (_, Value::Array(items)) => match random.below(4) {
@@ -182,7 +182,7 @@ fn mutate_node(node: &mut Value, other: &Value, random: &mut Random) {
             let related_numbers = [n.wrapping_add(1), n.wrapping_neg(), n.wrapping_mul(1000), i64::MAX - n.max(0), 0];
             *node = (*random.choose(&related_numbers)).into();
         }
-        (_, node) => *node = value(random),
+        (_, node) => *node = random_value(random),
     }
 }
 
@@ -196,8 +196,8 @@ fn mutate_object(map: &mut Map<String, Value>, replacement: Value, random: &mut 
             map.insert(text(&key, random), inner);
         }
         (2, Some(key)) => drop(map.insert(key, replacement)),
-        (3, _) => drop(map.insert((*random.choose(TEXTS)).to_owned(), replacement)),
-        _ => drop(map.insert((*random.choose(FIELDS)).to_owned(), value(random))),
+        (3, _) => drop(map.insert((*random.choose(SPECIAL_STRINGS)).to_owned(), replacement)),
+        _ => drop(map.insert((*random.choose(FIELDS)).to_owned(), random_value(random))),
     }
 }
 
@@ -233,8 +233,8 @@ const FIELDS: &[&str] = &[
 pub fn text(text: &str, random: &mut Random) -> String {
     let cut = text.char_indices().nth(random.below(text.chars().count() + 1)).map_or(text.len(), |(at, _)| at);
     match random.below(6) {
-        0 => (*random.choose(TEXTS)).to_owned(),
-        1 => format!("{}{}{}", &text[..cut], random.choose(TEXTS), &text[cut..]),
+        0 => (*random.choose(SPECIAL_STRINGS)).to_owned(),
+        1 => format!("{}{}{}", &text[..cut], random.choose(SPECIAL_STRINGS), &text[cut..]),
         2 => text[..cut].to_owned(),
         3 => text.repeat(1 + random.below(40)),
         4 => text.to_uppercase(),

@@ -152,13 +152,13 @@ pub fn endpoints<'a>(
     let (mut ready, mut serving) = (BTreeSet::new(), BTreeSet::new());
     for slice in slices {
         let slice: EndpointSlice = slice.deserialize()?;
-        let Some(target) = slice.port(&port.name, "TCP") else { continue };
+        let Some(target_port) = slice.port(&port.name, "TCP") else { continue };
         for e in &slice.endpoints {
             let Some(ip) = e.address() else { continue };
             if e.is_ready() {
-                ready.insert(SocketAddr::new(ip, target));
+                ready.insert(SocketAddr::new(ip, target_port));
             } else if e.is_serving_terminating() {
-                serving.insert(SocketAddr::new(ip, target));
+                serving.insert(SocketAddr::new(ip, target_port));
             }
         }
     }
@@ -207,8 +207,8 @@ mod tests {
     fn unused_backend_is_dropped() {
         let mut backends = Backends::default();
         let service_ref = ServiceRef { service: "web".into(), port: Port::Number(80) };
-        let (first, new) = backends.get(&"ns".into(), &service_ref);
-        assert!(new && !backends.get(&"ns".into(), &service_ref).1);
+        let (first, is_new) = backends.get(&"ns".into(), &service_ref);
+        assert!(is_new && !backends.get(&"ns".into(), &service_ref).1);
         assert_eq!((backends.for_service("ns", "web").count(), backends.for_service("other", "web").count()), (1, 0));
         drop(first);
         backends.remove_unused();

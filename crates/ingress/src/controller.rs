@@ -162,7 +162,7 @@ impl Controller {
             update = tokio::select! {
                 Some(_) = ingresses.recv() => PendingUpdate::Routes,
                 Some(_) = classes.recv() => PendingUpdate::Routes,
-                Some(delta) = nodes.recv() => self.node_update(&delta),
+                Some(delta) = nodes.recv() => self.update_for_node_change(&delta),
                 () = self.secrets.changed() => PendingUpdate::Certificates,
                 update = next_endpoints_update(&mut self.active) => update,
                 else => return,
@@ -170,7 +170,7 @@ impl Controller {
         }
     }
 
-    fn node_update(&self, delta: &Delta) -> PendingUpdate {
+    fn update_for_node_change(&self, delta: &Delta) -> PendingUpdate {
         let labels = |i: &Option<kybern_client::store::Item>| i.as_ref().map(|i| i.object.metadata.labels.clone());
         let is_this_node = delta.latest().is_some_and(|i| i.object.metadata.name == self.node.name);
         if is_this_node && labels(&delta.old) != labels(&delta.new) {

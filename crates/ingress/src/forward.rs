@@ -85,7 +85,7 @@ impl Upstream {
         let sticky_endpoint = cookie.as_ref().and_then(|name| headers::cookie(&outgoing.head.headers, name));
         let sticky_endpoint =
             sticky_endpoint.and_then(|value| endpoints.addresses.iter().position(|a| self::cookie_value(a) == value));
-        let first = sticky_endpoint.unwrap_or_else(|| target.backend.next(count));
+        let first_index = sticky_endpoint.unwrap_or_else(|| target.backend.next(count));
         let protocol = target.settings.protocol.unwrap_or(endpoints.protocol);
         let upgrade_protocol = outgoing.upgrade.as_ref().map(|(protocol, _)| protocol.clone());
         headers::prepare_request(&mut outgoing.head, &outgoing.host, &outgoing.from, upgrade_protocol.as_ref());
@@ -93,7 +93,7 @@ impl Upstream {
             ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint");
         let attempts = if count == 0 { 0 } else { count.clamp(*ATTEMPTS.start(), *ATTEMPTS.end()) };
         for attempt in 0..attempts {
-            let endpoint = endpoints.addresses[(first + attempt) % count];
+            let endpoint = endpoints.addresses[(first_index + attempt) % count];
             match self.attempt(&outgoing, endpoint, protocol).await {
                 Ok(mut response) => {
                     let has_valid_cookie = sticky_endpoint.is_some() && attempt == 0;
@@ -105,7 +105,7 @@ impl Upstream {
                 Err(failure) => {
                     let can_retry = failure.unsent || outgoing.head.method.is_idempotent();
                     error_response = failure.error_response;
-                    if failure.is_final || !can_retry || !outgoing.body.is_replayable() {
+                    if failure.is_fatal || !can_retry || !outgoing.body.is_replayable() {
                         break;
                     }
                 }
@@ -201,17 +201,17 @@ struct Failure {
     /// True if nothing reached the backend.
     unsent: bool,
     /// True if another endpoint would fail too, so that a retry is pointless.
-    is_final: bool,
+    is_fatal: bool,
 }
 
 impl Failure {
     fn fatal(error_response: ErrorResponse) -> Self {
-        Self { error_response, unsent: false, is_final: true }
+        Self { error_response, unsent: false, is_fatal: true }
     }
     fn retryable(error: &(dyn std::error::Error + 'static), unsent: bool) -> Self {
         tracing::debug!(unsent, error, "a request failed");
         let error_response = ErrorResponse::new(StatusCode::BAD_GATEWAY, "the backend cannot be reached");
-        Self { error_response, unsent, is_final: false }
+        Self { error_response, unsent, is_fatal: false }
     }
 }
 

@@ -37,17 +37,18 @@ pub struct ClientConnection {
 
 /// Returns the protocol that a request wants to upgrade to, if it is a valid HTTP/1.1 upgrade request.
 pub(crate) fn upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
-    let has_upgrade_token = tokens(headers, &CONNECTION).any(|t| t.eq_ignore_ascii_case("upgrade"));
+    let has_upgrade_token = comma_separated_values(headers, &CONNECTION).any(|t| t.eq_ignore_ascii_case("upgrade"));
     headers.get(UPGRADE).filter(|_| has_upgrade_token && version == Version::HTTP_11).cloned()
 }
 
-fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
+fn comma_separated_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
     headers.get_all(name).into_iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(',')).map(str::trim)
 }
 
 /// Removes the headers that concern only the connection.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    let listed_names: Vec<HeaderName> = tokens(headers, &CONNECTION).filter_map(|t| t.parse().ok()).collect();
+    let listed_names: Vec<HeaderName> =
+        comma_separated_values(headers, &CONNECTION).filter_map(|t| t.parse().ok()).collect();
     for name in listed_names.iter().chain(&HOP_BY_HOP) {
         headers.remove(name);
     }
@@ -61,7 +62,7 @@ pub(crate) fn prepare_request(
     from: &ClientConnection,
     upgrade: Option<&HeaderValue>,
 ) {
-    let accepts_trailers = tokens(&head.headers, &TE).any(|t| t.eq_ignore_ascii_case("trailers"));
+    let accepts_trailers = comma_separated_values(&head.headers, &TE).any(|t| t.eq_ignore_ascii_case("trailers"));
     let headers = &mut head.headers;
     strip_hop_by_hop(headers);
     headers.remove(EXPECT);

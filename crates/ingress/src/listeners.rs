@@ -108,7 +108,7 @@ impl Shared {
             match listener.accept().await {
                 Ok((stream, peer)) => {
                     let from = ClientConnection { client: peer.ip().to_canonical(), port, tls: tls.is_some() };
-                    self.tracker.spawn(self.clone().connection(stream, from, tls.clone(), permit));
+                    self.tracker.spawn(self.clone().handle_connection(stream, from, tls.clone(), permit));
                 }
                 Err(e) => {
                     tracing::debug!("cannot accept a connection: {e}");
@@ -118,7 +118,7 @@ impl Shared {
         }
     }
 
-    async fn connection(
+    async fn handle_connection(
         self,
         stream: TcpStream,
         from: ClientConnection,
@@ -182,12 +182,12 @@ impl Shared {
                 tokio::time::timeout(DRAIN_TIMEOUT, connection).await
             }
         };
-        log_end(from, result);
+        log_connection_end(from, result);
     }
 }
 
 /// Logs the end of a connection at debug level: clients may disconnect at any time.
-fn log_end(from: ClientConnection, result: Result<hyper::Result<()>, tokio::time::error::Elapsed>) {
+fn log_connection_end(from: ClientConnection, result: Result<hyper::Result<()>, tokio::time::error::Elapsed>) {
     match result {
         Ok(Ok(())) => {}
         Ok(Err(e)) => tracing::debug!(client = %from.client, "a connection ended: {e}"),

@@ -140,7 +140,7 @@ impl Proxy {
         if !from.tls && target.settings.ssl_redirect && self.certificates.find(&requested_host.host).is_some() {
             return self.redirect(&requested_host, request.uri());
         }
-        check_length(&request, target)?;
+        check_content_length(&request, target)?;
         let path = upstream_path(request.uri(), &decoded_path, target, expression)?;
         let upgrade = headers::upgrade(request.version(), request.headers());
         let upgrade = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut request)));
@@ -187,7 +187,7 @@ fn request_host(request: &Request<Incoming>) -> Result<RequestHost, ErrorRespons
 }
 
 /// Rejects a request if its Content-Length exceeds the limit, without reading the body.
-fn check_length(request: &Request<Incoming>, target: &Target) -> Result<(), ErrorResponse> {
+fn check_content_length(request: &Request<Incoming>, target: &Target) -> Result<(), ErrorResponse> {
     let length =
         request.headers().get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
     match (length, target.settings.body_size) {

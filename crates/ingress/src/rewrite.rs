@@ -3,11 +3,11 @@
 use crate::path::escape;
 use regex::Regex;
 
-/// Returns the path for the backend. In `target`, `$1` to `$9` stand for the expression's capture groups.
-pub(crate) fn rewrite_path(target: &str, expression: Option<&Regex>, path: &str) -> String {
+/// Returns the path for the backend. In `template`, `$1` to `$9` stand for the expression's capture groups.
+pub(crate) fn rewrite_path(template: &str, expression: Option<&Regex>, path: &str) -> String {
     let captures = expression.and_then(|e| e.captures(path));
-    let mut out = String::with_capacity(target.len() + path.len());
-    let mut rest = target;
+    let mut out = String::with_capacity(template.len() + path.len());
+    let mut rest = template;
     while let Some((text, after)) = rest.split_once('$') {
         out.push_str(text);
         match after.as_bytes().first() {

@@ -69,8 +69,8 @@ pub struct Table {
 
 impl Table {
     /// Creates the table of these Ingresses, which must be sorted by [`kybern_api::ingress::compare_age`].
-    /// `backend` returns the endpoints of a Service in a namespace.
-    pub fn new(ingresses: &[Ingress], mut backend: impl FnMut(&SmolStr, &ServiceRef) -> Arc<Backend>) -> Self {
+    /// `backend_for` returns the endpoints of a Service in a namespace.
+    pub fn new(ingresses: &[Ingress], mut backend_for: impl FnMut(&SmolStr, &ServiceRef) -> Arc<Backend>) -> Self {
         let (mut table, mut ownership) = (Self::default(), HostOwnership::default());
         for ingress in ingresses {
             let assigned = ownership.assign(ingress);
@@ -81,7 +81,7 @@ impl Table {
                 Arc::new(Target {
                     route: metrics::Route { ingress: key.clone(), host: host.into(), path: path.into(), service },
                     service: service_ref.clone(),
-                    backend: backend(&ingress.namespace, service_ref),
+                    backend: backend_for(&ingress.namespace, service_ref),
                     settings: settings.clone(),
                 })
             };

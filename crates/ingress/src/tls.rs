@@ -38,8 +38,8 @@ pub enum Error {
     KeyMismatch(#[source] rustls::Error),
 }
 
-const CERTIFICATE: &str = "tls.crt";
-const KEY: &str = "tls.key";
+const CERTIFICATE_ENTRY: &str = "tls.crt";
+const PRIVATE_KEY_ENTRY: &str = "tls.key";
 
 #[derive(Deserialize)]
 struct Secret {
@@ -57,14 +57,15 @@ pub fn certificate(secret: &Object, provider: &CryptoProvider) -> Result<Certifi
         let text = secret.data.get(key).ok_or(Error::Missing(key))?;
         STANDARD.decode(text).map_err(|e| Error::Base64(key, e))
     };
-    let chain: Vec<CertificateDer<'static>> = rustls_pemfile::certs(&mut pem(CERTIFICATE)?.as_slice())
+    let chain: Vec<CertificateDer<'static>> = rustls_pemfile::certs(&mut pem(CERTIFICATE_ENTRY)?.as_slice())
         .collect::<Result<_, _>>()
-        .map_err(|e| Error::Pem(CERTIFICATE, e))?;
+        .map_err(|e| Error::Pem(CERTIFICATE_ENTRY, e))?;
     if chain.is_empty() {
-        return Err(Error::Empty(CERTIFICATE));
+        return Err(Error::Empty(CERTIFICATE_ENTRY));
     }
-    let key = rustls_pemfile::private_key(&mut pem(KEY)?.as_slice()).map_err(|e| Error::Pem(KEY, e))?;
-    CertifiedKey::from_der(chain, key.ok_or(Error::Empty(KEY))?, provider).map_err(Error::KeyMismatch)
+    let key = rustls_pemfile::private_key(&mut pem(PRIVATE_KEY_ENTRY)?.as_slice())
+        .map_err(|e| Error::Pem(PRIVATE_KEY_ENTRY, e))?;
+    CertifiedKey::from_der(chain, key.ok_or(Error::Empty(PRIVATE_KEY_ENTRY))?, provider).map_err(Error::KeyMismatch)
 }
 
 /// The certificates by host. A name with `*.` matches one label.

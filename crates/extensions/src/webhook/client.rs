@@ -65,10 +65,15 @@ fn check_service(service: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Validates the review versions that a webhook accepts. `required` is the message if there are none.
-pub(crate) fn check_review_versions(versions: &[Value], required: &str, path: &Path<'_>, causes: &mut Vec<Cause>) {
+/// Validates the review versions that a webhook accepts. `required_message` is the message if there are none.
+pub(crate) fn check_review_versions(
+    versions: &[Value],
+    required_message: &str,
+    path: &Path<'_>,
+    causes: &mut Vec<Cause>,
+) {
     if versions.is_empty() {
-        return causes.push(path.required(required));
+        return causes.push(path.required(required_message));
     }
     let mut seen = HashSet::new();
     for (index, version) in versions.iter().enumerate() {
@@ -91,20 +96,21 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_webhook_is_a_url_or_a_service() {
+    fn client_config_needs_a_valid_url_or_service() {
         let check = |config: Value| {
             let mut causes = Vec::new();
             check_client(&config, &Path::ROOT.field("c"), &mut causes);
             causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect::<Vec<_>>().join("; ")
         };
         let format_hint = "desired format: https://host[/path]";
-        let scheme = format!("c.url: Invalid value: \"http\": 'https' is the only allowed URL scheme; {format_hint}");
-        let host = format!("c.url: Invalid value: \"\": host must be specified; {format_hint}");
+        let scheme_error =
+            format!("c.url: Invalid value: \"http\": 'https' is the only allowed URL scheme; {format_hint}");
+        let host_error = format!("c.url: Invalid value: \"\": host must be specified; {format_hint}");
         let service = |path: &str| json!({"service": {"name": "s", "namespace": "n", "port": 443, "path": path}});
         let cases = [
             (json!({"url": "https://a.b:1/c"}), ""),
-            (json!({"url": "http://a"}), &scheme),
-            (json!({"url": "https:///a"}), &host),
+            (json!({"url": "http://a"}), &scheme_error),
+            (json!({"url": "https:///a"}), &host_error),
             (
                 json!({"url": "https://u:p@a"}),
                 "c.url: Invalid value: \"u:p\": user information is not permitted in the URL",

@@ -17,15 +17,15 @@ pub struct MatchResources {
 }
 
 impl MatchResources {
-    /// Parses the match criteria of a webhook or a policy. `rules` is the name of the field with the rules.
-    pub(crate) fn parse(matches: &Value, rules: &str) -> Self {
+    /// Parses the match criteria of a webhook or a policy. `rules_field` is the name of the field with the rules.
+    pub(crate) fn parse(matches: &Value, rules_field: &str) -> Self {
         let selector = |name: &str| match matches.get(name).filter(|selector| !selector.is_null()) {
             None => Selector::everything(),
             selector_json => Selector::from_object(selector_json).unwrap_or(Selector::Nothing),
         };
         let parse = |name: &str| list(matches, name).iter().map(Rule::parse).collect();
         Self {
-            rules: parse(rules),
+            rules: parse(rules_field),
             excluded_rules: parse("excludeResourceRules"),
             matches_equivalent: matches["matchPolicy"] != "Exact",
             namespace_selector: selector("namespaceSelector"),

@@ -34,24 +34,24 @@ pub struct MatchAttributes<'a> {
 
 impl Rule {
     pub(super) fn parse(rule: &Value) -> Self {
-        let texts = |name: &str| list(rule, name).iter().filter_map(Value::as_str).map(str::to_owned).collect();
+        let strings = |name: &str| list(rule, name).iter().filter_map(Value::as_str).map(str::to_owned).collect();
         let scope = match text(rule, "scope") {
             "" => "*",
             scope => scope,
         };
         Self {
-            operations: texts("operations"),
-            groups: texts("apiGroups"),
-            versions: texts("apiVersions"),
-            resources: texts("resources"),
+            operations: strings("operations"),
+            groups: strings("apiGroups"),
+            versions: strings("apiVersions"),
+            resources: strings("resources"),
             scope: scope.to_owned(),
-            names: texts("resourceNames"),
+            names: strings("resourceNames"),
         }
     }
 
     /// Returns true if the rule covers a request.
     pub fn matches(&self, request: &MatchAttributes<'_>) -> bool {
-        let has = |list: &[String], value: &str| list.iter().any(|item| item == "*" || item == value);
+        let covers = |list: &[String], value: &str| list.iter().any(|item| item == "*" || item == value);
         let scope_matches = match self.scope.as_str() {
             "Cluster" => !request.def.namespaced(),
             "Namespaced" => request.def.namespaced(),
@@ -59,9 +59,9 @@ impl Rule {
         };
         scope_matches
             && (self.names.is_empty() || self.names.iter().any(|name| name == request.name))
-            && has(&self.operations, request.operation)
-            && has(&self.groups, &request.def.group)
-            && has(&self.versions, request.version)
+            && covers(&self.operations, request.operation)
+            && covers(&self.groups, &request.def.group)
+            && covers(&self.versions, request.version)
             && self
                 .resources
                 .iter()

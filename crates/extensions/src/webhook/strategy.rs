@@ -52,7 +52,7 @@ impl Strategy for ConfigurationStrategy {
     }
 }
 
-fn check(webhooks: &Value) -> Vec<Cause> {
+fn check_webhooks(webhooks: &Value) -> Vec<Cause> {
     let mut causes = Vec::new();
     let webhooks_path = Path::ROOT.field("webhooks");
     let mut seen = HashSet::new();
@@ -80,8 +80,13 @@ fn check_webhook(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
                 .invalid(format_args!("{name:?}"), "should be a domain with at least three segments separated by dots"),
         );
     }
-    let versions = path.field("admissionReviewVersions");
-    check_review_versions(list(hook, "admissionReviewVersions"), "must specify one of v1, v1beta1", &versions, causes);
+    let versions_path = path.field("admissionReviewVersions");
+    check_review_versions(
+        list(hook, "admissionReviewVersions"),
+        "must specify one of v1, v1beta1",
+        &versions_path,
+        causes,
+    );
     match text(hook, "sideEffects") {
         "None" | "NoneOnDryRun" => {}
         "" => causes.push(path.field("sideEffects").required("must specify one of None, NoneOnDryRun")),
@@ -95,9 +100,9 @@ fn check_webhook(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
         causes.push(path.field("timeoutSeconds").invalid(seconds, message));
     }
     check_client(&hook["clientConfig"], &path.field("clientConfig"), causes);
-    let rules = path.field("rules");
+    let rules_path = path.field("rules");
     for (index, rule) in list(hook, "rules").iter().enumerate() {
-        check_rule(rule, &rules.index(index), causes);
+        check_rule(rule, &rules_path.index(index), causes);
     }
     check_conditions(list(hook, "matchConditions"), false, &path.field("matchConditions"), causes);
 }
@@ -145,7 +150,7 @@ mod tests {
             for (key, value) in change.as_object().expect("an object") {
                 hook[key] = value.clone();
             }
-            check(&json!([hook])).into_iter().map(|c| c.field).collect::<Vec<_>>()
+            check_webhooks(&json!([hook])).into_iter().map(|c| c.field).collect::<Vec<_>>()
         };
         assert_eq!(hook(json!({})), Vec::<String>::new());
         let cases = [

@@ -34,7 +34,7 @@ impl Cluster {
     async fn start() -> Self {
         let transport: Arc<dyn Transport> = Arc::new(MemoryApi::default());
         let cancel = CancellationToken::new();
-        let all = |plural| {
+        let watch_all = |plural| {
             Informer::start(transport.clone(), resource(plural), Selection::default(), None, cancel.child_token())
         };
         let (http, https) = (unused_address().await, unused_address().await);
@@ -44,9 +44,9 @@ impl Cluster {
             sources: Sources {
                 own: transport.clone(),
                 node: transport.clone(),
-                nodes: all("nodes"),
-                services: all("services"),
-                slices: all("endpointslices"),
+                nodes: watch_all("nodes"),
+                services: watch_all("services"),
+                slices: watch_all("endpointslices"),
             },
             provider: provider(),
             metrics: Arc::default(),

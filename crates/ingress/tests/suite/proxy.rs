@@ -222,7 +222,7 @@ async fn sticky_session_keeps_its_endpoint() {
     }
     let plain = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &services).await;
     let names: Vec<Value> = [send(plain.http, get("/")).await, send(plain.http, get("/")).await]
-        .map(|g| g.echoed()["name"].clone())
+        .map(|response| response.echoed()["name"].clone())
         .to_vec();
     assert_ne!(names[0], names[1], "without sticky sessions, the endpoints alternate");
 }
@@ -269,8 +269,8 @@ async fn certificates_are_selected_by_sni_and_replaced_without_restart() {
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
     let ((old, old_der), (new, new_der), (wild, wild_der)) =
         (certificate("a.example.com"), certificate("a.example.com"), certificate("*.example.org"));
-    let certificates_with = |a: &Value| {
-        HashMap::from([("a.example.com".into(), certified_key(a)), ("*.example.org".into(), certified_key(&wild))])
+    let certificates_with = |secret: &Value| {
+        HashMap::from([("a.example.com".into(), certified_key(secret)), ("*.example.org".into(), certified_key(&wild))])
     };
     proxy.certificates.set(certificates_with(&old));
     let stream = connect_tls(proxy.https, "a.example.com", &old_der, b"h2").await.unwrap();

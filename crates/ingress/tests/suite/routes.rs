@@ -35,18 +35,18 @@ fn ingress(position: usize, ingress_json: &Value) -> Ingress {
     ingress
 }
 
-fn destination(table: &Table, owners: &HashMap<*const Backend, String>, host: &str, path: &str) -> String {
+fn destination(table: &Table, backend_names: &HashMap<*const Backend, String>, host: &str, path: &str) -> String {
     match table.find(host, path) {
         RouteMatch::NotFound => "404".to_owned(),
         RouteMatch::NoService => "503".to_owned(),
-        RouteMatch::Target(target, _) => owners[&Arc::as_ptr(&target.backend)].clone(),
+        RouteMatch::Target(target, _) => backend_names[&Arc::as_ptr(&target.backend)].clone(),
     }
 }
 
 fn check(case: &Case) {
     let mut ingresses: Vec<Ingress> = case.ingresses.iter().enumerate().map(|(i, t)| ingress(i, t)).collect();
     ingresses.sort_by(compare_age);
-    let (mut backends, mut owners) = (HashMap::new(), HashMap::new());
+    let (mut backends, mut backend_names) = (HashMap::new(), HashMap::new());
     let table = Table::new(&ingresses, |namespace, service_ref| {
         let port = match &service_ref.port {
             Port::Name(name) => name.to_string(),
@@ -54,12 +54,12 @@ fn check(case: &Case) {
         };
         let key = format!("{namespace}/{}:{port}", service_ref.service);
         let backend: &Arc<Backend> = backends.entry(key.clone()).or_default();
-        owners.insert(Arc::as_ptr(backend), key);
+        backend_names.insert(Arc::as_ptr(backend), key);
         backend.clone()
     });
     for (request, expected) in &case.requests {
         let (host, path) = request.split_at(request.find('/').expect("a path"));
-        assert_eq!(&destination(&table, &owners, host, path), expected, "{}: {request}", case.name);
+        assert_eq!(&destination(&table, &backend_names, host, path), expected, "{}: {request}", case.name);
     }
     let mut ownership = HostOwnership::default();
     let refused: BTreeMap<String, Vec<String>> = ingresses

@@ -50,8 +50,8 @@ fn command_lines(role: RoleCommandArgs) -> Result<Vec<Vec<OsString>>> {
 }
 
 /// Validates a command's settings in the same way as at startup. Returns the message to print.
-fn validate(line: &[OsString]) -> Result<String> {
-    let (role, warnings) = match service::parse(line.iter().skip(1))? {
+fn validate(command_line: &[OsString]) -> Result<String> {
+    let (role, warnings) = match service::parse(command_line.iter().skip(1))? {
         RoleArgs::Server(args) => ("server", ServerConfig::resolve(*args)?.warnings),
         RoleArgs::Agent(args) => ("agent", AgentConfig::resolve_unjoined(*args)?.warnings),
     };
@@ -126,9 +126,9 @@ mod tests {
     fn settings_are_shown_in_config_file_format() {
         let output = lines("token: xyzzy\nnode-label: ['a=b: c']\n", &["--node-name", "n", "--debug"], false);
         let squeeze = |line: &String| line.split_whitespace().collect::<Vec<_>>().join(" ");
-        let words: Vec<String> = output.iter().map(squeeze).collect();
+        let squeezed: Vec<String> = output.iter().map(squeeze).collect();
         assert_eq!(
-            words,
+            squeezed,
             ["token: (hidden) # file", "node-name: n # flag", "node-label: [\"a=b: c\"] # file", "debug: true # flag"]
         );
         let all = lines("", &[], true);

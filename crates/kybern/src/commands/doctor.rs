@@ -40,11 +40,11 @@ fn diagnose_cluster(args: &DoctorArgs) -> Result<usize> {
     if !state.has_quorum {
         return Ok(problems.len());
     }
-    let mut lines = check_network(&args.kubeconfig, None)?;
-    lines.retain(|line| line.starts_with(FAIL));
-    if lines.is_empty() {
+    let mut failures = check_network(&args.kubeconfig, None)?;
+    failures.retain(|line| line.starts_with(FAIL));
+    if failures.is_empty() {
         println!("pass  {:<12} pods of all nodes reach pods, Services and DNS", "network");
     }
-    lines.iter().for_each(|line| println!("{line}"));
-    Ok(problems.len() + lines.len())
+    failures.iter().for_each(|line| println!("{line}"));
+    Ok(problems.len() + failures.len())
 }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 /// # Errors
 /// Fails if the facts cannot be gathered.
 pub fn check_server(args: &DoctorArgs) -> Result<usize> {
-    Ok(print_findings(check_hardening(&gather(args)?)))
+    Ok(print_findings(check_hardening(&gather_facts(args)?)))
 }
 
 /// Prints the findings. Returns the number of failed checks.
@@ -56,12 +56,12 @@ struct Finding {
 }
 
 /// Returns the affected names and the remedy, or None if there are no names.
-fn describe_failure(names: Vec<String>, remedy: &str) -> Option<String> {
-    (!names.is_empty()).then(|| format!("{}; {remedy}", names.join(", ")))
+fn describe_failure(offenders: Vec<String>, remedy: &str) -> Option<String> {
+    (!offenders.is_empty()).then(|| format!("{}; {remedy}", offenders.join(", ")))
 }
 
-fn gather(args: &DoctorArgs) -> Result<HardeningFacts> {
-    let (keys, config) = (load_keys(&args.data_dir)?, &args.kubeconfig);
+fn gather_facts(args: &DoctorArgs) -> Result<HardeningFacts> {
+    let (keys, kubeconfig) = (load_keys(&args.data_dir)?, &args.kubeconfig);
     let soon = SystemClock::default().now().saturating_add(parse_lifetime("90d")?)?;
     let cas = keys.authorities();
     let forbidden_requests = [
@@ -73,17 +73,17 @@ fn gather(args: &DoctorArgs) -> Result<HardeningFacts> {
     ];
     let mut excessive_permissions = Vec::new();
     for (user, group, verb, resource) in forbidden_requests {
-        if is_allowed(config, user, group, verb, resource)? {
+        if is_allowed(kubeconfig, user, group, verb, resource)? {
             excessive_permissions.push(format!("{user} may {verb} {resource}"));
         }
     }
-    let bindings = list(config, &Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings"))?;
+    let bindings = list(kubeconfig, &Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings"))?;
     Ok(HardeningFacts {
-        modes: modes(&args.data_dir, config.current())?,
+        modes: modes(&args.data_dir, kubeconfig.current())?,
         has_audit_log: args.data_dir.join("server/audit/audit.log").exists(),
         fingerprints: cas.iter().map(|(_, ca)| ca.fingerprint()).collect(),
         expiring_cas: cas.iter().filter(|(_, ca)| ca.not_after() < soon).map(|(n, _)| (*n).to_owned()).collect(),
-        anonymous_status: anonymous_status(config, &keys)?,
+        anonymous_status: anonymous_status(kubeconfig, &keys)?,
         excessive_permissions,
         admins: bindings.iter().flat_map(admins).collect(),
     })

@@ -35,10 +35,11 @@ pub fn run(args: HistoryArgs) -> Result<()> {
         let id = ObjectId { group, plural, namespace: if is_namespaced { &args.namespace } else { "" }, name };
         let mut states = read_states(api, &Resource::new(group, &version, plural), id).await;
         if let Some(dir) = &args.from_snapshots {
-            let recovery = if secret.is_none() { recovery_key::existing(api).await.ok().flatten() } else { None };
-            let cluster = api.get(&Resource::new("", "v1", "namespaces"), "", "kube-system").await;
-            let cluster = cluster.map(|namespace| namespace.metadata.uid.to_string()).unwrap_or_default();
-            let older = read_snapshots(dir, secret.as_ref().or(recovery.as_ref()), id, &cluster)?;
+            let cluster_recovery_key =
+                if secret.is_none() { recovery_key::existing(api).await.ok().flatten() } else { None };
+            let cluster_uid = api.get(&Resource::new("", "v1", "namespaces"), "", "kube-system").await;
+            let cluster_uid = cluster_uid.map(|namespace| namespace.metadata.uid.to_string()).unwrap_or_default();
+            let older = read_snapshots(dir, secret.as_ref().or(cluster_recovery_key.as_ref()), id, &cluster_uid)?;
             // An object that the API server has no record of may still be in a snapshot.
             let is_in_snapshot = older.iter().any(|state| state.object.is_some());
             if is_in_snapshot && matches!(&states, Err(status) if status.reason == Reason::NotFound) {
@@ -109,10 +110,10 @@ async fn read_states(api: &HttpTransport, resource: &Resource, id: ObjectId<'_>)
 fn add_state(states: &mut Vec<PastState>, item: &Value) {
     let revision = tree::text(item, "object.metadata.resourceVersion").parse().unwrap_or_default();
     let until = states.last().map_or(u64::MAX, |newer| newer.revision.saturating_sub(1));
-    let kind = tree::text(item, "type");
-    let object = (kind != "DELETED").then(|| item["object"].clone());
+    let event_type = tree::text(item, "type");
+    let object = (event_type != "DELETED").then(|| item["object"].clone());
     states.push(PastState { revision, until, object });
-    if kind == "ADDED" {
+    if event_type == "ADDED" {
         let before = u64::saturating_sub(revision, 1);
         states.push(PastState { revision: before, until: before, object: None });
     }
@@ -231,8 +232,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn item(kind: &str, revision: u64) -> Value {
-        json!({"type": kind, "object": {"metadata": {"resourceVersion": revision.to_string()}}})
+    fn item(event_type: &str, revision: u64) -> Value {
+        json!({"type": event_type, "object": {"metadata": {"resourceVersion": revision.to_string()}}})
     }
 
     fn snapshot(revision: u64, until: u64) -> PastState {

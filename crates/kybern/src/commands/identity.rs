@@ -96,13 +96,13 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
 /// Returns an error with the cause and the remedy.
 pub fn auth(command: AuthCommand) -> Result<()> {
     let AuthCommand::Why { user, verb, resource, groups, namespace, name, kubeconfig } = command;
-    let status = review(&kubeconfig, &user, &groups, &access_attributes(&verb, &resource, &namespace, &name)?)?;
+    let status = review_access(&kubeconfig, &user, &groups, &access_attributes(&verb, &resource, &namespace, &name)?)?;
     println!("{}", format_review(&status));
     Ok(())
 }
 
 /// Creates a SubjectAccessReview with these attributes and returns its status.
-fn review(kubeconfig: &KubeconfigPaths, user: &str, groups: &[String], attributes: &Value) -> Result<Value> {
+fn review_access(kubeconfig: &KubeconfigPaths, user: &str, groups: &[String], attributes: &Value) -> Result<Value> {
     let attributes_field =
         if attributes.get("path").is_some() { "nonResourceAttributes" } else { "resourceAttributes" };
     let spec = json!({"user": user, "groups": groups, attributes_field: attributes});
@@ -199,8 +199,8 @@ pub(super) fn load_keys(data_dir: &Path) -> Result<ClusterKeys> {
 
 /// Parses a duration such as `24h` or `90d`.
 pub(super) fn parse_lifetime(text: &str) -> Result<SignedDuration> {
-    let days = text.strip_suffix('d').and_then(|d| d.parse::<i64>().ok()).and_then(|d| d.checked_mul(24));
-    let lifetime = match days {
+    let hours_from_days = text.strip_suffix('d').and_then(|d| d.parse::<i64>().ok()).and_then(|d| d.checked_mul(24));
+    let lifetime = match hours_from_days {
         Some(hours) => SignedDuration::try_from_hours(hours),
         None => text.parse().ok(),
     };
@@ -230,7 +230,8 @@ pub(super) fn is_allowed(
     verb: &str,
     resource: &str,
 ) -> Result<bool> {
-    Ok(review(kubeconfig, user, &[group.to_owned()], &access_attributes(verb, resource, "", "")?)?["allowed"] == true)
+    Ok(review_access(kubeconfig, user, &[group.to_owned()], &access_attributes(verb, resource, "", "")?)?["allowed"]
+        == true)
 }
 
 /// Returns all objects of a resource.

@@ -84,7 +84,7 @@ async fn import(file: &Path, nodes: &[Node]) -> Result<()> {
 
 async fn import_from(file: &Path, scratch: &Path, nodes: &[Node]) -> Result<()> {
     let saved_archive = scratch.join("saved.tar");
-    let file = if file.exists() { file } else { save(file, &saved_archive)? };
+    let file = if file.exists() { file } else { save_from_docker(file, &saved_archive)? };
     let bundle = archive::open(file, &scratch.join("plain.tar"))?;
     for node in nodes {
         let channel = channel(&node.socket).with_context(error_context(node))?;
@@ -97,7 +97,7 @@ async fn import_from(file: &Path, scratch: &Path, nodes: &[Node]) -> Result<()> 
 }
 
 /// Exports an image from this machine's Docker with `docker image save`. Used if the argument is not a file.
-fn save<'a>(image: &Path, archive_path: &'a Path) -> Result<&'a Path> {
+fn save_from_docker<'a>(image: &Path, archive_path: &'a Path) -> Result<&'a Path> {
     let no_docker_message =
         || format!("there is no file {}, and this machine has no docker to save such an image from", image.display());
     let output =
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_and_sizes_are_short() {
+    fn ids_and_sizes_are_abbreviated() {
         assert_eq!(short_id("sha256:0123456789abcdef"), "0123456789ab");
         let sizes = [1234, 5_600_000, 1_250_000_000].map(format_size);
         assert_eq!(sizes, ["1.2 kB", "5.6 MB", "1.2 GB"]);

@@ -34,14 +34,14 @@ pub fn run(command: NetCommand) -> Result<()> {
 /// # Errors
 /// Fails if the cluster cannot be reached.
 pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<String>> {
-    let nodes = nodes(kubeconfig)?;
-    let checked_nodes = with_client(kubeconfig, async |api| Ok(create_namespaces(api, &nodes).await))?;
-    let services = common_checks(kubeconfig, outside)?;
-    let plans: Vec<Vec<Check>> = checked_nodes.iter().map(|p| plan_checks(p, &checked_nodes, &services)).collect();
+    let nodes = list_node_addresses(kubeconfig)?;
+    let checked_nodes = with_client(kubeconfig, async |api| Ok(create_test_namespaces(api, &nodes).await))?;
+    let shared_checks = common_checks(kubeconfig, outside)?;
+    let plans: Vec<Vec<Check>> = checked_nodes.iter().map(|p| plan_checks(p, &checked_nodes, &shared_checks)).collect();
     let outcomes = with_client(kubeconfig, async |api| Ok(run_checks(api, &checked_nodes, &plans).await));
     // If this fails, the agents eventually delete the namespaces themselves.
     let cleanup = with_client(kubeconfig, async |api| {
-        delete_namespaces(api, &checked_nodes).await;
+        delete_test_namespaces(api, &checked_nodes).await;
         Ok(())
     });
     let lines = report(&checked_nodes, &plans, outcomes?);
@@ -82,7 +82,7 @@ struct Check {
 /// The results of a node's checks: None for success, otherwise the error.
 type Outcome = Result<Vec<Option<String>>, String>;
 
-fn nodes(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
+fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let address = |node: &Value| {
         let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
@@ -100,7 +100,7 @@ fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) ->
     let api = api.and_then(|s| s["spec"]["clusterIP"].as_str()).context("the Service kubernetes does not exist")?;
     // The EndpointSlices are only used in the remedy's text. If they cannot be listed, the text shows the default port.
     let slices = list(kubeconfig, &Resource::new("discovery.k8s.io", "v1", "endpointslices")).unwrap_or_default();
-    let api_remedy = format!("open {} for nodes and pods in the servers' firewalls", endpoints_of_api(&slices));
+    let api_remedy = format!("open {} for nodes and pods in the servers' firewalls", describe_api_endpoints(&slices));
     let check =
         |description: String, query: String, remedy: String| Check { description, target_node: None, query, remedy };
     let mut checks = vec![check("the service kubernetes".into(), format!("port,kubernetes,{api}:443"), api_remedy)];
@@ -110,7 +110,7 @@ fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) ->
 }
 
 /// Formats the API servers' endpoints, for example `TCP 10.0.0.1:6443, TCP 10.0.0.2:6443`.
-fn endpoints_of_api(slices: &[Value]) -> String {
+fn describe_api_endpoints(slices: &[Value]) -> String {
     let is_api = |s: &&Value| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes";
     let slice = slices.iter().find(is_api);
     let port = slice.and_then(|s| s["ports"][0]["port"].as_u64()).unwrap_or(6443);
@@ -120,16 +120,16 @@ fn endpoints_of_api(slices: &[Value]) -> String {
     if descriptions.is_empty() { format!("TCP port {port}") } else { descriptions.join(", ") }
 }
 
-fn path(node: &str, verb: &str) -> String {
+fn netcheck_path(node: &str, verb: &str) -> String {
     format!("/api/v1/nodes/{node}/proxy/netcheck/{verb}")
 }
 
-async fn create_namespaces(api: &HttpTransport, nodes: &[(String, String)]) -> Vec<CheckedNode> {
+async fn create_test_namespaces(api: &HttpTransport, nodes: &[(String, String)]) -> Vec<CheckedNode> {
     // The agents look for firewalls that block the other nodes.
     let peers: Vec<String> = nodes.iter().map(|(_, address)| format!("peer={address}")).collect();
     let begin_path = format!("begin?{}", peers.join("&"));
     join_all(nodes.iter().map(async |(node, address)| {
-        let response = get(api, &path(node, &begin_path)).await;
+        let response = get(api, &netcheck_path(node, &begin_path)).await;
         let text = |v: &Value, key: &str| v[key].as_str().unwrap_or_default().to_owned();
         let port = response.as_ref().ok().and_then(|v| v["port"].as_u64()?.try_into().ok()).unwrap_or_default();
         let addresses = response.as_ref().map(|v| socket_addresses(&v["addresses"], port));
@@ -155,7 +155,7 @@ async fn run_checks(api: &HttpTransport, checked_nodes: &[CheckedNode], plans: &
         }
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(plan.iter().map(|c| ("check", &c.query)));
-        let response = get(api, &format!("{}?{}", path(&checked.node, "call"), query.finish())).await?;
+        let response = get(api, &format!("{}?{}", netcheck_path(&checked.node, "call"), query.finish())).await?;
         let errors = response.as_array().into_iter().flatten().map(|w| w.as_str().map(str::to_owned));
         let errors: Vec<_> = errors.collect();
         if errors.len() == plan.len() { Ok(errors) } else { Err("the agent's response is incomplete".into()) }
@@ -163,9 +163,14 @@ async fn run_checks(api: &HttpTransport, checked_nodes: &[CheckedNode], plans: &
     .await
 }
 
-async fn delete_namespaces(api: &HttpTransport, checked_nodes: &[CheckedNode]) {
-    join_all(checked_nodes.iter().filter(|p| p.addresses.is_ok()).map(async |p| get(api, &path(&p.node, "end")).await))
-        .await;
+async fn delete_test_namespaces(api: &HttpTransport, checked_nodes: &[CheckedNode]) {
+    join_all(
+        checked_nodes
+            .iter()
+            .filter(|p| p.addresses.is_ok())
+            .map(async |p| get(api, &netcheck_path(&p.node, "end")).await),
+    )
+    .await;
 }
 
 async fn get(api: &HttpTransport, path: &str) -> Result<Value, String> {
@@ -174,16 +179,23 @@ async fn get(api: &HttpTransport, path: &str) -> Result<Value, String> {
 }
 
 /// Returns one node's checks, in order: its own namespace, the other nodes' namespaces, DNS, and the Services.
-fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], services: &[Check]) -> Vec<Check> {
+fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], shared_checks: &[Check]) -> Vec<Check> {
     if source.addresses.is_err() {
         return Vec::new();
     }
     let family_suffix = |address: &SocketAddr| if address.is_ipv6() { " over IPv6" } else { "" };
-    let pods = checked_nodes.iter().flat_map(|p| {
-        p.addresses.iter().flatten().map(move |address| {
-            let (description, query) =
-                (format!("pods of {}{}", p.node, family_suffix(address)), format!("pod,{},{address}", p.node));
-            Check { description, target_node: Some(p.node.clone()), query, remedy: remedy(source, p) }
+    let pods = checked_nodes.iter().flat_map(|target| {
+        target.addresses.iter().flatten().map(move |address| {
+            let (description, query) = (
+                format!("pods of {}{}", target.node, family_suffix(address)),
+                format!("pod,{},{address}", target.node),
+            );
+            Check {
+                description,
+                target_node: Some(target.node.clone()),
+                query,
+                remedy: pod_to_pod_remedy(source, target),
+            }
         })
     });
     let (own, others): (Vec<_>, Vec<_>) = pods.partition(|c| c.target_node.as_ref() == Some(&source.node));
@@ -193,7 +205,7 @@ fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], services: &[
         let remedy = "see the log of the node's agent, which answers DNS queries".into();
         Check { description, target_node: None, query: format!("dns,{name},{address}"), remedy }
     };
-    own.into_iter().chain(others).chain(dns.iter().map(dns_check)).chain(services.iter().cloned()).collect()
+    own.into_iter().chain(others).chain(dns.iter().map(dns_check)).chain(shared_checks.iter().cloned()).collect()
 }
 
 /// Returns one line per check. The line of a failed check states what failed, the cause and the remedy.
@@ -243,7 +255,7 @@ fn choose_remedy(from: &CheckedNode, check: &Check, checked_nodes: &[CheckedNode
 }
 
 /// Returns the remedy for pods on one node that cannot reach pods on another.
-fn remedy(from: &CheckedNode, to: &CheckedNode) -> String {
+fn pod_to_pod_remedy(from: &CheckedNode, to: &CheckedNode) -> String {
     if to.node == from.node {
         return "check whether a firewall on this node blocks the bridge kybern0".into();
     }
@@ -310,8 +322,8 @@ mod tests {
         };
         let endpoints = json!([{"addresses": ["10.0.0.1"]}, {"addresses": ["10.0.0.2"]}]);
         let slices = [slice("other", json!([])), slice("kubernetes", endpoints)];
-        assert_eq!(endpoints_of_api(&slices), "TCP 10.0.0.1:6444, TCP 10.0.0.2:6444");
-        assert_eq!(endpoints_of_api(&slices[..1]), "TCP port 6443");
+        assert_eq!(describe_api_endpoints(&slices), "TCP 10.0.0.1:6444, TCP 10.0.0.2:6444");
+        assert_eq!(describe_api_endpoints(&slices[..1]), "TCP port 6443");
     }
 
     #[test]

@@ -54,7 +54,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
     }
     let now = SystemClock::default().now();
     let renew_time = last_renewal(&*member.view(), now);
-    println!("{}", describe(member.last_entry(), renew_time, now));
+    println!("{}", describe_data_age(member.last_entry(), renew_time, now));
     println!("Other servers: {}", join_names(&others));
     if member.damage().is_some() {
         println!("The data of this server is damaged: recover another server or restore a snapshot if you can.");
@@ -126,7 +126,7 @@ fn check_newest(own_position: LogPosition, other: &Path, other_position: LogPosi
 }
 
 /// Describes how recent the data is.
-fn describe(last: LogPosition, renewed: Option<Timestamp>, now: Timestamp) -> String {
+fn describe_data_age(last: LogPosition, renewed: Option<Timestamp>, now: Timestamp) -> String {
     let entry = format!("Last log entry: term {}, index {}", last.term, last.index);
     let Some(renew_time) = renewed else { return entry };
     let age = human_duration(now.as_second() - renew_time.as_second());
@@ -169,7 +169,7 @@ mod tests {
             put_json(&store, std::str::from_utf8(&key).unwrap(), &lease).await;
         }
         let renew_time = last_renewal(&*store.view(), now);
-        let text = describe(LogPosition { term: 4, index: 17 }, renew_time, now);
+        let text = describe_data_age(LogPosition { term: 4, index: 17 }, renew_time, now);
         assert!(text.contains("term 4, index 17") && text.ends_with("2026-01-02T02:57:00Z, 3m ago"), "{text}");
     }
 
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn recovery_is_rejected_for_stale_foreign_or_single_server_data() {
+    fn recovery_is_rejected_for_stale_data_another_cluster_or_a_single_server() {
         let position = |term, index| LogPosition { term, index };
         assert!(check_newest(position(3, 9), Path::new("/b"), position(3, 9)).is_ok());
         assert!(check_newest(position(3, 9), Path::new("/b"), position(2, 99)).is_ok());

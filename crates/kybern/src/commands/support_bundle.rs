@@ -43,7 +43,7 @@ const SYSTEM_COMMANDS: [(&str, &[&str]); 9] = [
     ("agent-log", &["journalctl", "--no-pager", "--lines=20000", "--unit=kybern-agent"]),
 ];
 /// The resources whose objects are included, as group, version and plural. Secrets are deliberately left out.
-const KINDS: [(&str, &str, &str); 20] = [
+const RESOURCES: [(&str, &str, &str); 20] = [
     ("", "v1", "configmaps"),
     ("", "v1", "events"),
     ("", "v1", "namespaces"),
@@ -165,11 +165,11 @@ async fn read_output(mut command: Command) -> String {
 /// Returns the objects of the cluster, and the checks and metrics of its servers.
 async fn collect_cluster(connection: &HttpConfig) -> Result<Vec<(String, String)>> {
     let api = HttpTransport::new(connection.clone())?;
-    let mut files: Vec<(String, String)> = join_all(KINDS.map(async |(group, version, plural)| {
+    let mut files: Vec<(String, String)> = join_all(RESOURCES.map(async |(group, version, plural)| {
         let response = api.list(&Resource::new(group, version, plural), &Selection::default()).await;
         let objects =
             response.map(|list| list.items.iter().filter_map(|item| item.tree().ok()).collect::<Vec<Value>>());
-        let content = objects.map_or_else(|error| redact_text(&format!("{error}\n")), to_lines);
+        let content = objects.map_or_else(|error| redact_text(&format!("{error}\n")), to_redacted_lines);
         (format!("cluster/{plural}{OBJECTS_SUFFIX}"), content)
     }))
     .await;
@@ -192,7 +192,7 @@ async fn collect_cluster(connection: &HttpConfig) -> Result<Vec<(String, String)
 }
 
 /// Returns one line of JSON for each object, without secrets.
-fn to_lines(objects: Vec<Value>) -> String {
+fn to_redacted_lines(objects: Vec<Value>) -> String {
     let line = |mut object: Value| {
         redact_object(&mut object);
         format!("{object}\n")
@@ -212,7 +212,7 @@ mod tests {
         let archive = Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
         let mut bundle = Bundle { name: "b".into(), time: 1, archive };
         let map = json!({"metadata": {"name": "settings"}, "data": {"key": "xyzzy"}});
-        bundle.add("cluster/configmaps.jsonl", &to_lines(vec![map])).unwrap();
+        bundle.add("cluster/configmaps.jsonl", &to_redacted_lines(vec![map])).unwrap();
         bundle.add("log.txt", "joining with --token xyzzy\n").unwrap();
         let archive_bytes = bundle.finish().unwrap();
         let mut archive = tar::Archive::new(GzDecoder::new(&archive_bytes[..]));

@@ -177,26 +177,26 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
     if let Some(mount) = mounts.iter().find(|mount| *mount != directory) {
         bail!("{} is still mounted; unmount it, then run this again", mount.display());
     }
-    let is_own = directory.file_name().is_some_and(|name| name == OWN_DIR);
+    let is_kybern_only = directory.file_name().is_some_and(|name| name == OWN_DIR);
     let mut role_entries: Vec<&str> = ROLE_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
-    let mut names = own_entries(directory);
+    let mut created_names = own_entries(directory);
     if is_run_dir {
         role_entries.extend(RUN_ENTRIES.names);
         role_entries.sort_unstable();
         role_entries.dedup();
-        names.extend(RUN_ENTRIES.own_entries(directory));
+        created_names.extend(RUN_ENTRIES.own_entries(directory));
     }
-    if is_own {
+    if is_kybern_only {
         let unrecorded_entries: Vec<PathBuf> =
-            role_entries.iter().map(PathBuf::from).filter(|name| !names.contains(name)).collect();
-        names.extend(unrecorded_entries);
-        names.push(PathBuf::from(DEV_DIR));
+            role_entries.iter().map(PathBuf::from).filter(|name| !created_names.contains(name)).collect();
+        created_names.extend(unrecorded_entries);
+        created_names.push(PathBuf::from(DEV_DIR));
     }
-    let entries: Vec<PathBuf> = names.into_iter().map(|name| directory.join(name)).collect();
+    let entries: Vec<PathBuf> = created_names.into_iter().map(|name| directory.join(name)).collect();
     for (entry, target) in entries.iter().filter_map(|entry| Some((entry, fs::read_link(entry).ok()?))) {
         println!("{} is still there: {} was a link to it", directory.join(target).display(), entry.display());
     }
-    if is_own && mounts.is_empty() {
+    if is_kybern_only && mounts.is_empty() {
         return check_removal(directory, fs::remove_dir_all(directory));
     }
     for entry in entries {
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_entries_with_kybern_names_are_kept() {
+    fn other_programs_entries_are_kept_even_if_kybern_uses_the_same_names() {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         create(&data, &["images/photo.jpg", "logs/web.log", "snapshots/monday"]);
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_entries_in_a_shared_run_directory_are_kept() {
+    fn other_programs_entries_in_a_shared_run_directory_are_kept() {
         let home = tempfile::tempdir().unwrap();
         let run_dir = home.path().join("run");
         let foreign = ["containerd/containerd.sock", "cni/dhcp.sock"];
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn data_of_an_older_release_is_removed_completely() {
+    fn data_from_an_older_release_is_removed_completely() {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         for is_upgraded in [false, true] {
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_files_in_a_shared_directory_are_kept() {
+    fn other_programs_files_in_a_shared_directory_are_kept() {
         let home = tempfile::tempdir().unwrap();
         let (own, shared) = (home.path().join("kybern"), home.path().join("data"));
         for directory in [&own, &shared] {
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_of_the_installation_are_removed() {
+    fn installed_files_are_removed() {
         let home = tempfile::tempdir().unwrap();
         let program = home.path().join("bin/kybern");
         assert_eq!(file_list(&program), None);

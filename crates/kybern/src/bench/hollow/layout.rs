@@ -59,15 +59,15 @@ impl Layout {
         Ipv4Addr::from(self.base_address + (node << 8) + 1)
     }
 
-    /// Returns the address of a node's pod with the index `host`.
-    pub(super) fn pod_address(self, node: u32, host: u32) -> Ipv4Addr {
-        Ipv4Addr::from(self.base_address + (node << 8) + 2 + host)
+    /// Returns the address of a node's pod with the index `index`.
+    pub(super) fn pod_address(self, node: u32, index: u32) -> Ipv4Addr {
+        Ipv4Addr::from(self.base_address + (node << 8) + 2 + index)
     }
 
     /// Returns the index of the pod that has `address`, or None if the address is not one of the node's pod addresses.
     pub(super) fn pod_index(self, node: u32, address: &str) -> Option<u32> {
         let address = u32::from(address.parse::<Ipv4Addr>().ok()?);
-        address.checked_sub(self.base_address + (node << 8) + 2).filter(|host| *host < PODS_PER_NODE)
+        address.checked_sub(self.base_address + (node << 8) + 2).filter(|index| *index < PODS_PER_NODE)
     }
 }
 

@@ -50,11 +50,12 @@ pub fn run(args: &HollowArgs) -> Result<()> {
         let writer = Writer::new(Arc::new(HttpTransport::new(connection)?), "kybern-hollow", 0);
         let clock = Arc::new(SystemClock::default());
         let start = tokio::time::Instant::now();
-        let hollow = nodes::Nodes { layout, max_pods: args.max_pods, writer: writer.clone(), clock: clock.clone() };
-        let registered = stop.run_until_cancelled(hollow.register()).await;
+        let hollow_nodes =
+            nodes::Nodes { layout, max_pods: args.max_pods, writer: writer.clone(), clock: clock.clone() };
+        let registered = stop.run_until_cancelled(hollow_nodes.register()).await;
         let Some(uids) = registered.transpose().context("cannot register the nodes")? else { return Ok(()) };
         println!("{} nodes are registered after {:.2} s", args.nodes, start.elapsed().as_secs_f64());
-        hollow.spawn_lease_renewals(uids, &stop);
+        hollow_nodes.spawn_lease_renewals(uids, &stop);
         let (queue, work) = mpsc::channel(QUEUE_CAPACITY);
         // Abort the remaining tasks when this function returns: without a server, they would retry forever.
         let _worker = AbortOnDropHandle::new(tokio::spawn(work::run(work, writer, clock)));

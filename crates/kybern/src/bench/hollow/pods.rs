@@ -14,18 +14,18 @@ struct AddressSet([u64; 4]);
 
 impl AddressSet {
     fn allocate(&mut self) -> Option<u32> {
-        let host = (0..PODS_PER_NODE).find(|host| !self.has(*host))?;
-        self.set(host);
-        Some(host)
+        let index = (0..PODS_PER_NODE).find(|index| !self.has(*index))?;
+        self.set(index);
+        Some(index)
     }
-    fn has(&self, host: u32) -> bool {
-        self.0[(host / 64) as usize] & (1 << (host % 64)) != 0
+    fn has(&self, index: u32) -> bool {
+        self.0[(index / 64) as usize] & (1 << (index % 64)) != 0
     }
-    fn set(&mut self, host: u32) {
-        self.0[(host / 64) as usize] |= 1 << (host % 64);
+    fn set(&mut self, index: u32) {
+        self.0[(index / 64) as usize] |= 1 << (index % 64);
     }
-    fn release(&mut self, host: u32) {
-        self.0[(host / 64) as usize] &= !(1 << (host % 64));
+    fn release(&mut self, index: u32) {
+        self.0[(index / 64) as usize] &= !(1 << (index % 64));
     }
 }
 
@@ -95,8 +95,8 @@ impl PodTable {
     }
 
     fn remove_pod(&mut self, name: &NamespacedName) {
-        if let Some(KnownPod { node, pod_index: Some(host), .. }) = self.pods.remove(name) {
-            self.used_addresses[node as usize].release(host);
+        if let Some(KnownPod { node, pod_index: Some(index), .. }) = self.pods.remove(name) {
+            self.used_addresses[node as usize].release(index);
         }
     }
 
@@ -122,11 +122,11 @@ impl PodTable {
             return None;
         }
         let used_addresses = &mut self.used_addresses[node as usize];
-        let host = match self.layout.pod_index(node, &fields.status.pod_ip) {
+        let index = match self.layout.pod_index(node, &fields.status.pod_ip) {
             _ if fields.spec.host_network => None,
-            Some(host) => {
-                used_addresses.set(host);
-                Some(host)
+            Some(index) => {
+                used_addresses.set(index);
+                Some(index)
             }
             // Allocation cannot fail in practice, because the scheduler does not assign more pods than the node
             // accepts.
@@ -135,10 +135,10 @@ impl PodTable {
         let uid = object.metadata.uid.clone();
         self.pods.insert(
             name,
-            KnownPod { uid, node, pod_index: host, terminating: false, relist_generation: self.relist_generation },
+            KnownPod { uid, node, pod_index: index, terminating: false, relist_generation: self.relist_generation },
         );
         let node_address = self.layout.address(node);
-        let address = host.map_or(node_address, |host| self.layout.pod_address(node, host));
+        let address = index.map_or(node_address, |index| self.layout.pod_address(node, index));
         (!is_running).then_some(PodTask::ReportRunning { object, node: node_address, address })
     }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn running_pods_keep_their_addresses_and_pods_of_other_nodes_are_ignored() {
+    fn running_pods_keep_their_addresses_and_pods_on_other_nodes_are_ignored() {
         let mut t = table();
         let running = json!({"status.phase": "Running", "status.podIP": "10.0.1.2"});
         assert_eq!(apply_and_describe(&mut t, EventType::Added, pod("a", "1", running)), "-");

@@ -100,16 +100,16 @@ async fn attempt(task: &PodTask, writer: &Writer, pods: &Resource, clock: &Syste
 /// Returns the status that an agent would report if all containers had started.
 fn running_status(
     pod: &Pod,
-    node: Ipv4Addr,
+    node_address: Ipv4Addr,
     address: Ipv4Addr,
     clock: &SystemClock,
 ) -> Result<Value, serde_json::Error> {
     let spec = pod.spec.clone().unwrap_or_default();
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let now = clock.now();
-    let inits = spec.init_containers.iter().flatten();
-    let containers = inits.map(|c| (c, !is_sidecar(c))).chain(spec.containers.iter().map(|c| (c, false)));
-    let containers: Vec<_> = containers.map(|(c, has_exited)| container(uid, c, has_exited, now)).collect();
+    let init_containers = spec.init_containers.iter().flatten();
+    let containers = init_containers.map(|c| (c, !is_sidecar(c))).chain(spec.containers.iter().map(|c| (c, false)));
+    let containers: Vec<_> = containers.map(|(c, has_exited)| observed_container(uid, c, has_exited, now)).collect();
     let all_ids = || containers.iter().map(|c| c.id.clone()).collect();
     let flags = ContainerFlags { started: all_ids(), ready: all_ids(), ..ContainerFlags::default() };
     let sandbox =
@@ -124,7 +124,7 @@ fn running_status(
         resources: &PodResourceState::default(),
         pending_resize: None,
         resize_error: None,
-        host_ips: &[node.to_string()],
+        host_ips: &[node_address.to_string()],
         host_network: spec.host_network == Some(true),
         now,
         runtime: "containerd",
@@ -132,7 +132,7 @@ fn running_status(
     to_value(&pod_status(&context))
 }
 
-fn container(uid: &str, c: &Container, has_exited: bool, now: jiff::Timestamp) -> observe::ObservedContainer {
+fn observed_container(uid: &str, c: &Container, has_exited: bool, now: jiff::Timestamp) -> observe::ObservedContainer {
     let image = c.image.clone().unwrap_or_default();
     observe::ObservedContainer {
         id: format!("{uid}-{}", c.name),

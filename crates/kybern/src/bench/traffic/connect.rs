@@ -18,7 +18,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(super) fn run(netns: &Path) -> Result<()> {
-    let serve = || -> io::Result<()> {
+    let measure = || -> io::Result<()> {
         for line in io::stdin().lock().lines() {
             let address: SocketAddr = line?.trim().parse().map_err(io::Error::other)?;
             while TcpStream::connect_timeout(&address, ATTEMPT_TIMEOUT).is_err() {}
@@ -36,7 +36,7 @@ pub(super) fn run(netns: &Path) -> Result<()> {
         }
         Ok(())
     };
-    Ok(netns::run_in(netns, serve)?)
+    Ok(netns::run_in(netns, measure)?)
 }
 
 fn print_line(line: &str) -> io::Result<()> {

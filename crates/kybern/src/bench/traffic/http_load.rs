@@ -60,19 +60,19 @@ async fn run_clients(server: SocketAddr, request: Vec<u8>, count: usize) -> io::
 async fn run_client(server: SocketAddr, request: &[u8], start: Instant) -> io::Result<Vec<Duration>> {
     let mut stream = TcpStream::connect(server).await?;
     stream.set_nodelay(true)?;
-    let (mut times, mut page) = (Vec::new(), Vec::new());
+    let (mut times, mut response) = (Vec::new(), Vec::new());
     while start.elapsed() < MEASUREMENT_DURATION {
         let sent_at = Instant::now();
         stream.write_all(request).await?;
-        while !page.ends_with(PAGE_BODY) {
-            if stream.read_buf(&mut page).await? == 0 {
+        while !response.ends_with(PAGE_BODY) {
+            if stream.read_buf(&mut response).await? == 0 {
                 return Err(io::Error::other(format!(
                     "the server closed the connection in the middle of a response: {}",
-                    String::from_utf8_lossy(&page)
+                    String::from_utf8_lossy(&response)
                 )));
             }
         }
-        page.clear();
+        response.clear();
         times.push(sent_at.elapsed());
     }
     Ok(times)

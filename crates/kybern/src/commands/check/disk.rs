@@ -20,7 +20,7 @@ const SLOW_WRITE: Duration = Duration::from_millis(25);
 
 /// Measures the latency of synced writes.
 pub(super) fn check_speed(data_dir: &Path) -> Finding {
-    let directory = existing_parent(data_dir);
+    let directory = nearest_existing_directory(data_dir);
     match measure(directory) {
         Ok(time) => evaluate_speed(time),
         Err(e) => {
@@ -61,13 +61,13 @@ fn write_synced(mut file: File) -> io::Result<Vec<Duration>> {
 }
 
 /// Returns the first existing directory among the path and its parents.
-fn existing_parent(path: &Path) -> &Path {
+fn nearest_existing_directory(path: &Path) -> &Path {
     path.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/"))
 }
 
 /// Checks that the disk has more free space than a server's disk reserve.
 pub(super) fn check_server_space(data_dir: &Path) -> Finding {
-    let directory = existing_parent(data_dir);
+    let directory = nearest_existing_directory(data_dir);
     let disk = match disk_usage(directory) {
         Ok(disk) => disk,
         Err(e) => return Finding::new(SUBJECT, Outcome::Failed, format!("{}: {e}", directory.display())),
@@ -90,7 +90,7 @@ pub(super) fn check_node_space(data_dir: &Path, thresholds: &[String]) -> Findin
             Err(e) => return Finding::new("settings", Outcome::Failed, format!("--eviction-hard {e}")),
         },
     };
-    let directory = existing_parent(data_dir);
+    let directory = nearest_existing_directory(data_dir);
     let disk = match disk_usage(directory) {
         Ok(disk) => disk,
         Err(e) => return Finding::new(SUBJECT, Outcome::Failed, format!("{}: {e}", directory.display())),
@@ -124,7 +124,7 @@ mod tests {
     fn the_measurement_leaves_no_file() {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = dir.path().join("not/yet");
-        assert_eq!(existing_parent(&data_dir), dir.path());
+        assert_eq!(nearest_existing_directory(&data_dir), dir.path());
         assert_ne!(check_speed(&data_dir).outcome, Outcome::Failed);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }

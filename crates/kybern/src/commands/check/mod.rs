@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_setting_is_a_finding() {
+    fn an_invalid_setting_is_reported() {
         let args = ServerArgs {
             config: "/nonexistent".into(),
             node_ip: Some("127.0.0.1".into()),

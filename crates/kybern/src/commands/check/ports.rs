@@ -39,7 +39,7 @@ impl fmt::Display for Port {
 
 /// Checks that the port is free by binding to it briefly.
 pub(super) fn check(port: &Port) -> Finding {
-    match listen(port) {
+    match try_bind(port) {
         Ok(()) => Finding::new(SUBJECT, Outcome::Passed, format!("{port}: free")),
         Err(Errno::EADDRINUSE) => match find_owner(port) {
             Some((name, _)) if name == OWN_NAME => {
@@ -55,7 +55,7 @@ pub(super) fn check(port: &Port) -> Finding {
     }
 }
 
-fn listen(port: &Port) -> nix::Result<()> {
+fn try_bind(port: &Port) -> nix::Result<()> {
     let kind = if port.protocol == Protocol::Tcp { SockType::Stream } else { SockType::Datagram };
     let socket = socket(AddressFamily::Inet, kind, SockFlag::SOCK_CLOEXEC, None)?;
     setsockopt(&socket, sockopt::IpFreebind, &true)?;
