@@ -14,7 +14,7 @@ use smol_str::SmolStr;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-/// A version and the stored definition that declares it.
+/// One version of a custom resource, with the stored CustomResourceDefinition that declares it.
 pub struct Version {
     /// The definition's JSON, shared with the watch cache. It is parsed on demand, since most definitions in a cluster
     /// are never used.
@@ -43,8 +43,9 @@ impl fmt::Debug for Version {
 }
 
 impl Version {
-    /// Returns the served versions of a definition without a conversion webhook. `bytes` is its JSON, and `definition`
-    /// the parsed form. The versions have the same fields, so objects of all of them are handled in the stored form.
+    /// Returns the served versions of a definition that has no conversion webhook. `bytes` is its JSON, and
+    /// `definition` the parsed form. Without a webhook, conversion renames no fields, so objects of every version are
+    /// handled in the form in which they are stored.
     pub(crate) fn served_versions(bytes: &Bytes, definition: &Value) -> Vec<Arc<Self>> {
         let versions = list(definition, "spec.versions");
         let Some(stored) = versions.iter().find(|version| version["storage"] == true) else { return Vec::new() };
@@ -72,8 +73,8 @@ impl Version {
             .collect()
     }
 
-    /// Returns all versions of a definition with a conversion webhook. Objects are handled in the form of their own
-    /// version, even if that is not the storage version.
+    /// Returns all versions of a definition that has a conversion webhook. Each object is handled in the form of its
+    /// own version, even if that is not the storage version.
     pub(crate) fn all_versions(bytes: &Bytes, definition: &Value) -> Vec<Arc<Self>> {
         let versions = list(definition, "spec.versions");
         let stored = versions.iter().find(|version| version["storage"] == true);
@@ -106,7 +107,7 @@ impl Version {
         self.compiled.get_or_init(|| {
             let declared = self.version_spec();
             let schema = declared.pointer("/schema/openAPIV3Schema").map(Schema::parse);
-            // A definition from an old cluster may lack a schema. Then all fields are kept.
+            // A definition from an old cluster may lack a schema, in which case all fields are kept.
             let schema = schema.unwrap_or_else(|| Schema { preserve_unknown_fields: true, ..Schema::default() });
             CompiledSchema { rules: Rules::compile(&schema, true), schema }
         })

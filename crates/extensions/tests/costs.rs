@@ -28,7 +28,7 @@ fn costs_match_kubernetes() {
             _ => panic!("{line}"),
         }
     }
-    assert!(failures.is_empty(), "{} of {checked}:\n{}", failures.len(), failures.join("\n"));
+    assert!(failures.is_empty(), "{} of {checked} expressions failed:\n{}", failures.len(), failures.join("\n"));
 }
 
 type Costs = (Result<u64, String>, u64);
@@ -51,7 +51,7 @@ fn describe_mismatch(
     }
 }
 
-/// Returns the costs of an expression that must be true.
+/// Returns the actual and the estimated cost of an expression, which must evaluate to true.
 fn costs(schema: &serde_json::Value, object: &serde_json::Value, expression: &str) -> Result<Costs, String> {
     let decl_type = decl_type_of(&Schema::parse(schema), true, "self").ok_or("no CEL type")?;
     let environment = Environment::new().with_variable("self", decl_type.clone());

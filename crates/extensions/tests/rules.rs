@@ -21,7 +21,7 @@ fn definition(spec: &Value) -> Value {
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}}]}})
 }
 
-/// A rule of the table and its schema.
+/// A rule from the test table, with its schema.
 struct TestedRule {
     schema: Value,
     decl_type: std::sync::Arc<DeclType>,
@@ -98,11 +98,11 @@ fn rules_of_real_definitions_match_kubernetes() {
                     passed.to_string() == expected && (cost == "-" || cost == found.to_string())
                 });
                 if !is_expected {
-                    failures.push(format!("{text}: {new}: {found:?}, not {expected} for {cost}"));
+                    failures.push(format!("{text}: {new}: got {found:?}, expected {expected} at cost {cost}"));
                 }
             }
             _ => panic!("{line}"),
         }
     }
-    assert!(failures.is_empty(), "{}:\n{}", failures.len(), failures.join("\n"));
+    assert!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
 }

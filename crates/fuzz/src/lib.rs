@@ -66,15 +66,16 @@ impl<I: Clone> Run<I> {
         self.random.choose(pool).clone()
     }
 
-    /// Adds an input to the corpus if its result has a new shape, meaning its text without digits and quoted parts. The
-    /// corpus is limited because some results echo their input, which would exhaust memory in a long run.
+    /// Adds an input to the corpus if its result has a new shape. The shape is the result's text, ignoring digits and
+    /// quoted parts. The corpus is limited because some results echo their input, so a long run would otherwise exhaust
+    /// memory.
     pub fn learn(&mut self, input: I, result: &str) {
         if self.discovered.len() < MAX_DISCOVERED_INPUTS && self.shapes.insert(shape(result)) {
             self.discovered.push(input);
         }
     }
 
-    /// Prints the statistics of the run.
+    /// Prints the run's statistics.
     ///
     /// # Panics
     /// If the process's memory has grown too much, or there were fewer than `min_shapes` different results.
@@ -105,7 +106,7 @@ pub struct Sample<R> {
 }
 
 impl<R> Sample<R> {
-    /// Creates a sample from each row of format name, decoder and input.
+    /// Creates one sample for each `(format name, decoder, input)` row.
     pub fn table(rows: impl IntoIterator<Item = (&'static str, R, Vec<u8>)>) -> Vec<Self> {
         rows.into_iter().map(|(target_name, read, bytes)| Self { target_name, read, bytes }).collect()
     }
@@ -116,7 +117,7 @@ pub fn result_text<T, E: std::fmt::Display>(result: Result<T, E>) -> String {
     result.map_or_else(|e| e.to_string(), |_| "read".into())
 }
 
-/// A guard for one execution. Reports the input if the execution panics or takes too long.
+/// Guards one call of the code under test. Prints the input if the call panics or takes too long.
 #[derive(Debug)]
 pub struct ExecutionGuard<'a> {
     target_name: &'a str,
@@ -177,8 +178,9 @@ mod tests {
         let mut run = Run::new(200, vec!["a=1".to_owned()]);
         while run.should_continue() {
             let input = mutate::text(&run.pick(), &mut run.random);
-            let result =
-                input.split_once('=').map_or("no sign", |(key, _)| if key.is_empty() { "no key" } else { "fine" });
+            let result = input
+                .split_once('=')
+                .map_or("no equals sign", |(key, _)| if key.is_empty() { "no key" } else { "fine" });
             run.learn(input, result);
         }
         assert_eq!((run.executions, run.discovered.len()), (200, run.shapes.len()));

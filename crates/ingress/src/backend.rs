@@ -1,4 +1,4 @@
-//! Tracks the endpoints behind each Service port, from EndpointSlices.
+//! Uses EndpointSlices to track the endpoints behind each Service port.
 
 use arc_swap::ArcSwap;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
@@ -21,12 +21,12 @@ fn protocol(app_protocol: &str) -> Protocol {
     }
 }
 
-/// The endpoints of a port at one moment.
+/// A snapshot of a Service port's endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Endpoints {
     /// Addresses, sorted.
     pub addresses: Vec<SocketAddr>,
-    /// The protocol of the endpoints.
+    /// The protocol that the endpoints speak.
     pub protocol: Protocol,
 }
 
@@ -58,7 +58,7 @@ impl Backend {
     }
 }
 
-/// Returns the session cookie's value for an endpoint. It does not reveal the address.
+/// Returns the session cookie value that identifies an endpoint. It is a hash, so it does not reveal the address.
 pub fn cookie_value(endpoint: &SocketAddr) -> String {
     hex::encode(&Sha256::digest(endpoint.to_string())[..8])
 }
@@ -73,7 +73,8 @@ pub struct Backends {
 }
 
 impl Backends {
-    /// Returns the backend of a Service's port, and true if it is new, so that the caller must load its endpoints.
+    /// Returns the backend for a Service port, creating it if needed. The `bool` is true if the backend was just
+    /// created, in which case the caller must load its endpoints.
     pub fn get(&mut self, namespace: &SmolStr, service_ref: &ServiceRef) -> (Arc<Backend>, bool) {
         let key = (namespace.clone(), service_ref.clone());
         if let Some(existing) = self.entries.get(&key).and_then(Weak::upgrade) {

@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 /// Delay before another attempt to open a port that is in use.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The API clients and informers of the proxy.
+/// The API clients and informers that the proxy reads from.
 pub struct Sources {
     /// The client for Ingresses and IngressClasses. It uses the proxy's service account.
     pub own: Arc<dyn Transport>,
@@ -48,7 +48,7 @@ pub struct Ingress {
     pub config: Config,
     /// The API clients and informers.
     pub sources: Sources,
-    /// The provider of TLS cryptography.
+    /// The cryptography provider for TLS.
     pub provider: Arc<CryptoProvider>,
     /// The proxy's metrics.
     pub metrics: Arc<Metrics>,
@@ -121,13 +121,13 @@ struct Controller {
 struct Active {
     services: UnboundedReceiver<Delta>,
     slices: UnboundedReceiver<Delta>,
-    /// The task that accepts connections. None once it has ended.
+    /// The task that accepts connections. `None` once it has ended.
     accept_task: Option<JoinHandle<()>>,
     /// Closes the listeners when it is dropped.
     _listening: tokio_util::sync::DropGuard,
 }
 
-/// The update that a change of the cluster requires.
+/// What the proxy must update after a change in the cluster.
 enum PendingUpdate {
     Routes,
     Certificates,
@@ -150,7 +150,7 @@ impl Controller {
         loop {
             match update {
                 PendingUpdate::Routes => {
-                    // The stores already contain the queued changes, so discard the notifications.
+                    // The informers' caches already reflect the queued changes, so discard the notifications.
                     while ingresses.try_recv().is_ok() || classes.try_recv().is_ok() {}
                     self.update_routes();
                     self.update_certificates();
@@ -274,7 +274,7 @@ impl Controller {
     }
 }
 
-/// Waits for the next change of a Service or its endpoints. Never returns while there is no Ingress to serve.
+/// Waits for the next change to a Service or its endpoints. Never returns while there is no Ingress to serve.
 async fn next_endpoints_update(active: &mut Option<Active>) -> PendingUpdate {
     let Some(active) = active else { return std::future::pending().await };
     let service_name = |delta: &Delta| delta.latest().map(|i| NamespacedName::of(&i.object));
@@ -290,7 +290,7 @@ async fn next_endpoints_update(active: &mut Option<Active>) -> PendingUpdate {
     service.map_or(PendingUpdate::Nothing, PendingUpdate::Endpoints)
 }
 
-/// Waits until a task ends. If it panicked, the panic continues in the caller, so that the agent restarts the proxy.
+/// Waits until a task ends. If it panicked, resumes the panic in the caller, so that the node agent restarts the proxy.
 async fn propagate_panic(task: &mut Option<JoinHandle<()>>) {
     let Some(handle) = task.as_mut() else { return std::future::pending().await };
     let result = handle.await;
@@ -300,7 +300,7 @@ async fn propagate_panic(task: &mut Option<JoinHandle<()>>) {
     }
 }
 
-/// Listens and serves. If a port is in use, waits until it is free.
+/// Opens the HTTP and HTTPS ports and serves requests. If a port is in use, waits until it is free.
 async fn listen(config: Config, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cancel: CancellationToken) {
     let bind_with_retry = async {
         loop {

@@ -1,4 +1,4 @@
-//! Sends a request to one of its target's endpoints, and retries it with another one if that is safe.
+//! Sends a request to one of its Service's endpoints, and retries with another endpoint if that is safe.
 
 use crate::backend::{Protocol, cookie_value};
 use crate::body::SharedBody;
@@ -25,10 +25,10 @@ use tokio_util::task::TaskTracker;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an idle connection to an endpoint stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of idle connections for each endpoint.
+/// Maximum number of idle connections per endpoint.
 const MAX_IDLE_CONNECTIONS: usize = 32;
-/// Minimum and maximum number of attempts. A single endpoint is tried twice, because an idle connection may
-/// just have been closed.
+/// Bounds on the number of attempts per request. If there is only one endpoint, it is tried twice, because the first
+/// attempt may hit an idle connection that has just been closed.
 const ATTEMPTS: std::ops::RangeInclusive<usize> = 2..=3;
 
 /// The connections to endpoints.
@@ -50,7 +50,7 @@ pub(crate) struct UpstreamRequest<'a> {
     pub(crate) path: PathAndQuery,
     pub(crate) body: SharedBody,
     pub(crate) from: ClientConnection,
-    /// The client's side of a requested upgrade.
+    /// If the client asked for an upgrade: the requested protocol, and the future that yields the client's connection.
     pub(crate) upgrade: Option<(HeaderValue, hyper::upgrade::OnUpgrade)>,
 }
 
@@ -73,7 +73,7 @@ impl Upstream {
     /// Sends a request and returns the backend's response.
     ///
     /// # Errors
-    /// The error response for the client.
+    /// If the request cannot be forwarded. The error is the response to send to the client.
     pub(crate) async fn send(
         &self,
         mut outgoing: UpstreamRequest<'_>,
@@ -181,7 +181,7 @@ impl Upstream {
 impl UpstreamRequest<'_> {
     fn request(&self, endpoint: SocketAddr, protocol: Protocol) -> Result<Request<SharedBody>, http::Error> {
         let (http2, scheme) = (protocol.is_http2(), if protocol.is_tls() { Scheme::HTTPS } else { Scheme::HTTP });
-        // HTTP/2 requests carry the host that the client requested instead of the endpoint's address.
+        // In HTTP/2, the URI's authority is the host that the client requested, not the endpoint's address.
         let authority = if http2 && !self.host.is_empty() { self.host.clone() } else { endpoint.to_string() };
         let version = if http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(self.path.clone()).build()?;

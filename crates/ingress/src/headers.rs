@@ -54,8 +54,8 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Prepares the headers of a client's request for the backend. Forwarding headers from the client are replaced, because
-/// they are not trusted.
+/// Prepares a client's request headers for the backend. Any forwarding headers that the client sent, such as
+/// `X-Forwarded-For`, are replaced because they cannot be trusted.
 pub(crate) fn prepare_request(
     head: &mut request::Parts,
     host: &str,
@@ -92,7 +92,7 @@ pub(crate) fn prepare_request(
     }
 }
 
-/// Joins cookie headers: HTTP/2 allows several, HTTP/1.1 does not.
+/// Merges multiple `Cookie` headers into one: HTTP/2 allows several, but HTTP/1.1 does not.
 fn join_cookies(headers: &mut HeaderMap) {
     let all: Vec<&[u8]> = headers.get_all(COOKIE).into_iter().map(HeaderValue::as_bytes).collect();
     if all.len() > 1

@@ -1,8 +1,8 @@
 //! HTTP/2 connections to endpoints, with and without TLS. Each endpoint has one connection for all its
 //! requests.
 //!
-//! A pool that looks up connections by the request's authority cannot be used: the backend must receive the
-//! host that the client requested, not its own address.
+//! An ordinary pool does not work here, because it connects to the authority in the request's URI. That authority must
+//! be the host that the client requested, not the endpoint's address.
 
 use crate::body::SharedBody;
 use http::{Request, Response};
@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Interval and timeout of HTTP/2 pings. An unresponsive endpoint is detected after about twice this time.
+/// Interval and timeout for HTTP/2 pings. An unresponsive endpoint is detected after about twice this time.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reasons why a request to an endpoint fails.
@@ -33,7 +33,7 @@ pub(crate) enum Error {
     /// The HTTP/2 handshake failed, so nothing was sent.
     #[error("the HTTP/2 handshake failed")]
     Handshake(#[source] hyper::Error),
-    /// The connection failed after the request may have been sent.
+    /// The connection failed, possibly after the request was sent.
     #[error("the connection failed")]
     Send(#[source] hyper::Error),
 }

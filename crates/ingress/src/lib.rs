@@ -1,4 +1,4 @@
-//! The Ingress proxy of a node: forwards HTTP and TLS requests from outside to the endpoints of Services.
+//! The Ingress proxy on each node: forwards HTTP and HTTPS requests from outside the cluster to Service endpoints.
 //!
 //! This crate does not depend on the store, the container runtime, or how the node gets its credentials.
 //!

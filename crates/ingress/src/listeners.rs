@@ -22,15 +22,15 @@ use tokio_util::task::TaskTracker;
 
 /// Maximum number of open connections. Additional connections wait in the listen backlog.
 const MAX_CONNECTIONS: usize = 8192;
-/// Timeout of a TLS handshake.
+/// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for the headers of a request, including the idle time before it.
+/// Timeout for receiving a request's headers, including the time that the connection is idle before the request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a request's headers in bytes.
 const MAX_HEADER_BYTES: usize = 64 << 10;
 /// Maximum number of concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 128;
-/// Interval and timeout of HTTP/2 pings. An unresponsive client is detected after about twice this time.
+/// Interval and timeout for HTTP/2 pings. An unresponsive client is detected after about twice this time.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long requests in progress may take to complete when the proxy stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ impl Listeners {
         };
         Ok(Self { http: bind(config.http).await?, https: bind(config.https).await? })
     }
-    /// Returns the addresses for HTTP and TLS.
+    /// Returns the bound HTTP and HTTPS addresses.
     ///
     /// # Errors
     /// If the sockets are closed.
@@ -186,7 +186,7 @@ impl Shared {
     }
 }
 
-/// Logs the end of a connection at debug level: clients may disconnect at any time.
+/// Logs why a connection ended abnormally. Uses the debug level, because clients may disconnect at any time.
 fn log_connection_end(from: ClientConnection, result: Result<hyper::Result<()>, tokio::time::error::Elapsed>) {
     match result {
         Ok(Ok(())) => {}

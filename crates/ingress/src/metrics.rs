@@ -10,7 +10,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The metric labels of a route: one path of an Ingress host. All fields are empty for requests without a route.
+/// The metric labels for a route, which is one path under one host in an Ingress. All fields are empty for requests
+/// without a route.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Route {
     /// `namespace/name` of the Ingress.
@@ -86,7 +87,7 @@ impl Metrics {
         }
     }
 
-    /// Returns the metrics in the text format.
+    /// Returns the metrics in the OpenMetrics text format.
     ///
     /// # Errors
     /// If they cannot be encoded.

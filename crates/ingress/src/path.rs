@@ -1,4 +1,4 @@
-//! Normalises the paths of requests for routing.
+//! Normalises request paths for routing.
 //!
 //! Backends treat `/%61dmin` and `//admin` like `/admin`, so the routes must too: otherwise a protected path
 //! could be reached by another spelling. The backend receives the path as the client sent it.
@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Decodes percent escapes once, like a backend, and merges consecutive slashes.
+/// Decodes percent escapes once, as a backend would, and merges consecutive slashes.
 pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
     if !path.contains('%') && !path.contains("//") {
         return Cow::Borrowed(path);

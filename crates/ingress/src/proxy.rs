@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use crate::headers::ClientConnection;
 
-/// The body of a response: a backend's body or a short text.
+/// The body of a response: either a backend's body or a short message from the proxy.
 pub(crate) type ResponseBody = Either<Incoming, Full<Bytes>>;
 
 pub(crate) fn streamed(body: Incoming) -> ResponseBody {
@@ -65,7 +65,7 @@ pub struct Proxy {
     metrics: Arc<Metrics>,
     certificates: Arc<Certificates>,
     upstream: Upstream,
-    /// The port in redirects to HTTPS.
+    /// The HTTPS port to which plain HTTP requests are redirected.
     tls_port: u16,
 }
 
@@ -161,7 +161,8 @@ impl Proxy {
     }
 }
 
-/// Returns the requested host, from the request target or the only Host header.
+/// Returns the requested host, from the request's URI or else from its `Host` header. Several `Host` headers are an
+/// error.
 fn request_host(request: &Request<Incoming>) -> Result<RequestHost, ErrorResponse> {
     let bad_request = |text| ErrorResponse::new(StatusCode::BAD_REQUEST, text);
     let mut host_headers = request.headers().get_all(HOST).into_iter();

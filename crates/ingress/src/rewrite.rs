@@ -3,7 +3,8 @@
 use crate::path::escape;
 use regex::Regex;
 
-/// Returns the path for the backend. In `template`, `$1` to `$9` stand for the expression's capture groups.
+/// Returns the path for the backend. In `template`, `$1` to `$9` stand for the groups that `expression` captures from
+/// `path`.
 pub(crate) fn rewrite_path(template: &str, expression: Option<&Regex>, path: &str) -> String {
     let captures = expression.and_then(|e| e.captures(path));
     let mut out = String::with_capacity(template.len() + path.len());

@@ -1,9 +1,9 @@
-//! The routing table: maps host and path to a target with Kubernetes' precedence.
+//! The routing table: maps a host and path to a target, following Kubernetes' precedence rules.
 //!
-//! An exact host takes precedence over a wildcard (which matches one label), and a wildcard over rules without
-//! a host. Within a host the longest path wins; of equally long paths, Exact takes precedence over Prefix.
-//! Requests that match no path go to the default backend of the Ingress that has the host's rules, then to the
-//! cluster's default backend.
+//! An exact host takes precedence over a wildcard (which matches one DNS label), and a wildcard over rules without a
+//! host. Within a host the longest path wins; among equally long paths, Exact takes precedence over Prefix. A request
+//! that matches no path goes to the default backend of the Ingress that defines the host's rules or, if it has none, to
+//! the cluster's default backend.
 
 use crate::backend::Backend;
 use crate::metrics;
@@ -28,7 +28,7 @@ pub struct Target {
     pub settings: Arc<Settings>,
 }
 
-/// A path of a host.
+/// One path rule for a host.
 #[derive(Debug)]
 pub struct Route {
     kind: PathType,
@@ -68,8 +68,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// Creates the table of these Ingresses, which must be sorted by [`kybern_api::ingress::compare_age`].
-    /// `backend_for` returns the endpoints of a Service in a namespace.
+    /// Builds the table from these Ingresses, which must be sorted by [`kybern_api::ingress::compare_age`].
+    /// `backend_for` returns the backend for a Service port in a namespace.
     pub fn new(ingresses: &[Ingress], mut backend_for: impl FnMut(&SmolStr, &ServiceRef) -> Arc<Backend>) -> Self {
         let (mut table, mut ownership) = (Self::default(), HostOwnership::default());
         for ingress in ingresses {
@@ -110,7 +110,7 @@ impl Table {
         if name.is_empty() { &mut self.catch_all } else { self.hosts.entry(name.clone()).or_default() }
     }
 
-    /// Returns the route of a request. `host` is in lower case and without a port, `path` is decoded.
+    /// Looks up the route for a request. `host` must be in lower case and without a port, and `path` must be decoded.
     pub fn find(&self, host: &str, path: &str) -> RouteMatch<'_> {
         let host = self.hosts.get(host).or_else(|| self.hosts.get(&*wildcard(host)?)).unwrap_or(&self.catch_all);
         if let Some((route, target)) = host.routes.iter().find_map(|r| r.matches(path).then_some((r, &r.target))) {
@@ -133,7 +133,7 @@ impl Table {
     }
 }
 
-/// Returns the wildcard that matches a host: `*.` and all but the first label.
+/// Returns the wildcard that matches a host, such as `*.example.com` for `a.example.com`.
 pub(crate) fn wildcard(host: &str) -> Option<String> {
     let (first, rest) = host.split_once('.')?;
     (!first.is_empty()).then(|| format!("*.{rest}"))

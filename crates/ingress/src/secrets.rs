@@ -36,7 +36,7 @@ impl SecretWatches {
     pub(crate) fn new(transport: Arc<dyn Transport>, provider: Arc<CryptoProvider>, cancel: CancellationToken) -> Self {
         Self { transport, provider, cancel, entries: HashMap::new(), changed: Arc::default() }
     }
-    /// Waits for a change of any watched Secret.
+    /// Waits until any watched Secret changes.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -69,8 +69,8 @@ impl SecretWatches {
         Entry { informer, decoded_revision: 0, certificate: None, _watch: cancel.drop_guard() }
     }
 
-    /// Returns the certificate of a Secret. If the new contents are invalid, the last valid certificate is
-    /// kept; if the Secret was deleted, there is none.
+    /// Returns the certificate in a Secret. If the Secret's current contents are invalid, returns its last valid
+    /// certificate. Returns `None` if the Secret was deleted.
     pub(crate) fn certificate(&mut self, name: &NamespacedName) -> Option<Arc<CertifiedKey>> {
         let entry = self.entries.get_mut(name)?;
         let Some(item) = entry.informer.get(name) else {

@@ -21,13 +21,13 @@ pub enum Error {
     /// The Secret cannot be decoded.
     #[error("it cannot be read")]
     Decode(#[from] serde_json::Error),
-    /// A key is missing.
+    /// The Secret lacks the entry with this name.
     #[error("it has no {0}")]
     Missing(&'static str),
-    /// A key's value is not base64.
+    /// An entry's value is not base64.
     #[error("its {0} is not base64")]
     Base64(&'static str, #[source] base64::DecodeError),
-    /// A key's value is not PEM.
+    /// An entry's value is not PEM.
     #[error("its {0} is not PEM")]
     Pem(&'static str, #[source] std::io::Error),
     /// The PEM data contains no certificate or private key.
@@ -47,10 +47,10 @@ struct Secret {
     data: HashMap<String, String>,
 }
 
-/// Returns the certificate of a Secret.
+/// Parses the certificate chain and private key in a TLS Secret.
 ///
 /// # Errors
-/// The reason why it cannot be used.
+/// If the Secret does not contain a usable certificate and a matching private key.
 pub fn certificate(secret: &Object, provider: &CryptoProvider) -> Result<CertifiedKey, Error> {
     let secret: Secret = secret.deserialize()?;
     let pem = |key: &'static str| {
@@ -68,7 +68,7 @@ pub fn certificate(secret: &Object, provider: &CryptoProvider) -> Result<Certifi
     CertifiedKey::from_der(chain, key.ok_or(Error::Empty(PRIVATE_KEY_ENTRY))?, provider).map_err(Error::KeyMismatch)
 }
 
-/// The certificates by host. A name with `*.` matches one label.
+/// The certificates by host. A wildcard (`*.`) matches exactly one DNS label.
 #[derive(Debug, Default)]
 pub struct Certificates {
     by_host: ArcSwap<HashMap<SmolStr, Arc<CertifiedKey>>>,
@@ -79,7 +79,7 @@ impl Certificates {
     pub fn set(&self, by_host: HashMap<SmolStr, Arc<CertifiedKey>>) {
         self.by_host.store(Arc::new(by_host));
     }
-    /// Returns the certificate of a host.
+    /// Returns the certificate for a host.
     pub fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let all = self.by_host.load();
         all.get(host).or_else(|| all.get(&*wildcard(host)?)).cloned()
@@ -92,7 +92,7 @@ impl ResolvesServerCert for Certificates {
     }
 }
 
-/// Returns the server's TLS configuration: rustls' default versions, with HTTP/2 or HTTP/1.1.
+/// Returns the server's TLS configuration, which offers rustls' default TLS versions, and HTTP/2 and HTTP/1.1.
 ///
 /// # Errors
 /// If the provider does not support these versions.

@@ -1,6 +1,6 @@
-//! The memory allocator and its settings: freed memory is returned to the system after half a second, and a small
-//! number of arenas limits how much is retained. (Without these settings, a burst of writes with 40 MB of objects left
-//! 650 MB allocated.)
+//! The memory allocator and its settings. Freed memory is returned to the system after half a second, and using only
+//! two arenas limits how much is retained. (Without these settings, a burst that wrote 40 MB of objects left 650 MB
+//! allocated.)
 
 use tikv_jemallocator::Jemalloc;
 

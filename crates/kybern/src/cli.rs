@@ -1,4 +1,4 @@
-//! The command line. Commands and flags have the same names as in k3s where it has them.
+//! The command line. Commands and flags that also exist in k3s have the same names as in k3s.
 
 mod bench;
 mod cluster;
@@ -119,14 +119,14 @@ pub enum Command {
 }
 
 impl Command {
-    /// Returns the exit code after an error.
+    /// Returns the exit code to use if the command fails.
     pub fn failure_code(&self) -> u8 {
-        // Like `diff`, which uses 1 to report differences and 2 for errors.
+        // `snapshot diff` follows diff(1), which exits with 1 for differences and 2 for errors.
         if matches!(self, Self::Snapshot(SnapshotCommand::Diff(_))) { 2 } else { 1 }
     }
 }
 
-/// Flags of `kybern agent`. Each is also a key of the configuration file.
+/// Flags of `kybern agent`. Each is also a key in the configuration file.
 #[derive(Debug, Args, Clone, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct AgentArgs {

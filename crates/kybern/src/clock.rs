@@ -1,9 +1,9 @@
 //! The clock that the API server, the controllers and the agent use.
 //!
-//! Tests of features that take hours (CronJobs, time limits, expiry) or a year (certificates) shift this clock: builds
-//! with debug assertions or the feature `moved-clock` add the offset in [`OFFSET_VARIABLE`]. Other builds ignore the
-//! variable. The machine's clock is unchanged. The servers' own certificates also use the machine's time, because the
-//! programs that verify them do.
+//! Tests shift this clock to cover features that take hours (CronJobs, time limits, expiry) or a year (certificates).
+//! Builds with debug assertions or the `moved-clock` feature add the offset from [`OFFSET_VARIABLE`]; other builds
+//! ignore the variable. The machine's clock is not changed. The servers' own certificates use the machine's time even
+//! when this clock is shifted, because the programs that verify them use it too.
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
@@ -28,7 +28,8 @@ pub fn cluster_clock() -> Result<SystemClock> {
     }
 }
 
-/// Returns the creation time for a cluster's CAs: the earlier of the two clocks, so that the CAs are valid on both.
+/// Returns the creation time for a cluster's CAs: the earlier of the machine's time and the shifted time, so that the
+/// CAs are valid by both clocks.
 pub fn ca_creation_time(machine: SystemClock, shifted: SystemClock) -> Timestamp {
     machine.now().min(shifted.now())
 }

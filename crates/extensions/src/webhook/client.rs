@@ -65,7 +65,8 @@ fn check_service(service: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Validates the review versions that a webhook accepts. `required_message` is the message if there are none.
+/// Validates the AdmissionReview or ConversionReview versions that a webhook accepts. `required_message` is the error
+/// message for an empty list.
 pub(crate) fn check_review_versions(
     versions: &[Value],
     required_message: &str,

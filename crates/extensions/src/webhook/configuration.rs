@@ -1,4 +1,4 @@
-//! One webhook of a configuration.
+//! Parses the webhooks in a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
 
 use super::matches::MatchResources;
 use crate::expression::Conditions;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Default timeout in seconds.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
-/// The review versions that the server supports.
+/// The AdmissionReview and ConversionReview versions that the server supports.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
 /// The address of a webhook.
@@ -25,19 +25,19 @@ pub enum WebhookClientConfig {
         name: String,
         /// The Service's port.
         port: u16,
-        /// The path.
+        /// The URL path.
         path: String,
     },
 }
 
-/// The endpoint of a webhook.
+/// How to call a webhook: its address, the CAs to trust and the timeout.
 #[derive(Debug)]
 pub struct WebhookEndpoint {
     /// The address.
     pub client: WebhookClientConfig,
     /// CA certificates in PEM. If empty, the system's trust roots are used.
     pub ca_bundle: Vec<u8>,
-    /// Timeout of a call.
+    /// Timeout for one call.
     pub timeout: Duration,
 }
 
@@ -46,13 +46,13 @@ impl WebhookEndpoint {
     pub(crate) fn parse(webhook: &Value, timeout: Duration) -> Self {
         let bundle = text(webhook, "clientConfig.caBundle");
         Self {
-            client: client(webhook),
+            client: parse_client_config(webhook),
             ca_bundle: base64::engine::general_purpose::STANDARD.decode(bundle).unwrap_or_default(),
             timeout,
         }
     }
 
-    /// Returns the address for error messages.
+    /// Returns the webhook's URL as it appears in error messages.
     pub fn url(&self) -> String {
         let seconds = self.timeout.as_secs();
         match &self.client {
@@ -64,22 +64,23 @@ impl WebhookEndpoint {
     }
 }
 
-/// A webhook.
+/// One admission webhook, parsed from its configuration.
 #[derive(Debug)]
 pub struct WebhookSpec {
-    /// The name of its configuration.
+    /// The name of the configuration that declares the webhook.
     pub configuration: String,
     /// The webhook's name.
     pub name: String,
     /// The endpoint.
     pub endpoint: WebhookEndpoint,
-    /// The version of its reviews; `None` if the server supports none of its versions.
+    /// The AdmissionReview version to send. `None` if the server supports none of the versions that the webhook
+    /// accepts.
     pub review_version: Option<&'static str>,
     /// True if failed calls are ignored.
     pub ignores_failure: bool,
     /// The requests that the webhook applies to.
     pub matches: MatchResources,
-    /// True if it is called again when the object changes after its first call.
+    /// True if the webhook is called again when the object changes after the first call.
     pub reinvoke_if_needed: bool,
     /// True if it supports dry runs.
     pub supports_dry_run: bool,
@@ -87,7 +88,7 @@ pub struct WebhookSpec {
     pub conditions: Conditions,
 }
 
-/// Returns the webhooks of a configuration.
+/// Returns the webhooks that a configuration declares.
 pub fn parse_webhooks(configuration: &Value) -> Vec<WebhookSpec> {
     let name = text(configuration, "metadata.name");
     list(configuration, "webhooks").iter().map(|hook| WebhookSpec::parse(name, hook)).collect()
@@ -110,12 +111,12 @@ impl WebhookSpec {
     }
 }
 
-/// Returns the first review version of a webhook that the server supports.
+/// Returns the first of a webhook's review versions that the server supports.
 pub(crate) fn review_version(versions: &[Value]) -> Option<&'static str> {
     versions.iter().find_map(|version| REVIEW_VERSIONS.into_iter().find(|supported| version == supported))
 }
 
-fn client(hook: &Value) -> WebhookClientConfig {
+fn parse_client_config(hook: &Value) -> WebhookClientConfig {
     if let Some(url) = hook.pointer("/clientConfig/url").and_then(Value::as_str) {
         return WebhookClientConfig::Url(url.to_owned());
     }

@@ -10,14 +10,15 @@ use serde_json::Value;
 pub struct MatchResources {
     rules: Vec<Rule>,
     excluded_rules: Vec<Rule>,
-    /// True if other versions of the same objects match too.
+    /// True if a request also matches when it uses another API version of a listed resource (`matchPolicy:
+    /// Equivalent`).
     pub matches_equivalent: bool,
     namespace_selector: Selector,
     object_selector: Selector,
 }
 
 impl MatchResources {
-    /// Parses the match criteria of a webhook or a policy. `rules_field` is the name of the field with the rules.
+    /// Parses the match criteria of a webhook or a policy. `rules_field` names the field that holds the rules.
     pub(crate) fn parse(matches: &Value, rules_field: &str) -> Self {
         let selector = |name: &str| match matches.get(name).filter(|selector| !selector.is_null()) {
             None => Selector::everything(),
@@ -33,7 +34,7 @@ impl MatchResources {
         }
     }
 
-    /// Returns true if there is no rule.
+    /// Returns true if there are no rules.
     pub fn has_no_rules(&self) -> bool {
         self.rules.is_empty()
     }

@@ -15,7 +15,8 @@ pub use strategy::CONFIGURATION_STRATEGIES;
 
 /// The API group of webhook configurations and admission policies.
 pub const GROUP: &str = "admissionregistration.k8s.io";
-/// Kinds of the group that are exempt from webhooks, because a broken webhook could otherwise never be removed.
+/// The resources in this group that are exempt from webhooks, because a broken webhook could otherwise never be
+/// removed.
 pub const EXEMPT_RESOURCES: [&str; 6] = [
     "validatingwebhookconfigurations",
     "mutatingwebhookconfigurations",

@@ -13,11 +13,11 @@ pub struct Rule {
     /// `pods`, `pods/status`, `pods/*`, `*/scale`, `*`, `*/*`
     resources: Vec<String>,
     scope: String,
-    /// The names of the objects; empty matches all.
+    /// The object names that the rule is limited to. An empty list matches all objects.
     names: Vec<String>,
 }
 
-/// The attributes of a request that rules are matched against, for one of the versions of its kind.
+/// The request attributes that rules are matched against, with one of the API versions that serve the request's kind.
 #[derive(Debug, Clone, Copy)]
 pub struct MatchAttributes<'a> {
     /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.

@@ -1,4 +1,4 @@
-//! Defaults and validation of webhook configurations.
+//! Sets defaults in webhook configurations and validates them.
 
 use super::{GROUP, check_client, check_review_versions};
 use crate::expression::check_conditions;
@@ -19,7 +19,7 @@ pub const CONFIGURATION_STRATEGIES: [(&str, &str, &dyn Strategy); 2] = [
 
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 
-/// The strategy of a webhook configuration.
+/// Implements defaulting and validation for mutating or validating webhook configurations.
 #[derive(Debug)]
 struct ConfigurationStrategy {
     mutates: bool,
@@ -44,7 +44,7 @@ impl Strategy for ConfigurationStrategy {
     }
 
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, causes: &mut Causes) {
-        causes.extend(new_causes(&obj["webhooks"], old.map(|old| &old["webhooks"]), check));
+        causes.extend(new_causes(&obj["webhooks"], old.map(|old| &old["webhooks"]), check_webhooks));
     }
 
     fn tracks_generation(&self, _def: &KindDef) -> bool {
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn invalid_fields_are_reported() {
-        let hook = |change: Value| {
+        let invalid_fields = |change: Value| {
             let mut hook = json!({"name": "a.b.c", "sideEffects": "None", "admissionReviewVersions": ["v1"],
                 "clientConfig": {"service": {"name": "s", "namespace": "n"}},
                 "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["*"], "resources": ["pods"]}]});
@@ -152,7 +152,7 @@ mod tests {
             }
             check_webhooks(&json!([hook])).into_iter().map(|c| c.field).collect::<Vec<_>>()
         };
-        assert_eq!(hook(json!({})), Vec::<String>::new());
+        assert_eq!(invalid_fields(json!({})), Vec::<String>::new());
         let cases = [
             (json!({"name": "short"}), "webhooks[0].name"),
             (json!({"sideEffects": "Some"}), "webhooks[0].sideEffects"),
@@ -165,7 +165,7 @@ mod tests {
             ),
         ];
         for (change, field) in cases {
-            assert_eq!(hook(change), [field]);
+            assert_eq!(invalid_fields(change), [field]);
         }
     }
 }

@@ -134,7 +134,7 @@ async fn endpoint_and_certificate_changes_are_applied() {
     let service = json!({ "metadata": { "name": "web", "namespace": "n" }, "spec": { "ports": ports } });
     cluster.create("services", service).await;
     let labels = json!({ "kubernetes.io/service-name": "web" });
-    // The proxy cannot connect to this address, so the status shows that it has tried.
+    // The proxy cannot connect to this address, so a 502 instead of a 503 shows that it knows the endpoint.
     let slice = json!({ "metadata": { "name": "web-1", "namespace": "n", "labels": labels }, "addressType": "IPv4",
         "endpoints": [{ "addresses": ["255.255.255.255"] }], "ports": [{ "name": "http", "port": 8080 }] });
     cluster.create("endpointslices", slice).await;

@@ -1,4 +1,4 @@
-//! Tests of the proxy: its routing table, its listeners, and its reaction to changes of the cluster.
+//! Tests of the proxy: its routing table, its listeners, and how it reacts to changes in the cluster.
 
 mod controller;
 mod proxy;

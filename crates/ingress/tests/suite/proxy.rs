@@ -155,7 +155,7 @@ async fn only_idempotent_requests_are_retried_after_sending() {
     for _ in 0..4 {
         assert_eq!(send(proxy.http, get("/")).await.status, 200);
         failures += usize::from(send(proxy.http, post("/", "")).await.status == 502);
-        // The extra request shifts the round robin, so that reads do not always use the same endpoint.
+        // The extra request shifts the round robin, so that the POST does not always go to the same endpoint.
         send(proxy.http, get("/")).await;
     }
     assert!(failures > 0, "a POST that may have arrived is not retried");
@@ -174,7 +174,7 @@ async fn bodies_are_limited() {
     assert_eq!(send(proxy.http, request).await.status, 413);
 }
 
-/// Returns a body in pieces, without a length.
+/// Returns a body that is sent in chunks, without a Content-Length.
 fn chunked_body<const N: usize>(
     parts: [&'static str; N],
 ) -> impl futures::Stream<Item = Result<Frame<Bytes>, Infallible>> + Send + 'static {

@@ -2,7 +2,7 @@
 //! requests with their expected destination.
 //!
 //! A destination is `namespace/service:port`, `404` without a route, or `503` for a path without a Service.
-//! `refused` contains the conflicts that are reported for an Ingress.
+//! `refused` lists the expected host conflicts for each Ingress.
 
 use kybern_api::ingress::{HostOwnership, Ingress, Port, compare_age};
 use kybern_ingress::backend::Backend;
@@ -21,11 +21,11 @@ struct Case {
     requests: Vec<(String, String)>,
     #[serde(default)]
     refused: BTreeMap<String, Vec<String>>,
-    /// Host and `namespace/secret`.
+    /// The expected certificate for each host, as `namespace/secret`.
     certificates: Option<BTreeMap<String, String>>,
 }
 
-/// Decodes an Ingress as the proxy does. Without a timestamp, its age follows from its position.
+/// Decodes an Ingress as the proxy does. If it has no timestamp, its position in the list determines its age.
 fn ingress(position: usize, ingress_json: &Value) -> Ingress {
     let object = kybern_client::codec::parse_object(ingress_json.to_string().as_bytes()).expect("an object");
     let mut ingress = Ingress::from_object(&object).expect("an Ingress");

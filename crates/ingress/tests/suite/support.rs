@@ -41,7 +41,7 @@ pub struct TestProxy {
     _guard: DropGuard,
 }
 
-/// Returns an Ingress for `a.example.com` with these paths (path, service) and annotations.
+/// Returns an Ingress for `a.example.com` with these annotations and `(path, Service name)` pairs.
 pub fn ingress(annotations: Value, paths: &[(&str, &str)]) -> Value {
     let path = |(path, service): &(&str, &str)| {
         json!({ "pathType": "ImplementationSpecific", "path": path,
@@ -87,7 +87,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-/// A backend that returns its name and the request, and counts requests.
+/// A backend that responds with its name and the request that it received, and counts requests.
 pub struct Echo {
     pub address: SocketAddr,
     pub request_count: Arc<AtomicUsize>,
@@ -181,7 +181,7 @@ pub struct TestResponse {
 }
 
 impl TestResponse {
-    /// Decodes the response of an [`Echo`].
+    /// Decodes the JSON that an [`Echo`] backend responded with.
     pub fn echoed(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|_| panic!("{}: {}", self.status, self.text))
     }
@@ -206,7 +206,7 @@ pub async fn read_response(response: Response<Incoming>) -> TestResponse {
     TestResponse { status: head.status, headers: head.headers, text }
 }
 
-/// Returns a `GET` request for a path of `a.example.com`.
+/// Returns a `GET` request for a path on `a.example.com`.
 pub fn get(path: &str) -> Request<Full<Bytes>> {
     Request::get(path).header("host", "a.example.com").body(Full::default()).expect("request")
 }
@@ -215,7 +215,7 @@ pub fn post(path: &str, body: &'static str) -> Request<Full<Bytes>> {
     Request::post(path).header("host", "a.example.com").body(Full::from(body)).expect("request")
 }
 
-/// Returns a self-signed certificate as a Secret and in DER.
+/// Creates a self-signed certificate, and returns it both as a Secret and in DER.
 pub fn certificate(host: &str) -> (Value, CertificateDer<'static>) {
     let key = KeyPair::generate().expect("key");
     let certificate = CertificateParams::new(vec![host.to_owned()]).expect("names").self_signed(&key).expect("signed");
@@ -227,7 +227,7 @@ pub fn certificate(host: &str) -> (Value, CertificateDer<'static>) {
     (json!({ "metadata": { "name": "cert", "namespace": "n" }, "data": data }), certificate.der().clone())
 }
 
-/// Returns the certificate of a Secret as the proxy presents it.
+/// Returns the certificate and key in a Secret, in the form that the proxy uses.
 pub fn certified_key(secret: &Value) -> Arc<rustls::sign::CertifiedKey> {
     let object = kybern_client::codec::parse_object(secret.to_string().as_bytes()).expect("object");
     Arc::new(tls::certificate(&object, &provider()).expect("a certificate"))

@@ -10,7 +10,7 @@ use anyhow::Result;
 /// Runs a `kybern bench` command.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the benchmark cannot be run.
 pub fn run(command: BenchCommand) -> Result<()> {
     match command {
         BenchCommand::Hollow(args) => hollow::run(&args),

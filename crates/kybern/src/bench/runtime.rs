@@ -1,7 +1,8 @@
 //! `kybern bench runtime`: measures how fast a container runtime starts pods when this program is its only client.
 //!
-//! The result is the baseline for an agent. Starting a pod takes the calls RunPodSandbox, CreateContainer and
-//! StartContainer, with the pod network and an image that is already pulled. The requests are identical to an agent's.
+//! The result is the baseline against which the node agent is compared. Starting a pod takes three CRI calls:
+//! RunPodSandbox, CreateContainer and StartContainer. The pod uses the pod network and an image that is already pulled,
+//! and the requests are identical to those that an agent sends.
 
 use crate::cli::RuntimeArgs;
 use crate::roles;
@@ -74,7 +75,7 @@ struct RuntimeClient {
     config: Config,
     cgroups: Cgroups,
     image: pb::Image,
-    name: String,
+    image_name: String,
 }
 
 impl RuntimeClient {
@@ -85,12 +86,12 @@ impl RuntimeClient {
             .await?
             .with_context(|| format!("the container runtime has no image {}; pull it first", args.image))?;
         let config = Config::new("bench", temp_dir, temp_dir, [127, 0, 0, 1].into());
-        Ok(Self { cri, cgroups: Cgroups::new(&config.cgroup_root), config, image, name: args.image.clone() })
+        Ok(Self { cri, cgroups: Cgroups::new(&config.cgroup_root), config, image, image_name: args.image.clone() })
     }
 
     fn pod(&self, name: &str) -> Result<Pod> {
         let command = ["/bin/sh", "-c", "sleep 3600"];
-        let container = json!({ "name": "c", "image": self.name, "command": command });
+        let container = json!({ "name": "c", "image": self.image_name, "command": command });
         let metadata = json!({ "name": name, "namespace": "bench", "uid": format!("bench-{name}") });
         Ok(serde_json::from_value(json!({ "metadata": metadata, "spec": { "containers": [container] } }))?)
     }

@@ -1,4 +1,4 @@
-//! `kybern import` and `kybern export`: migration from and to Kubernetes clusters.
+//! `kybern import` and `kybern export`: migration to and from Kubernetes clusters.
 
 use super::SnapshotSecretArgs;
 use crate::kubeconfig;

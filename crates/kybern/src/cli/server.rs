@@ -53,7 +53,7 @@ pub struct RecoverArgs {
     pub yes: bool,
 }
 
-/// Flags of `kybern server`. Each is also a key of the configuration file.
+/// Flags of `kybern server`. Each is also a key in the configuration file.
 #[derive(Debug, Args, Clone, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct ServerArgs {

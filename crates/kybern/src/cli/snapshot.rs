@@ -82,7 +82,7 @@ pub enum SnapshotCommand {
 pub struct SnapshotSaveArgs {
     /// File to write; an existing one is replaced [default: a new file in --dir]
     pub file: Option<PathBuf>,
-    /// The directory of new snapshots.
+    /// The directory for new snapshots.
     #[command(flatten)]
     pub dir: SnapshotDirArgs,
     /// The snapshot's passphrase or key.

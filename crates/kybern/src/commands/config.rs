@@ -1,4 +1,4 @@
-//! `kybern config`: shows and checks the settings of this machine's services.
+//! `kybern config`: shows and checks the settings of this machine's systemd services.
 
 use super::service::{self, RoleArgs};
 use crate::cli::{ConfigCommand, RoleCommandArgs};
@@ -18,7 +18,7 @@ pub fn run(command: ConfigCommand) -> Result<()> {
             for line in command_lines(role)? {
                 let settings = RoleSettings::read(&line)?;
                 println!("# kybern {}", settings.role);
-                // A service's flags and environment variables are set in a file.
+                // A systemd service gets its flags from an environment file, so show that file as their origin.
                 let flags_origin = is_service.then(|| service::settings_path(&settings.role).display().to_string());
                 let flags_origin = flags_origin.as_deref().unwrap_or("flag");
                 let lines = settings.settings.iter().filter_map(|setting| describe(setting, flags_origin, all));
@@ -59,7 +59,7 @@ fn validate(command_line: &[OsString]) -> Result<String> {
     Ok(format!("the settings of `kybern {role}` are valid{warnings}"))
 }
 
-/// Formats a setting as a line of the configuration file. Returns `None` for a default value, unless `all` is set.
+/// Formats a setting as a line in the configuration file. Returns `None` for a default value, unless `all` is set.
 /// `flags_origin` is shown as the origin of settings that come from flags.
 fn describe(setting: &Setting, flags_origin: &str, all: bool) -> Option<String> {
     let Setting { key, values, source, is_list, is_secret } = setting;
@@ -78,7 +78,7 @@ fn describe(setting: &Setting, flags_origin: &str, all: bool) -> Option<String> 
     Some(format!("{line:<40}  # {origin}"))
 }
 
-/// Returns a value as YAML.
+/// Formats a value as a YAML scalar, with quotes if it needs them.
 fn quote(value: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:+=<>% ".contains(c);
     let is_safe = value.chars().all(is_plain) && !value.contains(": ") && !value.ends_with([':', ' ']);

@@ -43,7 +43,7 @@ fn diagnose_cluster(args: &DoctorArgs) -> Result<usize> {
     let mut failures = check_network(&args.kubeconfig, None)?;
     failures.retain(|line| line.starts_with(FAIL));
     if failures.is_empty() {
-        println!("pass  {:<12} pods of all nodes reach pods, Services and DNS", "network");
+        println!("pass  {:<12} pods on every node can reach pods, Services and DNS", "network");
     }
     failures.iter().for_each(|line| println!("{line}"));
     Ok(problems.len() + failures.len())

@@ -31,18 +31,18 @@ fn print_findings(findings: Vec<Finding>) -> usize {
     failed
 }
 
-/// The facts about this machine and the cluster's security.
+/// The security-related facts about this machine and the cluster.
 struct HardeningFacts {
     /// The path, mode and owner UID of each file and directory that holds keys.
     modes: Vec<(PathBuf, u32, u32)>,
     has_audit_log: bool,
     fingerprints: Vec<String>,
     expiring_cas: Vec<String>,
-    /// HTTP status of a request without credentials to an API path.
+    /// The HTTP status that the API server returns for a request without credentials.
     anonymous_status: u16,
-    /// Permissions that ordinary users should not have.
+    /// Permissions that ordinary users have but should not.
     excessive_permissions: Vec<String>,
-    /// ClusterRoleBindings of cluster-admin, with their subjects.
+    /// The subjects that are bound to cluster-admin, as pairs of ClusterRoleBinding name and subject name.
     admins: Vec<(String, String)>,
 }
 
@@ -55,7 +55,7 @@ struct Finding {
     failure: Option<String>,
 }
 
-/// Returns the affected names and the remedy, or None if there are no names.
+/// Returns a failure message that lists `offenders` and the remedy, or `None` if there are no offenders.
 fn describe_failure(offenders: Vec<String>, remedy: &str) -> Option<String> {
     (!offenders.is_empty()).then(|| format!("{}; {remedy}", offenders.join(", ")))
 }
@@ -104,7 +104,7 @@ fn modes(data_dir: &Path, kubeconfig: &Path) -> Result<Vec<(PathBuf, u32, u32)>>
         .collect()
 }
 
-/// Returns the binding's name and the name of each subject, if it binds the cluster-admin role.
+/// Returns a pair of binding name and subject name for each subject, if the binding grants the cluster-admin role.
 fn admins(binding: &Value) -> Vec<(String, String)> {
     if binding["roleRef"]["name"] != "cluster-admin" {
         return Vec::new();

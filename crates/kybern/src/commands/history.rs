@@ -25,7 +25,7 @@ const MAX_VALUE_CHARS: usize = 100;
 /// Runs `kybern history`.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the object's history cannot be read, or if the requested revision is not in it.
 pub fn run(args: HistoryArgs) -> Result<()> {
     let (kind, name) = args.object.split_once('/').with_context(|| format!("{}: must be KIND/NAME", args.object))?;
     let (group, plural) = find_resource(kind)?;
@@ -106,7 +106,7 @@ async fn read_states(api: &HttpTransport, resource: &Resource, id: ObjectId<'_>)
     }
 }
 
-/// Appends an item of the history response. The item must be older than all of `states`.
+/// Appends an item from the API server's history response. The item must be older than all of `states`.
 fn add_state(states: &mut Vec<PastState>, item: &Value) {
     let revision = tree::text(item, "object.metadata.resourceVersion").parse().unwrap_or_default();
     let until = states.last().map_or(u64::MAX, |newer| newer.revision.saturating_sub(1));
@@ -119,8 +119,8 @@ fn add_state(states: &mut Vec<PastState>, item: &Value) {
     }
 }
 
-/// Returns the object's states from the snapshots in a directory. Skips snapshots that the secret cannot decrypt and
-/// snapshots of other clusters.
+/// Returns the object's states from the snapshots in a directory. Skips snapshots that `secret` (a passphrase or key)
+/// cannot decrypt, and snapshots of other clusters.
 fn read_snapshots(
     dir: &Path,
     secret: Option<&SnapshotSecret>,
@@ -149,7 +149,8 @@ fn read_snapshots(
     Ok(states)
 }
 
-/// Appends the states from snapshots that predate the `recent` states from the API server, newest first.
+/// Returns the `recent` states from the API server, followed by those `older` snapshot states that predate them. The
+/// result is sorted newest first.
 fn merge(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState> {
     let oldest_recent = recent.last().map_or(u64::MAX, |state| state.revision);
     older.retain(|state| state.revision < oldest_recent);
@@ -181,7 +182,7 @@ fn print_document(document: &impl Serialize, format: OutputFormat) -> Result<()>
     Ok(())
 }
 
-/// Prints a change in one line, and its fields below.
+/// Prints a change on one line, with the changed fields below it.
 fn print_change(change: &Change) {
     let revision = change.revision.map_or("-".to_owned(), |revision| revision.to_string());
     let time = if change.time.is_empty() { "-" } else { &change.time };

@@ -17,14 +17,14 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Prefix of the users and groups that have all permissions or the permissions of a cluster component. A certificate
-/// for such a name keeps its permissions until it is revoked.
+/// Prefix of the user and group names that have all permissions, or those of a cluster component. A certificate for
+/// such a name keeps its permissions until it is revoked.
 const RESERVED_PREFIX: &str = "system:";
 
 /// Runs a `kybern kubeconfig` command.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if an argument is invalid, if the cluster's keys cannot be read, or if the kubeconfig cannot be written.
 pub fn kubeconfig(command: KubeconfigCommand) -> Result<()> {
     let KubeconfigCommand::Create { user, groups, expires, output, reserved, data_dir, kubeconfig } = command;
     let reserved_name = std::iter::once(&user).chain(&groups).find(|name| name.starts_with(RESERVED_PREFIX));
@@ -59,7 +59,7 @@ pub fn kubeconfig(command: KubeconfigCommand) -> Result<()> {
 /// Runs a `kybern certificate` command.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy. `check` also fails if a CA expires soon.
+/// Fails with a message that gives the cause and how to fix it. `check` also fails if a CA expires soon.
 pub fn certificate(command: CertificateCommand) -> Result<()> {
     match command {
         CertificateCommand::List { data_dir } => {
@@ -93,7 +93,7 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
 /// Runs a `kybern auth` command.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the resource is unknown, or if the request to the cluster fails.
 pub fn auth(command: AuthCommand) -> Result<()> {
     let AuthCommand::Why { user, verb, resource, groups, namespace, name, kubeconfig } = command;
     let status = review_access(&kubeconfig, &user, &groups, &access_attributes(&verb, &resource, &namespace, &name)?)?;
@@ -123,7 +123,8 @@ fn format_review(status: &Value) -> String {
     }
 }
 
-/// Returns the attributes of a SubjectAccessReview for `deployments`, `deployments.apps`, `deploy/scale`, or a path.
+/// Returns the attributes for a SubjectAccessReview. `resource` is a name such as `deployments`, `deployments.apps` or
+/// `deploy/scale`, or a URL path.
 fn access_attributes(verb: &str, resource: &str, namespace: &str, name: &str) -> Result<Value> {
     if resource.starts_with('/') {
         return Ok(json!({"verb": verb, "path": resource}));
@@ -136,8 +137,8 @@ fn access_attributes(verb: &str, resource: &str, namespace: &str, name: &str) ->
     }))
 }
 
-/// Returns the group and plural of a resource name as kubectl accepts it: `deployments`, `deployments.apps`, `deploy`
-/// or `Deployment`, or `widgets.example.org` for a custom resource.
+/// Returns the API group and plural name of a resource. `name` is in a form that kubectl accepts: `deployments`,
+/// `deployments.apps`, `deploy` or `Deployment`, or `widgets.example.org` for a custom resource.
 pub(super) fn find_resource(name: &str) -> Result<(&str, &str)> {
     let (word, group) = name.split_once('.').map_or((name, None), |(w, g)| (w, Some(g)));
     let lower = word.to_lowercase();
@@ -161,8 +162,8 @@ fn revoke(certificate: &str, reason: &str, kubeconfig: &KubeconfigPaths) -> Resu
         name: revocation::CONFIG_MAP.into(),
         ..empty_target()
     };
-    // With server-side apply, this field manager would own the earlier keys too, and applying one key would remove
-    // them. So patch the ConfigMap, and create it if it does not exist.
+    // With server-side apply, this field manager would also own the fingerprints that were revoked earlier, and
+    // applying only the new one would remove them. So patch the ConfigMap, and create it if it does not exist.
     let patched = send(kubeconfig, &target, Write::Patch(MERGE_PATCH, entry.to_string().into()));
     if let Err(error) = patched {
         if error.downcast_ref::<kybern_api::error::Status>().is_none_or(|s| s.code != 404) {
@@ -249,13 +250,14 @@ pub(super) fn list_selected(
     response.items.iter().map(|object| Ok(serde_json::from_slice(&object.bytes)?)).collect()
 }
 
-/// Returns the HTTP status of a request for Secrets without credentials.
+/// Tries to list Secrets without credentials, and returns the HTTP status.
 pub(super) fn anonymous_status(kubeconfig: &KubeconfigPaths, keys: &ClusterKeys) -> Result<u16> {
     let connection = kubeconfig.connection()?;
     let tls = Arc::new(tls::client(tls::TrustStore::new(keys.server_ca.trusted())?, None)?);
     let anonymous = HttpConfig { tls, token: None, ..connection };
     let secrets = Resource::new("", "v1", "secrets");
-    let result = run(anonymous, async |api| Ok(api.list(&secrets, &Selection::default()).await.map(|_| 200)))?;
+    let result =
+        with_connection(anonymous, async |api| Ok(api.list(&secrets, &Selection::default()).await.map(|_| 200)))?;
     Ok(result.unwrap_or_else(|status| status.code))
 }
 
@@ -269,10 +271,10 @@ pub(super) fn with_client<T>(
     kubeconfig: &KubeconfigPaths,
     work: impl AsyncFn(&HttpTransport) -> Result<T>,
 ) -> Result<T> {
-    run(kubeconfig.connection()?, work)
+    with_connection(kubeconfig.connection()?, work)
 }
 
-fn run<T>(connection: HttpConfig, work: impl AsyncFn(&HttpTransport) -> Result<T>) -> Result<T> {
+fn with_connection<T>(connection: HttpConfig, work: impl AsyncFn(&HttpTransport) -> Result<T>) -> Result<T> {
     let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async { work(&HttpTransport::new(connection)?).await })
 }
@@ -308,7 +310,7 @@ mod tests {
         assert!(output(json!({"allowed": false})).starts_with("no: no role"));
     }
 
-    /// CVE-2021-25743: data from the cluster contained escape sequences that changed the user's terminal.
+    /// CVE-2021-25743: escape sequences in data from the cluster could manipulate the user's terminal.
     #[test]
     fn printed_text_contains_no_escape_sequences() {
         let output = format_review(&json!({"allowed": true, "reason": "role \"a\u{1b}[2J\u{7}\r\""}));

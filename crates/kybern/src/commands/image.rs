@@ -1,4 +1,4 @@
-//! `kybern image`: imports, lists and removes the images of nodes.
+//! `kybern image`: imports, lists and removes container images on nodes.
 
 use crate::cli::{ImageCommand, ImageNodeArgs};
 use crate::dev::cluster::{Cluster, Host};
@@ -27,7 +27,7 @@ struct Node {
 /// Runs a `kybern image` command.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if a node's containerd cannot be reached, or if an image cannot be found, imported or removed.
 pub fn run(command: ImageCommand) -> Result<()> {
     let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
@@ -56,7 +56,7 @@ fn nodes(args: ImageNodeArgs) -> Result<Vec<Node>> {
     Ok(nodes)
 }
 
-/// Returns the context for errors on a node: its name, and whether its containerd is running.
+/// Returns a closure that builds the error context for a node: its name, plus a hint if its containerd is unreachable.
 fn error_context(node: &Node) -> impl Fn() -> String {
     let Node { name, socket, last_error } = node;
     move || match (UnixStream::connect(socket), last_error) {
@@ -98,8 +98,9 @@ async fn import_from(file: &Path, scratch: &Path, nodes: &[Node]) -> Result<()> 
 
 /// Exports an image from this machine's Docker with `docker image save`. Used if the argument is not a file.
 fn save_from_docker<'a>(image: &Path, archive_path: &'a Path) -> Result<&'a Path> {
-    let no_docker_message =
-        || format!("there is no file {}, and this machine has no docker to save such an image from", image.display());
+    let no_docker_message = || {
+        format!("there is no file {}, and docker cannot be run to look for an image with that name", image.display())
+    };
     let output =
         Command::new("docker").args(["image", "save", "--output"]).arg(archive_path).arg("--").arg(image).output();
     let output = output.with_context(no_docker_message)?;

@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// Replaces this process with kubectl. Keeps KUBECONFIG if it is set.
+/// Replaces this process with kubectl. Uses the administrator's kubeconfig unless `KUBECONFIG` is set.
 ///
 /// # Errors
 /// Fails if kubectl is not installed.

@@ -1,4 +1,4 @@
-//! `kybern import` and `kybern export`: migrates clusters from and to Kubernetes.
+//! `kybern import` and `kybern export`: migrate clusters to and from Kubernetes.
 
 use super::identity::with_client;
 use super::snapshot::read_secret;
@@ -24,7 +24,7 @@ use std::path::Path;
 /// Runs `kybern import`.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the old cluster's data cannot be read or imported.
 pub fn run_import(args: ImportArgs) -> Result<()> {
     let decryptor = args.encryption_provider_config.as_deref().map(Decryptor::read).transpose()?;
     let options = ImportOptions {
@@ -33,7 +33,8 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
         client_ca: args.certificate_authority.as_deref().map(read).transpose()?,
     };
     let credentials = Credentials { cert: args.cert, key: args.key, cacert: args.cacert };
-    // Temporary files go on the data directory's file system, which has the space. The directory may not exist yet.
+    // Put temporary files on the data directory's file system, which should have enough space. The data directory
+    // itself may not exist yet.
     let scratch = args.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let mut snapshot = source::open(&args.from_etcd, &credentials, scratch)?;
     let data_dir = (!args.dry_run).then_some(args.data_dir.as_path());
@@ -55,7 +56,7 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
 /// Runs `kybern export`.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the objects cannot be read, or if the file cannot be written.
 pub fn run_export(args: &ExportArgs) -> Result<()> {
     let report = match &args.from_snapshot {
         Some(file) => {

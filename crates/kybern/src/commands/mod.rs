@@ -33,7 +33,7 @@ use std::process::ExitCode;
 /// Runs a command, and returns the exit code of the program.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the command fails. The message gives the cause and how to fix it.
 pub fn run(cli: Cli) -> Result<ExitCode> {
     let result = match cli.command {
         Command::Server(server) => match *server {

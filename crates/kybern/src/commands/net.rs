@@ -1,6 +1,6 @@
-//! `kybern net check`: checks the pod network of every node. Each agent creates a network namespace that is set up like
-//! a pod's, and connects from it to the other nodes' namespaces, Services, DNS and external addresses. This module
-//! plans the checks and reports the results.
+//! `kybern net check`: checks the pod network on every node. Each agent creates a test network namespace that is set up
+//! like a pod's. From there it connects to the other nodes' test namespaces, to Services, to DNS and to external
+//! addresses. This module plans the checks and reports the results.
 
 use super::identity::{list, with_client};
 use crate::cli::NetCommand;
@@ -39,7 +39,7 @@ pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<Socket
     let shared_checks = common_checks(kubeconfig, outside)?;
     let plans: Vec<Vec<Check>> = checked_nodes.iter().map(|p| plan_checks(p, &checked_nodes, &shared_checks)).collect();
     let outcomes = with_client(kubeconfig, async |api| Ok(run_checks(api, &checked_nodes, &plans).await));
-    // If this fails, the agents eventually delete the namespaces themselves.
+    // If this fails, the agents eventually delete the network namespaces themselves.
     let cleanup = with_client(kubeconfig, async |api| {
         delete_test_namespaces(api, &checked_nodes).await;
         Ok(())
@@ -49,22 +49,22 @@ pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<Socket
     Ok(lines)
 }
 
-/// Prefix of the line of a failed check.
+/// The prefix of each output line that reports a failed check.
 pub(super) const FAIL: &str = "FAIL";
-/// Prefix of the descriptions of DNS checks.
+/// The prefix of every DNS check's description.
 const DNS_PREFIX: &str = "DNS for ";
 const DNS_PORT: u16 = 53;
 
-/// A node, with its test network namespace or the error that prevented its creation.
+/// A node, with its test network namespace or the error that prevented the namespace from being created.
 struct CheckedNode {
     node: String,
     /// The node's own address.
     address: String,
-    /// The addresses on which the namespace listens, one per address family.
+    /// The addresses on which the test namespace listens, one per address family.
     addresses: Result<Vec<SocketAddr>, String>,
     /// A name that the cluster's DNS can resolve, and the addresses of the DNS servers.
     dns: (String, Vec<SocketAddr>),
-    /// Problems that the agent found. Each states what failed, the cause and the remedy.
+    /// Problems that the agent found. Each states what failed, why, and how to fix it.
     problems: Vec<String>,
 }
 
@@ -72,14 +72,14 @@ struct CheckedNode {
 #[derive(Clone)]
 struct Check {
     description: String,
-    /// The node that the check connects to, if the target is a node's namespace.
+    /// The node that the check connects to, if the target is a node's test namespace.
     target_node: Option<String>,
     query: String,
     /// The remedy to show if the check fails and the agent found no cause.
     remedy: String,
 }
 
-/// The results of a node's checks: None for success, otherwise the error.
+/// The results of a node's checks: for each one, `None` if it passed or else its error. `Err` if they could not be run.
 type Outcome = Result<Vec<Option<String>>, String>;
 
 fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
@@ -92,7 +92,7 @@ fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, Stri
     Ok(nodes.iter().map(|n| (text(&n["metadata"]["name"]), address(n))).collect())
 }
 
-/// Returns the checks of the `kubernetes` Service and the external address, which are the same for every node.
+/// Returns the checks that are the same for every node: connecting to the `kubernetes` Service and to `outside`.
 fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<Check>> {
     let services = list(kubeconfig, &Resource::new("", "v1", "services"))?;
     let api =
@@ -125,7 +125,7 @@ fn netcheck_path(node: &str, verb: &str) -> String {
 }
 
 async fn create_test_namespaces(api: &HttpTransport, nodes: &[(String, String)]) -> Vec<CheckedNode> {
-    // The agents look for firewalls that block the other nodes.
+    // Each agent is given the nodes' addresses, so that it can look for firewall rules that block them.
     let peers: Vec<String> = nodes.iter().map(|(_, address)| format!("peer={address}")).collect();
     let begin_path = format!("begin?{}", peers.join("&"));
     join_all(nodes.iter().map(async |(node, address)| {
@@ -178,7 +178,7 @@ async fn get(api: &HttpTransport, path: &str) -> Result<Value, String> {
     serde_json::from_slice(&body).map_err(|e| e.to_string())
 }
 
-/// Returns one node's checks, in order: its own namespace, the other nodes' namespaces, DNS, and the Services.
+/// Returns one node's checks, in order: its own test namespace, those of the other nodes, DNS, and `shared_checks`.
 fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], shared_checks: &[Check]) -> Vec<Check> {
     if source.addresses.is_err() {
         return Vec::new();
@@ -208,7 +208,7 @@ fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], shared_check
     own.into_iter().chain(others).chain(dns.iter().map(dns_check)).chain(shared_checks.iter().cloned()).collect()
 }
 
-/// Returns one line per check. The line of a failed check states what failed, the cause and the remedy.
+/// Returns one line per check. For a failed check, the line states what failed, why, and how to fix it.
 fn report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Outcome>) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for ((checked, plan), outcome) in checked_nodes.iter().zip(plans).zip(outcomes) {
@@ -245,7 +245,7 @@ fn describe_failure(check: &Check) -> String {
     }
 }
 
-/// Returns the remedy of a failed check. Problems that an agent has found must be fixed first.
+/// Returns the remedy for a failed check. If the agent on either node found problems, the advice is to fix those first.
 fn choose_remedy(from: &CheckedNode, check: &Check, checked_nodes: &[CheckedNode]) -> String {
     let to = check.target_node.as_ref().and_then(|to| checked_nodes.iter().find(|p| p.node == *to));
     match [Some(from), to].into_iter().flatten().find(|checked| !checked.problems.is_empty()) {

@@ -21,7 +21,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::time::Duration;
 
-/// The consequences of a recovery.
+/// The warning about the consequences of a recovery.
 const WARNING: &str = "
 This creates a new cluster from the data of this server. Do it only if most servers are permanently lost.
 - Writes that only the other servers have are lost.
@@ -30,7 +30,7 @@ This creates a new cluster from the data of this server. Do it only if most serv
 - The other servers cannot return with their old data. They join again with empty data directories.
 ";
 
-/// The warning for a recovery while other servers are still running.
+/// The warning that is shown if other servers are still running.
 const STILL_RUNNING: &str = "Stop them first. Otherwise two clusters use the same nodes, and writes to one of them are \
                              lost.\nIf one of them was recovered, let this server join it instead.";
 
@@ -40,7 +40,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs `kybern server recover`.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the data cannot be read or recovered, if another server has newer data, or if the user does not confirm.
 pub(super) fn run(args: &RecoverArgs) -> Result<()> {
     let member = open(&args.data_dir)?;
     for path in &args.compare {
@@ -62,10 +62,10 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
     println!("{WARNING}");
     let running: Vec<MemberInfo> = others.into_iter().filter(|m| is_running(&m.member.peer)).collect();
     if !running.is_empty() {
-        println!("These servers still run: {}. {STILL_RUNNING}", join_names(&running));
+        println!("These servers are still running: {}. {STILL_RUNNING}", join_names(&running));
     }
     if args.yes && !running.is_empty() {
-        bail!("nothing has been changed, because {} still runs", join_names(&running));
+        bail!("nothing has been changed, because other servers are still running: {}", join_names(&running));
     }
     if !args.yes && !std::io::stdin().is_terminal() {
         bail!("nothing has been changed; confirm the recovery with --yes");
@@ -74,7 +74,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
         bail!("nothing has been changed");
     }
     let revision_increase = revision_raise(renew_time.unwrap_or(now), now);
-    // Drop the old servers' leases, or they would count as live until the leases expire.
+    // Drop the old servers' Leases, or those servers would count as alive until the Leases expire.
     member.recover(&new_cluster_id(), revision_increase, |kv| !kv.key.starts_with(SERVER_LEASES))?;
     println!("start this server with its former configuration, then let new servers join it");
     Ok(())

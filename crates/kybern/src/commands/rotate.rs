@@ -1,5 +1,5 @@
-//! `kybern certificate rotate` and `rotate-ca`, `kybern secrets-encrypt rotate-keys`: requests new certificates or keys
-//! from the leader, and waits until every server and node has them.
+//! `kybern certificate rotate`, `kybern certificate rotate-ca` and `kybern secrets-encrypt rotate-keys`. Each asks the
+//! leader for new certificates or keys, and waits until every server and node has them.
 
 use super::identity::{load_keys, parse_lifetime};
 use crate::cli::{RotateArgs, SecretsEncryptCommand};
@@ -21,16 +21,16 @@ use tokio_util::sync::CancellationToken;
 /// Runs a `kybern secrets-encrypt` command.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the rotation cannot be requested or followed to its end.
 pub(super) fn secrets(command: &SecretsEncryptCommand) -> Result<()> {
     let SecretsEncryptCommand::RotateKeys { pause, args } = command;
     run(args, RotationKind::Sealing, Some(pause))
 }
 
-/// Runs a rotation. `pause` is the minimum duration of each step; None for rotations with a single step.
+/// Runs a rotation. `pause` is the minimum duration of each step, or `None` for a rotation with a single step.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the rotation cannot be requested or followed to its end.
 pub(super) fn run(args: &RotateArgs, kind: RotationKind, pause: Option<&str>) -> Result<()> {
     let pause = pause.map_or(Ok(SignedDuration::ZERO), parse_lifetime)?;
     // Check this first: without access to the keys, the kubeconfig could not be renewed later.
@@ -40,7 +40,7 @@ pub(super) fn run(args: &RotateArgs, kind: RotationKind, pause: Option<&str>) ->
     runtime.block_on(async {
         send_request(connect(args)?, &request).await?;
         let mut printed = PrintedStatus::default();
-        // Renew the kubeconfig in every step, so that later connections trust the new CAs.
+        // `wait_for_step` renews the kubeconfig at every step, so that later connections trust the new CAs.
         while !wait_for_step(args, &request, &mut printed).await? {}
         println!("done");
         Ok(())
@@ -69,7 +69,8 @@ struct PrintedStatus {
     status: String,
 }
 
-/// Waits until the next step is published or the rotation is complete. Returns true if it is complete.
+/// Waits until the leader starts the next step, then renews the kubeconfig and returns false. Returns true as soon as
+/// the rotation is complete.
 async fn wait_for_step(args: &RotateArgs, request: &str, printed: &mut PrintedStatus) -> Result<bool> {
     let cancel = CancellationToken::new();
     let _stop_informer = cancel.clone().drop_guard();

@@ -1,4 +1,4 @@
-//! `kybern server list` and `kybern server remove`: manages the members of the cluster.
+//! `kybern server list` and `kybern server remove`: manage the cluster's servers.
 
 use super::recover;
 use crate::cli::ServerSubcommand;
@@ -11,7 +11,7 @@ use kybern_client::http::HttpTransport;
 /// Runs a subcommand of `kybern server`.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails with a message that gives the cause and how to fix it.
 pub fn run(command: ServerSubcommand) -> Result<()> {
     let runtime = AsyncRuntime::current_thread()?;
     match command {

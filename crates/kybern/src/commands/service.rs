@@ -8,9 +8,9 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-/// The commands that run as services. An agent is stopped before a server on the same machine.
+/// The roles that run as systemd services, in the order in which they are stopped: the agent before the server.
 pub const ROLES: [&str; 2] = ["agent", "server"];
-/// Directory of the configuration file and the services' environment files.
+/// The directory that holds the configuration file and the services' environment files.
 pub const CONFIG_DIR: &str = "/etc/kybern";
 /// The environment variable that holds a service's flags.
 const FLAGS_VARIABLE: &str = "KYBERN_ARGS";
@@ -23,12 +23,12 @@ pub enum RoleArgs {
     Agent(Box<AgentArgs>),
 }
 
-/// Returns the name of a role's service.
+/// Returns the name of a role's systemd unit.
 pub fn unit(role: &str) -> String {
     format!("kybern-{role}.service")
 }
 
-/// Returns the services of this machine with their flags.
+/// Returns the role and flags of each service that is installed on this machine.
 ///
 /// # Errors
 /// Fails if the settings of a service cannot be read.
@@ -90,7 +90,8 @@ pub fn parse(command: impl IntoIterator<Item = impl Into<OsString>>) -> Result<R
     }
 }
 
-/// Builds a service's command line from its environment file. Variables that correspond to flags become flags.
+/// Builds a service's command line from its environment file. A variable that corresponds to a flag, such as
+/// `KYBERN_URL`, is turned into that flag.
 fn command_line(role: &str, settings: &str) -> Vec<String> {
     let program = Cli::command();
     let flag = |variable: &str| {

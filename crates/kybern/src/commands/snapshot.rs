@@ -29,7 +29,7 @@ use std::process::ExitCode;
 /// Runs a `kybern snapshot` command.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails with a message that gives the cause and how to fix it.
 pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
     match command {
         SnapshotCommand::Save(args) => {
@@ -62,7 +62,7 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
                 None => directory::prune(&location.dir.dir, None, keep, now)?,
             };
             for name in deleted {
-                println!("{} is deleted", printable(&name));
+                println!("deleted {}", printable(&name));
             }
         }
         SnapshotCommand::Extract { file, object, namespace, secret } => {
@@ -86,8 +86,9 @@ pub(super) fn read_secret(args: &SnapshotSecretArgs) -> Result<Option<SnapshotSe
     passphrase.or(key).transpose()
 }
 
-/// Returns the secret for an existing snapshot: the one from the flags, or else the running cluster's recovery key.
-/// Returns `None` if the snapshot needs a passphrase, or if the recovery key cannot be read from the cluster.
+/// Returns the passphrase or key for an existing snapshot: the one from the flags, or else the running cluster's
+/// recovery key. Returns `None` if the snapshot needs a passphrase and none was given, or if the recovery key cannot be
+/// read from the cluster.
 pub(super) fn find_secret(
     file: &Path,
     args: &SnapshotSecretArgs,
@@ -152,7 +153,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Writes the data of this server to a snapshot.
+/// Writes this server's own copy of the data to a snapshot.
 fn copy_local_data(
     data_dir: &Path,
     secret: Option<SnapshotSecret>,
@@ -176,7 +177,7 @@ fn suggest_local(error: anyhow::Error) -> anyhow::Error {
         return error;
     }
     let text = format!("{error:#}");
-    let remedy = "if the cluster has lost most of its servers, run this on one of the others with --local";
+    let remedy = "if the cluster has lost most of its servers, run this on a surviving server with --local";
     anyhow!("{}; {remedy}", text.trim_end_matches('.'))
 }
 
@@ -243,7 +244,8 @@ fn quorum_note(header: &Header) -> &'static str {
 fn old_cluster_warning(servers: &[SocketAddr]) -> Option<String> {
     let running: Vec<String> = servers.iter().filter(|server| is_running(*server)).map(ToString::to_string).collect();
     let advice = "stop them first, because nodes and clients would use both clusters";
-    (!running.is_empty()).then(|| format!("servers of the old cluster still run ({}): {advice}", running.join(", ")))
+    (!running.is_empty())
+        .then(|| format!("servers of the old cluster are still running ({}): {advice}", running.join(", ")))
 }
 
 #[cfg(test)]

@@ -22,13 +22,13 @@ use tokio::sync::mpsc;
 
 /// The exit code if there are differences, as with `diff`.
 const EXIT_DIFFERENCES: u8 = 1;
-/// Maximum number of chunks of the running cluster's snapshot that are buffered in memory.
+/// Maximum number of chunks that are buffered in memory while the running cluster's snapshot is streamed.
 const MAX_QUEUED_CHUNKS: usize = 8;
 
 /// Runs `kybern snapshot diff`.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if a snapshot or the running cluster cannot be read.
 pub fn run(args: SnapshotDiffArgs) -> Result<ExitCode> {
     let (kind, name) = match args.object.as_deref().map(|object| object.split_once('/').ok_or(object)) {
         Some(Ok((kind, name))) => (Some(kind), Some(name)),

@@ -17,9 +17,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Number of problems that fit on the screen.
 const MAX_PROBLEMS: usize = 15;
-/// Interval at which the state is reloaded even if no object changed. Servers are not objects and cannot be watched.
+/// How often the state is reloaded even if no object changed. Servers are not API objects, so they cannot be watched.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Delay before a reload, so that a burst of changes causes only one.
+/// Delay before a reload, so that a burst of changes causes only one reload.
 const DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Runs `kybern status`.
@@ -44,7 +44,7 @@ pub fn run(args: &StatusArgs) -> Result<()> {
     })
 }
 
-/// Waits until the cluster is healthy, and no pod is still starting. Returns its last state.
+/// Waits until the cluster is healthy and no pod is still starting, or until `timeout` passes. Returns the last state.
 async fn wait(connection: &HttpConfig, timeout: Duration) -> Result<ClusterState> {
     let deadline = Instant::now() + timeout;
     let cancel = CancellationToken::new();
@@ -81,7 +81,8 @@ fn watch_changes(connection: &HttpConfig, cancel: &CancellationToken) -> Result<
     Ok(changed)
 }
 
-/// Returns true if there is a quorum and no problem. Pods that are still starting, such as a CronJob's, don't count.
+/// Returns true if there is a quorum and there are no problems. Pods that are still starting, such as a CronJob's,
+/// don't count as problems.
 fn is_healthy(state: &ClusterState, problems: &[Problem]) -> bool {
     state.has_quorum && problems.is_empty()
 }
@@ -139,7 +140,7 @@ fn summarize_objects(state: &ClusterState) -> Vec<String> {
     lines
 }
 
-/// Formats counts like `3 ready, 1 starting`. Zero counts are omitted, except for the first.
+/// Formats counts like `3 ready, 1 starting`. The first count is always shown; the others only if they are not zero.
 fn format_counts(counts: &[(usize, &str)]) -> String {
     let shown_counts = counts.iter().enumerate().filter(|(index, (count, _))| *index == 0 || *count > 0);
     shown_counts.map(|(_, (count, label))| format!("{count} {label}")).collect::<Vec<_>>().join(", ")

@@ -67,7 +67,7 @@ const RESOURCES: [(&str, &str, &str); 20] = [
 ];
 /// Suffix of the files that contain one object per line.
 const OBJECTS_SUFFIX: &str = ".jsonl";
-/// The HTTP paths that are fetched from each server, with the names of their files.
+/// The HTTP paths that are fetched from each server, as pairs of file name and path.
 const SERVER_PATHS: [(&str, &str); 2] = [("checks", "/readyz?verbose"), ("metrics", "/metrics")];
 /// A command is killed after this time, and its output is discarded.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -102,7 +102,7 @@ pub fn run(args: &SupportBundleArgs) -> Result<()> {
     })?;
     bundle.finish().with_context(context)?;
     println!("{}", path.display());
-    println!("It has no Secrets, and no values of ConfigMaps and environment variables. Check it before you share it.");
+    println!("It omits Secrets, ConfigMap values and environment variable values. Check it before you share it.");
     Ok(())
 }
 
@@ -115,7 +115,7 @@ struct Bundle<W: Write> {
 }
 
 impl<W: Write> Bundle<W> {
-    /// Adds a file. The caller has removed secrets from objects; this removes them from all other text.
+    /// Adds a file and redacts secrets from it, unless it holds API objects, which the caller has already redacted.
     fn add(&mut self, file: &str, content: &str) -> Result<()> {
         let is_redacted = file.ends_with(OBJECTS_SUFFIX);
         let content = if is_redacted { Cow::Borrowed(content) } else { redact_text(content).into() };
@@ -133,7 +133,7 @@ impl<W: Write> Bundle<W> {
     }
 }
 
-/// Returns the output of commands on this machine.
+/// Runs the diagnostic commands on this machine. Returns pairs of file name and output.
 async fn collect_machine(args: &SupportBundleArgs) -> Vec<(String, String)> {
     let mut files = Vec::new();
     let program = std::env::current_exe().unwrap_or_else(|_| "kybern".into());
@@ -162,7 +162,7 @@ async fn read_output(mut command: Command) -> String {
     }
 }
 
-/// Returns the objects of the cluster, and the checks and metrics of its servers.
+/// Returns the cluster's objects and its servers' health checks and metrics, as pairs of file name and content.
 async fn collect_cluster(connection: &HttpConfig) -> Result<Vec<(String, String)>> {
     let api = HttpTransport::new(connection.clone())?;
     let mut files: Vec<(String, String)> = join_all(RESOURCES.map(async |(group, version, plural)| {

@@ -20,7 +20,7 @@ const NEVER: &str = "never";
 /// Runs a `kybern token` command.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails with a message that gives the cause and how to fix it.
 pub fn run(command: TokenCommand) -> Result<()> {
     match command {
         TokenCommand::Create { role, ttl, data_dir, kubeconfig } => create(&role, &ttl, &data_dir, &kubeconfig),
@@ -42,14 +42,15 @@ fn list(kubeconfig: &KubeconfigPaths) -> Result<Vec<TokenInfo>> {
 }
 
 fn delete(tokens: &[String], kubeconfig: &KubeconfigPaths) -> Result<()> {
-    // The list is only needed for a warning, and a user may be allowed to delete Secrets but not to list them.
+    // Ignore errors: the list is only needed for a warning, and a user may be allowed to delete Secrets but not to list
+    // them.
     let existing = list(kubeconfig).unwrap_or_default();
     for token in tokens {
         let id = token_id(token);
         let name = format!("{SECRET_PREFIX}{id}");
         let result = send(kubeconfig, &target(name), Write::Delete(Bytes::new()));
         result.with_context(|| format!("cannot delete the token {id}; see `kybern token list`"))?;
-        println!("token {id} is deleted");
+        println!("deleted token {id}");
         if let Some(flag) = existing.iter().find(|info| info.id == id).and_then(TokenInfo::server_flag) {
             eprintln!(
                 "warning: the first server recreates token {id} as long as its {flag} is set to this token; to revoke \
@@ -100,7 +101,7 @@ struct TokenInfo {
 }
 
 impl TokenInfo {
-    /// Reads a Secret. Returns None if it is not a join token.
+    /// Reads a Secret. Returns `None` if it is not a join token.
     fn from_secret(secret: &Value) -> Option<Self> {
         let text = |key: &str| {
             let bytes = STANDARD.decode(secret["data"][key].as_str()?).ok()?;
@@ -126,8 +127,8 @@ impl TokenInfo {
         Some(Self { id: text("token-id")?, role, expires, description: text("description").unwrap_or_default() })
     }
 
-    /// Returns the flag of the first server that configures a token like this one. Tokens from `kybern token create`
-    /// always expire, and configured tokens never do.
+    /// Returns the flag on the first server that this token came from, if any. Such tokens are recognised by never
+    /// expiring, whereas tokens from `kybern token create` always expire.
     fn server_flag(&self) -> Option<&'static str> {
         match (self.role, self.expires.as_str()) {
             ("server", NEVER) => Some("--token"),

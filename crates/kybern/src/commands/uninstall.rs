@@ -21,7 +21,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Directories of systemd units.
+/// The directories that may contain systemd units.
 const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 /// The list of installed files that `install.sh` writes, relative to the installation prefix (the parent of `bin`).
 const FILE_LIST: &str = "share/kybern/files";
@@ -33,7 +33,7 @@ const DEV_DIR: &str = "dev";
 /// Runs `kybern uninstall`.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy. The command can then be run again.
+/// Fails with a message that gives the cause and how to fix it. The command can then be run again.
 pub fn run(args: &UninstallArgs) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("kybern uninstall needs root; run it with sudo");
@@ -131,13 +131,16 @@ fn check_stopped() -> Result<()> {
             && namespace(&entry.path()) == own_namespace
         {
             let pid = entry.file_name();
-            bail!("`kybern {role}` still runs as process {}; stop it, then run this again", pid.to_string_lossy());
+            bail!(
+                "`kybern {role}` is still running as process {}; stop it, then run this again",
+                pid.to_string_lossy()
+            );
         }
     }
     Ok(())
 }
 
-/// Returns the role that a command line (as in /proc) runs, if any.
+/// Returns the role (`server` or `agent`) that a process runs, if any. `command` is its /proc/PID/cmdline.
 fn find_role(command: &[u8]) -> Option<&'static str> {
     let mut words = command.split(|byte| *byte == 0);
     let program = words.next()?.rsplit(|byte| *byte == b'/').next()?;
@@ -171,7 +174,8 @@ fn remove_directory(directory: &Path, is_run_dir: bool) -> Result<()> {
     if is_link { check_removal(directory, fs::remove_file(directory)) } else { Ok(()) }
 }
 
-/// Removes a directory, given by its canonical path. If other programs may use it too, removes only Kybern's files.
+/// Removes a directory, given by its canonical path. If it may be shared with other programs, removes only Kybern's
+/// files.
 fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
     let mounts = mounts_below(&[directory])?;
     if let Some(mount) = mounts.iter().find(|mount| *mount != directory) {
@@ -206,13 +210,13 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
     for foreign in role_entries.iter().map(|name| directory.join(name)).filter(|entry| entry.exists()) {
         println!("{} is still there: Kybern did not create it", foreign.display());
     }
-    // This fails, as intended, if the directories contain other files or are mount points.
+    // These calls fail, as intended, if a directory still contains other files or is a mount point.
     let _ = fs::remove_dir(directory.join(DEV_DIR));
     let _ = fs::remove_dir(directory);
     Ok(())
 }
 
-/// Adds the path to the error of a failed removal, and ignores `NotFound`.
+/// Checks the result of removing `path`: ignores `NotFound`, and adds the path to any other error.
 fn check_removal(path: &Path, result: std::io::Result<()>) -> Result<()> {
     match result {
         Err(e) if e.kind() != ErrorKind::NotFound => {
@@ -229,7 +233,7 @@ fn remove_program() -> Result<()> {
     if package_query.is_ok_and(|output| output.status.success()) {
         let purge_status = Command::new("dpkg").args(["--purge", "kybern"]).status().context("cannot run dpkg")?;
         if !purge_status.success() {
-            bail!("the data is removed, but not the package; run `apt-get purge kybern`");
+            bail!("the data was removed, but not the package; run `apt-get purge kybern`");
         }
         remove_staged(&program)?;
     } else if let Some(list) = file_list(&program) {
@@ -238,7 +242,7 @@ fn remove_program() -> Result<()> {
     } else {
         println!("the program itself is still there: {}", program.display());
     }
-    println!("Kybern is removed from this machine");
+    println!("Kybern has been removed from this machine");
     Ok(())
 }
 
@@ -247,7 +251,7 @@ fn file_list(program: &Path) -> Option<PathBuf> {
     list.is_file().then_some(list)
 }
 
-/// Removes the files in a list, and then the list and its directory.
+/// Removes the files that are named in the file `list`, and then `list` itself and its directory.
 fn remove_listed(list: &Path) -> Result<()> {
     let files = fs::read_to_string(list).with_context(|| format!("cannot read {}", list.display()))?;
     for file in files.lines().map(Path::new).filter(|file| file.is_absolute()) {
@@ -293,7 +297,7 @@ mod tests {
         create(&data, &["images/photo.jpg", "logs/web.log", "snapshots/monday"]);
         assert_eq!(remove_and_list(&data), "images logs snapshots", "Kybern has never run");
         create(&data, &["server/manifests/web.yaml"]);
-        // The second start changes nothing.
+        // Simulate two starts of Kybern. The second one changes nothing.
         for _ in 0..2 {
             record_own_entries("server", &data).unwrap();
             record_own_entries("agent", &data).unwrap();

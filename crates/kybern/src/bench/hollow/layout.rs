@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 /// Prefix length of a node's pod network.
 const NODE_PREFIX: u8 = 24;
-/// Maximum number of pods with an address on one node: the first address of the network belongs to the node.
+/// Maximum number of pod addresses per node. The first host address in the /24 belongs to the node itself.
 pub(super) const PODS_PER_NODE: u32 = 253;
 
 /// The number of nodes and their addresses.
@@ -42,7 +42,7 @@ impl Layout {
         format!("hollow-{node}")
     }
 
-    /// Returns the number of a simulated node, or None for other nodes.
+    /// Returns the number of the simulated node called `name`, or `None` if it is not a simulated node.
     pub(super) fn number(self, name: &str) -> Option<u32> {
         let digits = name.strip_prefix("hollow-")?;
         let node: u32 = digits.parse().ok().filter(|n| *n < self.nodes)?;
@@ -59,7 +59,7 @@ impl Layout {
         Ipv4Addr::from(self.base_address + (node << 8) + 1)
     }
 
-    /// Returns the address of a node's pod with the index `index`.
+    /// Returns the address of the pod with this index on a node.
     pub(super) fn pod_address(self, node: u32, index: u32) -> Ipv4Addr {
         Ipv4Addr::from(self.base_address + (node << 8) + 2 + index)
     }

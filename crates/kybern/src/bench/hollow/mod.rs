@@ -1,9 +1,9 @@
 //! `kybern bench hollow`: many nodes in one process, whose pods become Ready without containers.
 //!
-//! All communication uses the API: registration, leases, one watch of all pods, status updates and deletions. Like
-//! kwok, the process uses one credential for all nodes instead of an identity for each node: a thousand connections and
-//! watches would measure this process rather than the servers, and the tests of the real agents already cover the
-//! permissions of node identities.
+//! All communication uses the API: registration, Leases, one watch of all pods, status updates and deletions. Like
+//! kwok, the process uses one credential for all nodes instead of an identity per node. With a thousand connections and
+//! watches, the benchmark would measure this process rather than the servers, and the tests of the real agents already
+//! cover the permissions of node identities.
 
 mod layout;
 mod nodes;
@@ -34,11 +34,11 @@ const QUEUE_CAPACITY: usize = 1_024;
 /// Delay before a failed watch is reopened.
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Runs the nodes until the process is stopped. They stay registered, and become NotReady like any node that stops
-/// responding.
+/// Simulates the nodes until the process is stopped. Afterwards they stay registered, and become NotReady like any node
+/// that stops responding.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the flags or the kubeconfig are invalid, or if the nodes cannot be registered.
 pub fn run(args: &HollowArgs) -> Result<()> {
     let layout = Layout::new(args.nodes, args.pod_cidr)?;
     let connection = args.kubeconfig.connection()?;

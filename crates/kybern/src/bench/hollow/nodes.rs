@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 /// Capacity of each node, modelled on a typical machine.
 const CAPACITY: Capacity =
     Capacity { cpu_milli: 32_000, memory: 256 << 30, disk: 1 << 40, huge_pages: BTreeMap::new() };
-/// Renewal interval of the Leases. The nodes' renewals are spread evenly over it.
+/// How often each Lease is renewed. The nodes' renewals are spread evenly over this period.
 const LEASE_PERIOD: Duration = Duration::from_secs(10);
 
 /// All simulated nodes.
@@ -79,7 +79,7 @@ impl Nodes {
         })
     }
 
-    /// Renews every node's Lease until the process is stopped, each at a different time.
+    /// Spawns tasks that renew every node's Lease until the process is stopped. The renewals are staggered.
     pub(super) fn spawn_lease_renewals(&self, uids: Vec<String>, stop: &CancellationToken) {
         let step = LEASE_PERIOD / u32::try_from(uids.len()).unwrap_or(u32::MAX).max(1);
         for (number, uid) in self.layout.numbers().zip(uids) {

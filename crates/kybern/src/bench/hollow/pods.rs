@@ -1,4 +1,4 @@
-//! Tracks the pods of the simulated nodes. Little is stored per pod, so that many pods fit in memory.
+//! Tracks the pods on the simulated nodes. Only a few fields are stored per pod, so that many pods fit in memory.
 
 use super::layout::{Layout, PODS_PER_NODE};
 use super::work::PodTask;
@@ -33,13 +33,13 @@ impl AddressSet {
 struct KnownPod {
     uid: SmolStr,
     node: u32,
-    /// None for pods in the host network.
+    /// The index of the pod's address on its node. `None` for pods that use the host network.
     pod_index: Option<u32>,
     terminating: bool,
     relist_generation: u32,
 }
 
-/// All pods of all nodes.
+/// The pods on all simulated nodes.
 #[derive(Debug)]
 pub(super) struct PodTable {
     layout: Layout,
@@ -100,14 +100,14 @@ impl PodTable {
         }
     }
 
-    /// Applies an event. Returns the resulting task for the pod.
+    /// Applies a watch event. Returns the task that the event requires, if any.
     pub(super) fn apply_event(&mut self, kind: EventType, object: Object) -> Option<PodTask> {
         let name = NamespacedName::of(&object);
         let has_other_uid = |known_pod: &KnownPod| known_pod.uid != object.metadata.uid;
         if kind == EventType::Deleted || self.pods.get(&name).is_some_and(has_other_uid) {
             self.remove_pod(&name);
         }
-        // Ignore pods that cannot be read; they do not run here.
+        // Ignore deleted pods, and pods that cannot be decoded.
         let fields: PodFields = object.deserialize().ok().filter(|_| kind != EventType::Deleted)?;
         let node = self.layout.number(&fields.spec.node_name)?;
         if object.metadata.deletion_timestamp.is_some() {
@@ -142,7 +142,8 @@ impl PodTable {
         (!is_running).then_some(PodTask::ReportRunning { object, node: node_address, address })
     }
 
-    /// Deletes a terminating pod immediately, since it has no containers to stop.
+    /// Returns a task that deletes a terminating pod immediately, since it has no containers to stop. Returns `None` if
+    /// the task was already returned for this pod.
     fn terminate_pod(&mut self, name: NamespacedName, node: u32, object: &Object) -> Option<PodTask> {
         let uid = object.metadata.uid.clone();
         let relist_generation = self.relist_generation;

@@ -1,4 +1,4 @@
-//! The nodes' write requests for their pods.
+//! The API writes that the simulated nodes make for their pods: status updates and deletions.
 
 use super::MAX_CONCURRENT_REQUESTS;
 use futures::StreamExt;
@@ -61,7 +61,7 @@ async fn retry_until_done(task: PodTask, writer: &Writer, pods: &Resource, clock
     loop {
         match attempt(&task, writer, pods, clock).await {
             Ok(()) => return,
-            // The pod no longer exists, or another pod has its name.
+            // The pod no longer exists, or was replaced by another pod with the same name.
             Err(s) if matches!(s.reason, Reason::NotFound | Reason::Conflict | Reason::Invalid) => return,
             Err(s) => {
                 eprintln!("cannot update a pod: {s}; retrying");
@@ -97,7 +97,7 @@ async fn attempt(task: &PodTask, writer: &Writer, pods: &Resource, clock: &Syste
     }
 }
 
-/// Returns the status that an agent would report if all containers had started.
+/// Returns the status that a real node agent would report if all containers had started.
 fn running_status(
     pod: &Pod,
     node_address: Ipv4Addr,

@@ -1,5 +1,5 @@
-//! Connects until the connection is accepted, which measures when a firewall rule takes effect, then measures the
-//! latency of new connections.
+//! Retries a connection until it is accepted, which shows when a firewall rule takes effect. Then measures the latency
+//! of new connections.
 
 use super::quantile;
 use anyhow::Result;
@@ -12,9 +12,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const CONNECTIONS: usize = 500;
-/// Timeout of one attempt. A packet sent before the rule exists is dropped, and the next attempt must not wait for it.
+/// Timeout for each attempt while waiting for the firewall rule. It is short, because an attempt made before the rule
+/// exists gets no response and must not delay the next one.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(5);
-/// Timeout of a measured connection. A connection that times out is recorded with this duration.
+/// Timeout for a measured connection. A connection that times out is recorded with this duration.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(super) fn run(netns: &Path) -> Result<()> {
@@ -22,7 +23,7 @@ pub(super) fn run(netns: &Path) -> Result<()> {
         for line in io::stdin().lock().lines() {
             let address: SocketAddr = line?.trim().parse().map_err(io::Error::other)?;
             while TcpStream::connect_timeout(&address, ATTEMPT_TIMEOUT).is_err() {}
-            // Flush immediately: the other process measures the time.
+            // Report success at once: the process that reads this output times how long the rule took to take effect.
             print_line("there")?;
             let mut times = Vec::new();
             for _ in 0..CONNECTIONS {

@@ -1,5 +1,5 @@
 //! An HTTP server with one page, and clients that request it over persistent connections. Both do as little as
-//! possible, so that the measurement shows the network and the proxies between them.
+//! possible, so that the result reflects the network and the proxies between them.
 
 use super::{MEASUREMENT_DURATION, quantile};
 use anyhow::Result;

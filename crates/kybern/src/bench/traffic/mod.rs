@@ -1,5 +1,5 @@
-//! `kybern bench traffic`: clients and servers in network namespaces, which measure the pod network. Each measurement
-//! takes [`MEASUREMENT_DURATION`] and prints a JSON object.
+//! `kybern bench traffic`: measures the pod network with clients and servers that run in network namespaces. Each
+//! measurement takes [`MEASUREMENT_DURATION`] and prints a JSON object.
 
 mod connect;
 mod dns;
@@ -16,7 +16,7 @@ const MEASUREMENT_DURATION: Duration = Duration::from_secs(2);
 /// Runs a `kybern bench traffic` command.
 ///
 /// # Errors
-/// Fails if a namespace cannot be entered or a server does not respond.
+/// Fails if a network namespace cannot be entered or a server does not respond.
 pub fn run(command: TrafficCommand) -> Result<()> {
     match command {
         TrafficCommand::Reach { netns } => connect::run(&netns),

@@ -1,4 +1,4 @@
-//! Sends as much data as possible over one TCP connection between two namespaces.
+//! Sends as much data as possible over one TCP connection between two network namespaces.
 
 use super::MEASUREMENT_DURATION;
 use anyhow::{Result, anyhow};
@@ -15,7 +15,7 @@ const CHUNK_SIZE: usize = 256 << 10;
 
 pub(super) fn run(from: &Path, to: &Path, address: IpAddr) -> Result<()> {
     let listener = netns::run_in(to, move || TcpListener::bind(SocketAddr::new(address, 0)))?;
-    let to = listener.local_addr()?;
+    let receiver_address = listener.local_addr()?;
     let receiver = std::thread::spawn(move || -> io::Result<u64> {
         let (mut stream, _) = listener.accept()?;
         let (mut buffer, mut bytes) = (vec![0; CHUNK_SIZE], 0);
@@ -26,7 +26,7 @@ pub(super) fn run(from: &Path, to: &Path, address: IpAddr) -> Result<()> {
             }
         }
     });
-    let mut sender = netns::run_in(from, move || TcpStream::connect(to))?;
+    let mut sender = netns::run_in(from, move || TcpStream::connect(receiver_address))?;
     let (start, cpu_at_start, chunk) = (Instant::now(), cpu_seconds()?, vec![0; CHUNK_SIZE]);
     while start.elapsed() < MEASUREMENT_DURATION {
         sender.write_all(&chunk)?;

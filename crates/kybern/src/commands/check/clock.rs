@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Maximum clock skew. Certificates are backdated by five minutes, so a larger skew makes new ones invalid.
+/// Maximum clock skew. Certificates are backdated by five minutes, so with a larger skew a new one is not yet valid.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of response bytes to read. A normal response is much smaller.
@@ -47,7 +47,7 @@ pub(super) async fn check_server(url: &str, token: Option<&str>, has_joined: boo
     Finding::new("server", Outcome::Failed, format!("cannot reach {address}: {problem}; {remedy}"))
 }
 
-/// Evaluates the server's response, which is empty without a token.
+/// Evaluates the server's HTTP response. `response` is empty if there was no token, because then no request was sent.
 fn evaluate(address: &str, response: &str, has_joined: bool, now: Timestamp) -> Finding {
     let is_rejected = response.split(' ').nth(1) == Some("401");
     // A machine that has already joined no longer needs its token, so the token may have expired.

@@ -1,4 +1,4 @@
-//! Checks the disk of the data directory.
+//! Checks the disk that holds the data directory.
 
 use super::{Finding, Outcome};
 use kybern_node_agent::node::pressure::{Signal, SignalObservation, Thresholds, thresholds_met};
@@ -15,7 +15,7 @@ const SUBJECT: &str = "disk";
 const WRITES: usize = 25;
 /// Size of each write in bytes, similar to a small Raft log entry.
 const WRITE_SIZE: usize = 4096;
-/// Threshold for a warning. A slower disk noticeably delays every write to the cluster.
+/// Write latency above which a warning is shown. A slower disk noticeably delays every write to the cluster.
 const SLOW_WRITE: Duration = Duration::from_millis(25);
 
 /// Measures the latency of synced writes.
@@ -60,12 +60,12 @@ fn write_synced(mut file: File) -> io::Result<Vec<Duration>> {
     (0..WRITES).map(|_| write()).collect()
 }
 
-/// Returns the first existing directory among the path and its parents.
+/// Returns the path if it is an existing directory, otherwise its nearest existing ancestor.
 fn nearest_existing_directory(path: &Path) -> &Path {
     path.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/"))
 }
 
-/// Checks that the disk has more free space than a server's disk reserve.
+/// Checks that the disk has more free space than the reserve that a server keeps free.
 pub(super) fn check_server_space(data_dir: &Path) -> Finding {
     let directory = nearest_existing_directory(data_dir);
     let disk = match disk_usage(directory) {

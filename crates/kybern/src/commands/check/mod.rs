@@ -52,7 +52,7 @@ enum Outcome {
     Skipped,
 }
 
-/// The result of a check. For a problem, the text includes the remedy.
+/// The result of a check. If it found a problem, the text also says how to fix it.
 #[derive(Debug, PartialEq, Eq)]
 struct Finding {
     subject: &'static str,
@@ -205,7 +205,7 @@ fn check_cgroups(mounts: &str, can_limit_memory: bool, is_writable: bool) -> Fin
         return Finding::new("cgroups", Outcome::Failed, cgroup::NO_MEMORY_CONTROLLER);
     }
     if !is_writable {
-        let text = "limits of pods have no effect, because no cgroups can be created; mount /sys/fs/cgroup writable";
+        let text = "pod limits have no effect, because no cgroups can be created; mount /sys/fs/cgroup writable";
         return Finding::new("cgroups", Outcome::Warning, text);
     }
     Finding::new("cgroups", Outcome::Passed, "pods can have limits")
@@ -272,7 +272,7 @@ async fn check_firewalls(machine: &PlannedMachine) -> Vec<Finding> {
     }
 }
 
-/// Returns the IP address in a URL such as `https://10.0.0.1:6443`, or `None` if the URL has a hostname.
+/// Returns the IP address in a URL such as `https://10.0.0.1:6443`, or `None` if the host is a DNS name.
 fn host_address(url: &str) -> Option<IpAddr> {
     let (host, _) = url.strip_prefix("https://")?.trim_end_matches('/').rsplit_once(':')?;
     host.trim_matches(['[', ']']).parse().ok()

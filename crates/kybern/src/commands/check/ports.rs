@@ -23,10 +23,10 @@ pub(super) enum Protocol {
 #[derive(Debug)]
 pub(super) struct Port {
     pub(super) protocol: Protocol,
-    /// The address need not exist yet.
+    /// The address to listen on. It need not be assigned to this machine yet.
     pub(super) address: SocketAddrV4,
     pub(super) purpose: &'static str,
-    /// The remedy if another program uses the port.
+    /// What the user should do if another program uses the port.
     pub(super) remedy: String,
 }
 
@@ -77,7 +77,8 @@ fn find_owner(port: &Port) -> Option<(String, u32)> {
     Some((name.trim().to_owned(), pid))
 }
 
-/// Returns the sockets in a table of /proc/net that are bound to a port and have no peer, as `socket:[INODE]`.
+/// Parses a socket table such as /proc/net/tcp. Returns the sockets that are bound to `port` and have no peer, as
+/// `socket:[INODE]`.
 fn find_listeners(table: &str, port: u16) -> Vec<String> {
     let has_port = |address: &str, port: u16| {
         address.rsplit_once(':').is_some_and(|(_, digits)| u16::from_str_radix(digits, 16) == Ok(port))
@@ -115,7 +116,7 @@ mod tests {
             let (name, pid) = find_owner(&port).expect("this process");
             assert_eq!(pid, own_pid);
             let finding = check(&port);
-            // The test binary's name only starts with `kybern`, so it counts as another program.
+            // The test binary's name is not exactly `kybern`, so it counts as another program.
             let expected = format!("{port}: used by {name} (process {own_pid}); stop it");
             assert_eq!((finding.outcome, finding.text), (Outcome::Failed, expected));
         }
