@@ -37,8 +37,8 @@ pub fn run(args: HistoryArgs) -> Result<()> {
         if let Some(dir) = &args.from_snapshots {
             let cluster_recovery_key =
                 if secret.is_none() { recovery_key::existing(api).await.ok().flatten() } else { None };
-            let cluster_uid = api.get(&Resource::new("", "v1", "namespaces"), "", "kube-system").await;
-            let cluster_uid = cluster_uid.map(|namespace| namespace.metadata.uid.to_string()).unwrap_or_default();
+            let kube_system = api.get(&Resource::new("", "v1", "namespaces"), "", "kube-system").await;
+            let cluster_uid = kube_system.map(|namespace| namespace.metadata.uid.to_string()).unwrap_or_default();
             let older = read_snapshots(dir, secret.as_ref().or(cluster_recovery_key.as_ref()), id, &cluster_uid)?;
             // An object that the API server has no record of may still be in a snapshot.
             let is_in_snapshot = older.iter().any(|state| state.object.is_some());

@@ -62,7 +62,7 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
                 None => directory::prune(&location.dir.dir, None, keep, now)?,
             };
             for name in deleted {
-                println!("deleted {}", printable(&name));
+                println!("{} is deleted", printable(&name));
             }
         }
         SnapshotCommand::Extract { file, object, namespace, secret } => {

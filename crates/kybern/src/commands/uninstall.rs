@@ -242,7 +242,7 @@ fn remove_program() -> Result<()> {
     } else {
         println!("the program itself is still there: {}", program.display());
     }
-    println!("Kybern has been removed from this machine");
+    println!("Kybern is removed from this machine");
     Ok(())
 }
 
