@@ -177,7 +177,7 @@ fn suggest_local(error: anyhow::Error) -> anyhow::Error {
         return error;
     }
     let text = format!("{error:#}");
-    let remedy = "if the cluster has lost most of its servers, run this on a surviving server with --local";
+    let remedy = "if the cluster has lost most of its servers, run this on one of the others with --local";
     anyhow!("{}; {remedy}", text.trim_end_matches('.'))
 }
 

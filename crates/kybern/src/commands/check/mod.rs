@@ -205,7 +205,7 @@ fn check_cgroups(mounts: &str, can_limit_memory: bool, is_writable: bool) -> Fin
         return Finding::new("cgroups", Outcome::Failed, cgroup::NO_MEMORY_CONTROLLER);
     }
     if !is_writable {
-        let text = "pod limits have no effect, because no cgroups can be created; mount /sys/fs/cgroup writable";
+        let text = "limits of pods have no effect, because no cgroups can be created; mount /sys/fs/cgroup writable";
         return Finding::new("cgroups", Outcome::Warning, text);
     }
     Finding::new("cgroups", Outcome::Passed, "pods can have limits")
