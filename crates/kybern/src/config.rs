@@ -215,7 +215,7 @@ impl ServerConfig {
             service_cidr: parse_cidrs(&SERVICES, args.service_cidr)?,
             kubeconfig: args.write_kubeconfig.unwrap_or_else(|| crate::kubeconfig::DEFAULT_PATH.into()),
             kubeconfig_mode: args.write_kubeconfig_mode.map(file_mode).transpose()?,
-            scheduler: scheduler(args.kube_scheduler_config)?,
+            scheduler: read_scheduler_settings(args.kube_scheduler_config)?,
             admission,
             external,
             encryption_provider: args.encryption_provider_config.as_deref().map(encryption::read).transpose()?,
@@ -330,11 +330,11 @@ fn server_url(flag: Option<String>, is_required: bool) -> Result<String> {
     Ok(server)
 }
 
-/// Splits each value of a flag at its first `=`. `form` is the expected format, for error messages.
-fn parse_pairs(flag: &str, form: &str, values: &[String]) -> Result<Vec<(String, String)>> {
+/// Splits each value of a flag at its first `=`. `expected_format` is the expected format, for error messages.
+fn parse_pairs(flag: &str, expected_format: &str, values: &[String]) -> Result<Vec<(String, String)>> {
     let parse = |text: &String| {
         let pair = text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
-        pair.with_context(|| format!("--{flag} {text}: must be {form}"))
+        pair.with_context(|| format!("--{flag} {text}: must be {expected_format}"))
     };
     values.iter().map(parse).collect()
 }
@@ -365,7 +365,7 @@ fn image_gc(high: Option<u8>, low: Option<u8>) -> Result<(u8, u8)> {
 }
 
 /// Reads the scheduler's settings. If a path is given, the file must exist.
-fn scheduler(path: Option<PathBuf>) -> Result<kybern_scheduler::Settings> {
+fn read_scheduler_settings(path: Option<PathBuf>) -> Result<kybern_scheduler::Settings> {
     let Some(path) = path else { return Ok(kybern_scheduler::Settings::default()) };
     let context = || format!("--kube-scheduler-config {}", path.display());
     let text = std::fs::read_to_string(&path).with_context(context)?;

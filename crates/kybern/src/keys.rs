@@ -99,7 +99,7 @@ impl KeyStore {
 
     /// Returns the address of the key management service, or None if the keys are not encrypted.
     pub fn endpoint(&self) -> Option<String> {
-        self.saved.lock().envelope.as_ref().map(|e| e.wrapped.endpoint.clone())
+        self.saved.lock().envelope.as_ref().map(|stored_envelope| stored_envelope.wrapped.endpoint.clone())
     }
 
     /// Encrypts the stored keys with the current key of `kms`.
@@ -108,7 +108,9 @@ impl KeyStore {
     /// Fails if the service or the file system returns an error.
     pub async fn encrypt(&self, kms: &Kms) -> Result<()> {
         let id = kms.key_id().await?;
-        let is_current = |e: &Envelope| e.wrapped.endpoint == kms.endpoint() && e.wrapped.key_id == id;
+        let is_current = |stored_envelope: &Envelope| {
+            stored_envelope.wrapped.endpoint == kms.endpoint() && stored_envelope.wrapped.key_id == id
+        };
         if self.saved.lock().envelope.as_ref().is_some_and(is_current) {
             return Ok(());
         }

@@ -135,7 +135,7 @@ pub fn retire_previous(path: &Path, server: &str, keys: &ClusterKeys) -> Result<
     let mut config = read(path)?;
     let Some((_, cluster)) = current_cluster(&mut config) else { return Ok(()) };
     let Some(trusted_cas) = decode(&cluster["certificate-authority-data"]) else { return Ok(()) };
-    if is_server_ca(&trusted_cas, keys) {
+    if contains_server_ca(&trusted_cas, keys) {
         return Ok(());
     }
     if cluster["server"] != server {
@@ -157,13 +157,13 @@ fn read(path: &Path) -> Result<Value> {
 /// Returns the current context and its cluster.
 fn current_cluster(config: &mut Value) -> Option<(Value, &mut Value)> {
     let current = text(&config["current-context"]);
-    let context = entry(config, "contexts", &current)?["context"].clone();
-    let cluster = entry(config, "clusters", &text(&context["cluster"]))?;
+    let context = named_entry(config, "contexts", &current)?["context"].clone();
+    let cluster = named_entry(config, "clusters", &text(&context["cluster"]))?;
     Some((context, &mut cluster["cluster"]))
 }
 
 /// Returns true if one of these certificates is a server CA of the cluster.
-fn is_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
+fn contains_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
     let is_cluster_ca =
         |c: &rustls::pki_types::CertificateDer<'_>| keys.is_current_or_former_server_ca(&pki::fingerprint(c));
     pki::certificates(pem).is_ok_and(|list| list.iter().any(is_cluster_ca))
@@ -172,11 +172,11 @@ fn is_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
 fn update_config(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     let Some((context, cluster)) = current_cluster(config) else { return Ok(false) };
     let trusted_cas = decode(&cluster["certificate-authority-data"]);
-    let Some(trusted_cas) = trusted_cas.filter(|pem| is_server_ca(pem, keys)) else { return Ok(false) };
+    let Some(trusted_cas) = trusted_cas.filter(|pem| contains_server_ca(pem, keys)) else { return Ok(false) };
     let current_cas = keys.server_ca.certificate_pem();
     let mut changed = trusted_cas != current_cas;
     cluster["certificate-authority-data"] = STANDARD.encode(&current_cas).into();
-    let Some(user) = entry(config, "users", &text(&context["user"])) else { return Ok(changed) };
+    let Some(user) = named_entry(config, "users", &text(&context["user"])) else { return Ok(changed) };
     if let Some(chain) = decode(&user["user"]["client-certificate-data"])
         && needs_renewal(&chain, keys, now)
         && let Some(issued) = keys.reissue(&chain, now)?
@@ -197,7 +197,7 @@ fn needs_renewal(chain: &str, keys: &ClusterKeys, now: Timestamp) -> bool {
     !signed_by_current_ca || validity.is_some_and(|(from, until)| now < from || renew_at(from, until) <= now)
 }
 
-fn entry<'a>(config: &'a mut Value, list: &str, name: &str) -> Option<&'a mut Value> {
+fn named_entry<'a>(config: &'a mut Value, list: &str, name: &str) -> Option<&'a mut Value> {
     config[list].as_array_mut()?.iter_mut().find(|e| e["name"] == name)
 }
 
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kubeconfig_is_renewed_before_it_expires_and_during_a_rotation() {
+    fn a_kubeconfig_is_renewed_before_it_expires_and_during_a_ca_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config");
         let keys = ClusterKeys::create(at(0)).unwrap();
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn several_files_are_read_as_kubectl_does() {
+    fn several_files_are_merged_as_in_kubectl() {
         let dir = tempfile::tempdir().unwrap();
         let (a, b) = (dir.path().join("a"), dir.path().join("b"));
         let keys = ClusterKeys::create(at(0)).unwrap();

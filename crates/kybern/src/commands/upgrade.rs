@@ -38,7 +38,7 @@ const WITNESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of the command that reads the version of the file given with `--to`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of nodes that are queried concurrently.
-const MAX_CONCURRENT: usize = 16;
+const MAX_CONCURRENT_QUERIES: usize = 16;
 
 /// Runs `kybern upgrade`.
 ///
@@ -92,11 +92,11 @@ impl Release {
     }
 
     /// Returns true if a host runs this version.
-    fn is_running(&self, status: &HostStatus) -> bool {
+    fn is_running_on(&self, status: &HostStatus) -> bool {
         match &self.source {
             NewVersion::Program(hash) => status.is_current && status.sha256 == hash.as_str(),
             NewVersion::Package(_) | NewVersion::PackageVersion(_) => {
-                status.is_current && status.package == self.version && has_packaged_program(status)
+                status.is_current && status.package == self.version && runs_packaged_binary(status)
             }
         }
     }
@@ -108,7 +108,7 @@ impl Release {
             HostProgress::Installing
         } else if !status.failure.is_empty() {
             HostProgress::Failed(status.failure.clone())
-        } else if self.is_running(status) {
+        } else if self.is_running_on(status) {
             HostProgress::Running
         } else {
             HostProgress::Waiting("it runs another version".to_owned())
@@ -122,9 +122,9 @@ impl Release {
             Ok(status) => Host {
                 name,
                 role,
-                is_done: self.is_running(&status) && !status.is_on_trial,
+                is_done: self.is_running_on(&status) && !status.is_on_trial,
                 is_on_trial: status.is_on_trial,
-                version: if has_packaged_program(&status) { status.package } else { status.version },
+                version: if runs_packaged_binary(&status) { status.package } else { status.version },
                 problem: problem.to_owned(),
             },
             Err(error) => {
@@ -206,7 +206,7 @@ impl Upgrade {
             upgraded.for_each(|node| node.is_done = true);
         }
         if no_rollback_pending(&nodes) {
-            self.raise_level().await?;
+            self.raise_feature_level().await?;
         }
         let remaining = nodes.iter().filter(|node| !node.is_done);
         let remaining: Vec<String> = remaining.map(|node| format!("{} ({})", node.describe(), node.problem)).collect();
@@ -254,7 +254,7 @@ impl Upgrade {
     }
 
     async fn find_nodes(&self) -> Result<Vec<Host>> {
-        let nodes = self.any_server.list(&nodes(), &Selection::default()).await?;
+        let nodes = self.any_server.list(&nodes_resource(), &Selection::default()).await?;
         let nodes = nodes.items.iter().map(|node| Ok(node.tree()?)).collect::<Result<Vec<Value>>>()?;
         let statuses = futures::stream::iter(&nodes).map(async |node| {
             let name = node["metadata"]["name"].as_str().unwrap_or_default();
@@ -262,7 +262,7 @@ impl Upgrade {
             let problem = if is_ready(node) { "" } else { "is not Ready" };
             self.release.describe(name, HostRole::Node, status, problem)
         });
-        Ok(statuses.buffered(MAX_CONCURRENT).collect().await)
+        Ok(statuses.buffered(MAX_CONCURRENT_QUERIES).collect().await)
     }
 
     /// Sends a request to a host, and returns its status.
@@ -275,7 +275,7 @@ impl Upgrade {
         let api = api.context("it joined after the upgrade started; run the command again")?;
         let request = HostRequest { node: (role == HostRole::Node).then(|| name.to_owned()), action };
         let response = api.post_raw(path, encode(&request, data)?).await.map_err(|mut status| {
-            status.message = printable(&status.message);
+            status.message = replace_control_characters(&status.message);
             status
         })?;
         parse_status(&response)
@@ -284,11 +284,11 @@ impl Upgrade {
     async fn upgrade_host(&self, host: &Host) -> Result<()> {
         let send_action = async |action| self.send(&host.name, host.role, action, &[]).await;
         let status = send_action(HostAction::Status).await?;
-        if !status.is_installing && !self.release.is_running(&status) {
+        if !status.is_installing && !self.release.is_running_on(&status) {
             self.upload(host).await?;
             send_action(HostAction::Install(self.release.source.clone())).await?;
         }
-        wait_until_healthy(|| self.find_progress(host)).await?;
+        wait_until_healthy(|| self.query_progress(host)).await?;
         send_action(HostAction::Confirm).await.map(drop)
     }
 
@@ -310,7 +310,7 @@ impl Upgrade {
     }
 
     /// Queries the progress of a host's upgrade.
-    async fn find_progress(&self, host: &Host) -> HostProgress {
+    async fn query_progress(&self, host: &Host) -> HostProgress {
         let status = match self.send(&host.name, host.role, HostAction::Status, &[]).await {
             Ok(status) => status,
             Err(error) => return HostProgress::Waiting(format!("{error:#}")),
@@ -331,7 +331,7 @@ impl Upgrade {
             return Ok(());
         }
         if host.role == HostRole::Node {
-            let node = self.any_server.get(&nodes(), "", &host.name).await?.tree()?;
+            let node = self.any_server.get(&nodes_resource(), "", &host.name).await?.tree()?;
             return check_ready_since(&node, status.started);
         }
         let api = self.servers.get(&host.name).context("it has no address")?;
@@ -340,7 +340,7 @@ impl Upgrade {
     }
 
     /// Raises the feature level to the highest one that all servers and the witness support.
-    async fn raise_level(&self) -> Result<()> {
+    async fn raise_feature_level(&self) -> Result<()> {
         let members = self.members().await?;
         let supported_level = members.iter().map(|member| member.level).min().unwrap_or(1);
         if supported_level > level::load(&*self.any_server).await? {
@@ -357,11 +357,11 @@ impl Upgrade {
 }
 
 /// Waits until a host is healthy on the new version.
-async fn wait_until_healthy<F: Future<Output = HostProgress>>(find_progress: impl Fn() -> F) -> Result<()> {
+async fn wait_until_healthy<F: Future<Output = HostProgress>>(query_progress: impl Fn() -> F) -> Result<()> {
     let started = Instant::now();
     let mut deadline = started + HEALTH_TIMEOUT;
     loop {
-        match find_progress().await {
+        match query_progress().await {
             HostProgress::Running => return Ok(()),
             HostProgress::Failed(reason) => bail!("{reason}; it has its old version"),
             HostProgress::Installing if started.elapsed() > INSTALL_TIMEOUT => {
@@ -399,22 +399,22 @@ fn check_ready_since(node: &Value, started: i64) -> Result<()> {
 fn parse_status(response: &[u8]) -> Result<HostStatus> {
     let mut status: HostStatus = serde_json::from_slice(response).context("cannot read the response")?;
     for text in [&mut status.version, &mut status.package, &mut status.failure] {
-        *text = printable(text);
+        *text = replace_control_characters(text);
     }
     Ok(status)
 }
 
-fn printable(text: &str) -> String {
+fn replace_control_characters(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-fn nodes() -> Resource {
+fn nodes_resource() -> Resource {
     Resource::new("", "v1", "nodes")
 }
 
 /// Returns true if a host runs the binary from its Debian package. The package manager reports the new version as soon
 /// as it is installed, even if the old binary is still running or has been restored.
-fn has_packaged_program(status: &HostStatus) -> bool {
+fn runs_packaged_binary(status: &HostStatus) -> bool {
     is_same_version(&status.version, &status.package) && status.failure.is_empty()
 }
 
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn the_problems_of_servers_have_a_remedy() {
+    fn server_problems_include_a_remedy() {
         let server = |role: &str, disk: &str, api: &str| {
             let [role, disk, api] = [role, disk, api].map(str::to_owned);
             server_problem(&ServerEntry { role, disk, api, ..ServerEntry::default() })
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn wait_for_a_host_times_out() {
+    async fn waiting_for_a_host_times_out() {
         let error = wait_until_healthy(|| std::future::ready(HostProgress::Installing)).await.unwrap_err();
         assert!(error.to_string().starts_with("still installing after "), "{error}");
         let waiting = || std::future::ready(HostProgress::Waiting("it is not Ready".into()));

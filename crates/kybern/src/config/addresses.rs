@@ -71,23 +71,25 @@ pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option
         let socket = std::net::UdpSocket::bind("0.0.0.0:0")?;
         socket.connect("192.0.2.1:9").context("this machine has no default route; set its address with --node-ip")?;
         return match socket.local_addr()?.ip() {
-            IpAddr::V4(a) => Ok((a, None)),
+            IpAddr::V4(ip) => Ok((ip, None)),
             IpAddr::V6(_) => bail!("this machine has no IPv4 address; set one with --node-ip"),
         };
     };
-    let (first, second) = node_ip.split_once(',').map_or((node_ip.as_str(), None), |(a, b)| (a, Some(b)));
+    let (first, second) = node_ip.split_once(',').map_or((node_ip.as_str(), None), |(ip, b)| (ip, Some(b)));
     let context = || format!("--node-ip {node_ip}: must be an IPv4 address, or for dual-stack IPv4,IPv6");
-    let second = second.map(|a| a.trim().parse().with_context(context)).transpose()?;
+    let second = second.map(|ip| ip.trim().parse().with_context(context)).transpose()?;
     Ok((first.trim().parse().with_context(context)?, second))
 }
 
 pub(super) fn vip(vip: Option<IpAddr>, node_ip: Ipv4Addr) -> Result<Option<IpAddr>> {
     match vip {
-        Some(a) if a == IpAddr::V4(node_ip) => {
-            bail!("--vip {a}: is this server's own address; choose an unused one")
+        Some(address) if address == IpAddr::V4(node_ip) => {
+            bail!("--vip {address}: is this server's own address; choose an unused one")
         }
-        Some(a) if a.is_loopback() || a.is_multicast() || a.is_unspecified() => {
-            bail!("--vip {a}: other machines cannot reach this address; choose an unused one in the servers' network")
+        Some(address) if address.is_loopback() || address.is_multicast() || address.is_unspecified() => {
+            bail!(
+                "--vip {address}: other machines cannot reach this address; choose an unused one in the servers' network"
+            )
         }
         vip => Ok(vip),
     }
@@ -98,7 +100,8 @@ pub(super) fn upstream_dns(values: &[String]) -> Result<Option<Vec<IpAddr>>> {
     if values.is_empty() {
         return Ok(None);
     }
-    let servers = values.iter().filter(|a| *a != "none");
-    let parse = |a: &String| a.parse().with_context(|| format!("--upstream-dns {a}: must be an address or none"));
+    let servers = values.iter().filter(|value| *value != "none");
+    let parse =
+        |value: &String| value.parse().with_context(|| format!("--upstream-dns {value}: must be an address or none"));
     servers.map(parse).collect::<Result<_>>().map(Some)
 }

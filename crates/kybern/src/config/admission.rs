@@ -33,7 +33,7 @@ pub(super) fn chain_options(
 ) -> Result<ChainOptions> {
     let mut options = ChainOptions { enable, disable, ..ChainOptions::default() };
     if let Some(path) = config_file {
-        apply_file(&mut options, path)
+        apply_config_file(&mut options, path)
             .with_context(|| format!("--admission-control-config-file {}", path.display()))?;
     }
     // Build the chain once, so that errors are reported now.
@@ -41,7 +41,7 @@ pub(super) fn chain_options(
     Ok(options)
 }
 
-fn apply_file(options: &mut ChainOptions, path: &Path) -> Result<()> {
+fn apply_config_file(options: &mut ChainOptions, path: &Path) -> Result<()> {
     let config: AdmissionConfiguration = serde_saphyr::from_str(&std::fs::read_to_string(path)?)?;
     if config.api_version != "apiserver.config.k8s.io/v1" || config.kind != "AdmissionConfiguration" {
         bail!("must be AdmissionConfiguration of apiserver.config.k8s.io/v1");
@@ -91,17 +91,17 @@ mod tests {
         };
         assert!(error_text("Nonsense", None).contains("unknown admission plugin \"Nonsense\""));
         assert!(error_text("EventRateLimit", None).contains("needs a configuration"));
-        let head = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins:\n";
+        let header = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins:\n";
         let limits = "{ apiVersion: eventratelimit.admission.k8s.io/v1alpha1, kind: Configuration, limits: [{ type: Server, qps: 5, burst: 9 }] }";
-        std::fs::write(&file, format!("{head}- name: EventRateLimit\n  configuration: {limits}\n")).unwrap();
+        std::fs::write(&file, format!("{header}- name: EventRateLimit\n  configuration: {limits}\n")).unwrap();
         let options = chain_options(list("EventRateLimit"), list("Priority"), Some(&file)).unwrap();
         assert_eq!((options.event_limits.len(), options.disable), (1, list("Priority")));
         std::fs::write(&referenced_file, limits).unwrap();
-        std::fs::write(&file, format!("{head}- {{ name: EventRateLimit, path: events }}\n")).unwrap();
+        std::fs::write(&file, format!("{header}- {{ name: EventRateLimit, path: events }}\n")).unwrap();
         assert_eq!(chain_options(list("EventRateLimit"), Vec::new(), Some(&file)).unwrap().event_limits.len(), 1);
         let write_image_policy = |kubeconfig: &Path| {
             let policy = format!("{{ imagePolicy: {{ kubeConfigFile: {} }} }}", kubeconfig.display());
-            std::fs::write(&file, format!("{head}- name: ImagePolicyWebhook\n  configuration: {policy}\n")).unwrap();
+            std::fs::write(&file, format!("{header}- name: ImagePolicyWebhook\n  configuration: {policy}\n")).unwrap();
         };
         write_image_policy(&dir.path().join("missing"));
         assert!(error_text("ImagePolicyWebhook", Some(&file)).contains("plugin ImagePolicyWebhook"));
@@ -110,17 +110,19 @@ mod tests {
         let ca = dir.path().join("ca");
         std::fs::write(&ca, keys.server_ca.certificate_pem()).unwrap();
         let cluster = format!("{{ server: 'https://hook.example', certificate-authority: {} }}", ca.display());
-        let rest = "users: [{ name: a, user: {} }], contexts: [{ name: a, context: { cluster: a, user: a } }]";
-        let hook = format!("{{ clusters: [{{ name: a, cluster: {cluster} }}], {rest}, current-context: a }}");
-        std::fs::write(&referenced_file, hook).unwrap();
+        let users_and_contexts =
+            "users: [{ name: a, user: {} }], contexts: [{ name: a, context: { cluster: a, user: a } }]";
+        let webhook_kubeconfig =
+            format!("{{ clusters: [{{ name: a, cluster: {cluster} }}], {users_and_contexts}, current-context: a }}");
+        std::fs::write(&referenced_file, webhook_kubeconfig).unwrap();
         write_image_policy(&referenced_file);
         assert!(chain_options(list("ImagePolicyWebhook"), Vec::new(), Some(&file)).unwrap().image_policy.is_some());
         let with_pod_security = |enforce: &str| {
-            let kind = "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
+            let type_meta = "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
             let text = format!(
-                "{{ {kind}, defaults: {{ enforce: {enforce} }}, exemptions: {{ namespaces: [kube-system] }} }}"
+                "{{ {type_meta}, defaults: {{ enforce: {enforce} }}, exemptions: {{ namespaces: [kube-system] }} }}"
             );
-            std::fs::write(&file, format!("{head}- {{ name: PodSecurity, configuration: {text} }}\n")).unwrap();
+            std::fs::write(&file, format!("{header}- {{ name: PodSecurity, configuration: {text} }}\n")).unwrap();
             chain_options(Vec::new(), Vec::new(), Some(&file))
         };
         with_pod_security("baseline").unwrap();
@@ -128,7 +130,7 @@ mod tests {
             format!("{:#}", with_pod_security("strict").unwrap_err())
                 .contains("plugin PodSecurity: defaults.enforce: strict")
         );
-        std::fs::write(&file, format!("{head}- {{ name: Priority }}\n")).unwrap();
+        std::fs::write(&file, format!("{header}- {{ name: Priority }}\n")).unwrap();
         assert!(error_text("EventRateLimit", Some(&file)).contains("plugin Priority: takes no configuration"));
         std::fs::write(&file, "kind: Pod\n").unwrap();
         assert!(error_text("EventRateLimit", Some(&file)).contains("--admission-control-config-file"));

@@ -22,7 +22,7 @@ pub enum Component {
 }
 
 /// The components by name.
-const NAMES: [(&str, Component); 7] = [
+const COMPONENTS_BY_NAME: [(&str, Component); 7] = [
     ("ingress", Component::Ingress),
     ("image-sharing", Component::ImageSharing),
     ("servicelb", Component::ServiceLb),
@@ -33,7 +33,7 @@ const NAMES: [(&str, Component); 7] = [
 ];
 
 /// Names of k3s components that Kybern has no counterpart for, and the reason why disabling them has no effect.
-const WITHOUT_EFFECT: [(&str, &str); 4] = [
+const NAMES_WITHOUT_EFFECT: [(&str, &str); 4] = [
     ("ccm", "there is no cloud controller manager"),
     ("helm-controller", "charts are only installed from the manifests directory"),
     ("network-policy", "a cluster without NetworkPolicies allows all traffic"),
@@ -43,17 +43,17 @@ const WITHOUT_EFFECT: [(&str, &str); 4] = [
 /// Suffix of the files that disable a component or a manifest.
 pub const SKIP_SUFFIX: &str = ".skip";
 
-/// Returns the components with these names. Skips the names in `WITHOUT_EFFECT`.
+/// Returns the components with these names. Skips the names in `NAMES_WITHOUT_EFFECT`.
 ///
 /// # Errors
 /// Fails if a name is unknown.
 pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
     let mut components = Vec::new();
-    for name in names.iter().filter(|name| WITHOUT_EFFECT.iter().all(|(known_name, _)| known_name != name)) {
+    for name in names.iter().filter(|name| NAMES_WITHOUT_EFFECT.iter().all(|(known_name, _)| known_name != name)) {
         match find(name) {
             Some(component) => components.push(component),
             None => {
-                let known_names = NAMES.map(|(known_name, _)| known_name);
+                let known_names = COMPONENTS_BY_NAME.map(|(known_name, _)| known_name);
                 let similar = suggestion::closest(name, known_names).map(|name| format!("; did you mean {name}?"));
                 bail!("--disable {name}: must be one of {}{}", known_names.join(", "), similar.unwrap_or_default());
             }
@@ -68,8 +68,8 @@ pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
 pub(super) fn split_names(names: Vec<String>, has_manifest: impl Fn(&str) -> bool) -> (Vec<String>, Vec<String>) {
     names.into_iter().partition(|name: &String| {
         let is_known =
-            find(name).is_some() || WITHOUT_EFFECT.iter().any(|(known_name, _)| *known_name == name.as_str());
-        let is_similar = suggestion::closest(name, NAMES.map(|(known_name, _)| known_name)).is_some();
+            find(name).is_some() || NAMES_WITHOUT_EFFECT.iter().any(|(known_name, _)| *known_name == name.as_str());
+        let is_similar = suggestion::closest(name, COMPONENTS_BY_NAME.map(|(known_name, _)| known_name)).is_some();
         is_known || (is_similar && !has_manifest(name))
     })
 }
@@ -77,7 +77,7 @@ pub(super) fn split_names(names: Vec<String>, has_manifest: impl Fn(&str) -> boo
 /// Returns a warning for each name that has no effect.
 pub(super) fn component_warnings(names: &[String]) -> Vec<String> {
     let warning = |name: &String| {
-        let (_, warning) = WITHOUT_EFFECT.iter().find(|(known_name, _)| known_name == name)?;
+        let (_, warning) = NAMES_WITHOUT_EFFECT.iter().find(|(known_name, _)| known_name == name)?;
         Some(format!("--disable {name} has no effect: {warning}"))
     };
     names.iter().filter_map(warning).collect()
@@ -95,7 +95,7 @@ pub(super) fn skipped_components(manifests: &Path) -> Vec<Component> {
 }
 
 fn find(name: &str) -> Option<Component> {
-    NAMES.iter().find(|(known_name, _)| *known_name == name).map(|(_, component)| *component)
+    COMPONENTS_BY_NAME.iter().find(|(known_name, _)| *known_name == name).map(|(_, component)| *component)
 }
 
 #[cfg(test)]
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn k3s_component_names_are_accepted() {
-        let k3s = names(&["coredns", "servicelb", "traefik", "local-storage", "metrics-server", "runtimes"]);
+        let k3s_names = names(&["coredns", "servicelb", "traefik", "local-storage", "metrics-server", "runtimes"]);
         let expected = [
             Component::ClusterDns,
             Component::ServiceLb,
@@ -116,8 +116,8 @@ mod tests {
             Component::LocalStorage,
             Component::ResourceMetrics,
         ];
-        assert_eq!(parse_components(&k3s).unwrap(), expected);
-        let warnings = component_warnings(&k3s);
+        assert_eq!(parse_components(&k3s_names).unwrap(), expected);
+        let warnings = component_warnings(&k3s_names);
         assert!(warnings.len() == 1 && warnings[0].starts_with("--disable runtimes has no effect: "), "{warnings:?}");
         let error = parse_components(&names(&["ingres"])).unwrap_err().to_string();
         assert!(error.starts_with("--disable ingres: must be one of ingress, "), "{error}");

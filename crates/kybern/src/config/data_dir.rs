@@ -75,7 +75,7 @@ impl RoleEntries {
         directory.join(self.marker).exists()
     }
 
-    fn own_names(&self, directory: &Path) -> Vec<&'static str> {
+    fn owned_names(&self, directory: &Path) -> Vec<&'static str> {
         let names = self.names.iter().copied();
         match fs::read_to_string(directory.join(self.record_name())) {
             Ok(record) => names.filter(|name| record.lines().any(|line| line == *name)).collect(),
@@ -86,7 +86,7 @@ impl RoleEntries {
 
     /// Returns the role's entries in a directory, including the record, in the order in which they must be removed.
     pub fn own_entries(&self, directory: &Path) -> Vec<PathBuf> {
-        let names = self.own_names(directory).into_iter().map(PathBuf::from);
+        let names = self.owned_names(directory).into_iter().map(PathBuf::from);
         names.chain([PathBuf::from(self.record_name())]).collect()
     }
 
@@ -103,10 +103,10 @@ impl RoleEntries {
         // Users may create `server/manifests` before the first start. `server` must still be removed, since it will
         // hold keys.
         let is_precreated_server_dir = |name: &str| name == "server" && crate::manifests::directory(directory).exists();
-        let is_own =
+        let is_owned =
             |name: &&str| fs::symlink_metadata(directory.join(name)).is_err() || is_precreated_server_dir(name);
-        let own_names: Vec<&str> = self.names.iter().copied().filter(is_own).collect();
-        Ok(write_private(&record, own_names.join("\n").as_bytes(), false)?)
+        let owned_names: Vec<&str> = self.names.iter().copied().filter(is_owned).collect();
+        Ok(write_private(&record, owned_names.join("\n").as_bytes(), false)?)
     }
 }
 

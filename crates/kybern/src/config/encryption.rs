@@ -97,10 +97,10 @@ impl KmsConfiguration {
 mod tests {
     use super::*;
 
-    const HEAD: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n";
+    const HEADER: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n";
 
     fn providers(text: &str) -> Result<EncryptionProvider> {
-        parse(&format!("{HEAD}- resources: [secrets]\n  providers:\n{text}"))
+        parse(&format!("{HEADER}- resources: [secrets]\n  providers:\n{text}"))
     }
 
     #[test]
@@ -122,7 +122,7 @@ mod tests {
                 .contains("timeout")
         );
         assert!(parse("kind: Pod\n").is_err());
-        let maps = format!("{HEAD}- {{ resources: [configmaps], providers: [{{ identity: {{}} }}] }}\n");
-        assert!(format!("{:#}", parse(&maps).unwrap_err()).contains("must be [secrets]"));
+        let for_configmaps = format!("{HEADER}- {{ resources: [configmaps], providers: [{{ identity: {{}} }}] }}\n");
+        assert!(format!("{:#}", parse(&for_configmaps).unwrap_err()).contains("must be [secrets]"));
     }
 }

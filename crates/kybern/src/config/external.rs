@@ -77,7 +77,7 @@ fn authorizers(args: &ServerArgs) -> Result<Vec<AuthorizerKind<WebhookSettings>>
     Ok(chain)
 }
 
-fn issuers(path: &Path) -> Result<AuthenticationConfiguration> {
+fn read_issuers(path: &Path) -> Result<AuthenticationConfiguration> {
     let context = || format!("--authentication-config {}", path.display());
     let text = std::fs::read_to_string(path).with_context(context)?;
     let config: AuthenticationConfiguration = serde_saphyr::from_str(&text).with_context(context)?;
@@ -104,14 +104,15 @@ mod tests {
         assert!(resolve(&with_config(&file)).unwrap().issuers.is_some());
         std::fs::write(&file, "apiVersion: v1\nkind: Pod\n").unwrap();
         assert!(error_text(with_config(&file)).contains("must be AuthenticationConfiguration"));
-        let hook = |ttl: &str| ServerArgs {
+        let with_webhook_ttl = |ttl: &str| ServerArgs {
             authentication_token_webhook_config_file: Some(file.clone()),
             authentication_token_webhook_cache_ttl: Some(ttl.into()),
             ..ServerArgs::default()
         };
-        assert_eq!(resolve(&hook("10s")).unwrap().webhook.unwrap().1, Duration::from_secs(10));
+        assert_eq!(resolve(&with_webhook_ttl("10s")).unwrap().webhook.unwrap().1, Duration::from_secs(10));
         assert!(
-            error_text(hook("-1s")).contains("negative") && error_text(hook("soon")).contains("must be a duration")
+            error_text(with_webhook_ttl("-1s")).contains("negative")
+                && error_text(with_webhook_ttl("soon")).contains("must be a duration")
         );
         let missing = ServerArgs {
             authentication_token_webhook_config_file: Some("/nonexistent".into()),
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn authorizers_are_the_default_ones_and_the_configured_webhook() {
+    fn authorizers_are_the_defaults_plus_the_configured_webhook() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("f");
         std::fs::write(&file, "").unwrap();
@@ -130,7 +131,7 @@ mod tests {
             resolve_args(ServerArgs::default()).unwrap().authorizers,
             [AuthorizerKind::Node, AuthorizerKind::Rbac]
         );
-        let hook = ServerArgs {
+        let with_webhook = ServerArgs {
             authorization_webhook_config_file: Some(file.clone()),
             authorization_webhook_cache_unauthorized_ttl: Some("7s".into()),
             ..ServerArgs::default()
@@ -140,12 +141,13 @@ mod tests {
             ..WebhookSettings::new("webhook", file.clone())
         };
         assert_eq!(
-            resolve_args(hook.clone()).unwrap().authorizers,
+            resolve_args(with_webhook.clone()).unwrap().authorizers,
             [AuthorizerKind::Node, AuthorizerKind::Rbac, AuthorizerKind::Webhook(settings)]
         );
         let error_text = |args: ServerArgs| format!("{:#}", resolve_args(args).unwrap_err());
         assert!(
-            error_text(ServerArgs { authorization_config: Some(file.clone()), ..hook }).contains("cannot be combined")
+            error_text(ServerArgs { authorization_config: Some(file.clone()), ..with_webhook })
+                .contains("cannot be combined")
         );
         std::fs::write(&file, "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthorizationConfiguration\n").unwrap();
         assert!(

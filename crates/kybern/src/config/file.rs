@@ -115,10 +115,10 @@ fn read_text(path: &Path) -> Result<String> {
 /// # Errors
 /// Fails for any other encoding.
 pub fn decode(bytes: &[u8]) -> Result<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-        let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
+    let utf16 = |bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16| {
+        let (pairs, odd_byte) = bytes.as_chunks::<2>();
+        let units: Vec<u16> = pairs.iter().map(|pair| to_code_unit(*pair)).collect();
+        let text = String::from_utf16(&units).ok().filter(|_| odd_byte.is_empty());
         text.context("the file is damaged: it begins as UTF-16, but is not valid; save it as UTF-8")
     };
     match bytes {
@@ -197,8 +197,8 @@ fn is_indented_with_tab(line: &str) -> bool {
 /// Returns true for a top-level line that has no key.
 fn lacks_key(line: &str) -> bool {
     let line = line.trim_end();
-    let is_structure = line.starts_with([' ', '-', '[', ']', '{', '}', '.', '"', '\'']);
-    !is_structure && !line.ends_with(':') && !line.contains(": ")
+    let is_nested_or_punctuation = line.starts_with([' ', '-', '[', ']', '{', '}', '.', '"', '\'']);
+    !is_nested_or_punctuation && !line.ends_with(':') && !line.contains(": ")
 }
 
 /// Returns the top-level key that a line belongs to.
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_one_line_with_the_remedy() {
+    fn errors_are_a_single_line_that_states_the_remedy() {
         for (text, expected) in [
             ("debug: true\ncluster-cdir: 10.0.0.0/8\n", "unknown key `cluster-cdir`; did you mean `cluster-cidr`?"),
             ("flannel-backend: vxlan\n", "`kybern config show --all` lists the keys"),
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_and_lists_are_joined() {
+    fn flags_take_precedence_and_lists_are_concatenated() {
         let text = "peer-port: 1\nhttps-listen-port: 2\ntls-san: [b]\ndebug: true\nconsole: true\nnode-label: [a=b]\n";
         let flags = ServerArgs {
             peer_port: Some(3),

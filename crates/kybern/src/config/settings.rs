@@ -18,9 +18,9 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// The flag that names the configuration file.
-const CONFIG: &str = "config";
+const CONFIG_FLAG: &str = "config";
 /// Name of the file in the role's directory that records a running service's settings.
-const RECORD: &str = "settings.json";
+const RECORD_FILE: &str = "settings.json";
 
 /// The keys that take effect on a reload, by role. All others need a restart.
 const RELOADABLE_KEYS: [(&str, &[&str]); 2] = [
@@ -98,15 +98,16 @@ impl RoleSettings {
     ///
     /// # Errors
     /// Fails if it is another command, or if a flag or the configuration file is invalid.
-    pub fn read(line: &[OsString]) -> Result<Self> {
+    pub fn read(command_line: &[OsString]) -> Result<Self> {
         let program = Cli::command();
-        let matches = program.clone().try_get_matches_from(line).map_err(|error| anyhow!(first_line(&error)))?;
+        let matches =
+            program.clone().try_get_matches_from(command_line).map_err(|error| anyhow!(first_line(&error)))?;
         let (role, matches) = matches.subcommand().context("the command must be `server` or `agent`")?;
         let command = program.find_subcommand(role).context("the command must be `server` or `agent`")?;
         if RELOADABLE_KEYS.iter().all(|(name, _)| *name != role) {
             bail!("the command must be `server` or `agent`");
         }
-        let config: &PathBuf = matches.get_one(CONFIG).context("--config is missing")?;
+        let config: &PathBuf = matches.get_one(CONFIG_FLAG).context("--config is missing")?;
         let file = read_values(config)?;
         let settings = command.get_arguments().filter_map(|arg| read_setting(arg, matches, &file)).collect();
         Ok(Self { role: role.to_owned(), settings })
@@ -137,13 +138,13 @@ impl RoleSettings {
     }
 
     /// Returns the directory of the role's data.
-    fn directory(&self) -> PathBuf {
+    fn role_dir(&self) -> PathBuf {
         self.data_dir().join(&self.role)
     }
 
     /// Records the settings that this process uses. Without the record, `kybern config diff` has nothing to compare.
     pub fn save_record(&self, record: &SettingsRecord) {
-        let path = self.directory().join(RECORD);
+        let path = self.role_dir().join(RECORD_FILE);
         let result = serde_json::to_vec(record)
             .map_err(anyhow::Error::from)
             .and_then(|record| Ok(write_private(&path, &record, false)?));
@@ -157,7 +158,7 @@ impl RoleSettings {
     /// # Errors
     /// Fails if the record cannot be read.
     pub fn load_record(&self) -> Result<Option<SettingsRecord>> {
-        let path = self.directory().join(RECORD);
+        let path = self.role_dir().join(RECORD_FILE);
         match std::fs::read(&path) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(e).with_context(|| format!("cannot read {}", path.display())),
@@ -200,7 +201,7 @@ pub fn after_reload(role: &str, running: &SettingsRecord, configured: &SettingsR
 /// Returns a flag's setting. Values from the configuration file are appended to lists. For other settings, they apply
 /// only if neither a flag nor an environment variable is set.
 fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map<String, Value>) -> Option<Setting> {
-    let (id, key) = (arg.get_id().as_str(), arg.get_long().filter(|key| *key != CONFIG)?);
+    let (id, key) = (arg.get_id().as_str(), arg.get_long().filter(|key| *key != CONFIG_FLAG)?);
     let flag_source = match matches.value_source(id) {
         Some(ValueSource::CommandLine) => Source::Flag,
         Some(ValueSource::EnvVariable) => Source::Variable,
@@ -211,7 +212,7 @@ fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map<String, Value>) -> O
     let is_list = matches!(arg.get_action(), ArgAction::Append);
     let mut source = flag_source;
     if let Some(value) = file.get(key).filter(|_| is_list || flag_source == Source::Default) {
-        values.extend(to_texts(value));
+        values.extend(to_strings(value));
         source = if flag_source == Source::Default { Source::File } else { flag_source };
     }
     if source == Source::Default {
@@ -220,11 +221,11 @@ fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map<String, Value>) -> O
     Some(Setting { key: key.to_owned(), values, source, is_list, is_secret: arg.is_hide_env_values_set() })
 }
 
-fn to_texts(value: &Value) -> Vec<String> {
+fn to_strings(value: &Value) -> Vec<String> {
     match value {
         Value::Null => Vec::new(),
         Value::String(text) => vec![text.clone()],
-        Value::Array(items) => items.iter().flat_map(to_texts).collect(),
+        Value::Array(items) => items.iter().flat_map(to_strings).collect(),
         other => vec![other.to_string()],
     }
 }
@@ -255,8 +256,8 @@ mod tests {
 
     fn read(config: &Path, flags: &[&str]) -> RoleSettings {
         let config = ["--config".into(), config.as_os_str().to_owned()];
-        let line = ["kybern", "server"].map(OsString::from).into_iter().chain(config);
-        RoleSettings::read(&line.chain(flags.iter().map(OsString::from)).collect::<Vec<_>>()).unwrap()
+        let command_line = ["kybern", "server"].map(OsString::from).into_iter().chain(config);
+        RoleSettings::read(&command_line.chain(flags.iter().map(OsString::from)).collect::<Vec<_>>()).unwrap()
     }
 
     #[test]
@@ -308,9 +309,9 @@ mod tests {
 
     #[test]
     fn only_servers_and_agents_have_settings() {
-        for line in [&["kybern", "version"][..], &["kybern", "server", "--nothing"]] {
-            let line: Vec<OsString> = line.iter().map(OsString::from).collect();
-            assert_eq!(RoleSettings::read(&line).unwrap_err().to_string().lines().count(), 1);
+        for command_line in [&["kybern", "version"][..], &["kybern", "server", "--nothing"]] {
+            let command_line: Vec<OsString> = command_line.iter().map(OsString::from).collect();
+            assert_eq!(RoleSettings::read(&command_line).unwrap_err().to_string().lines().count(), 1);
         }
     }
 }

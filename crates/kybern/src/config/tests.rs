@@ -8,15 +8,15 @@ fn server(args: ServerArgs) -> Result<ServerConfig> {
 
 #[test]
 fn defaults_are_the_documented_ones() {
-    let s = server(ServerArgs::default()).unwrap();
-    assert_eq!((s.api_port, s.peer_port), (6443, 2380));
-    assert_eq!(s.cluster_cidr.to_string(), "10.42.0.0/16");
-    assert_eq!(s.service_cidr.to_string(), "10.43.0.0/16");
-    assert_eq!(s.kubeconfig, Path::new("/etc/kybern/kybern.yaml"));
+    let config = server(ServerArgs::default()).unwrap();
+    assert_eq!((config.api_port, config.peer_port), (6443, 2380));
+    assert_eq!(config.cluster_cidr.to_string(), "10.42.0.0/16");
+    assert_eq!(config.service_cidr.to_string(), "10.43.0.0/16");
+    assert_eq!(config.kubeconfig, Path::new("/etc/kybern/kybern.yaml"));
 }
 
 #[test]
-fn the_file_configures_logs_and_traces() {
+fn config_file_configures_logging_and_tracing() {
     let path = std::env::temp_dir().join(format!("kybern-telemetry-{}.yaml", std::process::id()));
     std::fs::write(&path, "server: https://a:6443\ntoken: t\ndebug: true\notlp-endpoint: http://file:4317\n").unwrap();
     let node_ip = Some("10.0.0.1".to_owned());
@@ -51,12 +51,18 @@ fn resource_manager_policies_come_from_flags_and_file() {
     let with_cpu_policy = |policy: &str| {
         let (server, node_ip) = (Some("https://a:6443".into()), Some("10.0.0.1".into()));
         let options = vec!["full-pcpus-only=true".into()];
-        let cpu = AgentArgs {
+        let cpu_args = AgentArgs {
             cpu_manager_policy: Some(policy.into()),
             cpu_manager_policy_options: options,
             ..AgentArgs::default()
         };
-        AgentConfig::resolve(AgentArgs { config: path.clone(), server, node_ip, node_name: Some("n".into()), ..cpu })
+        AgentConfig::resolve(AgentArgs {
+            config: path.clone(),
+            server,
+            node_ip,
+            node_name: Some("n".into()),
+            ..cpu_args
+        })
     };
     let (policies, invalid) = (with_cpu_policy("static"), with_cpu_policy("fast"));
     std::fs::remove_file(&path).unwrap();
@@ -68,7 +74,7 @@ fn resource_manager_policies_come_from_flags_and_file() {
 }
 
 #[test]
-fn errors_have_the_flag_and_the_remedy() {
+fn errors_name_the_flag_and_the_remedy() {
     let cases: [(ServerArgs, &str); 5] = [
         (ServerArgs { server: Some("https://x:6443".into()), ..Default::default() }, "--token"),
         (ServerArgs { witness: true, cluster_init: true, ..Default::default() }, "a witness joins"),
@@ -80,8 +86,8 @@ fn errors_have_the_flag_and_the_remedy() {
         (ServerArgs { service_cidr: Some("10.43.0.0/16,fd43::/126".into()), ..Default::default() }, "too small"),
     ];
     for (args, expected) in cases {
-        let e = format!("{:#}", server(args).unwrap_err());
-        assert!(e.contains(expected), "{e}");
+        let error = format!("{:#}", server(args).unwrap_err());
+        assert!(error.contains(expected), "{error}");
     }
 }
 
@@ -106,8 +112,8 @@ fn the_audit_log_is_enabled_and_limited_by_default() {
     assert_eq!((log.max_size, log.max_backups, log.max_age.as_hours()), (100 << 20, 10, 720));
     let request = kybern_api::attributes::Attributes { verb: "create".into(), ..Default::default() };
     assert_eq!(policy.evaluate(&request).level, kybern_apiserver::audit::Level::Metadata);
-    let none = ServerArgs { audit_log_path: Some("none".into()), ..ServerArgs::default() };
-    assert!(server(none).unwrap().audit.is_none());
+    let disabled = ServerArgs { audit_log_path: Some("none".into()), ..ServerArgs::default() };
+    assert!(server(disabled).unwrap().audit.is_none());
     let unbounded = ServerArgs { audit_log_maxbackup: Some(0), ..ServerArgs::default() };
     assert!(server(unbounded).unwrap_err().to_string().contains("--audit-log-maxbackup 0"));
     let missing = ServerArgs { audit_policy_file: Some("/nonexistent".into()), ..ServerArgs::default() };
@@ -174,9 +180,9 @@ fn upstream_dns_none_differs_from_the_default() {
 }
 
 #[test]
-fn file_accepts_only_flag_names_as_keys() {
-    let f = parse("cluster-cidr: 10.1.0.0/16\ntls-san: [a, b]\n").unwrap().server;
-    assert_eq!((f.cluster_cidr.as_deref(), f.tls_san.len()), (Some("10.1.0.0/16"), 2));
+fn config_file_accepts_only_flag_names_as_keys() {
+    let file_args = parse("cluster-cidr: 10.1.0.0/16\ntls-san: [a, b]\n").unwrap().server;
+    assert_eq!((file_args.cluster_cidr.as_deref(), file_args.tls_san.len()), (Some("10.1.0.0/16"), 2));
     assert!(parse("cluster-cdir: x").is_err());
     let error = format!("{:#}", parse("token: xyzzy\ncluster-cdir: x\n").unwrap_err());
     assert!(error.contains("cluster-cdir") && !error.contains("xyzzy"), "{error}");
@@ -186,7 +192,7 @@ fn file_accepts_only_flag_names_as_keys() {
 #[test]
 fn node_name_must_be_valid_for_the_api() {
     let check_name = |name: &str, max_len| node_name(Some(name.to_owned()), max_len);
-    let (longest, longer) = ("a".repeat(63), "a".repeat(64));
+    let (longest, too_long) = ("a".repeat(63), "a".repeat(64));
     for (input, name) in [("node-1", "node-1"), ("PHost01.Example.com", "phost01.example.com"), (&*longest, &*longest)]
     {
         assert_eq!(check_name(input, names::LABEL_MAX).unwrap(), name);
@@ -197,10 +203,10 @@ fn node_name_must_be_valid_for_the_api() {
         ("a..b", "letters"),
         ("a_b", "letters"),
         ("a.", "letters"),
-        (&*longer, "at most 63"),
+        (&*too_long, "at most 63"),
     ] {
         let error = check_name(invalid, names::LABEL_MAX).unwrap_err().to_string();
         assert!(error.starts_with("--node-name") && error.contains(expected), "{error}");
     }
-    assert_eq!(check_name(&longer, names::SUBDOMAIN_MAX).unwrap(), longer, "a server's name need not be a label");
+    assert_eq!(check_name(&too_long, names::SUBDOMAIN_MAX).unwrap(), too_long, "a server's name need not be a label");
 }

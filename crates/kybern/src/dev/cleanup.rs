@@ -38,14 +38,16 @@ pub fn kill_processes(cluster: &Cluster) -> Result<()> {
 /// Fails if a process survives SIGKILL.
 pub fn kill_orphans(cluster: &Cluster) -> Result<()> {
     let program = std::env::current_exe()?;
-    let name = program.file_name().unwrap_or_default().to_os_string();
+    let program_name = program.file_name().unwrap_or_default().to_os_string();
     for _ in 0..MAX_ATTEMPTS {
         // Compare only the prefix: if the binary has been replaced, the `exe` link ends with " (deleted)".
         let orphans: Vec<Pid> = find_processes(cluster)
             .into_iter()
             .filter(|pid| {
-                std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|e| {
-                    e.file_name().is_some_and(|f| f.to_string_lossy().starts_with(&*name.to_string_lossy()))
+                std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| {
+                    exe.file_name().is_some_and(|file_name| {
+                        file_name.to_string_lossy().starts_with(&*program_name.to_string_lossy())
+                    })
                 })
             })
             .collect();
@@ -62,24 +64,25 @@ pub fn kill_orphans(cluster: &Cluster) -> Result<()> {
 
 /// Returns the processes of the cluster, except this one.
 fn find_processes(cluster: &Cluster) -> Vec<Pid> {
-    let namespaces: HashSet<u64> = cluster
+    let netns_inodes: HashSet<u64> = cluster
         .hosts
         .iter()
-        .map(|h| cluster.netns(h))
+        .map(|host| cluster.netns(host))
         .chain([cluster.bridge_netns()])
-        .filter_map(|n| Some(std::fs::metadata(kybern_node_network::net::netns::path(&n)).ok()?.ino()))
+        .filter_map(|netns| Some(std::fs::metadata(kybern_node_network::net::netns::path(&netns)).ok()?.ino()))
         .collect();
     let cgroup = format!("/kybern/{}/", cluster.name);
     let own_pid = std::process::id();
     let Ok(dir) = std::fs::read_dir("/proc") else { return Vec::new() };
-    dir.filter_map(|e| e.ok()?.file_name().to_str()?.parse::<u32>().ok())
+    dir.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok())
         .filter(|pid| *pid != own_pid)
         .filter(|pid| {
             let proc = PathBuf::from(format!("/proc/{pid}"));
-            let read = |f: &str| std::fs::read(proc.join(f)).map(|b| String::from_utf8_lossy(&b).into_owned());
-            std::fs::metadata(proc.join("ns/net")).is_ok_and(|m| namespaces.contains(&m.ino()))
-                || read("cmdline").is_ok_and(|c| is_cluster_command(cluster, &c))
-                || read("cgroup").is_ok_and(|c| c.contains(&cgroup))
+            let read =
+                |file: &str| std::fs::read(proc.join(file)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+            std::fs::metadata(proc.join("ns/net")).is_ok_and(|metadata| netns_inodes.contains(&metadata.ino()))
+                || read("cmdline").is_ok_and(|content| is_cluster_command(cluster, &content))
+                || read("cgroup").is_ok_and(|content| content.contains(&cgroup))
         })
         .filter_map(|pid| i32::try_from(pid).ok().map(Pid::from_raw))
         .collect()
@@ -107,7 +110,7 @@ fn is_cluster_command(cluster: &Cluster, command: &str) -> bool {
 /// Removes the cluster's cgroups in all hierarchies (cgroup v1) or in the only one (v2).
 pub fn remove_cgroups(cluster: &Cluster) {
     let Ok(hierarchies) = std::fs::read_dir("/sys/fs/cgroup") else { return };
-    let roots = hierarchies.filter_map(|e| Some(e.ok()?.path())).chain([PathBuf::from("/sys/fs/cgroup")]);
+    let roots = hierarchies.filter_map(|entry| Some(entry.ok()?.path())).chain([PathBuf::from("/sys/fs/cgroup")]);
     for root in roots {
         remove_cgroup_tree(&root.join("kybern").join(&cluster.name));
         let _ = std::fs::remove_dir(root.join("kybern"));
@@ -116,8 +119,8 @@ pub fn remove_cgroups(cluster: &Cluster) {
 
 fn remove_cgroup_tree(dir: &Path) {
     let Ok(entries) = std::fs::read_dir(dir) else { return };
-    for e in entries.flatten().filter(|e| e.file_type().is_ok_and(|t| t.is_dir())) {
-        remove_cgroup_tree(&e.path());
+    for entry in entries.flatten().filter(|entry| entry.file_type().is_ok_and(|t| t.is_dir())) {
+        remove_cgroup_tree(&entry.path());
     }
     let _ = std::fs::remove_dir(dir);
 }

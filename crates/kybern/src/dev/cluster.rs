@@ -58,7 +58,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the name or the size is invalid, or if no subnet is free.
-    pub fn plan(name: &str, servers: usize, nodes: usize, others: &[Cluster]) -> Result<Self> {
+    pub fn plan(name: &str, servers: usize, nodes: usize, other_clusters: &[Cluster]) -> Result<Self> {
         let is_valid_name = !name.is_empty()
             && name.len() <= 8
             && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
@@ -70,13 +70,13 @@ impl Cluster {
             bail!("a dev cluster has 1 to 9 servers and at most 100 nodes");
         }
         let subnet = (0..=255)
-            .find(|s| others.iter().all(|o| o.subnet != *s))
+            .find(|s| other_clusters.iter().all(|o| o.subnet != *s))
             .context("no free network is left for another dev cluster; delete one with `kybern dev delete`")?;
         let api_port = 6443 + u16::from(subnet);
-        let host = |role, kind: &str, i: usize, base: usize| Host {
-            name: format!("{kind}-{}", i + 1),
+        let host = |role, name_prefix: &str, i: usize, first_host_number: usize| Host {
+            name: format!("{name_prefix}-{}", i + 1),
             role,
-            address: Ipv4Addr::new(10, 89, subnet, u8::try_from(base + i).unwrap_or(u8::MAX)),
+            address: Ipv4Addr::new(10, 89, subnet, u8::try_from(first_host_number + i).unwrap_or(u8::MAX)),
         };
         let hosts = (0..servers)
             .map(|i| host(Role::Server, "server", i, 11))

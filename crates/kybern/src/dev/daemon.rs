@@ -69,11 +69,11 @@ struct Failures(Mutex<BTreeMap<String, (u32, Instant)>>);
 
 impl Failures {
     fn record(&self, host: &str) {
-        let previous_count = self.current().get(host).copied().unwrap_or_default();
+        let previous_count = self.recent_counts().get(host).copied().unwrap_or_default();
         self.0.lock().insert(host.to_owned(), (previous_count + 1, Instant::now()));
     }
 
-    fn current(&self) -> BTreeMap<String, u32> {
+    fn recent_counts(&self) -> BTreeMap<String, u32> {
         let failures = self.0.lock();
         let recent = failures.iter().filter(|(_, (_, failed_at))| failed_at.elapsed() < HEALTHY_AFTER);
         recent.map(|(host, (count, _))| (host.clone(), *count)).collect()
@@ -97,10 +97,10 @@ pub async fn run(cluster: Cluster) -> Result<()> {
     let mut hosts = BTreeMap::new();
     let failures = Arc::<Failures>::default();
     let mut tasks = tokio::task::JoinSet::new();
-    for h in &cluster.hosts {
+    for host in &cluster.hosts {
         let (tx, rx) = mpsc::channel::<HostCommand>(4);
-        hosts.insert(h.name.clone(), tx);
-        tasks.spawn(keep_running(cluster.clone(), h.clone(), rx, failures.clone(), cancel.clone()));
+        hosts.insert(host.name.clone(), tx);
+        tasks.spawn(keep_running(cluster.clone(), host.clone(), rx, failures.clone(), cancel.clone()));
     }
     let hosts = Arc::new(hosts);
     tokio::spawn({
@@ -143,7 +143,7 @@ async fn serve(
         Ok(request) => handle_request(request, &hosts, &cancel).await,
         Err(e) => Response { error: e.to_string(), ..Response::default() },
     };
-    response.failures = failures.current();
+    response.failures = failures.recent_counts();
     if let Ok(mut text) = serde_json::to_vec(&response) {
         text.push(b'\n');
         let _ = write.write_all(&text).await;
@@ -160,10 +160,13 @@ async fn handle_request(
         cancel.cancel();
         return response;
     }
-    for (name, tx) in hosts.iter().filter(|(n, _)| request.host.as_ref().is_none_or(|h| h == *n)) {
-        let (reply, pid) = oneshot::channel();
+    for (name, tx) in hosts
+        .iter()
+        .filter(|(host_name, _)| request.host.as_ref().is_none_or(|requested_host| requested_host == *host_name))
+    {
+        let (reply, pid_receiver) = oneshot::channel();
         if tx.send((request.op, request.clock_offset.clone(), reply)).await.is_ok() {
-            response.hosts.insert(name.clone(), pid.await.unwrap_or(0));
+            response.hosts.insert(name.clone(), pid_receiver.await.unwrap_or(0));
         }
     }
     if response.hosts.is_empty() {

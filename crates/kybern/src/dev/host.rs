@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 
 /// Returns the arguments of a host's program.
 pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
-    let first_address = cluster.servers().next().map(|h| h.address.to_string()).unwrap_or_default();
+    let first_server_address = cluster.servers().next().map(|h| h.address.to_string()).unwrap_or_default();
     let mut args: Vec<String> = Vec::new();
     let mut flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
     flag("data-dir", cluster.host_dir(host).display().to_string());
@@ -22,9 +22,9 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
         flag("cluster-cidr", "10.42.0.0/16,fd42::/56".into());
         flag("service-cidr", "10.43.0.0/16,fd43::/112".into());
     }
-    let is_first = cluster.servers().next() == Some(host);
-    if !is_first {
-        flag("server", format!("https://{first_address}:6443"));
+    let is_first_server = cluster.servers().next() == Some(host);
+    if !is_first_server {
+        flag("server", format!("https://{first_server_address}:6443"));
     }
     match host.role {
         Role::Server => {
@@ -34,7 +34,7 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
             flag("vip", cluster.vip().to_string());
             flag("write-kubeconfig", cluster.host_dir(host).join("kybern.yaml").display().to_string());
             args.insert(0, "server".into());
-            if is_first {
+            if is_first_server {
                 args.push("--cluster-init".into());
             }
             args.extend_from_slice(&cluster.extra.server);
@@ -71,7 +71,7 @@ pub fn spawn(cluster: &Cluster, host: &Host, clock_offset: Option<&str>) -> Resu
     let log = std::fs::File::options().create(true).append(true).open(dir.join("kybern.log"))?;
     // `kybern upgrade` installs each host's new binary at this path.
     let installed = dir.join("kybern");
-    let mut command = Command::new(newer(&installed, &std::env::current_exe()?));
+    let mut command = Command::new(newer_binary(&installed, &std::env::current_exe()?));
     command.env(PROGRAM_VARIABLE, installed);
     if let Some(offset) = clock_offset {
         command.env(clock::OFFSET_VARIABLE, offset);
@@ -86,7 +86,7 @@ pub fn spawn(cluster: &Cluster, host: &Host, clock_offset: Option<&str>) -> Resu
 }
 
 /// Returns the binary that was modified last, so that a new build takes precedence over an earlier upgrade.
-fn newer<'a>(installed: &'a Path, current: &'a Path) -> &'a Path {
+fn newer_binary<'a>(installed: &'a Path, current: &'a Path) -> &'a Path {
     let modified = |program: &Path| std::fs::metadata(program).and_then(|metadata| metadata.modified()).ok();
     if modified(installed) > modified(current) { installed } else { current }
 }
@@ -105,22 +105,28 @@ mod tests {
             file.set_modified(UNIX_EPOCH + Duration::from_secs(seconds)).unwrap();
         };
         write(&current, 10);
-        assert_eq!(newer(&installed, &current), current, "there was no upgrade");
+        assert_eq!(newer_binary(&installed, &current), current, "there was no upgrade");
         write(&installed, 20);
-        assert_eq!(newer(&installed, &current), installed);
+        assert_eq!(newer_binary(&installed, &current), installed);
         write(&current, 30);
-        assert_eq!(newer(&installed, &current), current);
+        assert_eq!(newer_binary(&installed, &current), current);
     }
 
     #[test]
     fn the_first_server_creates_the_cluster_and_the_others_join_it() {
-        let c = Cluster::plan("dev", 2, 1, &[]).unwrap();
-        let line = |h: &str| arguments(&c, c.host(h).unwrap()).join(" ");
-        assert!(line("server-1").starts_with("server ") && line("server-1").ends_with("--cluster-init"));
-        assert!(!line("server-1").contains("--server "));
+        let cluster = Cluster::plan("dev", 2, 1, &[]).unwrap();
+        let command_line = |host_name: &str| arguments(&cluster, cluster.host(host_name).unwrap()).join(" ");
         assert!(
-            line("server-2").contains("--server https://10.89.0.11:6443") && !line("server-2").contains("cluster-init")
+            command_line("server-1").starts_with("server ") && command_line("server-1").ends_with("--cluster-init")
         );
-        assert!(line("node-1").starts_with("agent ") && line("node-1").contains("--cgroup-root kybern/dev/node-1"));
+        assert!(!command_line("server-1").contains("--server "));
+        assert!(
+            command_line("server-2").contains("--server https://10.89.0.11:6443")
+                && !command_line("server-2").contains("cluster-init")
+        );
+        assert!(
+            command_line("node-1").starts_with("agent ")
+                && command_line("node-1").contains("--cgroup-root kybern/dev/node-1")
+        );
     }
 }

@@ -58,7 +58,7 @@ pub async fn forward(listener: TcpListener, balancer: Arc<Balancer>, cancel: Can
     loop {
         let accepted = tokio::select! {
             () = cancel.cancelled() => return,
-            a = listener.accept() => a,
+            result = listener.accept() => result,
         };
         let Ok((mut client, _)) = accepted else { continue };
         let (balancer, cancel) = (balancer.clone(), cancel.clone());
@@ -86,8 +86,8 @@ mod tests {
         let targets = vec![dead.local_addr().unwrap(), live.local_addr().unwrap()];
         drop(dead);
         tokio::spawn(async move {
-            while let Ok((mut s, _)) = live.accept().await {
-                let _ = s.write_all(b"hi").await;
+            while let Ok((mut stream, _)) = live.accept().await {
+                let _ = stream.write_all(b"hi").await;
             }
         });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -32,28 +32,28 @@ pub fn run(command: DevCommand) -> Result<()> {
         DevCommand::Create { servers, nodes, cluster, no_wait, extra } => {
             create(&cluster.name, (servers, nodes), extra, !no_wait)
         }
-        DevCommand::Delete(n) => delete(&n.name),
+        DevCommand::Delete(args) => delete(&args.name),
         DevCommand::List => list(),
-        DevCommand::Kubeconfig(n) => {
-            println!("{}", Cluster::existing(&n.name)?.kubeconfig().display());
+        DevCommand::Kubeconfig(args) => {
+            println!("{}", Cluster::existing(&args.name)?.kubeconfig().display());
             Ok(())
         }
         DevCommand::Stop { host: Some(host), cluster } => send_op(Op::Stop, &DevHostArgs { host, cluster }),
         DevCommand::Stop { host: None, cluster } => stop(&cluster.name),
-        DevCommand::Start(h) => {
+        DevCommand::Start(args) => {
             // A host that was turned off has no network.
-            net::up(&Cluster::existing(&h.cluster.name)?)?;
-            send_op(Op::Start, &h)
+            net::up(&Cluster::existing(&args.cluster.name)?)?;
+            send_op(Op::Start, &args)
         }
-        DevCommand::Poweroff(h) => {
-            send_op(Op::Stop, &h)?;
-            with_host(&h, poweroff)
+        DevCommand::Poweroff(args) => {
+            send_op(Op::Stop, &args)?;
+            with_host(&args, poweroff)
         }
-        DevCommand::Kill(h) => send_op(Op::Kill, &h),
-        DevCommand::Cut(h) => with_host(&h, net::cut),
-        DevCommand::Heal(h) => with_host(&h, net::heal),
-        DevCommand::Daemon(n) => {
-            let cluster = Cluster::existing(&n.name)?;
+        DevCommand::Kill(args) => send_op(Op::Kill, &args),
+        DevCommand::Cut(args) => with_host(&args, net::cut),
+        DevCommand::Heal(args) => with_host(&args, net::heal),
+        DevCommand::Daemon(args) => {
+            let cluster = Cluster::existing(&args.name)?;
             runtime()?.block_on(daemon::run(cluster))
         }
     }
@@ -63,9 +63,9 @@ fn runtime() -> Result<AsyncRuntime> {
     Ok(AsyncRuntime::multi_thread(2)?)
 }
 
-fn with_host(h: &DevHostArgs, action: fn(&Cluster, &cluster::Host) -> Result<()>) -> Result<()> {
-    let c = Cluster::existing(&h.cluster.name)?;
-    action(&c, c.host(&h.host)?)
+fn with_host(args: &DevHostArgs, action: fn(&Cluster, &cluster::Host) -> Result<()>) -> Result<()> {
+    let dev_cluster = Cluster::existing(&args.cluster.name)?;
+    action(&dev_cluster, dev_cluster.host(&args.host)?)
 }
 
 /// Removes the containers, mounts and network of a stopped host, as a power failure would.
@@ -80,10 +80,10 @@ fn poweroff(cluster: &Cluster, host: &cluster::Host) -> Result<()> {
     net::remove(cluster, host)
 }
 
-fn send_op(op: Op, h: &DevHostArgs) -> Result<()> {
-    let c = Cluster::existing(&h.cluster.name)?;
-    let host = c.host(&h.host)?.name.clone();
-    runtime()?.block_on(daemon::send_request(&c, op, Some(&host))).map(|_| ())
+fn send_op(op: Op, args: &DevHostArgs) -> Result<()> {
+    let dev_cluster = Cluster::existing(&args.cluster.name)?;
+    let host = dev_cluster.host(&args.host)?.name.clone();
+    runtime()?.block_on(daemon::send_request(&dev_cluster, op, Some(&host))).map(|_| ())
 }
 
 /// Stops the daemon, which first stops the programs of all hosts.
@@ -148,15 +148,15 @@ fn preflight(nodes: usize) -> Result<()> {
     }
     let required: &[(&str, &str)] = &[("nft", "nftables"), ("containerd", "containerd"), ("runc", "runc")];
     for (program, package) in required.iter().filter(|_| nodes > 0) {
-        if !on_path(program) {
+        if !is_on_path(program) {
             bail!("{program} is missing; install it with `apt-get install {package}`");
         }
     }
     Ok(())
 }
 
-fn on_path(program: &str) -> bool {
-    std::env::var_os("PATH").is_some_and(|p| std::env::split_paths(&p).any(|d| d.join(program).is_file()))
+fn is_on_path(program: &str) -> bool {
+    std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(program).is_file()))
 }
 
 /// Starts the daemon as a separate process that outlives this one, and waits for its socket.
@@ -230,14 +230,19 @@ pub fn cluster_names() -> Vec<String> {
 
 fn list() -> Result<()> {
     let runtime = runtime()?;
-    for c in Cluster::all() {
-        let state = runtime.block_on(daemon::send_request(&c, Op::Status, None)).unwrap_or_default();
-        println!("{}  api https://127.0.0.1:{}  kubeconfig {}", c.name, c.api_port, c.kubeconfig().display());
-        for h in &c.hosts {
-            let pid = state.hosts.get(&h.name).copied().unwrap_or(0);
-            let role = if h.role == Role::Server { "server" } else { "node" };
+    for cluster in Cluster::all() {
+        let state = runtime.block_on(daemon::send_request(&cluster, Op::Status, None)).unwrap_or_default();
+        println!(
+            "{}  api https://127.0.0.1:{}  kubeconfig {}",
+            cluster.name,
+            cluster.api_port,
+            cluster.kubeconfig().display()
+        );
+        for host in &cluster.hosts {
+            let pid = state.hosts.get(&host.name).copied().unwrap_or(0);
+            let role = if host.role == Role::Server { "server" } else { "node" };
             let status = if pid == 0 { "stopped".into() } else { format!("pid {pid}") };
-            println!("  {:<10} {:<6} {:<12} {status}", h.name, role, h.address);
+            println!("  {:<10} {:<6} {:<12} {status}", host.name, role, host.address);
         }
     }
     Ok(())

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_reach_each_other_until_they_are_cut() {
+    fn hosts_reach_each_other_unless_one_is_disconnected() {
         let mut cluster = Cluster::plan("unettest", 1, 1, &[]).unwrap();
         cluster.subnet = 250;
         for (i, h) in cluster.hosts.iter_mut().enumerate() {

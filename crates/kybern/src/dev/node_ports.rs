@@ -47,7 +47,7 @@ pub async fn watch_services(cluster: Arc<Cluster>, cancel: CancellationToken) ->
     let nodes: Vec<Ipv4Addr> = cluster.nodes().map(|h| h.address).collect();
     let mut listeners: BTreeMap<u16, CancellationToken> = BTreeMap::new();
     while let Some(Some(_)) = cancel.run_until_cancelled(deltas.recv()).await {
-        let desired = tcp_ports(&services.store());
+        let desired = tcp_node_ports(&services.store());
         listeners.retain(|port, listener| {
             desired.contains(port) || {
                 listener.cancel();
@@ -74,16 +74,16 @@ async fn listen(port: u16, nodes: &[Ipv4Addr], cancel: &CancellationToken) -> Op
             return None;
         }
     };
-    let targets = nodes.iter().map(|n| SocketAddr::from((*n, port))).collect();
+    let targets = nodes.iter().map(|address| SocketAddr::from((*address, port))).collect();
     let stop = cancel.child_token();
     tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), stop.clone()));
     Some(stop)
 }
 
-fn tcp_ports(services: &Store) -> BTreeSet<u16> {
-    let parsed_services = services.iter().filter_map(|i| i.object.deserialize::<Service>().ok());
+fn tcp_node_ports(services: &Store) -> BTreeSet<u16> {
+    let parsed_services = services.iter().filter_map(|item| item.object.deserialize::<Service>().ok());
     let ports = parsed_services
-        .flat_map(|s| s.spec.ports)
-        .filter(|p| p.node_port != 0 && p.protocol != "UDP" && p.protocol != "SCTP");
-    ports.map(|p| p.node_port).collect()
+        .flat_map(|service| service.spec.ports)
+        .filter(|port| port.node_port != 0 && port.protocol != "UDP" && port.protocol != "SCTP");
+    ports.map(|port| port.node_port).collect()
 }

@@ -34,7 +34,7 @@ const LOG_TAIL_BYTES: u64 = 8 << 10;
 pub async fn wait(cluster: &Cluster, started: Instant) -> Result<()> {
     let connection = Kubeconfig::load(&cluster.kubeconfig())?.http_config()?;
     let report = |milestone: &str| println!("  {milestone} after {:.2} s", started.elapsed().as_secs_f64());
-    let servers = futures::future::join_all(cluster.servers().map(|h| wait_for_server(h, &connection)));
+    let servers = futures::future::join_all(cluster.servers().map(|host| wait_for_server(host, &connection)));
     with_timeout(cluster, "the servers", servers).await?;
     report("all servers ready");
     if cluster.nodes().next().is_none() {
@@ -44,8 +44,10 @@ pub async fn wait(cluster: &Cluster, started: Instant) -> Result<()> {
     let cancel = CancellationToken::new();
     let informers = SharedInformerFactory::new(transport, HashMap::new(), cancel.clone());
     let nodes = informers.all(&Resource::new("", "v1", "nodes"));
-    let names: Vec<NamespacedName> = cluster.nodes().map(|h| NamespacedName::new("", h.name.as_str())).collect();
-    let result = with_timeout(cluster, "the nodes", nodes.wait_until(|s| names.iter().all(|n| is_ready(s, n)))).await;
+    let names: Vec<NamespacedName> = cluster.nodes().map(|host| NamespacedName::new("", host.name.as_str())).collect();
+    let result =
+        with_timeout(cluster, "the nodes", nodes.wait_until(|store| names.iter().all(|name| is_ready(store, name))))
+            .await;
     cancel.cancel();
     result?;
     report("all nodes ready");
@@ -122,6 +124,6 @@ struct Condition {
 }
 
 fn is_ready(nodes: &Store, name: &NamespacedName) -> bool {
-    let node = nodes.get(name).and_then(|i| i.object.deserialize::<Node>().ok()).unwrap_or_default();
-    node.status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True")
+    let node = nodes.get(name).and_then(|item| item.object.deserialize::<Node>().ok()).unwrap_or_default();
+    node.status.conditions.iter().any(|condition| condition.kind == "Ready" && condition.status == "True")
 }

@@ -7,15 +7,15 @@ use kybern_authn::pki;
 use serde_json::Value;
 
 /// A certificate with less remaining lifetime than this is probably not being renewed.
-const MIN_LIFETIME: SignedDuration = SignedDuration::from_hours(14 * 24);
+const MIN_REMAINING_LIFETIME: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// For certificates that are valid only for days or hours, the threshold is their total lifetime divided by this.
 const LIFETIME_DIVISOR: i32 = 5;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let explain = |secret: &Value| {
         let (start, end) = validity(secret)?;
-        let min_lifetime = MIN_LIFETIME.min(end.duration_since(start) / LIFETIME_DIVISOR);
-        if end >= state.now + min_lifetime {
+        let min_remaining = MIN_REMAINING_LIFETIME.min(end.duration_since(start) / LIFETIME_DIVISOR);
+        if end >= state.now + min_remaining {
             return None;
         }
         let verb = if end < state.now { "has expired" } else { "expires" };

@@ -4,14 +4,14 @@ use super::{ClusterState, Problem, condition, items, shorten, text};
 use serde_json::Value;
 
 /// The kinds of webhook configurations.
-const WEBHOOKS: [(&str, &str); 2] = [
+const WEBHOOK_CONFIGURATION_KINDS: [(&str, &str); 2] = [
     ("mutatingwebhookconfigurations", "MutatingWebhookConfiguration"),
     ("validatingwebhookconfigurations", "ValidatingWebhookConfiguration"),
 ];
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems: Vec<Problem> = state.list("apiservices").iter().filter_map(check_api_service).collect();
-    for (plural, kind) in WEBHOOKS {
+    for (plural, kind) in WEBHOOK_CONFIGURATION_KINDS {
         for configuration in state.list(plural) {
             let blocking = items(&configuration["webhooks"]).iter().find_map(|webhook| unready_service(webhook, state));
             let subject = format!("{kind} {}", text(&configuration["metadata"]["name"]));
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn only_required_webhooks_without_pods_block_requests() {
+    fn only_webhooks_with_failure_policy_fail_and_no_ready_pods_block_requests() {
         let explain = |policy, ready| single_problem_text(&find_problems(&webhook_state(policy, ready)));
         let expected = "ValidatingWebhookConfiguration gate blocks requests, because the Service policy/gate has no";
         assert!(explain("Fail", false).starts_with(expected), "{}", explain("Fail", false));

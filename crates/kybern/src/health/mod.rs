@@ -87,9 +87,9 @@ fn condition<'a>(object: &'a Value, r#type: &str) -> Option<&'a Value> {
 
 /// Truncates a component's message, which may be long.
 fn shorten(message: &str) -> String {
-    const MAX: usize = 300;
+    const MAX_CHARS: usize = 300;
     let message = message.trim().trim_end_matches('.');
-    let short: String = message.chars().take(MAX).collect();
+    let short: String = message.chars().take(MAX_CHARS).collect();
     if short.len() < message.len() { format!("{short}...") } else { short }
 }
 

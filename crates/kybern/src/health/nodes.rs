@@ -7,7 +7,7 @@ use serde_json::Value;
 /// Namespace of the nodes' Leases, which they renew every ten seconds.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The node conditions that indicate a problem, each with the cause and the remedy.
-const PRESSURES: [(&str, &str, &str); 4] = [
+const PROBLEM_CONDITIONS: [(&str, &str, &str); 4] = [
     (
         "DiskPressure",
         "is out of disk space, so it evicts pods and gets no new ones",
@@ -48,9 +48,9 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
         }];
     }
     let has_pressure = |name: &str| condition(node, name).is_some_and(|found| found["status"] == "True");
-    let pressures = PRESSURES.iter().filter(|(name, ..)| has_pressure(name));
+    let pressures = PROBLEM_CONDITIONS.iter().filter(|(name, ..)| has_pressure(name));
     let mut problems: Vec<Problem> = pressures.map(|(_, cause, remedy)| problem(cause, remedy)).collect();
-    if let Some(seconds) = clock_ahead(name, state) {
+    if let Some(seconds) = clock_seconds_ahead(name, state) {
         let cause = format!("has a clock that is {seconds} s ahead of the servers'");
         problems.push(problem(&cause, "synchronise it, for example with `timedatectl set-ntp true`"));
     }
@@ -59,7 +59,7 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
 
 /// Returns how many seconds a node's clock is ahead of the servers', if that exceeds the tolerance. The node writes its
 /// own time into its Lease.
-fn clock_ahead(node: &str, state: &ClusterState) -> Option<i64> {
+fn clock_seconds_ahead(node: &str, state: &ClusterState) -> Option<i64> {
     let is_node_lease =
         |lease: &&Value| lease["metadata"]["namespace"] == LEASE_NAMESPACE && lease["metadata"]["name"] == node;
     let renew_time = time(&state.list("leases").iter().find(is_node_lease)?["spec"]["renewTime"])?;
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_has_its_explanation() {
+    fn each_node_problem_is_explained() {
         let now = "2026-01-01T00:00:00.000000Z";
         for (conditions, renew_time, expected) in [
             (&[("Ready", "True"), ("DiskPressure", "False")][..], now, ""),

@@ -128,7 +128,7 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
         return PodState::Starting;
     }
     let warning = state.last_warning(pod).map(|warning| format!(": {}", shorten(warning)));
-    let remedy = format!("see `kubectl describe pod {}`", kubectl_name(pod));
+    let remedy = format!("see `kubectl describe pod {}`", kubectl_args(pod));
     failing(format!("is not ready{}", warning.unwrap_or_default()), remedy)
 }
 
@@ -215,12 +215,12 @@ fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &Clu
     let last_line = state.logs.get(&format!("{}/{container}", name(pod)));
     let last_line = last_line.map(|line| format!(": {}", shorten(line))).unwrap_or_default();
     let code = &terminated["exitCode"];
-    let remedy = format!("see `kubectl logs {} -c {container} --previous`", kubectl_name(pod));
+    let remedy = format!("see `kubectl logs {} -c {container} --previous`", kubectl_args(pod));
     failing(format!("has a container {container} that keeps ending with code {code}{last_line}"), remedy)
 }
 
 /// Returns the kubectl arguments that identify a pod.
-fn kubectl_name(pod: &Value) -> String {
+fn kubectl_args(pod: &Value) -> String {
     let metadata = &pod["metadata"];
     format!("-n {} {}", text(&metadata["namespace"]), text(&metadata["name"]))
 }
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_without_a_node_are_explained() {
+    fn unscheduled_pods_are_explained() {
         let waiting =
             |message: &str| json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": message}]});
         let cpu = "0/2 nodes are available: 2 Insufficient cpu. preemption: 0/2 nodes are available.";
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_of_a_lost_node_are_one_problem() {
+    fn pods_on_an_unready_node_are_reported_as_one_problem() {
         let not_ready = || json!({"conditions": [{"type": "Ready", "status": "False"}]});
         let found = explain(vec![pod("lost", not_ready()), pod("lost", not_ready())]);
         assert!(found.starts_with("pod shop/web (and 1 more) runs on the node lost, which is not Ready"), "{found}");
@@ -311,10 +311,10 @@ mod tests {
     #[test]
     fn unready_pod_is_failing_only_after_the_grace_period() {
         let mut state = state();
-        let mut new = pod("good", json!({}));
-        new["metadata"]["creationTimestamp"] = "2026-01-01T00:59:00Z".into();
+        let mut new_pod = pod("good", json!({}));
+        new_pod["metadata"]["creationTimestamp"] = "2026-01-01T00:59:00Z".into();
         let ready = pod("good", json!({"conditions": [{"type": "Ready", "status": "True"}]}));
-        let pods = vec![new, ready, pod("good", json!({"phase": "Succeeded"})), pod("good", json!({}))];
+        let pods = vec![new_pod, ready, pod("good", json!({"phase": "Succeeded"})), pod("good", json!({}))];
         state.objects.insert("pods", pods);
         assert_eq!(count_pods(&state), PodCounts { ready: 1, ended: 1, starting: 1, failing: 1 });
     }

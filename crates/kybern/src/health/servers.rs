@@ -19,14 +19,14 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
             format!("start at least {majority} of them; if they are lost for good, see `kybern server recover`"),
         ));
     }
-    problems.extend(find_differences(&state.servers));
+    problems.extend(find_data_mismatch(&state.servers));
     problems.extend(state.servers.iter().flat_map(|server| check_server(server, &state.servers)));
     problems
 }
 
 /// Reports servers that have different data, if it is unknown which copy is damaged. The administrator has to compare
 /// their snapshots.
-fn find_differences(servers: &[ServerState]) -> Option<Problem> {
+fn find_data_mismatch(servers: &[ServerState]) -> Option<Problem> {
     let differing = servers.iter().filter(|server| server.entry.disk == DIFFERS);
     let names: Vec<&str> = differing.map(|server| server.entry.name.as_str()).collect();
     let remedy = "start all servers; if it persists, save a snapshot on each with `kybern snapshot save --local FILE`, \
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_has_its_explanation() {
+    fn each_server_problem_is_explained() {
         let (a, b) = (server("a", "leads"), server("b", "votes"));
         assert_eq!(explain(vec![a.clone(), b.clone(), server("w", "witness")]), "");
         let with_disk = |disk: &str| {

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The kinds that are read: group, version, plural and field selector.
-const KINDS: [(&str, &str, &str, &str); 11] = [
+const RESOURCES: [(&str, &str, &str, &str); 11] = [
     ("", "v1", "nodes", ""),
     ("", "v1", "pods", ""),
     ("", "v1", "persistentvolumeclaims", ""),
@@ -86,7 +86,7 @@ impl ClusterState {
     }
 
     async fn load_objects(&mut self, api: &HttpTransport) -> Result<()> {
-        let lists = KINDS.map(async |(group, version, plural, fields)| {
+        let lists = RESOURCES.map(async |(group, version, plural, fields)| {
             let selection = Selection { fields: fields.into(), ..Selection::default() };
             let objects = list(api, &Resource::new(group, version, plural), &selection).await;
             anyhow::Ok((plural, objects.with_context(|| format!("cannot read the {plural}"))?))
@@ -141,8 +141,8 @@ pub(super) fn last_failure(status: &Value) -> Option<&Value> {
     (terminated["exitCode"] != 0 && !is_running).then_some(terminated)
 }
 
-async fn find_members(api: &HttpTransport, is_stale: bool) -> Result<Vec<ServerEntry>> {
-    let request = serde_json::to_vec(&ServersRequest { is_stale, ..ServersRequest::default() })?;
+async fn find_members(api: &HttpTransport, allow_stale: bool) -> Result<Vec<ServerEntry>> {
+    let request = serde_json::to_vec(&ServersRequest { is_stale: allow_stale, ..ServersRequest::default() })?;
     let members = api.post_raw(members::PATH, request.into()).await.context("cannot list the cluster's servers")?;
     serde_json::from_slice(&members).context("cannot read the server's response")
 }
@@ -171,7 +171,7 @@ async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus,
     let problem = match api.get_raw("/readyz").await {
         Ok(_) => String::new(),
         // A message without failed checks means that the server did not respond.
-        Err(status) => failed_checks(&status.message).with_context(|| status.message.clone())?,
+        Err(status) => describe_failed_checks(&status.message).with_context(|| status.message.clone())?,
     };
     let request = HostRequest { node: None, action: HostAction::Health };
     let clock = SystemClock::default();
@@ -192,7 +192,7 @@ async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus,
 
 /// Returns a text such as `is not ready: the checks store, disk fail` for the response of `/readyz`, or None if it
 /// lists no failed check.
-fn failed_checks(response: &str) -> Option<String> {
+fn describe_failed_checks(response: &str) -> Option<String> {
     let failed = response.split("[-]").skip(1).filter_map(|check| check.split_whitespace().next());
     let failed: Vec<&str> = failed.collect();
     (!failed.is_empty()).then(|| format!("is not ready: the checks {} fail", failed.join(", ")))
@@ -206,8 +206,8 @@ mod tests {
     #[test]
     fn failed_checks_are_listed() {
         let response = "the server responded with 500: [+]ping ok\n[-]store failed: reason withheld\n[-]disk failed";
-        assert_eq!(failed_checks(response).unwrap(), "is not ready: the checks store, disk fail");
-        assert_eq!(failed_checks("connection refused"), None);
+        assert_eq!(describe_failed_checks(response).unwrap(), "is not ready: the checks store, disk fail");
+        assert_eq!(describe_failed_checks("connection refused"), None);
     }
 
     #[test]
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn last_warning_is_the_newest_event_of_the_object() {
+    fn last_warning_is_the_newest_event_about_the_object() {
         let event = |uid: &str, time: &str, message: &str| json!({"involvedObject": {"uid": uid}, "lastTimestamp": time, "message": message});
         let events = vec![
             event("a", "2026-01-01T00:00:02Z", "second"),

@@ -59,7 +59,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn every_problem_has_its_explanation() {
+    fn each_claim_problem_is_explained() {
         let class = |name: &str, mode: &str| json!({"metadata": {"name": name}, "provisioner": "example.org", "volumeBindingMode": mode});
         let created = "2026-01-01T00:00:00Z";
         for (spec, phase, warning, expected) in [

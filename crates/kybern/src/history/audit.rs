@@ -23,7 +23,7 @@ struct AuditedWrite {
 
 /// Adds the user and the audit ID to each change for which the log is unambiguous.
 pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
-    let mut writes: Vec<AuditedWrite> = files(log).iter().flat_map(|file| read(file, id)).collect();
+    let mut writes: Vec<AuditedWrite> = log_files(log).iter().flat_map(|file| read_writes(file, id)).collect();
     // Match the changes that have a timestamp first. The request of any other change must lie between the timestamps of
     // the neighbouring changes.
     for has_time in [true, false] {
@@ -75,7 +75,7 @@ impl AuditedWrite {
             id: text("auditID").to_owned(),
             user,
             verb: verb.to_owned(),
-            manager: manager(text("requestURI"), text("userAgent")),
+            manager: field_manager(text("requestURI"), text("userAgent")),
             subresource: text("objectRef.subresource").to_owned(),
             time: text("stageTimestamp").to_owned(),
             seconds: (second("requestReceivedTimestamp")?, second("stageTimestamp")?),
@@ -102,7 +102,7 @@ impl AuditedWrite {
 }
 
 /// Returns the field manager of a write: the `fieldManager` parameter, or else the user agent up to the first slash.
-fn manager(uri: &str, user_agent: &str) -> String {
+fn field_manager(uri: &str, user_agent: &str) -> String {
     let query = uri.split_once('?').map_or("", |(_, query)| query);
     let mut parameters = form_urlencoded::parse(query.as_bytes());
     let parameter = parameters.find(|(name, value)| name == "fieldManager" && !value.is_empty());
@@ -111,7 +111,7 @@ fn manager(uri: &str, user_agent: &str) -> String {
 }
 
 /// Returns the log and its rotated files: `audit-2026-01-02T03-04-05.678.log` next to `audit.log`.
-fn files(log: &Path) -> Vec<PathBuf> {
+fn log_files(log: &Path) -> Vec<PathBuf> {
     let stem = log.file_stem().unwrap_or_default().to_string_lossy().into_owned() + "-";
     let siblings = log.parent().and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();
     let is_rotated = |path: &PathBuf| {
@@ -122,7 +122,7 @@ fn files(log: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the writes to an object that are logged in one file, or an empty list if the file cannot be read.
-fn read(file: &Path, id: ObjectId<'_>) -> Vec<AuditedWrite> {
+fn read_writes(file: &Path, id: ObjectId<'_>) -> Vec<AuditedWrite> {
     let Ok(file) = File::open(file) else { return Vec::new() };
     let lines = BufReader::new(file).split(b'\n').map_while(Result::ok);
     // Most lines are about other objects, and need not be parsed.

@@ -114,8 +114,8 @@ impl From<ManagedFieldsEntry> for Writer {
 pub fn changes(states: &[PastState], is_secret: bool) -> Vec<Change> {
     let pairs = states.iter().zip(states.iter().skip(1));
     let mut changes: Vec<Change> = pairs.filter_map(|(newer, older)| change(older, newer, is_secret)).collect();
-    if let Some(first) = states.last().and_then(|state| state.object.as_ref()) {
-        changes.extend(earlier_changes(first));
+    if let Some(oldest) = states.last().and_then(|state| state.object.as_ref()) {
+        changes.extend(earlier_changes(oldest));
     }
     changes
 }
@@ -174,7 +174,8 @@ fn earlier_changes(object: &Value) -> Vec<Change> {
     let mut entries = read_entries(object);
     entries.sort_by(|a, b| b.time.cmp(&a.time));
     let updates = entries.into_iter().map(|entry| {
-        let fields = paths(&entry.fields).into_iter().map(|path| FieldChange { path, old: None, new: None }).collect();
+        let fields =
+            leaf_paths(&entry.fields).into_iter().map(|path| FieldChange { path, old: None, new: None }).collect();
         Change { fields, ..Change::new(None, ChangeKind::Updated, "") }.written_by(vec![entry])
     });
     let created = Change::new(None, ChangeKind::Created, tree::text(object, "metadata.creationTimestamp"));
@@ -182,14 +183,14 @@ fn earlier_changes(object: &Value) -> Vec<Change> {
 }
 
 /// Returns the paths of the leaf fields in a set.
-fn paths(fields: &FieldSet) -> Vec<String> {
+fn leaf_paths(fields: &FieldSet) -> Vec<String> {
     let all_paths = fields.common_paths(fields);
     // Each path is directly followed by the paths of its children.
-    let contains_next = |index: usize| {
+    let has_children = |index: usize| {
         let suffix = all_paths.get(index + 1).and_then(|next: &String| next.strip_prefix(all_paths[index].as_str()));
         suffix.is_some_and(|suffix| suffix.starts_with(['.', '[']))
     };
-    let leaves = (0..all_paths.len()).filter(|index| !contains_next(*index));
+    let leaves = (0..all_paths.len()).filter(|index| !has_children(*index));
     leaves.map(|index| all_paths[index].trim_start_matches('.').to_owned()).collect()
 }
 

@@ -41,7 +41,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
         resource: "limitranges",
         label: "limitrange",
         values: &[("kube_limitrange_created", "/metadata/creationTimestamp")],
-        add: add_limits,
+        add: add_limit_range,
         ..DEFAULTS
     },
     KindMetrics {
@@ -83,8 +83,8 @@ fn add_node(node: &Value, samples: &mut ObjectSamples<'_>) {
         ("internal_ip", address.map(|address| text(&address["address"])).unwrap_or_default()),
     ];
     samples.info("kube_node_info", &labels);
-    let names = node["metadata"]["labels"].as_object().into_iter().flat_map(|labels| labels.keys());
-    for role in names.filter_map(|name| name.strip_prefix(ROLE_LABEL_PREFIX)) {
+    let label_keys = node["metadata"]["labels"].as_object().into_iter().flat_map(|labels| labels.keys());
+    for role in label_keys.filter_map(|name| name.strip_prefix(ROLE_LABEL_PREFIX)) {
         samples.info("kube_node_role", &[("role", role)]);
     }
     for taint in items(&spec["taints"]) {
@@ -100,21 +100,21 @@ fn add_node(node: &Value, samples: &mut ObjectSamples<'_>) {
 }
 
 fn add_quota(quota: &Value, samples: &mut ObjectSamples<'_>) {
-    for kind in ["hard", "used"] {
-        for (resource, quantity) in quota["status"][kind].as_object().into_iter().flatten() {
+    for quota_type in ["hard", "used"] {
+        for (resource, quantity) in quota["status"][quota_type].as_object().into_iter().flatten() {
             if let Some(value) = to_number(quantity) {
-                samples.add("kube_resourcequota", &[("resource", resource.as_str()), ("type", kind)], value);
+                samples.add("kube_resourcequota", &[("resource", resource.as_str()), ("type", quota_type)], value);
             }
         }
     }
 }
 
-fn add_limits(range: &Value, samples: &mut ObjectSamples<'_>) {
+fn add_limit_range(range: &Value, samples: &mut ObjectSamples<'_>) {
     for limit in items(&range["spec"]["limits"]) {
         for constraint in ["min", "max", "default", "defaultRequest", "maxLimitRequestRatio"] {
             for (resource, quantity) in limit[constraint].as_object().into_iter().flatten() {
-                let kind = text(&limit["type"]);
-                let labels = [("resource", resource.as_str()), ("type", kind), ("constraint", constraint)];
+                let limit_type = text(&limit["type"]);
+                let labels = [("resource", resource.as_str()), ("type", limit_type), ("constraint", constraint)];
                 if let Some(value) = to_number(quantity) {
                     samples.add("kube_limitrange", &labels, value);
                 }

@@ -31,12 +31,12 @@ use tokio_util::task::TaskTracker;
 const PATH: &str = "/metrics";
 /// The path that a client's role must allow. It differs from `PATH` because these metrics reveal the names of all
 /// objects, which the server's own metrics do not.
-const ALLOWED_PATH: &str = "/metrics/kube-state";
+const RBAC_PATH: &str = "/metrics/kube-state";
 const ACCESS_REVIEW_PATH: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 /// Maximum number of concurrent responses. Each can hold the metrics of all pods in memory.
-const MAX_RESPONSES: usize = 8;
+const MAX_CONCURRENT_RESPONSES: usize = 8;
 /// A connection without an authorized request is closed once this many newer connections have been accepted.
-const MAX_UNAUTHORIZED: usize = 64;
+const MAX_UNAUTHORIZED_CONNECTIONS: usize = 64;
 /// Time limits for a TLS handshake and for the header of a request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(90);
@@ -50,7 +50,7 @@ type Body = UnsyncBoxBody<Bytes, Infallible>;
 pub struct KubeStateListener {
     api: ApiServer,
     tls: TlsAcceptor,
-    responses: Arc<Semaphore>,
+    response_permits: Arc<Semaphore>,
 }
 
 impl KubeStateListener {
@@ -61,7 +61,11 @@ impl KubeStateListener {
     pub fn new(api: ApiServer, identity: Arc<Identity>) -> kybern_authn::Result<Self> {
         let mut config = tls::api_server(identity)?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Self { api, tls: TlsAcceptor::from(Arc::new(config)), responses: Arc::new(Semaphore::new(MAX_RESPONSES)) })
+        Ok(Self {
+            api,
+            tls: TlsAcceptor::from(Arc::new(config)),
+            response_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_RESPONSES)),
+        })
     }
 
     /// Accepts connections until `stop` is cancelled.
@@ -74,7 +78,7 @@ impl KubeStateListener {
                     Ok((stream, _)) => {
                         let (server, stop, evict) = (self.clone(), stop.clone(), CancellationToken::new());
                         recent_connections.push_back(evict.clone());
-                        if recent_connections.len() > MAX_UNAUTHORIZED
+                        if recent_connections.len() > MAX_UNAUTHORIZED_CONNECTIONS
                             && let Some(oldest) = recent_connections.pop_front()
                         {
                             oldest.cancel();
@@ -137,7 +141,7 @@ impl KubeStateListener {
             code => return error_response(code, "a role must allow the verb get on the path /metrics/kube-state"),
         }
         // The semaphore is never closed.
-        let permit = self.responses.clone().acquire_owned().await.ok();
+        let permit = self.response_permits.clone().acquire_owned().await.ok();
         let texts = ReceiverStream::new(start_encoding(self.api.lister(), permit));
         let frames = texts.map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
         let mut response = Response::new(BodyExt::boxed_unsync(StreamBody::new(frames)));
@@ -149,7 +153,7 @@ impl KubeStateListener {
     /// Checks with a SelfSubjectAccessReview, sent with the client's token, whether the client may read the metrics.
     async fn check_access(&self, token: Option<&HeaderValue>) -> StatusCode {
         let Some(token) = token else { return StatusCode::UNAUTHORIZED };
-        let attributes = json!({"verb": "get", "path": ALLOWED_PATH});
+        let attributes = json!({"verb": "get", "path": RBAC_PATH});
         let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
             "spec": {"nonResourceAttributes": attributes}});
         let mut request = Request::new(Full::new(Bytes::from(review.to_string())));
@@ -236,7 +240,7 @@ mod tests {
         let connector = tokio_rustls::TlsConnector::from(kybern_client::http::insecure_tls_config(&[]));
         let scrape = async {
             let mut connections = Vec::new();
-            for _ in 0..=MAX_UNAUTHORIZED {
+            for _ in 0..=MAX_UNAUTHORIZED_CONNECTIONS {
                 let stream = TcpStream::connect(address).await.unwrap();
                 let name = ServerName::try_from("localhost").unwrap();
                 connections.push(connector.connect(name, stream).await.unwrap());

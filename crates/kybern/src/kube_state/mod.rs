@@ -122,11 +122,11 @@ mod tests {
         let mut samples = Samples::default();
         add_object(kind, object, &mut samples);
         let text: String = samples.into_texts().collect();
-        let (namespace, name) = (text_of(object, "namespace"), text_of(object, "name"));
+        let (namespace, name) = (metadata_field(object, "namespace"), metadata_field(object, "name"));
         text.replace(&format!("namespace=\"{namespace}\","), "").replace(&format!("{}=\"{name}\",", kind.label), "")
     }
 
-    fn text_of<'a>(object: &'a Value, field: &str) -> &'a str {
+    fn metadata_field<'a>(object: &'a Value, field: &str) -> &'a str {
         text(&object["metadata"][field])
     }
 

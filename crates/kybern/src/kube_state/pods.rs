@@ -29,7 +29,7 @@ struct ContainerMetrics {
     restarts: &'static str,
 }
 
-const CONTAINERS: [ContainerMetrics; 2] = [
+const CONTAINER_METRICS: [ContainerMetrics; 2] = [
     ContainerMetrics {
         field: "containerStatuses",
         info: "kube_pod_container_info",
@@ -63,12 +63,12 @@ fn add(pod: &Value, samples: &mut ObjectSamples<'_>) {
         samples.info("kube_pod_status_reason", &[("reason", reason)]);
     }
     for condition in items(&status["conditions"]) {
-        let (state, transition_time) = (text(&condition["status"]), &condition["lastTransitionTime"]);
+        let (condition_status, transition_time) = (text(&condition["status"]), &condition["lastTransitionTime"]);
         match text(&condition["type"]) {
-            "Ready" => samples.condition("kube_pod_status_ready", &[], "condition", state),
+            "Ready" => samples.condition("kube_pod_status_ready", &[], "condition", condition_status),
             "PodScheduled" => {
-                samples.condition("kube_pod_status_scheduled", &[], "condition", state);
-                if state == "True" {
+                samples.condition("kube_pod_status_scheduled", &[], "condition", condition_status);
+                if condition_status == "True" {
                     samples.value("kube_pod_status_scheduled_time", transition_time);
                 } else {
                     samples.info("kube_pod_status_unschedulable", &[]);
@@ -84,7 +84,7 @@ fn add(pod: &Value, samples: &mut ObjectSamples<'_>) {
     {
         samples.add("kube_pod_completion_time", &[], finish_time);
     }
-    for metrics in &CONTAINERS {
+    for metrics in &CONTAINER_METRICS {
         items(&status[metrics.field]).iter().for_each(|status| add_container(status, metrics, samples));
     }
     let node = text(&spec["nodeName"]);
@@ -116,13 +116,13 @@ fn add_info(pod: &Value, samples: &mut ObjectSamples<'_>) {
 fn add_container(status: &Value, metrics: &ContainerMetrics, samples: &mut ObjectSamples<'_>) {
     let container = [("container", text(&status["name"]))];
     let state = &status["state"];
-    let image = [
+    let info_labels = [
         container[0],
         ("image", text(&status["image"])),
         ("image_id", text(&status["imageID"])),
         ("container_id", text(&status["containerID"])),
     ];
-    samples.info(metrics.info, &image);
+    samples.info(metrics.info, &info_labels);
     for (metric, field) in
         [(metrics.waiting, "waiting"), (metrics.running, "running"), (metrics.terminated, "terminated")]
     {

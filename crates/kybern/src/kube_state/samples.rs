@@ -65,11 +65,11 @@ impl<'a> ObjectSamples<'a> {
         }
     }
 
-    /// Adds a sample for each possible status of a condition. `labels` identify the condition, and `key` is the name of
+    /// Adds a sample for each possible status of a condition. `labels` identify the condition, and `status_label` is the name of
     /// the label that holds the status.
-    pub fn condition(&mut self, metric: &'static str, labels: &[(&str, &str)], key: &str, status: &str) {
+    pub fn condition(&mut self, metric: &'static str, labels: &[(&str, &str)], status_label: &str, status: &str) {
         for value in ["true", "false", "unknown"] {
-            let labels = [labels, &[(key, value)]].concat();
+            let labels = [labels, &[(status_label, value)]].concat();
             self.add(metric, &labels, f64::from(u8::from(value.eq_ignore_ascii_case(status))));
         }
     }

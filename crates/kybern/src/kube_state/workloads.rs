@@ -239,9 +239,11 @@ fn add_autoscaler(object: &Value, samples: &mut ObjectSamples<'_>) {
         };
         let name = source["name"].as_str().or_else(|| source["metric"]["name"].as_str()).unwrap_or_default();
         let container = text(&source["container"]);
-        for (field, kind) in [("value", "value"), ("averageUtilization", "utilization"), ("averageValue", "average")] {
+        for (field, target_type) in
+            [("value", "value"), ("averageUtilization", "utilization"), ("averageValue", "average")]
+        {
             if let Some(value) = super::samples::to_number(&source["current"][field]) {
-                let labels = [("metric_name", name), ("metric_target_type", kind), ("container", container)];
+                let labels = [("metric_name", name), ("metric_target_type", target_type), ("container", container)];
                 samples.add("kube_horizontalpodautoscaler_status_target_metric", &labels, value);
             }
         }
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn job_metrics_include_the_result_and_cron_job_metrics_the_next_run() {
+    fn job_metrics_include_the_result_and_cron_job_metrics_include_the_next_run() {
         let status = json!({"failed": 2, "conditions": [{"type": "Failed", "status": "True", "reason": "Limit"}]});
         let owners = json!([{"kind": "CronJob", "name": "backup", "controller": true}]);
         let job = json!({"metadata": {"namespace": "a", "name": "b", "ownerReferences": owners}, "status": status});

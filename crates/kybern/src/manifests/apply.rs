@@ -81,8 +81,9 @@ impl Applier<'_> {
     /// Returns a canonical ID. It depends neither on the API version nor on whether the default namespace is spelled
     /// out.
     pub fn identity(&self, id: &ObjectId) -> ObjectId {
-        let current = self.custom_kinds.borrow().clone();
-        let namespace = find_kind(id, &current).map_or_else(|| id.namespace.clone(), |kind| namespace_of(id, &kind));
+        let custom_kinds = self.custom_kinds.borrow().clone();
+        let namespace =
+            find_kind(id, &custom_kinds).map_or_else(|| id.namespace.clone(), |kind| namespace_of(id, &kind));
         ObjectId { api_version: id.group().to_owned(), kind: id.kind.clone(), namespace, name: id.name.clone() }
     }
 
@@ -90,8 +91,8 @@ impl Applier<'_> {
         let mut kinds = self.custom_kinds.clone();
         let wait = async {
             loop {
-                let current = kinds.borrow_and_update().clone();
-                if let Some(kind) = find_kind(id, &current) {
+                let custom_kinds = kinds.borrow_and_update().clone();
+                if let Some(kind) = find_kind(id, &custom_kinds) {
                     return kind;
                 }
                 if kinds.changed().await.is_err() {
@@ -123,8 +124,8 @@ impl Applier<'_> {
     /// # Errors
     /// Fails if the object cannot be read or changed.
     pub async fn transfer(&self, file: &str, id: &ObjectId, new_owner: &str) -> Result<()> {
-        let current = self.custom_kinds.borrow().clone();
-        let Some(kind) = find_kind(id, &current) else { return Ok(()) };
+        let custom_kinds = self.custom_kinds.borrow().clone();
+        let Some(kind) = find_kind(id, &custom_kinds) else { return Ok(()) };
         let (namespace, name) = (namespace_of(id, &kind), id.name.clone());
         let existing = match self.api.get(&kind.resource, &namespace, &name).await {
             Err(status) if status.reason == Reason::NotFound => return Ok(()),
@@ -141,9 +142,9 @@ impl Applier<'_> {
     }
 
     async fn delete_owned(&self, file: &str, id: &ObjectId) -> Result<()> {
-        let current = self.custom_kinds.borrow().clone();
-        let Some(kind) = find_kind(id, &current) else {
-            if self.is_defined(id).await? {
+        let custom_kinds = self.custom_kinds.borrow().clone();
+        let Some(kind) = find_kind(id, &custom_kinds) else {
+            if self.has_crd(id).await? {
                 bail!("its kind is not served at the moment");
             }
             // The objects of a custom resource are deleted with its definition.
@@ -177,7 +178,7 @@ impl Applier<'_> {
     }
 
     /// Returns true if a CustomResourceDefinition exists for the object's kind.
-    async fn is_defined(&self, id: &ObjectId) -> Result<bool> {
+    async fn has_crd(&self, id: &ObjectId) -> Result<bool> {
         let definitions = Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
         let list = self.api.list(&definitions, &Selection::default()).await?;
         Ok(list.items.iter().filter_map(|item| item.tree().ok()).any(|definition| {
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn versions_and_implied_namespaces_do_not_change_the_identity() {
+    async fn versions_and_implied_namespaces_do_not_change_the_canonical_id() {
         let test_server = TestServer::start().await;
         let api = test_server.admin();
         let applier = Applier { api: api.as_ref(), custom_kinds: test_server.server.custom_kinds() };
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_object_that_is_being_deleted_is_applied_later() {
+    async fn applying_an_object_that_is_being_deleted_fails() {
         let test_server = TestServer::start().await;
         let mut terminating = objects::config_map("leaving", "1");
         terminating["metadata"]["finalizers"] = json!(["example.org/wait"]);
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_manifest_can_contain_definitions_and_their_objects() {
+    async fn a_manifest_can_contain_a_crd_and_its_objects() {
         let test_server = TestServer::start().await;
         let text = "\
 apiVersion: example.org/v1\nkind: Widget\nmetadata: {name: w}\n---\n\

@@ -16,8 +16,8 @@ use tokio::process::Command;
 /// Timeout of an installation, including its hooks.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The `apiVersion` and `kind` that identify a Helm release among the objects of a manifest.
-const API_VERSION: &str = "helm.sh/v3";
-const KIND: &str = "Release";
+const RELEASE_API_VERSION: &str = "helm.sh/v3";
+const RELEASE_KIND: &str = "Release";
 /// The group of k3s' HelmChart objects.
 const HELM_CHART_GROUP: &str = "helm.cattle.io";
 /// The address at which k3s serves charts from its directory `static`.
@@ -107,7 +107,7 @@ impl ChartRelease {
     /// Returns the identity of the release.
     pub fn id(&self) -> ObjectId {
         let (name, namespace) = (self.name.clone(), self.namespace.clone());
-        ObjectId { api_version: API_VERSION.into(), kind: KIND.into(), namespace, name }
+        ObjectId { api_version: RELEASE_API_VERSION.into(), kind: RELEASE_KIND.into(), namespace, name }
     }
 }
 
@@ -134,7 +134,7 @@ pub fn is_helm_chart(id: &ObjectId) -> bool {
 
 /// Returns true if the ID refers to a Helm release.
 pub fn is_release(id: &ObjectId) -> bool {
-    id.kind == KIND && id.api_version == API_VERSION
+    id.kind == RELEASE_KIND && id.api_version == RELEASE_API_VERSION
 }
 
 /// Selects the Secrets in which Helm keeps the revisions of a release.

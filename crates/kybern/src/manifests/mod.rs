@@ -112,13 +112,13 @@ struct DueTask {
 /// A task whose objects have been applied. Objects that are no longer in the file have not been deleted yet.
 struct StartedTask {
     task: DueTask,
-    created: Result<CreatedFile>,
+    created: Result<AppliedFile>,
     /// All objects that the file may have created.
     recorded: BTreeSet<ObjectId>,
 }
 
 /// The content of a file whose objects have been applied.
-struct CreatedFile {
+struct AppliedFile {
     ids: BTreeSet<ObjectId>,
     releases: Vec<ChartRelease>,
     /// The result of applying the objects.
@@ -177,7 +177,7 @@ impl ManifestController {
                     tokio::time::sleep(DEBOUNCE).await;
                 }
                 Some(_) = changes.recv() => while changes.try_recv().is_ok() {},
-                Some(task) = progress.charts.next() => if let Ok(record_revision) = progress.take_result(task) {
+                Some(task) = progress.charts.next() => if let Ok(record_revision) = progress.handle_result(task) {
                     records.wait_until(|store| store.revision() >= record_revision).await;
                 },
                 Ok(()) = kinds.changed() => progress.retry_now(),
@@ -212,7 +212,7 @@ impl ManifestController {
         let mut content = read().await??;
         content.files.retain(|file, _| !self.disabled.iter().any(|name| has_name(file, name)));
         self.publish(records, &content, &directory_id).await?;
-        let (due_tasks, mut next) = self.find_due(records, &content, progress);
+        let (due_tasks, mut next) = self.find_due_tasks(records, &content, progress);
         // Objects can move from one file to another, so nothing is deleted until all files are applied.
         let start_tasks =
             futures::stream::iter(due_tasks).map(|task| self.start(task)).buffer_unordered(MAX_CONCURRENT);
@@ -224,7 +224,7 @@ impl ManifestController {
         let results: Vec<_> = complete_tasks.collect().await;
         let mut revision = 0;
         for task in results {
-            match progress.take_result(task) {
+            match progress.handle_result(task) {
                 Ok(record_revision) => revision = revision.max(record_revision),
                 Err(retry) => next = Some(next.map_or(retry, |next| next.min(retry))),
             }
@@ -272,7 +272,7 @@ impl ManifestController {
     }
 
     /// Returns the tasks of this server that are due, and the time of the next one.
-    fn find_due(
+    fn find_due_tasks(
         &self,
         records: &Informer,
         content: &DirectoryContent,
@@ -323,7 +323,7 @@ impl ManifestController {
         let mut recorded = task.record.result.objects.clone();
         let created = match &task.file {
             Some(file) => self.create(&task.record, file, &mut recorded).await,
-            None => Ok(CreatedFile { ids: BTreeSet::new(), releases: Vec::new(), objects: Ok(()) }),
+            None => Ok(AppliedFile { ids: BTreeSet::new(), releases: Vec::new(), objects: Ok(()) }),
         };
         StartedTask { task, created, recorded }
     }
@@ -335,7 +335,7 @@ impl ManifestController {
         record: &ManifestRecord,
         file: &ManifestFile,
         recorded: &mut BTreeSet<ObjectId>,
-    ) -> Result<CreatedFile> {
+    ) -> Result<AppliedFile> {
         let (objects, releases) = self.read(file)?;
         let mut ids: BTreeSet<ObjectId> = objects.iter().map(|object| object.id.clone()).collect();
         for release in &releases {
@@ -352,7 +352,7 @@ impl ManifestController {
             self.patch_record(&record.file, &result_patch(&planned)).await?;
         }
         let objects = self.applier().apply(&record.file, objects).await;
-        Ok(CreatedFile { ids, releases, objects })
+        Ok(AppliedFile { ids, releases, objects })
     }
 
     /// Returns true if a release exists but was not installed by any file.
@@ -376,7 +376,7 @@ impl ManifestController {
     /// Completes a task.
     async fn complete(&self, task: StartedTask) -> CompletedTask {
         let StartedTask { task: DueTask { record, file }, created, mut recorded } = task;
-        let outcome = self.finish(&record.file, created, &mut recorded).await;
+        let outcome = self.install_charts_and_prune(&record.file, created, &mut recorded).await;
         let Some(file) = file else {
             let prune_result = match outcome {
                 Ok(()) => self.delete_record(&record.file).await.map(|()| 0),
@@ -400,8 +400,13 @@ impl ManifestController {
     }
 
     /// Installs the charts of a file, and deletes the objects that are no longer in it.
-    async fn finish(&self, file: &str, created: Result<CreatedFile>, recorded: &mut BTreeSet<ObjectId>) -> Result<()> {
-        let CreatedFile { ids, releases, objects } = created?;
+    async fn install_charts_and_prune(
+        &self,
+        file: &str,
+        created: Result<AppliedFile>,
+        recorded: &mut BTreeSet<ObjectId>,
+    ) -> Result<()> {
+        let AppliedFile { ids, releases, objects } = created?;
         for release in &releases {
             self.helm.install(release).await.with_context(|| release.id().to_string())?;
         }
@@ -444,7 +449,7 @@ impl ManifestController {
         if ids.is_empty() {
             return Ok(());
         }
-        let files_by_object = self.objects_of_other_files(file).await?;
+        let files_by_object = self.objects_in_other_files(file).await?;
         let (applier, mut objects) = (self.applier(), Vec::new());
         for id in ids {
             let other_file = files_by_object.get(&applier.identity(id));
@@ -464,7 +469,7 @@ impl ManifestController {
     }
 
     /// Returns the objects and releases of all other files that are still on a server, each mapped to its file.
-    async fn objects_of_other_files(&self, file: &str) -> Result<BTreeMap<ObjectId, String>> {
+    async fn objects_in_other_files(&self, file: &str) -> Result<BTreeMap<ObjectId, String>> {
         let records = self.load_records().await?;
         let (applier, mut files_by_object) = (self.applier(), BTreeMap::new());
         for record in records.iter().filter(|record| record.file != file && !record.copies.is_empty()) {
@@ -565,7 +570,7 @@ impl<'a> Progress<'a> {
     ///
     /// # Errors
     /// Returns the time of the next attempt if the task has failed.
-    fn take_result(&mut self, (file, hash, result): CompletedTask) -> Result<u64, Instant> {
+    fn handle_result(&mut self, (file, hash, result): CompletedTask) -> Result<u64, Instant> {
         self.releases.remove(&file);
         match result {
             Ok(record_revision) => {

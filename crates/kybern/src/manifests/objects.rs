@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn definitions_come_before_their_objects() {
+    fn namespaces_and_crds_come_before_other_objects() {
         let text = "\
 # a comment\n---\napiVersion: example.org/v1\nkind: Widget\nmetadata: {name: w, namespace: shop}\n---\n---\n\
 apiVersion: v1\nkind: List\nitems:\n- {apiVersion: v1, kind: ConfigMap, metadata: {name: c}}\n\
@@ -173,7 +173,7 @@ apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\nmetadata: {
     }
 
     #[test]
-    fn kinds_are_found_in_the_version_of_the_object() {
+    fn find_kind_uses_the_api_version() {
         let id = |api_version: &str, kind: &str| ObjectId {
             api_version: api_version.into(),
             kind: kind.into(),

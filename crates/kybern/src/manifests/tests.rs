@@ -90,7 +90,7 @@ impl Fixture {
     }
 
     /// Waits until the record of a file has this error. An empty `error` waits until the file is applied.
-    async fn wait_for_error(&self, file: &str, error: &str) {
+    async fn wait_for_result(&self, file: &str, error: &str) {
         let name = NamespacedName::new(NAMESPACE, ManifestRecord::name(file));
         let has_error = |store: &Store| {
             let record = store.get(&name).and_then(|item| item.object.tree().ok());
@@ -148,11 +148,11 @@ async fn files_are_applied_changed_and_pruned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_stay_when_their_file_changes() {
+async fn objects_are_kept_when_they_move_to_another_file() {
     let fixture = Fixture::start(&["a"]).await;
     let a = fixture.run(0, "a");
     write(&a, "web.yaml", "web", "1");
-    fixture.wait_for_error("web.yaml", "").await;
+    fixture.wait_for_result("web.yaml", "").await;
     let uid = fixture.uid("web").await;
     let directory = directory(a.path());
     std::fs::rename(directory.join("web.yaml"), directory.join("renamed.yaml")).unwrap();
@@ -163,7 +163,7 @@ async fn objects_stay_when_their_file_changes() {
     write(&a, "renamed.yaml", "other", "1");
     fixture.wait_for("other", Some("1")).await;
     fixture.wait_for("web", Some("2")).await;
-    fixture.wait_for_error("renamed.yaml", "").await;
+    fixture.wait_for_result("renamed.yaml", "").await;
     assert_eq!(fixture.uid("web").await, uid);
 }
 
@@ -172,11 +172,11 @@ async fn object_is_kept_when_its_file_adds_the_default_namespace() {
     let fixture = Fixture::start(&["a"]).await;
     let a = fixture.run(0, "a");
     write(&a, "web.yaml", "web", "1");
-    fixture.wait_for_error("web.yaml", "").await;
+    fixture.wait_for_result("web.yaml", "").await;
     let uid = fixture.uid("web").await;
     write(&a, "web.yaml", "web, namespace: default", "2");
     fixture.wait_for("web", Some("2")).await;
-    fixture.wait_for_error("web.yaml", "").await;
+    fixture.wait_for_result("web.yaml", "").await;
     assert_eq!(fixture.uid("web").await, uid);
 }
 
@@ -186,7 +186,7 @@ async fn object_in_two_files_is_pruned_when_both_are_removed() {
     let a = fixture.run(0, "a");
     for file in ["first.yaml", "second.yaml"] {
         write(&a, file, "web", "1");
-        fixture.wait_for_error(file, "").await;
+        fixture.wait_for_result(file, "").await;
     }
     let uid = fixture.uid("web").await;
     remove(&a, "second.yaml");
@@ -222,7 +222,7 @@ async fn charts_are_installed_after_an_import_from_k3s() {
     let a = fixture.run(0, "a");
     let text = "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: web}\nspec: {chart: web}\n";
     std::fs::write(directory(a.path()).join("web.yaml"), text).unwrap();
-    fixture.wait_for_error("web.yaml", "helm is not installed").await;
+    fixture.wait_for_result("web.yaml", "helm is not installed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,8 +246,8 @@ async fn other_manifests_do_not_wait_for_a_slow_chart() {
     std::fs::write(directory(a.path()).join("slow-1.1.0.tgz"), "").unwrap();
     fixture.wait_until_started("slow-1.1.0.tgz").await;
     pipe.write_all(b"\n\n").unwrap();
-    fixture.wait_for_error("slow-1.0.0.tgz", "").await;
-    fixture.wait_for_error("slow-1.1.0.tgz", "").await;
+    fixture.wait_for_result("slow-1.0.0.tgz", "").await;
+    fixture.wait_for_result("slow-1.1.0.tgz", "").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -267,12 +267,12 @@ async fn only_releases_that_a_file_has_installed_are_uninstalled() {
     create_release("db").await;
     for file in ["db-1.0.0.tgz", "web-1.0.0.tgz"] {
         std::fs::write(manifests.join(file), "").unwrap();
-        fixture.wait_for_error(file, "").await;
+        fixture.wait_for_result(file, "").await;
     }
     create_release("web").await;
     // The next version takes the release over.
     std::fs::write(manifests.join("web-1.1.0.tgz"), "").unwrap();
-    fixture.wait_for_error("web-1.1.0.tgz", "").await;
+    fixture.wait_for_result("web-1.1.0.tgz", "").await;
     for file in ["db-1.0.0.tgz", "web-1.0.0.tgz", "web-1.1.0.tgz"] {
         remove(&a, file);
         fixture.wait_until_pruned(file).await;
@@ -287,7 +287,7 @@ async fn a_disabled_file_counts_as_removed() {
     let (a, b) = (fixture.run(0, "a"), fixture.run(1, "b"));
     write(&a, "not-on-a.yaml", "web", "1");
     write(&b, "not-on-a.yaml", "web", "2");
-    fixture.wait_for_error("not-on-a.yaml", "").await;
+    fixture.wait_for_result("not-on-a.yaml", "").await;
     fixture.wait_for("web", Some("2")).await;
     remove(&b, "not-on-a.yaml");
     fixture.wait_for("web", None).await;
@@ -312,17 +312,17 @@ async fn invalid_manifests_are_recorded_until_they_are_corrected() {
     let fixture = Fixture::start(&["a"]).await;
     let a = fixture.run(0, "a");
     write(&a, "web.yaml", "WEB", "1");
-    fixture.wait_for_error("web.yaml", "ConfigMap WEB: ").await;
+    fixture.wait_for_result("web.yaml", "ConfigMap WEB: ").await;
     write(&a, "good.yaml", "good", "1");
     fixture.wait_for("good", Some("1")).await;
     write(&a, "web.yaml", "web", "1");
-    fixture.wait_for_error("web.yaml", "").await;
+    fixture.wait_for_result("web.yaml", "").await;
     std::fs::write(directory(a.path()).join("chart-1.0.0.tgz"), "").unwrap();
-    fixture.wait_for_error("chart-1.0.0.tgz", "helm is not installed on this machine").await;
+    fixture.wait_for_result("chart-1.0.0.tgz", "helm is not installed on this machine").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_of_skipped_files_and_of_removed_servers_are_kept() {
+async fn objects_from_skipped_files_and_removed_servers_are_kept() {
     let fixture = Fixture::start(&["a", "b"]).await;
     let (a, b) = (fixture.run(0, "a"), fixture.run(1, "b"));
     write(&a, "web.yaml", "web", "1");

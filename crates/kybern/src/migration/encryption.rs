@@ -109,11 +109,11 @@ impl Decryptor {
         Ok(Self { keys })
     }
 
-    /// Returns the plaintext of the value that is stored under `key` in etcd.
+    /// Returns the plaintext of the value that is stored under `etcd_key` in etcd.
     ///
     /// # Errors
     /// Fails if the value cannot be decrypted. The message includes the remedy.
-    pub fn decrypt<'v>(&self, key: &[u8], value: &'v [u8]) -> Result<Cow<'v, [u8]>> {
+    pub fn decrypt<'v>(&self, etcd_key: &[u8], value: &'v [u8]) -> Result<Cow<'v, [u8]>> {
         let Some(sealed) = value.strip_prefix(PREFIX) else { return Ok(Cow::Borrowed(value)) };
         let mut parts = sealed.splitn(4, |byte| *byte == b':');
         let mut next_part = || parts.next().and_then(|part| std::str::from_utf8(part).ok()).unwrap_or_default();
@@ -131,7 +131,7 @@ impl Decryptor {
         };
         // Resources can have different keys with the same name.
         let keys = self.keys.iter().filter(|candidate| candidate.provider == provider && candidate.name == name);
-        let plain = keys.filter_map(|candidate| candidate.decrypt(key, data)).find(|plain| is_object(plain));
+        let plain = keys.filter_map(|candidate| candidate.decrypt(etcd_key, data)).find(|plain| is_object(plain));
         plain.map(Cow::Owned).context(if self.keys.is_empty() {
             "it is encrypted: pass the EncryptionConfiguration of the old cluster with --encryption-provider-config"
         } else {
@@ -158,10 +158,10 @@ impl Key {
     }
 
     /// Decrypts a value. Returns None if the key is wrong or the value was tampered with.
-    fn decrypt(&self, context: &[u8], data: &[u8]) -> Option<Vec<u8>> {
+    fn decrypt(&self, etcd_key: &[u8], data: &[u8]) -> Option<Vec<u8>> {
         match self.provider {
             Provider::AesCbc => self.decrypt_cbc(data),
-            Provider::AesGcm => self.decrypt_gcm(context, data),
+            Provider::AesGcm => self.decrypt_gcm(etcd_key, data),
             Provider::Secretbox => {
                 let (nonce, sealed) = data.split_first_chunk()?;
                 secretbox::open(self.secret.as_slice().try_into().ok()?, nonce, sealed)
@@ -183,7 +183,7 @@ impl Key {
         Some(plain)
     }
 
-    fn decrypt_gcm(&self, context: &[u8], data: &[u8]) -> Option<Vec<u8>> {
+    fn decrypt_gcm(&self, etcd_key: &[u8], data: &[u8]) -> Option<Vec<u8>> {
         let algorithm = match self.secret.len() {
             16 => &AES_128_GCM,
             24 => &AES_192_GCM,
@@ -193,7 +193,7 @@ impl Key {
         let key = LessSafeKey::new(UnboundKey::new(algorithm, &self.secret).ok()?);
         let mut plain = sealed.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let length = key.open_in_place(nonce, Aad::from(context), &mut plain).ok()?.len();
+        let length = key.open_in_place(nonce, Aad::from(etcd_key), &mut plain).ok()?.len();
         plain.truncate(length);
         Some(plain)
     }
@@ -221,7 +221,7 @@ resources:
   - aescbc: { keys: [{ name: key1, secret: AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE= }] }
 ";
 
-    const KEY: &[u8] = b"/registry/secrets/default/a";
+    const ETCD_KEY: &[u8] = b"/registry/secrets/default/a";
 
     /// Encrypts a value as kube-apiserver does.
     pub fn encrypt_cbc(plain: &[u8]) -> Vec<u8> {
@@ -235,22 +235,22 @@ resources:
         let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &[1; 32]).unwrap());
         let mut sealed = plain.to_vec();
         let nonce = Nonce::assume_unique_for_key([9; NONCE_LEN]);
-        key.seal_in_place_append_tag(nonce, Aad::from(KEY), &mut sealed).unwrap();
+        key.seal_in_place_append_tag(nonce, Aad::from(ETCD_KEY), &mut sealed).unwrap();
         [&b"k8s:enc:aesgcm:v1:key1:"[..], &[9; NONCE_LEN], &sealed].concat()
     }
 
-    fn encrypt_box(plain: &[u8]) -> Vec<u8> {
+    fn encrypt_secretbox(plain: &[u8]) -> Vec<u8> {
         let nonce = [9; secretbox::NONCE_SIZE];
         let sealed = secretbox::tests::seal(&[1; secretbox::KEY_SIZE], &nonce, plain);
         [&b"k8s:enc:secretbox:v1:key1:"[..], &nonce, &sealed].concat()
     }
 
     #[test]
-    fn values_of_all_providers_with_keys_are_decrypted() {
+    fn aescbc_aesgcm_and_secretbox_values_are_decrypted() {
         let decryptor = Decryptor::parse(CONFIGURATION).unwrap();
         for plain in [&b"{}"[..], b"k8s\0 a longer value with a : in it"] {
-            for sealed in [plain.to_vec(), encrypt_cbc(plain), encrypt_gcm(plain), encrypt_box(plain)] {
-                assert_eq!(decryptor.decrypt(KEY, &sealed).unwrap(), plain);
+            for sealed in [plain.to_vec(), encrypt_cbc(plain), encrypt_gcm(plain), encrypt_secretbox(plain)] {
+                assert_eq!(decryptor.decrypt(ETCD_KEY, &sealed).unwrap(), plain);
             }
         }
         assert!(
@@ -262,12 +262,12 @@ resources:
     #[test]
     fn decryption_errors_include_the_remedy() {
         let decryptor = Decryptor::parse(CONFIGURATION).unwrap();
-        let error = |decryptor: &Decryptor, value: &[u8]| decryptor.decrypt(KEY, value).unwrap_err().to_string();
+        let error = |decryptor: &Decryptor, value: &[u8]| decryptor.decrypt(ETCD_KEY, value).unwrap_err().to_string();
         assert!(error(&decryptor, b"k8s:enc:kms:v2:k:x").contains("key management service"));
         assert!(error(&decryptor, b"k8s:enc:aescbc:v1:key2:x").contains("does not contain"));
         assert!(error(&Decryptor::default(), &encrypt_cbc(b"{}")).contains("--encryption-provider-config"));
         for damaged in [&b"k8s:enc:"[..], b"k8s:enc:aescbc", b"k8s:enc:aescbc:v1:key1:", b"k8s:enc:other:v1:a:b"] {
-            assert!(decryptor.decrypt(KEY, damaged).is_err());
+            assert!(decryptor.decrypt(ETCD_KEY, damaged).is_err());
         }
     }
 

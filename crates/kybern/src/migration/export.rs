@@ -47,7 +47,7 @@ pub fn export(open: &dyn Fn() -> Result<SnapshotReader>, output: &Path, include_
     let (unfinished, file) = UnfinishedFile::create(output)?;
     let error_context = || format!("cannot write {}", output.display());
     let mut snapshot = SnapshotWriter::new(file).with_context(error_context)?;
-    spool.read_in_order(|kv| snapshot.put(&kv).with_context(error_context))?;
+    spool.read_in_revision_order(|kv| snapshot.put(&kv).with_context(error_context))?;
     let file = snapshot.finish(i64::try_from(revision)?).with_context(error_context)?;
     unfinished.finish(&file)?;
     Ok(exporter.report)
@@ -156,7 +156,7 @@ impl Spool {
         self.file.write_all(&bytes).context("cannot write a temporary file")
     }
 
-    fn read_in_order(mut self, mut visit: impl FnMut(EtcdKeyValue) -> Result<()>) -> Result<()> {
+    fn read_in_revision_order(mut self, mut visit: impl FnMut(EtcdKeyValue) -> Result<()>) -> Result<()> {
         self.file.flush().context("cannot write a temporary file")?;
         self.entries.sort_unstable();
         for (_, offset, size) in self.entries {

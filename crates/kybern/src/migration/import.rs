@@ -37,11 +37,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// Keys below `/registry/` that belong to kube-apiserver itself.
-const INTERNAL_PREFIXES: [&str; 3] = ["/registry/masterleases/", "/registry/peerserverleases/", RANGES];
+const INTERNAL_PREFIXES: [&str; 3] = ["/registry/masterleases/", "/registry/peerserverleases/", RANGES_PREFIX];
 /// Allocated addresses and ports of Services, and their ranges.
-const RANGES: &str = "/registry/ranges/";
+const RANGES_PREFIX: &str = "/registry/ranges/";
 /// The range of Service addresses, in clusters without ServiceCIDRs.
-const SERVICE_IPS: &str = "/registry/ranges/serviceips";
+const SERVICE_IPS_KEY: &str = "/registry/ranges/serviceips";
 
 /// The old cluster's keys: for decrypting its values, and for keeping its tokens and client certificates valid.
 #[derive(Default)]
@@ -145,21 +145,21 @@ impl<'a> Importer<'a> {
     /// Collects the objects that determine how other objects are converted.
     fn collect_context(&mut self, kv: &EtcdKeyValue) -> Result<()> {
         let Ok(key) = std::str::from_utf8(&kv.key) else { return Ok(()) };
-        if key == SERVICE_IPS && self.service_cidrs.is_empty() {
+        if key == SERVICE_IPS_KEY && self.service_cidrs.is_empty() {
             self.service_cidrs = allocated_range(&kv.value).into_iter().collect();
         }
         let Some(EtcdKey { group, plural, object: name }) = etcd_keys::parse(key) else { return Ok(()) };
         let is_service = (group, plural) == ("", "services");
         let is_definition = (group, plural) == (custom_resources::GROUP, custom_resources::PLURAL);
-        let is_range = (group, plural, name) == (GROUP, SERVICE_CIDRS, DEFAULT_SERVICE_CIDR);
-        if !is_service && !is_definition && !is_range {
+        let is_default_service_cidr = (group, plural, name) == (GROUP, SERVICE_CIDRS, DEFAULT_SERVICE_CIDR);
+        if !is_service && !is_definition && !is_default_service_cidr {
             return Ok(());
         }
         let Some(def) = kinds::find(group, plural) else { return Ok(()) };
         let Some(object) = self.decode(def, kv).with_context(|| import_error(kv))? else { return Ok(()) };
         if is_service {
             self.selection.add_service(&object);
-        } else if is_range {
+        } else if is_default_service_cidr {
             let ranges = tree::list(&object, "spec.cidrs").iter().filter_map(Value::as_str);
             self.service_cidrs = ranges.map(str::to_owned).collect();
         } else if let Some(kind) = custom_kind(&codec::encode(def, &object).bytes)? {
